@@ -343,7 +343,19 @@ impl<K: HelperKernel> CaptureHelper<K> {
             self.kernel
                 .nft(Some(namespace), &rules::captured(rules, hold))
         };
-        write(hold).or_else(|_| write(CallHold::Never))
+        write(hold)
+            .or_else(|_| write(CallHold::Never))
+            .or_else(|error| {
+                // The kernel may lack `nft_socket`.
+                let mut simpler = rules.clone();
+                simpler
+                    .pod
+                    .as_mut()
+                    .filter(|pod| pod.refuses_closed_ports)
+                    .ok_or(error)?
+                    .refuses_closed_ports = false;
+                self.write_capture_rules(namespace, &simpler, hold)
+            })
     }
 
     fn admit(&self, gate: HostGate) -> io::Result<()> {

@@ -132,6 +132,9 @@ pub struct PodRules {
     pub probe_ports: Vec<u16>,
     /// The calls of these users do not go through the proxy.
     pub excluded_users: Vec<u32>,
+    /// Whether a port without a listener refuses callers before the proxy accepts them. Callers outside the mesh cannot ask the proxy.
+    #[serde(default)]
+    pub refuses_closed_ports: bool,
 }
 
 /// The containers of a host that may have connections. All others wait, because they may still have to be captured.

@@ -215,9 +215,15 @@ fn pod_callers(public_ports: &[u16], pod: &PodRules) -> String {
         .chain(public)
         .chain(probes)
         .collect();
+    // It matches any socket. Without one, the next chain refuses the call.
+    let listens = if pod.refuses_closed_ports {
+        " socket transparent { 0, 1 }"
+    } else {
+        ""
+    };
     let redirected = [
         exceptions.clone(),
-        vec![format!("{OPENS} redirect to :{CALLERS_PORT}")],
+        vec![format!("{OPENS}{listens} redirect to :{CALLERS_PORT}")],
     ]
     .concat();
     // A connection that was tracked before the capture is not redirected.
@@ -345,6 +351,17 @@ pub(crate) fn renewed_gate() -> String {
     )
 }
 
+/// nft 1.0 crashes when it reads a set that nft 1.1.3 or later has written (kubernetes/kubernetes#136786). A final `list` makes it read only
+/// the host's table that these commands are for. That table then stays, empty, if they delete it.
+pub(crate) fn with_own_table_only(commands: &str) -> String {
+    let own = if commands.contains(GATE_TABLE) {
+        GATE_TABLE
+    } else {
+        PROBES_TABLE
+    };
+    format!("{commands}table {own}\nlist table {own}\n")
+}
+
 fn lease_elements() -> String {
     format!("{{ tcp timeout {LEASE}, udp timeout {LEASE} }}")
 }
@@ -440,6 +457,17 @@ mod tests {
             .collect();
         assert_eq!(of_probes, ["ip saddr 192.0.0.8 tcp dport 8081 return"; 2]);
         assert!(rules.find(PROBE_SOURCE) < rules.find("redirect to :15006"));
+    }
+
+    #[test]
+    fn probes_of_each_ip_version_have_a_source_of_that_version() {
+        let rules = probes(&[
+            "[fd00::7]:80".parse().unwrap(),
+            "10.244.1.7:80".parse().unwrap(),
+        ]);
+        assert!(rules.contains("ip daddr . tcp dport { 10.244.1.7 . 80 } snat to 192.0.0.8"));
+        assert!(rules.contains("ip6 daddr . tcp dport { fd00::7 . 80 } snat to fd77:6566:7400::8"));
+        assert!(with_own_table_only(&rules).ends_with("\nlist table ip weft_probes\n"));
     }
 
     #[test]

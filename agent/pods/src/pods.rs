@@ -73,8 +73,15 @@ impl KnownPods {
                         .iter()
                         .any(|(other, (was, _))| other != uid && was == namespace)
                 };
+                // A terminating pod may have lost its address. One that was terminating before weft came must not stay open.
+                let is_reused = || {
+                    self.records
+                        .iter()
+                        .any(|(other, record)| other != uid && record.address == pod.address)
+                };
+                let may_have_ended = pod.is_terminating && (!before.is_empty() || is_reused());
                 let mut possible = with_address.filter(|namespace| {
-                    kept == Some(namespace) || !(pod.is_terminating || is_claimed(namespace))
+                    kept == Some(namespace) || !(may_have_ended || is_claimed(namespace))
                 });
                 possible
                     .next()
@@ -192,6 +199,7 @@ pub(crate) fn capture_rules(mesh: &MeshPod, settings: &ClusterSettings) -> Captu
         pod: Some(PodRules {
             probe_ports: exceptions.probe_ports,
             excluded_users: exceptions.users,
+            refuses_closed_ports: mesh.is_permissive,
         }),
     }
 }
@@ -307,6 +315,19 @@ mod tests {
             [ADDRESS.into(), ipv6]
         );
         assert_eq!(known.second_addresses, [("both".to_owned(), ipv6)].into());
+    }
+
+    #[test]
+    fn a_pod_that_was_terminating_before_the_agent_came_is_found_unless_its_address_is_reused() {
+        for (uids, owner) in [(&["ending"][..], "ending"), (&["ending", "new"], "new")] {
+            let mut known = known(uids);
+            known.records.get_mut("ending").unwrap().is_terminating = true;
+            known.assign_networks(
+                &BTreeMap::new(),
+                Some(&vec![("a".into(), vec![ADDRESS.into()])]),
+            );
+            assert_eq!(owners(&known), [owner]);
+        }
     }
 
     #[test]

@@ -65,7 +65,12 @@ impl HelperKernel for LinuxKernel {
     fn nft(&self, namespace: Option<&Path>, commands: &str) -> io::Result<()> {
         match namespace {
             Some(namespace) => self.inside(namespace, || nft(commands)),
-            None => nft(commands),
+            None => match nft(commands) {
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                    nft(&rules::with_own_table_only(commands))
+                }
+                result => result,
+            },
         }
     }
 
@@ -298,7 +303,7 @@ fn has_proxy() -> io::Result<bool> {
     Ok(has_port("udp", DNS_PORT)? && has_port("tcp", crate::CALLS_PORT)?)
 }
 
-/// Runs `nft` in this thread's namespace.
+/// Runs `nft` in this thread's namespace. `Interrupted`: it has crashed.
 fn nft(commands: &str) -> io::Result<()> {
     let mut command = Command::new("nft");
     command
@@ -318,6 +323,10 @@ fn nft(commands: &str) -> io::Result<()> {
     let ended = child.wait_with_output()?;
     match ended.status.success() {
         true => written.unwrap_or(Ok(())),
+        false if ended.status.code().is_none() => Err(io::Error::new(
+            io::ErrorKind::Interrupted,
+            format!("nft: {}", ended.status),
+        )),
         false => Err(io::Error::other(format!(
             "nft: {}",
             String::from_utf8_lossy(&ended.stderr)
