@@ -37,6 +37,8 @@ use crate::shard::recorder::ShardRecorder;
 
 /// Time for the agent to look up an address and to configure an upstream for it, or a route for a server name.
 const UPSTREAM_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Number of further lookups for a Kubernetes address. It is known to have an upstream, so the agent is busy or being replaced.
+const FURTHER_LOOKUPS_MAX: u32 = 5;
 /// Interval at which an address is requested again.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of connections of a shard that wait for either.
@@ -369,9 +371,29 @@ impl PendingLookups {
                 request();
             }
         };
+        let is_still_due = || {
+            let config = context.config();
+            let is_here = |outbound: &Arc<OutboundListener>| matches!(outbound.bind, TcpOrUnixAddress::Tcp(at) if at.ip() == address);
+            config
+                .egress
+                .as_ref()
+                .is_some_and(|policy| policy.plan.leads_to_pods(called))
+                && config
+                    .service(id)
+                    .is_some_and(|service| !service.outbounds.iter().any(is_here))
+        };
+        let finding = async {
+            for _ in 0..FURTHER_LOOKUPS_MAX {
+                let found = self.find_or_request(context, find, request).await?;
+                if found.is_some() || !is_still_due() {
+                    return Ok(found);
+                }
+            }
+            self.find_or_request(context, find, request).await
+        };
         let found = tokio::select! {
             biased;
-            found = self.find_or_request(context, find, request) => found?,
+            found = finding => found?,
             never = repeating => never,
         };
         found.ok_or_else(|| {

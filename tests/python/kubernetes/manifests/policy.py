@@ -56,6 +56,9 @@ def accepted_results(live, caller, target, plain):
             continue
         # Where packets are dropped, weft may make the connection attempt fail sooner.
         accepted |= {result, "refused", "unreachable"} if result == "timeout" else {result}
+        # With externalTrafficPolicy Local, kube-proxy means a pod to reach all endpoints, but the answer of one on the caller's own node is lost.
+        if result == "timeout" and target.route == "NodePort" and caller.mesh != "disabled":
+            accepted |= {Answer(endpoint, CALLER) for endpoint in target.endpoints if is_allowed(live, caller, target, endpoint)}
         # Where a call fails anyway, either reason may come first.
         if not all(is_allowed(live, caller, target, endpoint) for endpoint in target.endpoints):
             accepted |= DENIALS
