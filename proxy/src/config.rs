@@ -7,8 +7,8 @@
 mod external;
 mod gateway;
 mod passthrough;
+mod ports;
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
@@ -29,7 +29,6 @@ use weft_catalog::intention::{
 };
 use weft_catalog::mesh::server_name::MeshServerName;
 use weft_catalog::request_conditions::RequestAttributes;
-use weft_pod_records::PortProtocol;
 
 use crate::balance::{Endpoint, EndpointBalancer};
 pub use crate::concurrency::{ConcurrencyLimit, ConcurrencyPermit};
@@ -42,7 +41,7 @@ use crate::http::path::EscapedSlashes;
 use crate::http::path::PathNormalization;
 use crate::http::route::{RequestHashPolicy, RequestRoute};
 use crate::jwt::RequestTokenVerifier;
-use crate::numbered_port::{CALLED_PORT, NumberedPort};
+use crate::numbered_port::CALLED_PORT;
 use crate::observe::access_log::AccessLog;
 use crate::observe::access_log::line_queue::LineQueue;
 use crate::observe::access_log::logged_value::LoggedAddress;
@@ -153,61 +152,6 @@ impl MeshService {
 
     pub(crate) fn pod(&self) -> Option<&PodPlan> {
         self.container()?.plan.pod.as_ref()
-    }
-
-    /// Whether calls to `port` are HTTP.
-    pub(crate) fn is_http_at(&self, port: Option<&str>) -> bool {
-        let Some(inbound) = self
-            .inbound
-            .as_ref()
-            .filter(|inbound| inbound.http.is_some())
-        else {
-            return false;
-        };
-        match port.and_then(NumberedPort::parse) {
-            None => true,
-            Some(port) if self.pod().is_some() => {
-                self.protocol_at(port.number) != PortProtocol::Tcp
-            }
-            // The protocol of a container belongs to one of its ports.
-            Some(port) => inbound.is_default_port(port.number),
-        }
-    }
-
-    /// Only the ports of a pod have protocols of their own.
-    pub(crate) fn protocol_at(&self, port: u16) -> PortProtocol {
-        match self.pod().filter(|pod| !pod.name.id.is_empty()) {
-            Some(pod) => pod
-                .name
-                .port(port)
-                .map_or(PortProtocol::Tcp, |port| port.protocol),
-            None => PortProtocol::OfService,
-        }
-    }
-
-    /// Address of a named or numbered port of the application, or of its default port. `None`: there is no such port.
-    pub(crate) fn application_at(&self, port: Option<&str>) -> Option<Cow<'_, TcpOrUnixAddress>> {
-        let inbound = self.inbound.as_ref()?;
-        let Some(name) = port else {
-            return Some(Cow::Borrowed(&inbound.application));
-        };
-        let Some(numbered) = NumberedPort::parse(name) else {
-            return inbound.ports.get(name).map(Cow::Borrowed);
-        };
-        // The other ports of a machine may belong to other services.
-        let plan = &self.container()?.plan;
-        let address = match plan.pod {
-            // The pod's own proxy has numbered it.
-            Some(_) => numbered.address.as_ref()?,
-            None => plan
-                .addresses
-                .iter()
-                .find(|own| numbered.address.is_none_or(|called| called == **own))?,
-        };
-        Some(Cow::Owned(TcpOrUnixAddress::Tcp(SocketAddr::new(
-            *address,
-            numbered.number,
-        ))))
     }
 
     /// The virtual address at which it has called the service with this key.

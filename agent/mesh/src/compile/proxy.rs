@@ -17,6 +17,7 @@ use weft_catalog::mesh::registration::{LocalSocket, ProxyRegistration, Registere
 use weft_catalog::mesh::server_name::internal_server_name;
 use weft_config::definition::CONTAINER_META;
 use weft_identity::ca::TrustDomain;
+use weft_pod_records::PortProtocol;
 use weft_proto::v1;
 use weft_proxy::balance::{BalancingPolicy, OutlierDetection};
 use weft_proxy::config::{
@@ -471,13 +472,7 @@ fn upstream(
     if is_virtual && let Some(at) = problems[before..].iter().position(is_unknown) {
         return Err(problems.remove(before + at));
     }
-    let http = http(settings, place).and_then(|http| {
-        Some(HttpSettings {
-            uses_http2: chain.protocol.uses_http2(http.uses_http2)?,
-            ..http
-        })
-    });
-    let http = http.map(|http| HttpSettings {
+    let http = http_at_port(settings, chain.protocol, place).map(|http| HttpSettings {
         // A setting of the calling proxy, not of the upstream.
         head_bytes_max: head_bytes_max(OpaqueSettings(&known.registration.config)),
         streams_max: streams_max(OpaqueSettings(&known.registration.config)),
@@ -596,6 +591,19 @@ pub(crate) fn branch_of(
 /// TCP. The called service's proxy enforces the request timeout.
 fn http(settings: OpaqueSettings<'_>, place: &NodeContext) -> Option<HttpSettings> {
     http_of_protocol(&settings.text("protocol")?.to_ascii_lowercase(), place)
+}
+
+/// Like [`http()`], for a port that may have a protocol of its own.
+fn http_at_port(
+    settings: OpaqueSettings<'_>,
+    port: PortProtocol,
+    place: &NodeContext,
+) -> Option<HttpSettings> {
+    let http = http(settings, place)?;
+    Some(HttpSettings {
+        uses_http2: port.uses_http2(http.uses_http2)?,
+        ..http
+    })
 }
 
 /// HTTP settings of an upstream: what the `mesh` entry demands of requests applies where they enter a service.

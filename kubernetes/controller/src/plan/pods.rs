@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use serde_json::json;
 use weft_pod_records::{
     AddressPort, CALLERS_PORT, CaptureExceptions, ClusterKeys, MeshPod, NAMESPACE_META, POD_META,
-    POD_NODE_SUFFIX, PodRecord,
+    POD_NODE_SUFFIX, PodRecord, PodService,
 };
 use weft_proto::service_name::ServiceName;
 
@@ -374,16 +374,7 @@ impl ClusterPlanner<'_> {
                 meta,
                 ..PlannedService::default()
             };
-            let mut proxy = PlannedService {
-                kind: "connect-proxy",
-                proxy: Some(PlannedSidecar {
-                    destination_service_name: ServiceName::parse(&called.name).name().to_owned(),
-                    destination_service_id: called.id.clone(),
-                    local_service_port: port,
-                    mode: "transparent",
-                }),
-                ..application.clone()
-            };
+            let proxy = sidecar(&application, called, mesh);
             if called.ports.len() > 1 {
                 let ports = called.ports.iter().map(|one| PlannedServicePort {
                     name: one.name.clone(),
@@ -392,24 +383,6 @@ impl ClusterPlanner<'_> {
                 });
                 application.ports = ports.collect();
                 application.port = 0;
-            }
-            // An excluded port bypasses the proxy.
-            let of_proxy = |port: u16| {
-                if port == 0 || mesh.exceptions.inbound_ports.contains(&port) {
-                    CALLERS_PORT
-                } else {
-                    port
-                }
-            };
-            proxy.port = of_proxy(port);
-            for further in called.ports.iter().skip(1) {
-                let tagged = PlannedAddress {
-                    address: address.to_string(),
-                    port: of_proxy(further.port),
-                };
-                proxy
-                    .tagged_addresses
-                    .insert(further.protocol.address_tag(&further.name), tagged);
             }
             for (suffix, mut service) in [("", application), ("-sidecar-proxy", proxy)] {
                 let [name, id] = [&called.name, &called.id].map(|text| format!("{text}{suffix}"));
@@ -426,6 +399,40 @@ impl ClusterPlanner<'_> {
             }
         }
     }
+}
+
+/// The registration of the proxy for a name of a pod.
+fn sidecar(application: &PlannedService, called: &PodService, mesh: &MeshPod) -> PlannedService {
+    let port = application.port;
+    let mut proxy = PlannedService {
+        kind: "connect-proxy",
+        proxy: Some(PlannedSidecar {
+            destination_service_name: ServiceName::parse(&called.name).name().to_owned(),
+            destination_service_id: called.id.clone(),
+            local_service_port: port,
+            mode: "transparent",
+        }),
+        ..application.clone()
+    };
+    // An excluded port bypasses the proxy.
+    let of_proxy = |port: u16| {
+        if port == 0 || mesh.exceptions.inbound_ports.contains(&port) {
+            CALLERS_PORT
+        } else {
+            port
+        }
+    };
+    proxy.port = of_proxy(port);
+    for further in called.ports.iter().skip(1) {
+        let tagged = PlannedAddress {
+            address: application.address.clone(),
+            port: of_proxy(further.port),
+        };
+        proxy
+            .tagged_addresses
+            .insert(further.protocol.address_tag(&further.name), tagged);
+    }
+    proxy
 }
 
 /// The IPv4 address, if the pod has one.
