@@ -461,6 +461,8 @@ stage_pods() {
   local mode
   as_root python3 -B -m tests.python.docs.pages "$WEFT" tutorials/kubernetes.md
   as_root python3 -B -m tests.python.kubernetes.nodes "$WEFT"
+  as_root python3 -B -m tests.python.kubernetes "$WEFT" operation
+  as_root python3 -B -m tests.python.kubernetes "$WEFT" upgrade "$(tools/build-release.sh $LAST_RELEASE weft-{demo,cni,kubernetes})" $LAST_RELEASE
   for mode in iptables nftables; do
     as_root env PROXY_MODE=$mode WEFT_LONG_SCALE="$SCALE" python3 -B -m tests.python.kubernetes "$WEFT" long
   done

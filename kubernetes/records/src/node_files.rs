@@ -27,8 +27,8 @@ pub struct PodSandbox {
     /// The runtime's id. A pod gets another sandbox if the first one fails.
     pub id: String,
     pub namespace: PathBuf,
-    /// The first IPv4 address. Agents of version 0.2 read only this one.
+    /// The first IPv4 address. Agents of version 0.1 read only this one.
     pub address: Option<IpAddr>,
-    /// All addresses, of both families. Empty if a plugin of version 0.2 has noted the sandbox.
+    /// All addresses, of both families. Empty if a plugin of version 0.1 has noted the sandbox.
     pub addresses: Vec<IpAddr>,
 }

@@ -1,6 +1,6 @@
 """Pods and a machine in one mesh, on a real Kubernetes cluster. Needs root.
 
-    python3 -B -m tests.python.kubernetes WEFT [long | figures | gateway-api CHECKOUT | manifests [FOLDER STEP...]]
+    python3 -B -m tests.python.kubernetes WEFT [long | operation | upgrade EARLIER-WEFT COMMIT | figures | gateway-api CHECKOUT | manifests [FOLDER STEP...]]
 
 One line per check; exit 1 when any fails. PROXY_MODE=nftables is for kube-proxy."""
 
@@ -14,6 +14,9 @@ from .faults import Faults
 from .figures import Figures
 from .gateway_api import Replay
 from .manifests.phases import compare_manifests
+from .operation import Operation
+from .ports import Ports
+from .upgrade import Upgrade
 
 JOURNEY = ["install", "label", "calls", "namespaces", "machine", "gateway", "proxies"]
 LONG = ["readiness", "identity", "resources", "annotations", "sync", "cni_config", "without_controller", "changes", "many_pods", "lose_servers", "reboot", "install_again"]
@@ -34,6 +37,11 @@ def main():
                 steps[1:] = [Replay(cluster, report, pathlib.Path(sys.argv[3]).resolve()).run]
             if sys.argv[2:] == ["figures"]:
                 steps = [Figures(cluster).measure]
+            if sys.argv[2:] == ["operation"]:
+                cluster.helm("install", "--create-namespace", "--set", "server.replicas=1,metrics.enabled=true")
+                steps = [Operation(cluster, report).run, Ports(cluster, report).run]
+            if sys.argv[2:3] == ["upgrade"]:
+                steps = [lambda: Upgrade(cluster, report).run(pathlib.Path(sys.argv[3]), sys.argv[4])]
             for step in steps:
                 step()
                 if report.failed:

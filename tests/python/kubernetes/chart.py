@@ -75,7 +75,7 @@ def main():
         (earlier / "values.yaml").write_text(json.dumps(VALUES_OF_0_2))
         for values in ("logLevel=info", f"{ALL_PODS},platform=gke,metrics.enabled=true"):
             differences = set(render(values).splitlines()) ^ set(render(values, earlier).splitlines())
-            report.check(f"the values of 0.2 get the new defaults, with {values}", [line for line in differences if "resources: {" not in line], [])
+            report.check(f"the values of 0.1 get the new defaults, with {values}", [line for line in differences if "resources: {" not in line], [])
     sys.exit(bool(report.failed))
 
 

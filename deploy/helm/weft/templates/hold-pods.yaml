@@ -15,7 +15,7 @@ the label weft/hold-pods on each namespace with pods of the mesh, and there the 
 {{- end -}}
 
 {{- if dig "nodes" "holdPods" true .Values.AsMap }}
-{{- /* A controller of version 0.2 labels no nodes, and stays if this upgrade fails. Then only what its successor has labelled is held. */}}
+{{- /* A controller of version 0.1 labels no nodes, and stays if this upgrade fails. Then only what its successor has labelled is held. */}}
 {{- $running := lookup "apps/v1" "Deployment" .Release.Namespace "weft-controller" }}
 {{- $labelsNodes := or (not $running) (contains "WEFT_HOLD_PODS" (toJson $running)) }}
 {{- $bindings := dict "held-namespaces" "namespaceSelector: {matchLabels: {weft/hold-pods: 'true'}}" }}

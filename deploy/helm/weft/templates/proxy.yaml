@@ -28,7 +28,7 @@ spec:
     spec:
       {{- include "weft.nodePod" . | nindent 6 }}
       serviceAccountName: weft-proxy
-      # Kubernetes would fill in this older field itself. It would then outlast a rollback to 0.2, which deletes the account.
+      # Kubernetes would fill in this older field itself. It would then outlast a rollback to 0.1, which deletes the account.
       serviceAccount: weft-proxy
       terminationGracePeriodSeconds: {{ mul (regexFind "^[0-9]+" .Values.proxy.drain | atoi) $unit }}
       initContainers:

@@ -1,0 +1,41 @@
+"""`helm upgrade` from the last release and `helm rollback` to it, under calls."""
+
+import subprocess
+
+from .cluster import PATIENCE, ROOT, workload
+from .journey import Journey
+
+PARTS = ("statefulset/weft-server", "deployment/weft-controller", "daemonset/weft-agent", "daemonset/weft-proxy")
+ROUTING = "weft/kubernetes/clusters/kubernetes/shared/routing/"
+
+
+class Upgrade(Journey):
+    def run(self, earlier_program, commit):
+        cluster = self.cluster
+        self.install_earlier(earlier_program, commit)
+        cluster.namespace("shop", "enabled")
+        cluster.apply("shop", *workload("web", "node1"), *workload("db", "node2"))
+        cluster.rolled_out("shop", "deployment/web", "deployment/db")
+        cluster.weft("intention", "create", "-allow", "web", "db")
+        self.soon("the earlier version carries calls", lambda: cluster.get("web", "db/"), "db-")
+        self.under_calls("upgrade", lambda: cluster.helm("upgrade", "--reuse-values"), has_routing=True)
+        self.under_calls("rollback", lambda: self.helm("rollback", "weft", "1"), has_routing=False)
+
+    def helm(self, *arguments):
+        self.cluster.on("control", "helm", *arguments, "-n", "weft", "--wait", PATIENCE, check=True)
+
+    def install_earlier(self, program, commit):
+        folder = self.cluster.folder
+        subprocess.run(["bash", "-ec", 'git -c safe.directory="$PWD" archive "$0" deploy/helm | tar -x -C "$1"', commit, folder], cwd=ROOT, check=True)
+        subprocess.run([ROOT / "deploy/image/collect.sh", program.parent, folder / "earlier"], check=True)
+        self.cluster.script("image", "weft:earlier", folder / "earlier", "/weft")
+        self.helm("install", "weft", folder / "deploy/helm/weft", "--create-namespace", "--set", "image=weft:earlier")
+
+    def under_calls(self, name, change, has_routing):
+        cluster, pod = self.cluster, self.cluster.address("db")
+        with cluster.meanwhile("web", "keep_calling", "db", "db/") as by_service, cluster.meanwhile("web", "keep_calling", pod, f"{pod}:8001/") as by_address:
+            change()
+            cluster.rolled_out("weft", *PARTS)
+            self.soon(f"the records follow the {name}", lambda: ROUTING in cluster.weft("kv", "get", "-keys", ROUTING), str(has_routing))
+            self.now("a new connection works", cluster.run("web", "greeting", pod), "hello")
+        self.report.check(f"no call fails during the {name}", by_service + by_address, ["enough calls"] * 2)
