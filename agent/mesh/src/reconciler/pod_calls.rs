@@ -47,15 +47,9 @@ pub(crate) fn complete(plan: &mut ServicePlan, before: &[UpstreamPlan], routes: 
                     };
                     keep_one_endpoint(target, pod, before.iter().filter(of_service));
                 }
-                // Pods without a proxy would seem faster.
-                _ if target
-                    .endpoints
-                    .iter()
-                    .any(|endpoint| endpoint.is_plaintext) =>
-                {
-                    target.policy = BalancingPolicy::Random
-                }
-                _ => {}
+                // As kube-proxy does. By load, one slow handshake or one open connection would keep all calls from a pod.
+                Some(AddressRoute::Service(_)) => target.policy = BalancingPolicy::Random,
+                None => {}
             }
         }
     }

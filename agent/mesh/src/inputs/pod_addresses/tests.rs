@@ -262,6 +262,16 @@ fn config_entries_apply_to_the_first_port_of_a_service_alone() {
 }
 
 #[test]
+fn latency_does_not_decide_among_the_pods_of_a_service() {
+    let upstream = CallingPod::new().upstream(SERVICE).unwrap();
+    let policy = upstream.branches[0].targets[0].policy;
+    assert_eq!(
+        policy,
+        weft_proxy::balance::BalancingPolicy::Random
+    );
+}
+
+#[test]
 fn an_upstream_keeps_its_name_when_another_address_is_called() {
     let mut caller = CallingPod::new();
     let name = caller.upstream(SERVICE).unwrap().name;
