@@ -22,6 +22,7 @@ use super::body::BodyParser;
 use super::connection_timer::{self, ConnectionTimer};
 use super::grpc::{self, GrpcStatus};
 use super::head::{BodyLength, MessageRefusal, RequestSummary, ResponseHead};
+use super::line_ends::add_missing_returns;
 use super::parsed_heads::ForwardedResponse;
 use super::spoken_protocol::SpokenProtocol;
 use crate::filter::compress::CompressionPolicy;
@@ -474,6 +475,9 @@ where
         let begun = false;
         let length = loop {
             let parsed = self.head.parse(&self.upstream.input, self.request_summary);
+            if parsed.is_err() && add_missing_returns(&mut self.upstream.input) {
+                continue;
+            }
             match parsed.map_err(|refusal| ExchangeError::Answer { begun, refusal })? {
                 // HTTP/1.0 has no interim responses (RFC 9110 §15.2).
                 Some(length) if !self.request_summary.chunks && self.head.status < 200 => {

@@ -20,6 +20,7 @@ pub mod head;
 pub mod header_names;
 pub mod header_variables;
 pub mod http2;
+mod line_ends;
 pub mod parsed_heads;
 pub mod path;
 pub mod request_counter;
