@@ -116,6 +116,12 @@ const SERVICE_WRITE: RequiredPermission =
     RequiredPermission::Named(&[(AclResource::Service, AclAccess::Write)]);
 const SERVICE_READ: RequiredPermission =
     RequiredPermission::Named(&[(AclResource::Service, AclAccess::Read)]);
+/// The keys are those of a Kubernetes cluster, if the destination is in one.
+const CALL_READ: RequiredPermission = RequiredPermission::Named(&[
+    (AclResource::Service, AclAccess::Read),
+    (AclResource::Node, AclAccess::Read),
+    (AclResource::Key, AclAccess::Read),
+]);
 const INSTANCE_READ: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Service, AclAccess::Read),
     (AclResource::Node, AclAccess::Read),
@@ -268,7 +274,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Streams the log as it is written.", "api-docs/agent#stream-logs"),
     route(GET, "/v1/agent/metrics", AGENT_READ, &["format"], to!(telemetry::metrics),
         "Shows this agent's metrics as JSON or for Prometheus.", "api-docs/agent#view-metrics"),
-    route(GET, "/v1/agent/explain/call", INSTANCE_READ, &["source", "destination", "method", "path", "header"], to!(explain::call),
+    route(GET, "/v1/agent/explain/call", CALL_READ, &["source", "destination", "method", "path", "header"], to!(explain::call),
         "Explains whether one service can call another, step by step, and what would repair it.", "weft"),
     route(GET, "/v1/agent/explain/request/", INSTANCE_READ, NONE, to!(explain::request),
         "Explains a request that a proxy has recorded, by its id.", "weft"),

@@ -57,6 +57,7 @@ class Journey:
             cluster.kubectl("shop", "label", "namespace", "shop", "weft/mesh=enabled")
             self.soon("after it, a call is denied", lambda: cluster.get("web", "db/"), CLOSED)
             self.soon("for lack of an intention", lambda: cluster.get("web", "db/") and cluster.weft("explain", "call", "web", "db", check=False), "intention.default")
+            self.now("also by the name and port that were called", cluster.weft("explain", "call", "web", "db.shop.svc:80", check=False), "-allow web db")
             cluster.weft("intention", "create", "-allow", "web", "db")
             self.soon("and passes once it is allowed", lambda: cluster.get("web", "db/"), "db-")
         self.report.check("the label ends no open connection", printed, ["enough calls"])
