@@ -184,7 +184,7 @@ pub(crate) fn named_port_chain(
     if ports.get(port) == Some(&true) {
         return None;
     }
-    let mut chain = port_chain(service, port);
+    let mut chain = direct_chain(service);
     if !ports.is_empty() && !ports.contains_key(port) && port != CALLED_PORT {
         let names: Vec<&str> = ports.keys().map(String::as_str).collect();
         let what = format!(

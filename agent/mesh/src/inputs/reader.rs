@@ -457,7 +457,8 @@ impl CatalogInputReader {
             if let Some(chain) = resolver::named_port_chain(service, &key.port, &ports) {
                 return DiscoveryChain {
                     protocol: self.port_protocol(service, &key.port),
-                    ..chain
+                    problems: chain.problems,
+                    ..resolver::port_chain(service, &key.port)
                 };
             }
         }
