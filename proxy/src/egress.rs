@@ -6,6 +6,8 @@
 //! destination.
 //! Source: Consul docs, "Mesh config entry", `MeshDestinationsOnly`; "Service defaults", `Destination`.
 
+mod mesh_ports;
+
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -16,9 +18,9 @@ use rustls::server::Acceptor;
 use weft_catalog::mesh::is_destination_for;
 use weft_proto::service_name::ServiceName;
 
+pub use self::mesh_ports::MeshPorts;
 use crate::control::{self, invalid_value};
 use crate::gateway::host_table::normalized_host;
-use crate::plan::MeshPorts;
 
 /// Distance between the port for captured connections and the port for those that are only observed. Proxies have up to
 /// 256 consecutive ports for captured connections.
@@ -369,7 +371,7 @@ impl TryFrom<control::EgressMessage> for EgressPlan {
     }
 }
 
-pub(crate) fn port(port: u32) -> io::Result<u16> {
+fn port(port: u32) -> io::Result<u16> {
     u16::try_from(port).map_err(|why| invalid_value("port", &why))
 }
 

@@ -147,7 +147,11 @@ impl ClusterController {
             gateway_pods::follow(self, plans),
             nodes::follow(self),
             nodes::open_pods::follow(self, clock),
-            service_mirror::follow(self)
+            service_mirror::follow(
+                &self.kube,
+                self.options.sync_to_kubernetes.then_some(&self.weft),
+                &self.services
+            )
         );
     }
 

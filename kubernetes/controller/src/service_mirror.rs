@@ -11,9 +11,11 @@ use k8s_openapi::api::discovery::v1::{Endpoint, EndpointPort, EndpointSlice};
 use kube::api::{ListParams, ObjectMeta, PostParams};
 use kube::{Resource as _, ResourceExt as _};
 
-use crate::controller::ClusterController;
 use crate::kube_api::{KubeApi, create_or_merge, delete_if_present, metadata, unless_exists};
+use crate::objects::WatchedService;
 use crate::plan::HASH_META;
+use crate::watches::WatchedKind;
+use crate::weft_api::WeftApi;
 use crate::weft_api::catalog::ResponseNode;
 
 const LABEL: &str = "weft/mirrored";
@@ -25,10 +27,15 @@ const ENDPOINTS_MAX: usize = 1_000;
 /// The addresses of a service's instances, by their port.
 type MirroredEndpoints = BTreeMap<u16, BTreeSet<Ipv4Addr>>;
 
-pub(crate) async fn follow(controller: &ClusterController) {
+/// Without a `source`, the mirrored Services are deleted.
+pub(crate) async fn follow(
+    kube: &KubeApi,
+    source: Option<&WeftApi>,
+    services: &WatchedKind<WatchedService>,
+) {
     let mut written = BTreeMap::new();
     loop {
-        if let Err(error) = mirror(controller, &mut written).await {
+        if let Err(error) = mirror(kube, source, services, &mut written).await {
             tracing::warn!(
                 error = format!("{error:#}"),
                 "cannot mirror the services to Kubernetes; retrying"
@@ -39,11 +46,12 @@ pub(crate) async fn follow(controller: &ClusterController) {
 }
 
 async fn mirror(
-    controller: &ClusterController,
+    kube: &KubeApi,
+    source: Option<&WeftApi>,
+    services: &WatchedKind<WatchedService>,
     written: &mut BTreeMap<String, MirroredEndpoints>,
 ) -> anyhow::Result<()> {
-    let kube = &controller.kube;
-    let Some(services) = controller.services.list() else {
+    let Some(services) = services.list() else {
         return Ok(());
     };
     let existing = services
@@ -53,8 +61,8 @@ async fn mirror(
     let is_mirror: BTreeMap<_, _> = existing
         .map(|service| (service.name.as_str(), service.labels.contains_key(LABEL)))
         .collect();
-    let wanted = if controller.options.sync_to_kubernetes {
-        endpoints(&controller.weft.list("/v1/internal/ui/nodes").await?)
+    let wanted = if let Some(weft) = source {
+        endpoints(&weft.list("/v1/internal/ui/nodes").await?)
     } else {
         BTreeMap::new()
     };

@@ -7,7 +7,6 @@ mod container;
 mod exposed;
 pub mod external;
 pub mod gateway;
-mod mesh_ports;
 pub mod passthrough;
 mod upstream;
 
@@ -43,7 +42,6 @@ use crate::plan::passthrough::PassthroughPlan;
 
 pub use self::container::{ContainerPlan, FormerAddress, PodPlan, ProjectPlan};
 pub use self::exposed::ExposedPathPlan;
-pub use self::mesh_ports::MeshPorts;
 pub use self::upstream::{
     BranchLimits, BranchPlan, EndpointPlan, TargetPlan, UpstreamPlan, is_server_name,
 };

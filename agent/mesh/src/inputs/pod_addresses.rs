@@ -17,9 +17,9 @@ use weft_pod_records::routing::{
 };
 use weft_pod_records::{AddressPort, CLUSTER_META, ClusterAddresses, NAMESPACE_META};
 use weft_proto::v1;
-use weft_proxy::egress::EgressPlan;
+use weft_proxy::egress::{EgressPlan, MeshPorts};
 use weft_proxy::numbered_port::CALLED_PORT;
-use weft_proxy::plan::{EndpointPlan, MeshPorts};
+use weft_proxy::plan::EndpointPlan;
 
 /// Setting of an upstream whose local address has an [`AddressRoute`].
 pub(crate) const ROUTED_SETTING: &str = "weft_kubernetes_address";

@@ -265,10 +265,7 @@ fn config_entries_apply_to_the_first_port_of_a_service_alone() {
 fn latency_does_not_decide_among_the_pods_of_a_service() {
     let upstream = CallingPod::new().upstream(SERVICE).unwrap();
     let policy = upstream.branches[0].targets[0].policy;
-    assert_eq!(
-        policy,
-        weft_proxy::balance::BalancingPolicy::Random
-    );
+    assert_eq!(policy, weft_proxy::balance::BalancingPolicy::Random);
 }
 
 #[test]

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
+use super::port;
 use crate::control::{self, invalid_value, socket};
-use crate::egress::port;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MeshPorts {
