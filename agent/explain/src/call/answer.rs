@@ -94,14 +94,17 @@ pub(super) fn application(case: &CallCase<'_>) -> ExplainStep {
         let local = registration.map(|registration| &registration.local);
         matches!(local, Some(LocalSocket::Tcp { port: 0, .. }))
     });
-    // Between containers, a call keeps its port.
+    // Between containers, and between pods, a call keeps its port.
     let keeps_port = [&case.caller, &case.destination].iter().all(|service| {
         service
             .proxies
             .iter()
             .all(|proxy| proxy.row.service.meta.contains_key(CONTAINER_META))
     });
-    if let Some(proxy) = unknown.next().filter(|_| !keeps_port) {
+    if let Some(proxy) = unknown
+        .next()
+        .filter(|_| !keeps_port && case.facts.port.is_none())
+    {
         let text = format!("{} does not know on which port {name} listens", proxy.id());
         return APPLICATION
             .failed(text)

@@ -241,6 +241,11 @@ fn no_endpoint(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<Exp
 }
 
 fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
+    if let Some(port) = case.facts.port {
+        return APPLICATION.failed(format!("the application does not accept connections at {}: {}", port.label, detail_of(failure)))
+.because("proxy.no_application")
+.mended_by("let it listen at that port on the pod's address, not only on loopback, or correct the Service's targetPort");
+    }
     let cluster = &case.facts.cluster;
     // The called proxy recorded it itself, or the caller's proxy knows its address.
     let mut proxies = case.destination.proxies.iter();

@@ -138,3 +138,18 @@ fn at_a_pod_the_most_specific_intention_of_its_names_decides_and_health_does_not
         assert_eq!(explanation.verdict, verdict, "{explanation:#?}");
     }
 }
+
+#[test]
+fn a_closed_port_of_a_pod_is_named_as_it_was_called() {
+    let mut world = probed("proxy.no_application", false);
+    let label = "port 6000 of the Service shop/db";
+    world.port = Some(CalledPort {
+        label: label.to_owned(),
+        ..CalledPort::default()
+    });
+    let explanation = format!("{:?}", world.explain_call());
+    assert!(
+        explanation.contains(&format!("does not accept connections at {label}")),
+        "{explanation}"
+    );
+}
