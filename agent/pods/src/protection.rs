@@ -142,6 +142,15 @@ impl NodeProtection {
         Ok(())
     }
 
+    /// If it fails, [`Self::protect`] tries again and keeps the error.
+    pub(crate) async fn release_captured(&mut self, namespace: &Path) {
+        if let Some(state @ PodProtection::Captured(_)) = self.states.get_mut(namespace)
+            && self.helper.release(namespace).await.is_ok()
+        {
+            *state = PodProtection::Released;
+        }
+    }
+
     /// Namespaces that are not `wanted` keep their rules.
     pub(crate) async fn protect(
         &mut self,

@@ -33,7 +33,7 @@ pub(crate) struct PodStarts {
 }
 
 impl PodStarts {
-    /// For the pods of an agent of version 0.2, which did not save how they started.
+    /// For the pods of an agent of version 0.1, which did not save how they started.
     pub(crate) fn assume_held(pods: &KnownPods) -> Self {
         let mut starts = Self::default();
         pods.networks.keys().for_each(|uid| starts.note_held(uid));
@@ -52,10 +52,10 @@ impl PodStarts {
         waiting: &BTreeSet<&str>,
         now: Duration,
     ) {
-        self.known.retain(|uid, start| {
-            pods.records
-                .get(uid)
-                .is_some_and(|pod| pod.mesh.is_some() || *start == PodStart::Held)
+        self.known.retain(|uid, start| match pods.records.get(uid) {
+            Some(pod) => pod.mesh.is_some() || *start == PodStart::Held,
+            // After a restore, the records of newer pods are missing until the controller writes them again.
+            None => *start == PodStart::Held && sandboxes.contains_key(uid),
         });
         let suspected = std::mem::take(&mut self.suspected);
         for (uid, pod) in &pods.records {

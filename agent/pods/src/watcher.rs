@@ -91,7 +91,7 @@ struct SavedPods {
     starts: PodStarts,
 }
 
-/// The part of [`SavedPods`] that agents of version 0.2 do not write.
+/// The part of [`SavedPods`] that agents of version 0.1 do not write.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct SavedStarts {
@@ -230,6 +230,7 @@ impl PodWatcher {
         let waiting = self.waiting.iter().map(|pod| pod.request.uid.as_str());
         self.starts
             .update(&self.known, &sandboxes, &waiting.collect(), now);
+        self.release_leaving_pods().await;
         let published = self.publish();
         let protected = self.protect(now).await;
         self.answer_plugin(now);
@@ -354,6 +355,20 @@ impl PodWatcher {
         }
         self.published = Some(saved);
         Ok(())
+    }
+
+    /// A pod loses its rules before its proxy and its probe rules. In between, its calls and probes would be refused.
+    async fn release_leaving_pods(&mut self) {
+        for (uid, (namespace, _)) in &self.known.networks {
+            if self
+                .known
+                .records
+                .get(uid)
+                .is_some_and(|pod| pod.mesh.is_none())
+            {
+                self.protection.release_captured(namespace).await;
+            }
+        }
     }
 
     async fn protect(&mut self, now: Duration) -> io::Result<()> {

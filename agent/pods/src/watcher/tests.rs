@@ -381,7 +381,7 @@ async fn a_running_pod_is_closed_until_its_proxy_listens_and_released_without_th
     .await;
     assert_eq!(
         node.changes(),
-        "probes [10.244.1.7:81], close a, capture a, probes [], release a"
+        "probes [10.244.1.7:81], close a, capture a, release a, probes []"
     );
 }
 
@@ -486,4 +486,12 @@ async fn the_pods_of_an_earlier_version_are_not_late() {
     std::fs::write(file, json!(known).to_string()).unwrap();
     let node = node.restart();
     assert!(node.has_proxies() && !node.is_late().await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_whose_record_a_restore_has_removed_is_not_late() {
+    let node = WatchedNode::with_held_pod().await;
+    node.set_pod(None).await;
+    node.set_pod(Some(running())).await;
+    assert!(!node.is_late().await);
 }
