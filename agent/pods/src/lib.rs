@@ -6,6 +6,7 @@
 //! Never: talks to Kubernetes, or registers a pod in the catalog.
 #![forbid(unsafe_code)]
 
+mod endings;
 mod plugin;
 mod pods;
 mod protection;

@@ -24,6 +24,7 @@ use weft_pod_records::node_files::{MAY_START, MESH_NAMESPACES};
 use weft_pod_records::{ClusterKeys, PodRecord};
 use weft_proto::clock::Clock;
 
+use crate::endings::PodEndings;
 use crate::plugin::{self, PluginRequest};
 use crate::pods::{KnownPods, capture_rules};
 use crate::protection::{NodeProtection, PodProtection, PodRuleWriter, WantedProtection};
@@ -80,6 +81,7 @@ pub struct PodWatcher {
     /// Pods that have had a network. One that has lost it has ended, before the API says so.
     started: BTreeSet<String>,
     waiting: Vec<WaitingPod>,
+    endings: PodEndings,
 }
 
 /// What an agent leaves for the next one.
@@ -137,6 +139,7 @@ impl PodWatcher {
             namespaces_listed_at: Duration::ZERO,
             started: BTreeSet::new(),
             waiting: Vec::new(),
+            endings: PodEndings::default(),
         };
         watcher.declare_proxies();
         watcher
@@ -205,7 +208,9 @@ impl PodWatcher {
     }
 
     fn note_request(&mut self, request: PluginRequest) {
-        if !request.uid.is_empty() {
+        if request.uid.is_empty() {
+            self.endings.requests.push(request);
+        } else {
             let since = self.config.clock.monotonic();
             self.waiting.push(WaitingPod { request, since });
         }
@@ -221,8 +226,10 @@ impl PodWatcher {
         let now = self.config.clock.monotonic();
         let sandboxes = plugin::sandboxes(&self.config.run_dir);
         let listed = self.list_namespaces(now).await;
-        self.known
-            .assign_networks(&sandboxes, self.namespaces.as_ref());
+        let namespaces =
+            self.endings
+                .update(&sandboxes, self.namespaces.as_ref(), &self.protection, now);
+        self.known.assign_networks(&sandboxes, namespaces.as_ref());
         self.started
             .retain(|uid| self.known.records.contains_key(uid));
         self.started.extend(self.known.networks.keys().cloned());
@@ -234,6 +241,7 @@ impl PodWatcher {
         let published = self.publish();
         let protected = self.protect(now).await;
         self.answer_plugin(now);
+        self.endings.answer(&self.protection).await;
         // Again, so that the next agent knows which pods were held.
         let published = published.and_then(|()| self.publish());
         let errors = [listed, published, protected]
@@ -271,6 +279,9 @@ impl PodWatcher {
 
     /// The time until the next round, unless something changes.
     fn pause(&self, has_problems: bool) -> Duration {
+        if !self.endings.requests.is_empty() {
+            return STARTING_PAUSE;
+        }
         let states = || self.protection.states.values();
         let has_failed = states()
             .any(|state| matches!(state, PodProtection::Unknown(_) | PodProtection::Closed(_)));

@@ -185,8 +185,8 @@ impl PluginCall {
         // The pod may have a newer sandbox.
         if noted.is_some_and(|noted| noted.id == self.sandbox) && std::fs::remove_file(file).is_ok()
         {
-            // Otherwise the agent notices it a little later.
-            let _ = self.ask_agent("", Duration::from_millis(1), 0);
+            // The agent answers when the pod's proxy has closed its tunnels, which needs the network.
+            let _ = self.ask_agent("", OTHER_TIMEOUT, 0);
         }
     }
 }

@@ -64,10 +64,13 @@ class Faults(Journey):
         cluster = self.cluster
         cluster.kubectl("weft", "scale", "deployment/weft-controller", "--replicas=0")
         until(lambda: cluster.kubectl("weft", "get", "pods", "-l", "app.kubernetes.io/name=weft-controller", "-o", "name"), "")
+        # Enough calls to have a tunnel to the pod that is deleted, and to choose it afterwards.
+        calls = "import application; print({application.fetch('api/')[:4] for _ in range(12)})"
+        cluster.python("web", calls)
         cluster.kubectl("shop", "delete", "pod", cluster.pods("shop", "app=api")[0]["metadata"]["name"])
         cluster.kubectl("plain", "rollout", "restart", "deployment/mail")
         cluster.rolled_out("plain", "deployment/mail")
-        self.now("without the controller, running pods go on", cluster.get("web", "api/"), "api-")
+        self.now("without the controller, running pods go on", cluster.python("web", calls), "{'api-'}")
         self.soon("a new pod of the mesh waits", lambda: cluster.events("shop"), "weft-controller has not reported this pod")
         cluster.kubectl("weft", "scale", "deployment/weft-controller", "--replicas=2")
         cluster.rolled_out("shop", "deployment/api")

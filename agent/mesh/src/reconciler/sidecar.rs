@@ -114,6 +114,18 @@ impl MeshReconciler {
         self.add_other_clusters(&mut plan, seen);
         self.apply_local_rules(&mut plan, &mut problems);
         self.add_container(&mut plan, &mut problems);
+        // The pod has ended during this round. Its proxy must not listen in the node's network instead.
+        if plan.container.is_none()
+            && service.meta.contains_key(weft_pod_records::POD_META)
+            && self.local.registration(&plan.id).is_none()
+        {
+            plan = ServicePlan {
+                id: plan.id,
+                name: plan.name,
+                leaf: plan.leaf,
+                ..ServicePlan::default()
+            };
+        }
         if let Some(inbound) = &mut plan.inbound {
             inbound.ports = proxy::named_ports(registration, ports);
             let keys = (&*self.state.requests.token_keys, &self.key_fetcher);

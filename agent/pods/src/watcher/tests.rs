@@ -495,3 +495,21 @@ async fn a_pod_whose_record_a_restore_has_removed_is_not_late() {
     node.set_pod(Some(running())).await;
     assert!(!node.is_late().await);
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_network_of_a_deleted_pod_stays_until_its_proxy_has_closed() {
+    use oneshot::error::TryRecvError;
+    let node = WatchedNode::with_held_pod().await;
+    node.change(|facts| facts.namespace = Some("a")).await;
+    sleep(LIST_INTERVAL).await;
+    std::fs::remove_file(node.dir.path().join(SANDBOXES).join(UID)).unwrap();
+    let (answer, mut answered) = oneshot::channel();
+    let uid = String::new();
+    node.plugin.try_send(PluginRequest { uid, answer }).unwrap();
+    sleep(MOMENT / 4).await;
+    assert!(!node.has_proxies());
+    assert_eq!(answered.try_recv(), Err(TryRecvError::Empty));
+    node.fake.facts.lock().lacks_proxy = true;
+    sleep(MOMENT / 4).await;
+    assert_eq!(answered.try_recv(), Err(TryRecvError::Closed));
+}
