@@ -193,7 +193,10 @@ impl ClusterPlanner<'_> {
             self.plan.warn(&object, ("NotCaptured", why.to_owned()));
             return None;
         }
-        self.settings.mesh_namespaces.insert(namespace.name.clone());
+        // New pods in these namespaces wait for the controller. A pod that is ending is no reason for that.
+        if pod.metadata.deletion_timestamp.is_none() {
+            self.settings.mesh_namespaces.insert(namespace.name.clone());
+        }
         let ignored = annotations::without_effect(&pod.metadata);
         if !ignored.is_empty() {
             self.plan.warn(

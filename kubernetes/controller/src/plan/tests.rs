@@ -250,6 +250,20 @@ fn bad_input_closes_only_its_own_pod() {
 }
 
 #[test]
+fn a_terminating_pod_does_not_make_its_namespace_wait() {
+    for (deleted, waits) in [(None, true), (Some("2027-01-01T00:00:00Z"), false)] {
+        let mut cluster = TestCluster::new();
+        cluster.pod(
+            "plain/a",
+            "a",
+            json!({"labels": {"weft/mesh": "enabled"}, "deletionTimestamp": deleted}),
+        );
+        let settings = &cluster.plan().keys[&ClusterKeys("kubernetes").settings()];
+        assert_eq!(settings.contains("plain"), waits);
+    }
+}
+
+#[test]
 fn some_pods_stay_outside() {
     let mut cluster = TestCluster::new();
     cluster.pod("plain/a", "a", json!({}));
