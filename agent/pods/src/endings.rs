@@ -45,7 +45,13 @@ impl PodEndings {
             .values()
             .map(|sandbox| sandbox.namespace.clone())
             .collect();
-        let gone = &self.running - &running;
+        let mut gone = &self.running - &running;
+        gone.extend(
+            self.requests
+                .iter()
+                .map(|request| PathBuf::from(&request.uid)),
+        );
+        self.requests.retain(|request| !request.answer.is_closed());
         self.running = running;
         self.closing.retain(|pod| now < pod.since + CLOSING_MAX);
         for namespace in &gone {

@@ -208,7 +208,8 @@ impl PodWatcher {
     }
 
     fn note_request(&mut self, request: PluginRequest) {
-        if request.uid.is_empty() {
+        // For a deletion, the plugin sends the path of the network namespace, or nothing.
+        if request.uid.is_empty() || request.uid.starts_with('/') {
             self.endings.requests.push(request);
         } else {
             let since = self.config.clock.monotonic();

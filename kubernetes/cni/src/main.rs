@@ -146,11 +146,7 @@ impl PluginCall {
         let addresses = self.config.addresses();
         let sandbox = PodSandbox {
             id: self.sandbox.clone(),
-            // Runtimes name it by the link /var/run.
-            namespace: self
-                .namespace
-                .strip_prefix("/var")
-                .map_or_else(|_| self.namespace.clone(), |rest| Path::new("/").join(rest)),
+            namespace: self.namespace_path(),
             address: addresses.iter().copied().find(std::net::IpAddr::is_ipv4),
             addresses,
         };
@@ -175,6 +171,13 @@ impl PluginCall {
         }
     }
 
+    /// Runtimes name it by the link /var/run.
+    fn namespace_path(&self) -> PathBuf {
+        self.namespace
+            .strip_prefix("/var")
+            .map_or_else(|_| self.namespace.clone(), |rest| Path::new("/").join(rest))
+    }
+
     fn delete(&self) {
         let Some(file) = self.sandbox_file() else {
             return;
@@ -183,11 +186,11 @@ impl PluginCall {
             .ok()
             .and_then(|json| serde_json::from_slice::<PodSandbox>(&json).ok());
         // The pod may have a newer sandbox.
-        if noted.is_some_and(|noted| noted.id == self.sandbox) && std::fs::remove_file(file).is_ok()
-        {
-            // The agent answers when the pod's proxy has closed its tunnels, which needs the network.
-            let _ = self.ask_agent("", OTHER_TIMEOUT, 0);
+        if noted.is_some_and(|noted| noted.id == self.sandbox) {
+            let _ = std::fs::remove_file(file);
         }
+        // Also for a pod that is older than this plugin. The agent answers when the pod's proxy has closed its tunnels.
+        let _ = self.ask_agent(&self.namespace_path().to_string_lossy(), OTHER_TIMEOUT, 0);
     }
 }
 

@@ -499,12 +499,12 @@ async fn a_pod_whose_record_a_restore_has_removed_is_not_late() {
 #[tokio::test(start_paused = true)]
 async fn the_network_of_a_deleted_pod_stays_until_its_proxy_has_closed() {
     use oneshot::error::TryRecvError;
-    let node = WatchedNode::with_held_pod().await;
-    node.change(|facts| facts.namespace = Some("a")).await;
-    sleep(LIST_INTERVAL).await;
-    std::fs::remove_file(node.dir.path().join(SANDBOXES).join(UID)).unwrap();
+    let node = WatchedNode::new();
+    node.change(|facts| facts.namespace = Some("/a")).await;
+    node.set_pod(Some(labelled_later())).await;
+    assert!(node.has_proxies());
     let (answer, mut answered) = oneshot::channel();
-    let uid = String::new();
+    let uid = "/a".to_owned();
     node.plugin.try_send(PluginRequest { uid, answer }).unwrap();
     sleep(MOMENT / 4).await;
     assert!(!node.has_proxies());
