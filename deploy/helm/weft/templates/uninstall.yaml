@@ -104,10 +104,11 @@ template:
           - {name: cni-conf, mountPath: /host/cni/net.d}
       - name: rules
         {{- include "weft.image" . | nindent 8 }}
-        command: [/weft, capture, -release, -namespaces={{ include "weft.netnsMount" . }}]
+        # A helper that still drains would restore the rules for probes for as long as it has its socket.
+        command: [/weft, capture, -release, -socket=/run/weft-pods/helper.sock, -namespaces={{ include "weft.netnsMount" . }}]
         resources: {{ (.Values.capture).resources | default dict | toJson }}
         securityContext: {{ include "weft.elevated" (list . "SYS_ADMIN" "NET_ADMIN") }}
-        volumeMounts: [{name: netns, mountPath: {{ include "weft.netnsMount" . }}, mountPropagation: HostToContainer}]
+        volumeMounts: [{name: run, mountPath: /run/weft-pods}, {name: netns, mountPath: {{ include "weft.netnsMount" . }}, mountPropagation: HostToContainer}]
     containers:
       - name: done
         {{- include "weft.image" . | nindent 8 }}
