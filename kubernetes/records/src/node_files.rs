@@ -12,7 +12,8 @@ pub const STATE_DIR: &str = "/var/lib/weft-pods";
 pub const MESH_NAMESPACES: &str = "mesh-namespaces";
 /// In [`RUN_DIR`]: a [`PodSandbox`] for each pod, named by its uid.
 pub const SANDBOXES: &str = "sandboxes";
-/// In [`RUN_DIR`]. The plugin sends a line with a pod's uid, and gets [`MAY_START`] or a reason. An empty line only reports a change.
+/// In [`RUN_DIR`]. The plugin sends a line with a pod's uid, and gets [`MAY_START`] or a reason. For a deletion it sends
+/// the path of the network namespace, and waits until the agent closes the connection.
 pub const AGENT_SOCKET: &str = "agent.sock";
 pub const MAY_START: &str = "start";
 /// In [`RUN_DIR`]. The plugin creates it at every call, which shows the installer that the container runtime finds the plugin.
