@@ -15,23 +15,31 @@ use crate::keys::{NamePair, NameTriple};
 
 /// A fast 64-bit hash that multiplies each word to 128 bits and combines both halves.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct WordHasher(u64);
+pub(crate) struct WordHasher {
+    hash: u64,
+    /// Length of all byte strings so far.
+    bytes: usize,
+}
 
 const SEED: u64 = 0x9e37_79b9_7f4a_7c15;
 const FACTOR: u64 = 0xd6e8_feb8_6659_fd93;
 
 impl WordHasher {
     pub(crate) const fn new() -> Self {
-        Self(SEED)
+        Self {
+            hash: SEED,
+            bytes: 0,
+        }
     }
 
     pub(crate) fn word(&mut self, word: u64) {
-        let product = u128::from(self.0 ^ word) * u128::from(FACTOR);
+        let product = u128::from(self.hash ^ word) * u128::from(FACTOR);
         let [low, high] = [product as u64, (product >> 64) as u64];
-        self.0 = low ^ high ^ self.0.rotate_left(23);
+        self.hash = low ^ high ^ self.hash.rotate_left(23);
     }
 
     pub(crate) fn bytes(&mut self, bytes: &[u8]) {
+        self.bytes += bytes.len();
         self.word(bytes.len() as u64);
         let mut chunks = bytes.chunks_exact(8);
         for chunk in &mut chunks {
@@ -48,7 +56,7 @@ impl WordHasher {
     }
 
     pub(crate) const fn finish(self) -> u64 {
-        self.0
+        self.hash
     }
 }
 
@@ -144,10 +152,14 @@ digest_encoded!(
 
 /// The digest of one row, which is added to its table's sum.
 pub(crate) fn row<K: DigestContent, V: DigestContent>(key: &K, value: &V) -> u64 {
+    hash_row(key, value).finish()
+}
+
+fn hash_row<K: DigestContent, V: DigestContent>(key: &K, value: &V) -> WordHasher {
     let mut fold = WordHasher::new();
     key.digest(&mut fold);
     value.digest(&mut fold);
-    fold.finish()
+    fold
 }
 
 /// An ordered map that keeps the sum of its rows' digests. Updating the state hash costs O(1) per change, and the hash
@@ -156,6 +168,7 @@ pub(crate) fn row<K: DigestContent, V: DigestContent>(key: &K, value: &V) -> u64
 pub(crate) struct HashedTable<K, V> {
     rows: OrdMap<K, V>,
     sum: u64,
+    bytes: usize,
 }
 
 impl<K, V> std::fmt::Debug for HashedTable<K, V> {
@@ -172,16 +185,19 @@ impl<K: Ord + Clone, V: Clone> Default for HashedTable<K, V> {
         Self {
             rows: OrdMap::new(),
             sum: 0,
+            bytes: 0,
         }
     }
 }
 
 impl<K: Ord + Clone + DigestContent, V: Clone + DigestContent> HashedTable<K, V> {
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
-        self.sum = self.sum.wrapping_add(row(&key, &value));
+        let added = hash_row(&key, &value);
+        self.sum = self.sum.wrapping_add(added.finish());
+        self.bytes += added.bytes;
         let before = self.rows.insert(key.clone(), value);
         if let Some(before) = &before {
-            self.sum = self.sum.wrapping_sub(row(&key, before));
+            self.subtract(&key, before);
         }
         before
     }
@@ -191,8 +207,14 @@ impl<K: Ord + Clone + DigestContent, V: Clone + DigestContent> HashedTable<K, V>
         Q: Comparable<K> + ?Sized,
     {
         let (key, value) = self.rows.remove_with_key(key)?;
-        self.sum = self.sum.wrapping_sub(row(&key, &value));
+        self.subtract(&key, &value);
         Some(value)
+    }
+
+    fn subtract(&mut self, key: &K, value: &V) {
+        let removed = hash_row(key, value);
+        self.sum = self.sum.wrapping_sub(removed.finish());
+        self.bytes -= removed.bytes;
     }
 
     pub(crate) fn clear(&mut self) {
@@ -204,6 +226,11 @@ impl<K, V> HashedTable<K, V> {
     /// The sum of the rows' digests.
     pub(crate) fn sum(&self) -> u64 {
         self.sum
+    }
+
+    /// Size of the keys and the encoded rows.
+    pub(crate) fn encoded_bytes(&self) -> usize {
+        self.bytes
     }
 }
 

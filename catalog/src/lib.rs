@@ -73,6 +73,7 @@ pub use changed_records::change::{AclRecordChange, RecordAction, RecordChange};
 pub use changed_records::probe::RecordProbe;
 pub use hub::{HubStats, TopicWatch, WatchHub, WatchProbe};
 pub use read::destination::DestinationService;
+pub use read::instance_set::{EntryChange, InstanceId, InstanceSet, entry_changes};
 pub use read::mesh_ca::{is_own_root, without_keys as mesh_ca_without_keys};
 pub use read::txn::is_read;
 pub use read::{IndexedResult, StateReader};

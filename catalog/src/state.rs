@@ -34,6 +34,13 @@ pub(crate) struct InstanceRow {
     pub(crate) offers: Option<FoldedName>,
 }
 
+/// By identity, because every change of an instance replaces its row.
+impl PartialEq for InstanceRow {
+    fn eq(&self, other: &Self) -> bool {
+        std::ptr::eq(self, other)
+    }
+}
+
 /// The instances of one service, by (node, service id).
 pub(crate) type InstanceGroup = OrdMap<NamePair, Arc<InstanceRow>>;
 

@@ -180,6 +180,14 @@ impl ViewPair {
         }
         let (slice, watched) = ViewSlice::of(state, &self.topic, Some(&self.slice), expressions)
             .expect("a small view");
+        let (fresh, _) =
+            ViewSlice::of(state, &self.topic, None, expressions).expect("a small view");
+        assert_eq!(
+            slice.fingerprint(),
+            fresh.fingerprint(),
+            "{:?} depends on its history",
+            self.topic
+        );
         if let Some(change) = slice.change_from(&self.slice) {
             self.queued
                 .push(ViewFrame::decode(change.frame).expect("a frame"));

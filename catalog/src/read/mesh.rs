@@ -82,6 +82,13 @@ impl<'a> StateReader<'a> {
         self.answer(index, !is_in_mesh && !gateways.is_empty())
     }
 
+    /// Records the topics of [`StateReader::connect_instances`] for a folded name, and returns its index.
+    pub(super) fn note_connect(&self, service: &str) -> u64 {
+        let mut index = self.note_mesh(CONNECT_SCOPE, service);
+        self.instances_of_gateways(Kind::TerminatingGateway, service, &mut index);
+        index
+    }
+
     fn instances_of_gateways(
         &self,
         kind: Kind,
@@ -333,7 +340,7 @@ fn body(entry: Option<&Arc<ParsedConfigEntry>>) -> Option<&ConfigEntryBody> {
     entry.map(|entry| &entry.body)
 }
 
-fn health(row: &InstanceRow) -> InstanceHealth<'_> {
+pub(super) fn health(row: &InstanceRow) -> InstanceHealth<'_> {
     InstanceHealth {
         node: &row.node,
         service: &row.service,

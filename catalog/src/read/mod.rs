@@ -11,6 +11,7 @@ mod config_entry;
 mod coordinate;
 pub(crate) mod destination;
 mod imported;
+pub(crate) mod instance_set;
 mod join_token;
 pub(crate) mod kv;
 mod mesh;

@@ -7,12 +7,18 @@ use std::sync::Arc;
 
 use super::{KINDS, RowKind, ViewDigestSums, ViewFrame, fingerprint};
 use crate::config_entry::{Kind, ParsedConfigEntry};
+use crate::digest::HashedTable;
 use crate::keys::{self, FoldedName, NamePair};
 use crate::mesh::CONNECT_SCOPE;
 use crate::record::{IndexRow, IndexTable, SnapshotRecord};
 use crate::rows::StateChange;
 use crate::state::CatalogState;
 use crate::topics::{TableTopic, TouchedTopics, WatchTopic};
+
+/// Memory that a row takes beyond its encoded size: its structure, and its entries in the indexes.
+const ROW_OVERHEAD_BYTES: usize = 1 << 10;
+/// A config entry is kept as text and in parsed form.
+const CONFIG_ENTRY_FACTOR: usize = 4;
 
 /// Why a frame was refused. The view is unchanged, and must be requested again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -117,6 +123,22 @@ impl CatalogState {
             coordinates: tables.coordinates,
         };
         fingerprint(&sums, &numbers, &self.view_indexes)
+    }
+
+    /// Approximate memory of the view's rows, in bytes.
+    #[must_use]
+    pub fn view_bytes(&self) -> usize {
+        fn bytes<K, V>(table: &HashedTable<K, V>) -> usize {
+            table.encoded_bytes() + table.len() * ROW_OVERHEAD_BYTES
+        }
+        bytes(&self.nodes)
+            + bytes(&self.services)
+            + bytes(&self.checks)
+            + bytes(&self.config) * CONFIG_ENTRY_FACTOR
+            + bytes(&self.queries)
+            + bytes(&self.coordinates)
+            + bytes(&self.mesh_ca)
+            + bytes(&self.peerings.records)
     }
 
     /// Whether the view has no rows: what it is about does not exist.

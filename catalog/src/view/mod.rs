@@ -11,6 +11,7 @@
 
 mod apply_frame;
 mod frame;
+mod row;
 mod slice;
 mod topic;
 

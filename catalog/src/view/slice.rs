@@ -1,155 +1,57 @@
 //! The sending side of views: the content of a view in the full state, and its changes.
 //!
 //! Owns: which rows and indexes belong to a traced topic.
-//! Never: copies a row that did not change, except to leave out its secrets.
+//! Never: copies a row that did not change, except to leave out its secrets, or visits an instance that did not change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use imbl::OrdMap;
 use prost::Message;
 use weft_proto::schema::RecordSchema;
 use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 
 use super::frame::{RemovedViewRow, VIEW_PART_BYTES, ViewFrame};
-use super::{RowKind, ViewDigestSums, ViewTableIndexes, ViewTopic, fingerprint};
+use super::row::{ViewRow, ViewRowKey, ViewRows};
+use super::{RowKind, ViewTableIndexes, ViewTopic, fingerprint};
 use crate::config_entry::{Kind, ParsedConfigEntry};
-use crate::digest;
-use crate::keys::{FoldedName, NamePair, NamePairRef, NameTripleRef};
+use crate::keys::{self, FoldedName, NamePair, NamePairRef, NameTripleRef};
 use crate::mesh::CONNECT_SCOPE;
 use crate::prepared_query::TemplateRegexCache;
 use crate::prepared_query_token::with_hashed_token;
-use crate::record::{IndexRow, IndexTable, RecordMessage, SnapshotRecord};
-use crate::state::{CatalogState, InstanceGroup};
+use crate::read::instance_set::entry_changes;
+use crate::record::{IndexRow, IndexTable};
+use crate::state::{CatalogState, InstanceGroup, InstanceRow};
 use crate::topics::{TableTopic, TopicSet, WatchTopic};
 
 /// Maximum number of topics that the reads of one view may depend on. Larger views are refused.
 pub const VIEW_TOPICS_MAX: usize = 1_024;
-
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct ViewRowKey(RowKind, FoldedName, FoldedName);
-
-#[derive(Clone, Debug)]
-enum ViewRow {
-    Node(Arc<v1::Node>),
-    Check(Arc<v1::Check>),
-    Service(Arc<v1::Service>),
-    ConfigEntry(Arc<ParsedConfigEntry>),
-    /// With the hash of its token instead of the secret.
-    PreparedQuery(Arc<v1::PreparedQuery>),
-    Coordinate(Arc<v1::Coordinate>),
-    /// Without private keys.
-    MeshCa(Arc<v1::MeshCa>),
-    /// Without secrets.
-    Peering(Arc<v1::Peering>),
-}
-
-impl ViewRow {
-    fn is_same_row(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Node(a), Self::Node(b)) => Arc::ptr_eq(a, b),
-            (Self::Check(a), Self::Check(b)) => Arc::ptr_eq(a, b),
-            (Self::Service(a), Self::Service(b)) => Arc::ptr_eq(a, b),
-            (Self::ConfigEntry(a), Self::ConfigEntry(b)) => Arc::ptr_eq(a, b),
-            (Self::PreparedQuery(a), Self::PreparedQuery(b)) => a == b,
-            (Self::Coordinate(a), Self::Coordinate(b)) => Arc::ptr_eq(a, b),
-            (Self::MeshCa(a), Self::MeshCa(b)) => a == b,
-            (Self::Peering(a), Self::Peering(b)) => a == b,
-            _ => false,
-        }
-    }
-
-    /// Empty for rows that have none.
-    fn namespace(&self) -> &str {
-        match self {
-            Self::Check(row) => &row.namespace,
-            Self::Service(row) => &row.namespace,
-            Self::ConfigEntry(entry) => entry.namespace(),
-            _ => "",
-        }
-    }
-
-    /// The row as an agent with this schema decodes it.
-    fn known_to(&self, schema: &RecordSchema) -> Self {
-        fn known<M: prost::Message + Default>(
-            schema: &RecordSchema,
-            name: &str,
-            row: &Arc<M>,
-        ) -> Arc<M> {
-            schema
-                .reduce(name, &**row)
-                .map_or_else(|| row.clone(), Arc::new)
-        }
-        match self {
-            Self::Node(row) => Self::Node(known(schema, "Node", row)),
-            Self::Check(row) => Self::Check(known(schema, "Check", row)),
-            Self::Service(row) => Self::Service(known(schema, "Service", row)),
-            Self::PreparedQuery(row) => Self::PreparedQuery(known(schema, "PreparedQuery", row)),
-            Self::Coordinate(row) => Self::Coordinate(known(schema, "Coordinate", row)),
-            Self::MeshCa(row) => Self::MeshCa(known(schema, "MeshCa", row)),
-            Self::Peering(row) => Self::Peering(known(schema, "Peering", row)),
-            Self::ConfigEntry(entry) => {
-                // Its JSON is passed on as it is, and agents ignore keys that they do not know.
-                let row = entry
-                    .acme
-                    .as_ref()
-                    .and_then(|_| schema.reduce("ConfigEntry", &entry.row()));
-                let reduced = row.and_then(|row| ParsedConfigEntry::from_row(&row).ok());
-                Self::ConfigEntry(reduced.map_or_else(|| entry.clone(), Arc::new))
-            }
-        }
-    }
-
-    fn digest(&self, key: &ViewRowKey) -> u64 {
-        let pair = || NamePair(key.1.clone(), key.2.clone());
-        match self {
-            Self::Node(row) => digest::row(&key.1, row),
-            Self::Check(row) => digest::row(&pair(), row),
-            Self::Service(row) => digest::row(&pair(), row),
-            Self::ConfigEntry(row) => digest::row(&pair(), row),
-            Self::PreparedQuery(row) => digest::row(&key.1, row),
-            Self::Coordinate(row) => digest::row(&key.1, row),
-            Self::MeshCa(row) => digest::row(&key.1, row),
-            Self::Peering(row) => digest::row(&key.1, row),
-        }
-    }
-
-    fn record(&self, key: &ViewRowKey) -> RecordMessage {
-        let record = match self {
-            Self::Node(row) => SnapshotRecord::Node(v1::Node::clone(row)),
-            Self::Check(row) => SnapshotRecord::Check(v1::Check::clone(row)),
-            Self::Service(row) => SnapshotRecord::Service(v1::NodeService {
-                node: key.1.to_string(),
-                service: Some(v1::Service::clone(row)),
-            }),
-            Self::ConfigEntry(row) => SnapshotRecord::ConfigEntry(row.row()),
-            Self::PreparedQuery(row) => {
-                SnapshotRecord::PreparedQuery(v1::PreparedQuery::clone(row))
-            }
-            Self::Coordinate(row) => SnapshotRecord::Coordinate(v1::Coordinate::clone(row)),
-            Self::MeshCa(row) => SnapshotRecord::MeshCa(v1::MeshCa::clone(row)),
-            Self::Peering(row) => SnapshotRecord::Peering(v1::Peering::clone(row)),
-        };
-        RecordMessage {
-            record: Some(record),
-        }
-    }
-}
 
 /// The content of a view at one moment, as references into the state.
 #[derive(Clone, Debug, Default)]
 pub struct ViewSlice {
     /// The fields that the receivers know.
     schema: RecordSchema,
-    rows: BTreeMap<ViewRowKey, (ViewRow, u64)>,
-    sums: ViewDigestSums,
+    rows: ViewRows,
+    sources: ViewSources,
     numbers: ViewTableIndexes,
     reaped: u64,
     indexes: Vec<IndexRow>,
     index: u64,
     restore_epoch: u64,
     fingerprint: u64,
+}
+
+/// What holds the references to the rows of a slice. The maps grow with the fleet, so the next slice visits only their changes.
+#[derive(Clone, Debug, Default)]
+struct ViewSources {
+    groups: BTreeMap<WatchTopic, InstanceGroup>,
+    nodes: OrdMap<FoldedName, Arc<v1::Node>>,
+    services: OrdMap<NamePair, Arc<v1::Service>>,
+    coordinates: OrdMap<FoldedName, Arc<v1::Coordinate>>,
+    single_rows: Vec<ViewRowKey>,
 }
 
 /// The difference between two slices, ready to send.
@@ -165,7 +67,7 @@ pub struct ViewChange {
 
 impl ViewSlice {
     /// The view of `topic` in `state`, and the topics to watch for changes of it. With the previous slice in `before`,
-    /// the digests of unchanged rows are not computed again.
+    /// the work is proportional to the change.
     ///
     /// `None`: the view depends on more than [`VIEW_TOPICS_MAX`] topics.
     #[must_use]
@@ -201,9 +103,10 @@ impl ViewSlice {
         }
         let mut collect = ViewRowCollector {
             state,
-            before: before.map(|before| &before.rows),
+            sources: ViewSources::default(),
             slice: Self {
                 schema: schema.clone(),
+                rows: before.map(|before| before.rows.clone()).unwrap_or_default(),
                 ..Self::default()
             },
             none: FoldedName::from(""),
@@ -218,6 +121,7 @@ impl ViewSlice {
             }
             _ => collect.topics(&topics),
         }
+        collect.replace_sources(before.map_or(&ViewSources::default(), |before| &before.sources));
         Some((collect.finish(), topics))
     }
 
@@ -225,6 +129,12 @@ impl ViewSlice {
     #[must_use]
     pub const fn fingerprint(&self) -> u64 {
         self.fingerprint
+    }
+
+    /// Number of rows.
+    #[must_use]
+    pub fn row_count(&self) -> usize {
+        self.rows.by_key.len()
     }
 
     /// Index of the state that the slice was taken from.
@@ -247,22 +157,19 @@ impl ViewSlice {
         }
         let mut frame = self.frame(false);
         frame.base = before.fingerprint;
-        for (key, (row, digest)) in &self.rows {
-            if before.rows.get(key).is_none_or(|(_, was)| was != digest) {
-                frame.rows.push(row.known_to(&self.schema).record(key));
+        for change in entry_changes(&before.rows.by_key, &self.rows.by_key) {
+            let key = change.key;
+            match change.after {
+                Some(after) => frame
+                    .rows
+                    .push(after.row.known_to(&self.schema).record(key)),
+                None => frame.gone.push(RemovedViewRow {
+                    kind: key.0.into(),
+                    first: key.1.to_string(),
+                    second: key.2.to_string(),
+                }),
             }
         }
-        let gone = before
-            .rows
-            .keys()
-            .filter(|key| !self.rows.contains_key(key));
-        frame.gone = gone
-            .map(|key| RemovedViewRow {
-                kind: key.0.into(),
-                first: key.1.to_string(),
-                second: key.2.to_string(),
-            })
-            .collect();
         Some(ViewChange {
             frame: frame.encode_to_vec().into(),
             base: before.fingerprint,
@@ -276,8 +183,8 @@ impl ViewSlice {
         let mut parts = Vec::new();
         let mut frame = self.frame(true);
         let mut size = 0;
-        for (key, (row, _)) in &self.rows {
-            let record = row.known_to(&self.schema).record(key);
+        for (key, counted) in &self.rows.by_key {
+            let record = counted.row.known_to(&self.schema).record(key);
             let bytes = record.encoded_len();
             if size + bytes > VIEW_PART_BYTES && size > 0 {
                 frame.more = true;
@@ -291,6 +198,30 @@ impl ViewSlice {
         }
         parts.push(frame.encode_to_vec().into());
         parts
+    }
+
+    /// Acquires the rows of the entries that are new in a source, and releases those of the entries that it has lost.
+    fn follow<K: Ord, V: PartialEq, Rows: IntoIterator<Item = (ViewRowKey, ViewRow)>>(
+        &mut self,
+        before: &OrdMap<K, V>,
+        now: &OrdMap<K, V>,
+        rows_of: impl Fn(&K, &V) -> Rows,
+    ) {
+        for change in entry_changes(before, now) {
+            let [released, acquired] = [change.before, change.after].map(|entry| {
+                let rows = entry
+                    .into_iter()
+                    .flat_map(|entry| rows_of(change.key, entry));
+                rows.filter(|(_, row)| self.schema.has_namespace(row.namespace()))
+            });
+            // In this order, rows that stay keep their digests.
+            for (key, row) in acquired {
+                self.rows.acquire(key, row, &self.schema);
+            }
+            for (key, _) in released {
+                self.rows.release(&key);
+            }
+        }
     }
 
     fn frame(&self, whole: bool) -> ViewFrame {
@@ -312,7 +243,7 @@ impl ViewSlice {
 
 struct ViewRowCollector<'a> {
     state: &'a CatalogState,
-    before: Option<&'a BTreeMap<ViewRowKey, (ViewRow, u64)>>,
+    sources: ViewSources,
     slice: ViewSlice,
     /// The empty name, used as second part of keys that have only one.
     none: FoldedName,
@@ -330,7 +261,7 @@ impl ViewRowCollector<'_> {
         match topic {
             WatchTopic::Service(name) => {
                 if let Some(group) = state.instances_by_service.get(name) {
-                    self.group(group);
+                    self.sources.groups.insert(topic.clone(), group.clone());
                 }
                 self.scope(
                     IndexTable::ServiceScope,
@@ -359,27 +290,16 @@ impl ViewRowCollector<'_> {
             }
             WatchTopic::Table(TableTopic::Nodes) => {
                 self.slice.numbers.nodes = state.scalars.tables.nodes;
-                for (name, node) in state.nodes.iter() {
-                    self.put_one(RowKind::Node, name, ViewRow::Node(node.clone()));
-                }
+                self.sources.nodes = OrdMap::clone(&state.nodes);
             }
             WatchTopic::Table(TableTopic::Services) => {
                 self.slice.numbers.services = state.scalars.tables.services;
-                for (key, service) in state.services.iter() {
-                    self.put(
-                        RowKind::Service,
-                        &key.0,
-                        &key.1,
-                        ViewRow::Service(service.clone()),
-                    );
-                    self.node(&key.0);
-                }
+                self.sources.services = OrdMap::clone(&state.services);
+                self.sources.nodes = OrdMap::clone(&state.nodes);
             }
             WatchTopic::Table(TableTopic::Coordinates) => {
                 self.slice.numbers.coordinates = state.scalars.tables.coordinates;
-                for (node, row) in state.coordinates.iter() {
-                    self.put_one(RowKind::Coordinate, node, ViewRow::Coordinate(row.clone()));
-                }
+                self.sources.coordinates = OrdMap::clone(&state.coordinates);
             }
             WatchTopic::Table(TableTopic::MeshCa) => {
                 for (key, row) in state.mesh_ca.iter() {
@@ -403,36 +323,39 @@ impl ViewRowCollector<'_> {
         }
     }
 
-    fn group(&mut self, group: &InstanceGroup) {
-        for (key, row) in group {
-            if !self.slice.schema.has_namespace(&row.service.namespace) {
-                continue;
-            }
-            self.put_one(RowKind::Node, &key.0, ViewRow::Node(row.node.clone()));
-            self.put(
-                RowKind::Service,
-                &key.0,
-                &key.1,
-                ViewRow::Service(row.service.clone()),
-            );
-            self.checks(&key.0, "");
-            self.checks(&key.0, &key.1);
+    /// Moves the references from the sources of the previous slice to the collected ones.
+    fn replace_sources(&mut self, before: &ViewSources) {
+        let (now, slice, none) = (&self.sources, &mut self.slice, &self.none);
+        let (schema, empty) = (slice.schema.clone(), InstanceGroup::new());
+        let ended = before
+            .groups
+            .keys()
+            .filter(|topic| !now.groups.contains_key(topic));
+        for topic in now.groups.keys().chain(ended) {
+            let [before, now] =
+                [before, now].map(|sources| sources.groups.get(topic).unwrap_or(&empty));
+            slice.follow(before, now, |key, row| {
+                match schema.has_namespace(&row.service.namespace) {
+                    true => instance_rows(key, row, none),
+                    false => Vec::new(),
+                }
+            });
         }
-    }
-
-    /// Adds the checks of an instance, or the node's own if `service` is empty.
-    fn checks(&mut self, node: &FoldedName, service: &str) {
-        let state = self.state;
-        for key in state
-            .checks_by_instance
-            .range(NameTripleRef(node, service, "")..)
-        {
-            if key.0 != *node || *key.1 != *service {
-                break;
-            }
-            if let Some(check) = state.checks.get(&NamePairRef(node, &key.2)) {
-                self.put(RowKind::Check, node, &key.2, ViewRow::Check(check.clone()));
-            }
+        let named = |kind, name: &FoldedName| ViewRowKey(kind, name.clone(), none.clone());
+        slice.follow(&before.nodes, &now.nodes, |name, row| {
+            [(named(RowKind::Node, name), ViewRow::Node(row.clone()))]
+        });
+        slice.follow(&before.coordinates, &now.coordinates, |name, row| {
+            [(
+                named(RowKind::Coordinate, name),
+                ViewRow::Coordinate(row.clone()),
+            )]
+        });
+        slice.follow(&before.services, &now.services, |key, row| {
+            [service_row(key, row)]
+        });
+        for key in &before.single_rows {
+            slice.rows.release(key);
         }
     }
 
@@ -470,7 +393,10 @@ impl ViewRowCollector<'_> {
         let state = self.state;
         if **what == *CONNECT_SCOPE {
             if let Some(group) = state.instances_by_mesh_service.get(service) {
-                self.group(group);
+                self.sources.groups.insert(
+                    WatchTopic::Mesh(what.clone(), service.clone()),
+                    group.clone(),
+                );
             }
             let number = state.virtual_numbers.get(service);
             self.scope(IndexTable::VirtualNumber, number, service);
@@ -560,7 +486,7 @@ impl ViewRowCollector<'_> {
     fn query(&mut self, name: &str) {
         let trace = crate::topics::ReadTrace::off();
         if let Some(query) = self.state.read(&trace).find_prepared_query(name) {
-            let id = crate::keys::name(&query.id);
+            let id = keys::name(&query.id);
             let row = ViewRow::PreparedQuery(with_hashed_token(query));
             self.put_one(RowKind::PreparedQuery, &id, row);
         }
@@ -591,27 +517,50 @@ impl ViewRowCollector<'_> {
 
     fn put(&mut self, kind: RowKind, first: &FoldedName, second: &FoldedName, row: ViewRow) {
         let key = ViewRowKey(kind, first.clone(), second.clone());
-        if self.slice.rows.contains_key(&key) || !self.slice.schema.has_namespace(row.namespace()) {
-            return;
+        if self.slice.schema.has_namespace(row.namespace()) {
+            self.sources.single_rows.push(key.clone());
+            self.slice.rows.acquire(key, row, &self.slice.schema);
         }
-        let known = self.before.and_then(|before| before.get(&key));
-        let digest = match known.filter(|(known, _)| known.is_same_row(&row)) {
-            Some((_, digest)) => *digest,
-            None => row.known_to(&self.slice.schema).digest(&key),
-        };
-        let sum = &mut self.slice.sums[kind as usize];
-        *sum = sum.wrapping_add(digest);
-        self.slice.rows.insert(key, (row, digest));
     }
 
     fn finish(self) -> ViewSlice {
         let scalars = &self.state.scalars;
         let mut slice = self.slice;
+        slice.sources = self.sources;
         slice.numbers.floor = scalars.floor;
         slice.reaped = scalars.reaped;
         slice.index = scalars.index;
         slice.restore_epoch = scalars.restore_epoch;
-        slice.fingerprint = fingerprint(&slice.sums, &slice.numbers, &slice.indexes);
+        slice.fingerprint = fingerprint(&slice.rows.sums, &slice.numbers, &slice.indexes);
         slice
     }
+}
+
+/// An instance, its node, and the checks of both.
+fn instance_rows(
+    key: &NamePair,
+    row: &InstanceRow,
+    none: &FoldedName,
+) -> Vec<(ViewRowKey, ViewRow)> {
+    let of_node = |kind, second| ViewRowKey(kind, key.0.clone(), second);
+    let checks = row.checks.iter().map(|check| {
+        (
+            of_node(RowKind::Check, keys::name(&check.id)),
+            ViewRow::Check(check.clone()),
+        )
+    });
+    let node = (
+        of_node(RowKind::Node, none.clone()),
+        ViewRow::Node(row.node.clone()),
+    );
+    checks
+        .chain([node, service_row(key, &row.service)])
+        .collect()
+}
+
+fn service_row(key: &NamePair, service: &Arc<v1::Service>) -> (ViewRowKey, ViewRow) {
+    (
+        ViewRowKey(RowKind::Service, key.0.clone(), key.1.clone()),
+        ViewRow::Service(service.clone()),
+    )
 }

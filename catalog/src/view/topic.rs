@@ -214,7 +214,7 @@ impl ViewTopic {
         match self {
             Self::Service(name) => _ = read.service_index(name),
             Self::Connect(name) => {
-                drop(read.connect_instances(name));
+                drop(read.connect_instance_set(name));
                 _ = read.service_index(name);
             }
             Self::Ingress(name) => {
@@ -239,7 +239,7 @@ impl ViewTopic {
                 // A query that cannot be rendered on the server cannot be rendered on the agent either.
                 let query = query.and_then(|query| render(query, name, expressions).ok());
                 match query {
-                    Some(query) if query.connect => drop(read.connect_instances(&query.service)),
+                    Some(query) if query.connect => drop(read.connect_instance_set(&query.service)),
                     Some(query) => _ = read.service_index(&query.service),
                     None => {}
                 }

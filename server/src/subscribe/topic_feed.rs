@@ -17,14 +17,18 @@ use weft_proto::schema::RecordSchema;
 
 use super::SubscriptionsInner;
 
-/// Maximum number of changes kept for subscribers that are behind.
-const CHANGES_MAX: usize = 128;
-/// Maximum size of these changes in bytes.
-const CHANGES_BYTES_MAX: usize = 256 << 10;
+/// Number of changes kept for subscribers that are behind. A large topic keeps more, because its whole content is costly to send.
+const CHANGES_KEPT: usize = 128;
+const ROWS_FOR_A_KEPT_CHANGE: usize = 8;
+/// Size of the kept changes on average, and in total. One change is one message, which agents limit to 16 MiB.
+const KEPT_CHANGE_BYTES: usize = 2 << 10;
+const CHANGES_BYTES_MAX: usize = 8 << 20;
 /// Time for which a topic without subscribers is kept: agents disconnect and come back.
 const IDLE_TTL: Duration = Duration::from_secs(30);
 /// The pause after a read is this many times as long as the read took, so that large topics do not occupy a core.
 const PAUSE_FACTOR: u32 = 9;
+/// The pause also covers the time that sending a change takes, so that a burst of changes reaches many agents as one.
+const PAUSE_FOR_A_SUBSCRIBER: Duration = Duration::from_micros(100);
 /// Maximum pause after a read.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
@@ -154,7 +158,10 @@ impl TopicFeed {
         let (index, epoch) = (slice.index(), slice.restore_epoch());
         let from = match has {
             SubscriberPosition::Sent(had) if had == version => return NextUpdate::Nothing,
-            SubscriberPosition::Sent(had) => now.changes.iter().position(|(to, _)| *to == had + 1),
+            SubscriberPosition::Sent(had) => now
+                .changes
+                .binary_search_by_key(&(had + 1), |(to, _)| *to)
+                .ok(),
             SubscriberPosition::Reported { epoch: of, .. } if of != epoch => None,
             SubscriberPosition::Reported { fingerprint, .. }
                 if fingerprint == slice.fingerprint() =>
@@ -238,7 +245,10 @@ impl TopicState {
     fn add_change(&mut self, version: u64, change: ViewChange) {
         self.changes_bytes += change.frame.len();
         self.changes.push_back((version, change));
-        while self.changes.len() > CHANGES_MAX || self.changes_bytes > CHANGES_BYTES_MAX {
+        let rows = self.slice.as_ref().map_or(0, |slice| slice.row_count());
+        let kept = CHANGES_KEPT.max(rows / ROWS_FOR_A_KEPT_CHANGE);
+        let kept_bytes = CHANGES_BYTES_MAX.min(kept * KEPT_CHANGE_BYTES);
+        while self.changes.len() > kept || self.changes_bytes > kept_bytes {
             let Some((_, oldest)) = self.changes.pop_front() else {
                 break;
             };
@@ -264,7 +274,10 @@ pub(super) async fn run(material: Arc<TopicFeed>, shared: Arc<SubscriptionsInner
             return retire_when_idle(&material, &shared).await;
         };
         let took = shared.clock.monotonic().saturating_sub(begun);
-        tokio::time::sleep((took * PAUSE_FACTOR).min(PAUSE_MAX)).await;
+        let subscribers =
+            u32::try_from(material.state.lock().subscribers.len()).unwrap_or(u32::MAX);
+        let pause = took * PAUSE_FACTOR + PAUSE_FOR_A_SUBSCRIBER * subscribers;
+        tokio::time::sleep(pause.min(PAUSE_MAX)).await;
         tokio::pin!(watch);
         loop {
             tokio::select! {

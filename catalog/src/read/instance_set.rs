@@ -1,0 +1,104 @@
+//! The instances of a service at one moment, for readers that follow their changes.
+//!
+//! Owns: finding the differences between two moments, in time proportional to their number.
+
+use imbl::OrdMap;
+use imbl::ordmap::DiffItem;
+
+use super::mesh::health;
+use super::{IndexedResult, StateReader};
+use crate::keys::{self, NamePair, NamePairRef};
+use crate::service_instance::InstanceHealth;
+use crate::state::InstanceGroup;
+
+/// Instances that share their memory with the state. Cheap to clone.
+#[derive(Clone, Debug, Default)]
+pub struct InstanceSet(InstanceGroup);
+
+/// Identifies an instance. Sorted by node name and service id.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InstanceId(NamePair);
+
+/// An entry of a map that was added, replaced or removed.
+#[derive(Debug)]
+pub struct EntryChange<K, V> {
+    pub key: K,
+    /// `None`: it was added.
+    pub before: Option<V>,
+    /// `None`: it was removed.
+    pub after: Option<V>,
+}
+
+/// The differences between two maps. If one was derived from the other, their shared parts are skipped.
+pub fn entry_changes<'a, K: Ord, V: PartialEq>(
+    before: &'a OrdMap<K, V>,
+    after: &'a OrdMap<K, V>,
+) -> impl Iterator<Item = EntryChange<&'a K, &'a V>> {
+    before.diff(after).map(|item| {
+        let (key, before, after) = match item {
+            DiffItem::Add(key, value) => (key, None, Some(value)),
+            DiffItem::Update { old, new } => (new.0, Some(old.1), Some(new.1)),
+            DiffItem::Remove(key, value) => (key, Some(value), None),
+        };
+        EntryChange { key, before, after }
+    })
+}
+
+impl InstanceId {
+    /// Folded name of its node.
+    #[must_use]
+    pub fn node(&self) -> &str {
+        &self.0.0
+    }
+}
+
+impl InstanceSet {
+    /// The instances that may differ from those of `before`.
+    pub fn changes_since<'a>(
+        &'a self,
+        before: &'a Self,
+    ) -> impl Iterator<Item = EntryChange<InstanceId, InstanceHealth<'a>>> {
+        entry_changes(&before.0, &self.0).map(|change| EntryChange {
+            key: InstanceId(change.key.clone()),
+            before: change.before.map(|row| health(row)),
+            after: change.after.map(|row| health(row)),
+        })
+    }
+
+    /// The instances on one node, sorted by id.
+    pub fn on_node<'a>(
+        &'a self,
+        node: &str,
+    ) -> impl Iterator<Item = (InstanceId, InstanceHealth<'a>)> + use<'a> {
+        let node = keys::name(node);
+        let rows = self.0.range(NamePairRef(&node, "")..);
+        rows.take_while(move |(key, _)| key.0 == node)
+            .map(|(key, row)| (InstanceId(key.clone()), health(row)))
+    }
+}
+
+impl StateReader<'_> {
+    /// The instances of [`StateReader::health_service`], with the same scope.
+    #[must_use]
+    pub fn service_instance_set(&self, name: &str) -> IndexedResult<InstanceSet> {
+        let group = self
+            .state
+            .instances_by_service
+            .get(keys::fold(name).as_ref());
+        self.answer(
+            self.note_service(name),
+            InstanceSet(group.cloned().unwrap_or_default()),
+        )
+    }
+
+    /// The instances of [`StateReader::connect_instances`] without terminating gateways, with the same scope.
+    #[must_use]
+    pub fn connect_instance_set(&self, service: &str) -> IndexedResult<InstanceSet> {
+        let service = keys::fold(service);
+        let group = self.state.instances_by_mesh_service.get(service.as_ref());
+        self.answer(
+            self.note_connect(&service),
+            InstanceSet(group.cloned().unwrap_or_default()),
+        )
+    }
+}
