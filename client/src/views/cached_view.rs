@@ -3,7 +3,7 @@
 //! Owns: a view's content, age and last use. Never: decides which views are removed.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
@@ -29,7 +29,6 @@ pub(super) struct CachedView {
     /// When it last matched the servers' state. While it is live, the time of the last server contact counts instead.
     as_of: AtomicI64,
     last_used: AtomicI64,
-    bytes: AtomicUsize,
     refused: Mutex<Option<ViewUnavailable>>,
     /// Notified when the view becomes available or is refused.
     notify: Notify,
@@ -44,7 +43,6 @@ impl CachedView {
             live: AtomicBool::new(false),
             as_of: AtomicI64::new(NEVER),
             last_used: AtomicI64::new(now),
-            bytes: AtomicUsize::new(VIEW_BYTES),
             refused: Mutex::default(),
             notify: Notify::new(),
         }
@@ -56,12 +54,10 @@ impl CachedView {
         topic: ViewTopic,
         state: CatalogState,
         as_of: i64,
-        bytes: usize,
         now: i64,
     ) -> Self {
         let view = Self::unknown(id, topic, now);
         view.as_of.store(as_of, Ordering::Relaxed);
-        view.bytes.store(VIEW_BYTES + bytes, Ordering::Relaxed);
         view.state.store(Some(Arc::new(state)));
         view
     }
@@ -70,15 +66,10 @@ impl CachedView {
         self.state.load_full()
     }
 
-    /// Replaces the content by what the current stream has sent. `bytes`: size of the frame, if that held the complete
-    /// content.
-    pub(super) fn replace_content(&self, state: Arc<CatalogState>, bytes: Option<usize>) {
+    /// Replaces the content by what the current stream has sent.
+    pub(super) fn replace_content(&self, state: Arc<CatalogState>) {
         // Before the content, or a reader in between would take a first content for infinitely old.
         self.live.store(true, Ordering::SeqCst);
-        if let Some(bytes) = bytes {
-            // Decoded and with its indexes, the content takes about four times its encoded size.
-            self.bytes.store(VIEW_BYTES + bytes * 4, Ordering::Relaxed);
-        }
         self.state.store(Some(state));
         self.mark_live();
     }
@@ -154,7 +145,12 @@ impl CachedView {
     }
 
     pub(super) fn bytes(&self) -> usize {
-        self.bytes.load(Ordering::Relaxed)
+        VIEW_BYTES
+            + self
+                .state
+                .load()
+                .as_ref()
+                .map_or(0, |state| state.view_bytes())
     }
 
     pub(super) fn has_rows(&self) -> bool {

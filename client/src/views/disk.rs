@@ -1,50 +1,41 @@
 //! Stores views on disk, one file each, so that an agent that restarts without servers can answer as before.
 //!
-//! Owns: the file format, and when files are written: some time after a change, several together.
+//! Owns: when files are written: changes are appended after a short delay, until they outweigh half of the content.
 //! Never: syncs a file to disk. A file damaged by a power failure is detected by its digest, removed, and fetched from
 //! the servers again (ADR 16).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::io::{self, Write as _};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use bytes::Bytes;
 use parking_lot::Mutex;
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use weft_base::durable_file::write_unsynced;
 use weft_catalog::CatalogState;
-use weft_catalog::view::{ViewFrame, ViewTopic};
+use weft_catalog::view::ViewTopic;
 use weft_proto::ids::UnixMillis;
-use weft_proto::v1;
 
 use super::CatalogViewsInner;
-use super::ViewsConfig;
 use super::cached_view::{CachedView, ServerContact};
+use super::{ViewsConfig, view_file};
 
-const MAGIC: &[u8; 8] = b"weftvw1\n";
-const DIGEST_BYTES: usize = 32;
 /// Name of the file with the time of the last contact to the servers.
 const CONTACT: &str = "contact";
 /// Delay between a change and writing it, so that several changes are written together.
 const WRITE_AFTER: Duration = Duration::from_secs(2);
 /// Minimum time between two writes of the last contact's time, except at the end.
 const CONTACT_EVERY: Duration = Duration::from_secs(60);
-
-/// Content of a view's file.
-#[derive(Clone, PartialEq, prost::Message)]
-struct StoredView {
-    #[prost(message, optional, tag = "1")]
-    topic: Option<v1::ViewTopic>,
-    #[prost(message, optional, tag = "2")]
-    frame: Option<ViewFrame>,
-    /// Unix milliseconds at which the view last matched the servers' state.
-    #[prost(uint64, tag = "3")]
-    as_of_millis: u64,
-}
+/// Size up to which the changes in the file of a small view may grow.
+const APPENDED_BYTES_MIN: usize = 64 << 10;
+/// Maximum size of the changes of a view that wait for a slow disk. Beyond it, the whole content is written instead.
+const PENDING_BYTES_MAX: usize = 1 << 20;
 
 /// Content of the contact file: the cluster and the time of the last contact.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
@@ -62,15 +53,16 @@ struct StoredContact {
 #[derive(Default)]
 pub(super) struct LoadedViews {
     pub(super) cluster_id: String,
-    /// Topic, content, time when it was current (monotonic milliseconds; negative if before the start), and size in
-    /// memory in bytes.
-    pub(super) views: Vec<(ViewTopic, CatalogState, i64, usize)>,
+    /// Topic, content, and the time when it was current (monotonic milliseconds; negative if before the start).
+    pub(super) views: Vec<(ViewTopic, CatalogState, i64)>,
 }
 
 /// The views' directory, and the changes that are still to be written.
 pub(super) struct ViewStore {
     dir: PathBuf,
     work: Mutex<PendingViewWrites>,
+    /// The files that have all changes up to the pending ones, by name.
+    files: Mutex<BTreeMap<String, ViewFileSize>>,
     changed: Notify,
     damaged: Mutex<u64>,
 }
@@ -78,8 +70,22 @@ pub(super) struct ViewStore {
 #[derive(Default)]
 struct PendingViewWrites {
     /// By file name.
-    write: BTreeMap<String, Weak<CachedView>>,
+    write: BTreeMap<String, PendingViewWrite>,
     remove: BTreeSet<String>,
+}
+
+struct PendingViewWrite {
+    view: Weak<CachedView>,
+    /// The content after the changes. That of the view may be newer by the time they are written.
+    state: Arc<CatalogState>,
+    /// Encoded frames; `None`: the whole content is written.
+    changes: Option<Vec<Bytes>>,
+    changes_bytes: usize,
+}
+
+struct ViewFileSize {
+    content_bytes: usize,
+    appended_bytes: usize,
 }
 
 impl ViewStore {
@@ -87,6 +93,7 @@ impl ViewStore {
         Self {
             dir,
             work: Mutex::default(),
+            files: Mutex::default(),
             changed: Notify::new(),
             damaged: Mutex::default(),
         }
@@ -94,8 +101,9 @@ impl ViewStore {
 
     /// Loads all views that can be read, and removes the files of the others.
     pub(super) fn load(&self, config: &ViewsConfig, wall: UnixMillis, now: i64) -> LoadedViews {
+        let contact = fs::read(self.dir.join(CONTACT)).unwrap_or_default();
         let contact =
-            read(&self.dir.join(CONTACT)).and_then(|body| StoredContact::decode(&body[..]).ok());
+            view_file::verified(&contact).and_then(|body| StoredContact::decode(body).ok());
         let contact = contact.unwrap_or_default();
         if ![&contact.cluster_id, &config.cluster_id]
             .iter()
@@ -121,16 +129,23 @@ impl ViewStore {
             if path.extension().is_none_or(|extension| extension != "view") {
                 continue;
             }
-            match restored(&path) {
-                Some((topic, state, as_of, bytes)) if found.views.len() < config.max => {
-                    let was_current = !contact.behind.contains(&file);
-                    let at = if was_current {
-                        as_of.max(contact.at_millis)
-                    } else {
-                        as_of
+            let bytes = fs::read(&path).unwrap_or_default();
+            match view_file::decode(&bytes) {
+                Some(view) if found.views.len() < config.max => {
+                    let at = match view.is_torn || contact.behind.contains(&file) {
+                        true => view.as_of_millis,
+                        false => view.as_of_millis.max(contact.at_millis),
                     };
-                    let as_of = now.saturating_sub(age(at));
-                    found.views.push((topic, state, as_of, bytes));
+                    if !view.is_torn {
+                        let size = ViewFileSize {
+                            content_bytes: view.content_bytes,
+                            appended_bytes: bytes.len() - view.content_bytes,
+                        };
+                        self.files.lock().insert(file, size);
+                    }
+                    found
+                        .views
+                        .push((view.topic, view.state, now.saturating_sub(age(at))));
                 }
                 other => {
                     if other.is_none() {
@@ -144,11 +159,30 @@ impl ViewStore {
         found
     }
 
-    pub(super) fn changed(&self, view: &Arc<CachedView>) {
+    /// Notes the new content of a view. `change`: the encoded frame that leads there from the previous one.
+    pub(super) fn changed(
+        &self,
+        view: &Arc<CachedView>,
+        state: Arc<CatalogState>,
+        change: Option<Bytes>,
+    ) {
         let mut work = self.work.lock();
         let file = file_of(&view.topic);
         work.remove.remove(&file);
-        work.write.insert(file, Arc::downgrade(view));
+        let pending = work.write.entry(file).or_insert_with(|| PendingViewWrite {
+            view: Weak::new(),
+            state: state.clone(),
+            changes: Some(Vec::new()),
+            changes_bytes: 0,
+        });
+        (pending.view, pending.state) = (Arc::downgrade(view), state);
+        pending.changes_bytes += change.as_ref().map_or(0, Bytes::len);
+        match (&mut pending.changes, change) {
+            (Some(changes), Some(change)) if pending.changes_bytes <= PENDING_BYTES_MAX => {
+                changes.push(change)
+            }
+            _ => pending.changes = None,
+        }
         drop(work);
         self.changed.notify_one();
     }
@@ -162,40 +196,92 @@ impl ViewStore {
         self.changed.notify_one();
     }
 
+    /// Has all files with changes written whole, which is faster to load and which earlier versions can read.
+    fn compact(&self, inner: &CatalogViewsInner) {
+        for view in inner.all() {
+            let file = file_of(&view.topic);
+            let is_compact = self
+                .files
+                .lock()
+                .get(&file)
+                .is_some_and(|size| size.appended_bytes == 0);
+            let is_pending = self.work.lock().write.contains_key(&file);
+            if let Some(state) = view.state().filter(|_| is_pending || !is_compact) {
+                self.changed(&view, state, None);
+            }
+        }
+    }
+
     /// Writes the pending changes. Returns the first error, but tries all files.
     fn write(&self, inner: &CatalogViewsInner) -> io::Result<()> {
         let work = std::mem::take(&mut *self.work.lock());
-        let mut result = fs::create_dir_all(&self.dir);
+        let mut files = self.files.lock();
         for file in work.remove {
+            files.remove(&file);
             // Ignore an error: the file may never have been written.
             let _ = fs::remove_file(self.dir.join(file));
         }
-        for (file, view) in work.write {
-            let Some((view, state)) = view.upgrade().and_then(|view| {
-                let state = view.state()?;
-                Some((view, state))
-            }) else {
+        let mut result = Ok(());
+        for (file, pending) in work.write {
+            let size = files.remove(&file);
+            let Some(view) = pending.view.upgrade() else {
                 continue;
             };
-            let kept = StoredView {
-                topic: Some(view.topic.to_wire()),
-                frame: Some(state.view_frame()),
-                as_of_millis: wall_of(inner, view.as_of(&inner.contact)),
-            };
-            result = result.and(write(&self.dir.join(file), &kept.encode_to_vec()));
+            let as_of = wall_of(inner, view.as_of(&inner.contact));
+            let appended = size.zip(pending.changes).and_then(|(size, changes)| {
+                self.append(&file, size, &view_file::encode_changes(changes, as_of))
+            });
+            match appended.map_or_else(
+                || {
+                    self.replace(
+                        &file,
+                        &view_file::encode_content(&view.topic, &pending.state, as_of),
+                    )
+                },
+                Ok,
+            ) {
+                Ok(size) => _ = files.insert(file, size),
+                Err(error) => result = result.and(Err(error)),
+            }
         }
         result
     }
 
+    /// `None`: the file must be replaced, because it has too many changes or appending has failed.
+    fn append(&self, file: &str, mut size: ViewFileSize, changes: &[u8]) -> Option<ViewFileSize> {
+        size.appended_bytes += changes.len();
+        if size.appended_bytes > APPENDED_BYTES_MIN.max(size.content_bytes / 2) {
+            return None;
+        }
+        let mut file = fs::File::options()
+            .append(true)
+            .open(self.dir.join(file))
+            .ok()?;
+        file.write_all(changes).ok().map(|()| size)
+    }
+
+    fn replace(&self, file: &str, content: &[u8]) -> io::Result<ViewFileSize> {
+        fs::create_dir_all(&self.dir)?;
+        write_unsynced(&self.dir.join(file), content)?;
+        Ok(ViewFileSize {
+            content_bytes: content.len(),
+            appended_bytes: 0,
+        })
+    }
+
     fn write_contact(&self, inner: &CatalogViewsInner, contact: &ServerContact) -> io::Result<()> {
-        let behind = inner.all().into_iter().filter(|view| !view.is_live());
+        let files = self.files.lock();
+        let behind = inner
+            .all()
+            .into_iter()
+            .filter(|view| !view.is_live() || !files.contains_key(&file_of(&view.topic)));
         let stored = StoredContact {
             cluster_id: contact.frontier().0,
             at_millis: wall_of(inner, contact.last_contact()),
             behind: behind.map(|view| file_of(&view.topic)).collect(),
         };
-        fs::create_dir_all(&self.dir)?;
-        write(&self.dir.join(CONTACT), &stored.encode_to_vec())
+        self.replace(CONTACT, &view_file::with_digest(&stored.encode_to_vec()))
+            .map(drop)
     }
 }
 
@@ -226,6 +312,9 @@ pub(super) async fn write_changes(inner: Arc<CatalogViewsInner>, stop: Cancellat
             let Some(disk) = &writing.disk else {
                 return Ok(());
             };
+            if stopped {
+                disk.compact(&writing);
+            }
             let files = disk.write(&writing);
             match writes_contact {
                 true => files.and(disk.write_contact(&writing, &writing.contact)),
@@ -250,27 +339,4 @@ fn wall_of(inner: &CatalogViewsInner, monotonic: i64) -> u64 {
 fn file_of(topic: &ViewTopic) -> String {
     let digest = Sha256::digest(topic.to_wire().encode_to_vec());
     format!("{}.view", hex::encode(&digest[..12]))
-}
-
-fn restored(path: &Path) -> Option<(ViewTopic, CatalogState, u64, usize)> {
-    let body = read(path)?;
-    let kept = StoredView::decode(&body[..]).ok()?;
-    let topic = ViewTopic::from_wire(&kept.topic?)?;
-    let (state, _) = CatalogState::default().with_view_frame(kept.frame?).ok()?;
-    Some((topic, state, kept.as_of_millis, body.len() * 4))
-}
-
-/// The content of a file, if its digest is correct.
-fn read(path: &Path) -> Option<Vec<u8>> {
-    let bytes = fs::read(path).ok()?;
-    let rest = bytes.strip_prefix(MAGIC)?;
-    let (digest, body) = rest.split_at_checked(DIGEST_BYTES)?;
-    (Sha256::digest(body).as_slice() == digest).then(|| body.to_vec())
-}
-
-fn write(path: &Path, body: &[u8]) -> io::Result<()> {
-    let mut bytes = MAGIC.to_vec();
-    bytes.extend_from_slice(&Sha256::digest(body));
-    bytes.extend_from_slice(body);
-    weft_base::durable_file::write_unsynced(path, &bytes)
 }

@@ -19,8 +19,10 @@ mod received_demand;
 mod session;
 #[cfg(test)]
 mod tests;
+mod view_file;
 mod view_status;
 
+use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -46,6 +48,9 @@ use self::metrics::ViewMetrics;
 use self::received_demand::ReceivedDemand;
 pub use self::received_demand::ServingStream;
 pub use self::view_status::{ViewFreshness, ViewStatus};
+
+/// Among the views that were read within this time, only the size decides which one is removed for lack of memory.
+const RECENT_USE: Duration = Duration::from_hours(1);
 
 /// Settings of the views.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,7 +83,7 @@ impl Default for ViewsConfig {
             cluster_id: String::new(),
             dir: None,
             max: 4_096,
-            max_bytes: 64 << 20,
+            max_bytes: 256 << 20,
             idle_ttl: Duration::from_hours(72),
             missing_idle_ttl: Duration::from_mins(10),
             first_wait: Duration::from_secs(3),
@@ -340,9 +345,8 @@ impl CatalogViews {
         let kept = disk.load(&self.inner.config, self.inner.clock.wall(), now);
         self.inner.contact.set_cluster(kept.cluster_id);
         let mut table = self.inner.table.write();
-        for (topic, state, as_of, bytes) in kept.views {
-            let view =
-                CachedView::from_disk(self.inner.id(), topic.clone(), state, as_of, bytes, now);
+        for (topic, state, as_of) in kept.views {
+            let view = CachedView::from_disk(self.inner.id(), topic.clone(), state, as_of, now);
             table.insert(topic, Arc::new(view));
         }
         if !table.is_empty() {
@@ -381,7 +385,9 @@ impl CatalogViewsInner {
         let view = Arc::new(CachedView::unknown(self.id(), topic.clone(), now));
         let mut work = self.work.lock();
         while table.len() >= self.config.max {
-            self.evict(&mut table, &mut work, "full");
+            self.evict(&mut table, &mut work, "full", |view| {
+                (view.has_rows(), view.last_used())
+            });
         }
         table.insert(topic.clone(), view.clone());
         work.join.push(view.clone());
@@ -390,17 +396,15 @@ impl CatalogViewsInner {
         view
     }
 
-    /// Removes the least useful view: first those without rows, then the one that was used least recently.
-    fn evict(
+    /// Removes the view that is least useful.
+    fn evict<K: Ord>(
         &self,
         table: &mut HashMap<ViewTopic, Arc<CachedView>>,
         work: &mut ViewSessionTasks,
         reason: &'static str,
+        usefulness: impl Fn(&CachedView) -> K,
     ) {
-        let least = table
-            .values()
-            .min_by_key(|view| (view.has_rows(), view.last_used()))
-            .cloned();
+        let least = table.values().min_by_key(|view| usefulness(view)).cloned();
         if let Some(view) = least {
             table.remove(&view.topic);
             self.record_removal(&view, work, reason);
@@ -434,7 +438,11 @@ impl CatalogViewsInner {
         });
         let mut bytes: usize = table.values().map(|view| view.bytes()).sum();
         while bytes > self.config.max_bytes && !table.is_empty() {
-            self.evict(&mut table, &mut work, "bytes");
+            // By size too: one large view must not push out many small ones, which free nearly nothing.
+            self.evict(&mut table, &mut work, "bytes", |view| {
+                let idle = now.saturating_sub(view.last_used()).max(millis(RECENT_USE));
+                Reverse(u128::from(idle.unsigned_abs()) * view.bytes() as u128)
+            });
             bytes = table.values().map(|view| view.bytes()).sum();
         }
         if !work.leave.is_empty() {

@@ -201,8 +201,8 @@ struct ViewSession<'a> {
 /// A view within the stream.
 struct SubscribedView {
     view: Arc<CachedView>,
-    /// The parts of a complete content that have arrived so far, and their size in bytes.
-    parts: Option<(CatalogState, usize)>,
+    /// The parts of a complete content that have arrived so far.
+    parts: Option<CatalogState>,
     /// Whether the stream has sent the view's content. Changes count only after that.
     has_content: bool,
 }
@@ -438,18 +438,15 @@ impl<'a> ViewSession<'a> {
         let Some(seat) = self.views.get_mut(&id) else {
             return;
         };
-        let size = bytes.len();
-        self.inner.metrics.bytes.inc_by(size as u64);
-        let Ok(frame) = ViewFrame::decode(bytes) else {
+        self.inner.metrics.bytes.inc_by(bytes.len() as u64);
+        let Ok(frame) = ViewFrame::decode(bytes.clone()) else {
             return self.request_from_scratch(id, "a frame cannot be decoded");
         };
         let (whole, more) = (frame.whole, frame.more);
-        if let Some((taken, so_far)) = seat.parts.take().filter(|_| !whole) {
+        if let Some(taken) = seat.parts.take().filter(|_| !whole) {
             return match taken.with_view_frame(frame) {
-                Ok((taken, _)) if more => seat.parts = Some((taken, so_far + size)),
-                Ok((taken, _)) => {
-                    self.swap(id, taken, TouchedTopics::all_topics(), Some(so_far + size))
-                }
+                Ok((taken, _)) if more => seat.parts = Some(taken),
+                Ok((taken, _)) => self.swap(id, taken, TouchedTopics::all_topics(), None),
                 Err(error) => self.request_from_scratch(id, &error.to_string()),
             };
         }
@@ -460,8 +457,8 @@ impl<'a> ViewSession<'a> {
             return;
         }
         match known.unwrap_or_default().with_view_frame(frame) {
-            Ok((taken, _)) if more => seat.parts = Some((taken, size)),
-            Ok((taken, touched)) => self.swap(id, taken, touched, whole.then_some(size)),
+            Ok((taken, _)) if more => seat.parts = Some(taken),
+            Ok((taken, touched)) => self.swap(id, taken, touched, (!whole).then_some(bytes)),
             // Requesting it again at once would bring the same content.
             Err(error) if whole => self.refuse(v1::SubscribeRefused {
                 id,
@@ -473,22 +470,29 @@ impl<'a> ViewSession<'a> {
         }
     }
 
-    /// Replaces the content of a view and notifies its readers.
-    fn swap(&mut self, id: u64, state: CatalogState, touched: TouchedTopics, whole: Option<usize>) {
+    /// Replaces the content of a view and notifies its readers. `change`: the encoded frame, unless the content came whole.
+    fn swap(
+        &mut self,
+        id: u64,
+        state: CatalogState,
+        touched: TouchedTopics,
+        change: Option<Bytes>,
+    ) {
         let Some(seat) = self.views.get_mut(&id) else {
             return;
         };
         let inner = self.inner;
-        let is_reset = whole.is_some() && seat.view.state().is_some();
+        let is_reset = change.is_none() && seat.view.state().is_some();
         seat.has_content = true;
-        seat.view.replace_content(Arc::new(state), whole);
+        let state = Arc::new(state);
+        seat.view.replace_content(state.clone());
         inner.hub.publish(&touched);
         inner.metrics.changes.inc();
         if is_reset {
             inner.metrics.resets.inc();
         }
         if let Some(disk) = &inner.disk {
-            disk.changed(&seat.view);
+            disk.changed(&seat.view, state, change);
         }
     }
 

@@ -15,6 +15,8 @@ use weft_proto::v1::subscribe_request::Request;
 
 use super::*;
 
+mod large_services;
+
 /// A clock that the test sets.
 #[derive(Default)]
 struct ManualClock(AtomicI64);
@@ -102,6 +104,10 @@ impl World {
     }
 
     fn register(&mut self, node: &str, service: &str) {
+        self.register_with_checks(node, service, Vec::new());
+    }
+
+    fn register_with_checks(&mut self, node: &str, service: &str, checks: Vec<v1::Check>) {
         self.index += 1;
         let command = Command::Register(v1::Register {
             node: Some(v1::Node {
@@ -114,6 +120,7 @@ impl World {
                 name: service.into(),
                 ..v1::Service::default()
             }),
+            checks,
             ..v1::Register::default()
         });
         let stamped = v1::Stamped {
