@@ -136,6 +136,14 @@ pub struct Endpoint {
 }
 
 impl Endpoint {
+    /// Sorts endpoints as their plans are sorted.
+    pub(crate) fn sort_key(&self) -> (Option<&str>, &SocketAddr) {
+        (
+            self.behind.as_ref().map(|hop| &*hop.instance),
+            &self.address,
+        )
+    }
+
     /// Distance from a hash value; the nearest endpoint is chosen (weighted rendezvous hashing).
     fn distance(&self, number: u64) -> f64 {
         if let Some(hop) = &self.behind {
@@ -266,6 +274,8 @@ impl Drop for ActiveConnection {
 #[derive(Clone, Debug)]
 pub struct EndpointBalancer {
     endpoints: Vec<Endpoint>,
+    /// Indexes of the endpoints, by [`Endpoint::sort_key`].
+    sorted: Vec<usize>,
     /// Cumulative weights.
     weights: Vec<u64>,
     policy: BalancingPolicy,
@@ -296,7 +306,10 @@ impl EndpointBalancer {
             sum += u64::from(endpoint.weight);
             sum
         });
+        let mut sorted: Vec<_> = (0..endpoints.len()).collect();
+        sorted.sort_unstable_by_key(|at| endpoints[*at].sort_key());
         Self {
+            sorted,
             weights: weights.collect(),
             endpoints,
             policy,
@@ -318,6 +331,14 @@ impl EndpointBalancer {
     #[must_use]
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.endpoints
+    }
+
+    pub(crate) fn find(&self, key: &EndpointKey) -> Option<&Endpoint> {
+        let key = (key.instance.as_deref(), &key.address);
+        let found = self
+            .sorted
+            .binary_search_by_key(&key, |at| self.endpoints[*at].sort_key());
+        found.ok().map(|found| &self.endpoints[self.sorted[found]])
     }
 
     pub(crate) const fn policy(&self) -> BalancingPolicy {

@@ -389,7 +389,16 @@ impl DataPlane {
             let was = running.get(&wanted.name);
             outbounds.push(match was.filter(|(plan, _)| *plan == wanted) {
                 Some((_, outbound)) => Arc::clone(outbound),
-                None => Arc::new(self.outbound(plan, wanted, &mut proof, (gate, of_services))?),
+                None => {
+                    let before = was.map_or(&[][..], |(_, outbound)| &outbound.branches);
+                    Arc::new(self.outbound(
+                        plan,
+                        wanted,
+                        &mut proof,
+                        (gate, of_services),
+                        before,
+                    )?)
+                }
             });
         }
         let (gateway_ports, gateway) = self.gateway(plan, &outbounds, before)?;
@@ -501,13 +510,15 @@ impl DataPlane {
         plan: &UpstreamPlan,
         proof: &mut PreparedIdentity,
         (gate, of_services): (ConcurrencyLimit, HashMap<Arc<str>, ConcurrencyLimit>),
+        before: &[UpstreamBranch],
     ) -> Result<OutboundListener, SnapshotFault> {
         let branches = plan.branches.iter();
-        let branches = branches.map(|branch| {
+        let branches = branches.enumerate().map(|(at, branch)| {
+            let before = before.get(at).map_or(&[][..], |was| &was.targets);
             let key = gateway::service_gate_key(plan, branch);
             Ok::<_, SnapshotFault>(UpstreamBranch {
                 gate: key.and_then(|key| of_services.get(&key).cloned()),
-                ..self.branch(service, branch, proof)?
+                ..self.branch(service, branch, proof, before)?
             })
         });
         Ok(OutboundListener {
@@ -534,9 +545,10 @@ impl DataPlane {
         service: &ServicePlan,
         plan: &BranchPlan,
         proof: &mut PreparedIdentity,
+        before: &[UpstreamTarget],
     ) -> Result<UpstreamBranch, SnapshotFault> {
-        let targets = plan.targets.iter().map(|target| {
-            let target = self.target(service, target, proof)?;
+        let targets = plan.targets.iter().enumerate().map(|(at, target)| {
+            let target = self.target(service, target, proof, before.get(at))?;
             Ok::<_, SnapshotFault>(UpstreamTarget {
                 balancer: target.balancer.with_slow_start(plan.slow_start),
                 ..target
@@ -559,6 +571,7 @@ impl DataPlane {
         service: &ServicePlan,
         plan: &TargetPlan,
         proof: &mut PreparedIdentity,
+        before: Option<&UpstreamTarget>,
     ) -> Result<UpstreamTarget, SnapshotFault> {
         if let Some(port) = plan.port.as_ref()
             && port.len() > PORT_BYTES_MAX
@@ -596,14 +609,18 @@ impl DataPlane {
                 client
             }
         };
-        let endpoints = plan.endpoints.iter();
-        let endpoints = endpoints.map(|endpoint| self.endpoints.endpoint(plan, endpoint));
+        let before = before.filter(|was| {
+            was.server_name == server_name && was.port.as_deref() == plan.port.as_deref()
+        });
+        let endpoints = self
+            .endpoints
+            .endpoints(plan, before.map_or(&[], |was| was.balancer.endpoints()));
         Ok(UpstreamTarget {
             service: plan.service.clone(),
             port: plan.port.as_deref().map(Arc::from),
             server_name,
             client,
-            balancer: EndpointBalancer::new(endpoints.collect(), plan.policy, plan.outlier),
+            balancer: EndpointBalancer::new(endpoints, plan.policy, plan.outlier),
             is_outside_mesh: plan.is_outside_mesh,
             peer: plan.peer.clone(),
         })

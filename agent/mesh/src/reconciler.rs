@@ -222,6 +222,7 @@ impl MeshReconciler {
             inputs: CatalogInputReader {
                 catalog: CatalogReader::new(deps.backend, deps.views, deps.datacenters),
                 pods: PodRoutes::default(),
+                instances: Default::default(),
                 config,
             },
             key_fetcher: KeyFetcher {
@@ -426,6 +427,7 @@ impl MeshReconciler {
         };
         made.leaves_expire_at = self.leaf_expiry_times(made.plans());
         requests.token_keys.end_round();
+        self.inputs.instances.end_round();
         let topics = self.inputs.catalog.take_topics();
         self.topics_moved = topics != self.topics;
         self.topics = topics;

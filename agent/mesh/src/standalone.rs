@@ -322,7 +322,7 @@ impl StandaloneProxy {
         let rows: Vec<InstanceHealth<'_>> = records.iter().map(InstanceRecord::row).collect();
         let found = proxy::endpoints(&whole_service(upstream), &rows, ("", &|_| false));
         let found = KnownEndpoints {
-            endpoints: found,
+            endpoints: found.into_iter().collect(),
             is_outside_mesh: !rows.is_empty() && rows.iter().all(proxy::is_gateway),
             ..KnownEndpoints::default()
         };

@@ -104,7 +104,7 @@ fn upstream_chain(
 /// All clusters have the same instances. The label of each is its port.
 pub(crate) fn known_endpoints(target: &DiscoveryTarget) -> KnownEndpoints {
     let mut known = KnownEndpoints {
-        endpoints: endpoints(target),
+        endpoints: endpoints(target).into_iter().collect(),
         ..KnownEndpoints::default()
     };
     if target.place == ClusterPlace::Local {

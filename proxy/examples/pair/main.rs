@@ -141,13 +141,14 @@ fn endpoint_branch(service: &str, endpoint: SocketAddr) -> BranchPlan {
             // tunnels of each caller.
             server_name: "db.default.dc1.internal.mesh".to_owned(),
             expected: vec![spiffe("db")],
-            endpoints: vec![EndpointPlan {
+            endpoints: EndpointPlan {
                 address: endpoint,
                 weight: 1,
                 local_proxy_id: None,
                 instance: None,
                 is_plaintext: false,
-            }],
+            }
+            .into(),
             policy: BalancingPolicy::LeastLoad,
             outlier: OutlierDetection::default(),
             is_outside_mesh: false,

@@ -109,10 +109,9 @@ impl PassthroughGateway {
 impl PassthroughRoute {
     /// The endpoints keep the load and failures that they had in `before`.
     fn new(gateway: &str, plan: &PassthroughRoutePlan, before: Option<&Self>) -> Self {
-        let known = before.map_or(&[][..], |before| before.targets.balancer.endpoints());
         let endpoints = plan.endpoints.iter().map(|endpoint| {
-            let mut known = known.iter();
-            let known = known.find(|known| known.address == endpoint.address);
+            let known =
+                before.and_then(|before| before.targets.balancer.find(&endpoint.address.into()));
             Endpoint {
                 address: endpoint.address,
                 weight: endpoint.weight,
@@ -124,7 +123,6 @@ impl PassthroughRoute {
         });
         let (policy, outlier) = (BalancingPolicy::default(), OutlierDetection::default());
         let instances = plan.endpoints.iter();
-        let instances = instances.filter(|endpoint| !endpoint.instance.is_empty());
         Self {
             destination: plan.destination.clone(),
             targets: ExternalService {
@@ -138,7 +136,7 @@ impl PassthroughRoute {
                 rewrites_host: false,
             },
             instances: instances
-                .map(|endpoint| (endpoint.instance.clone(), endpoint.address))
+                .filter_map(|endpoint| Some((endpoint.instance.clone()?, endpoint.address)))
                 .collect(),
             plan: plan.clone(),
             reported_millis: AtomicU64::new(0),
@@ -149,8 +147,7 @@ impl PassthroughRoute {
     #[must_use]
     pub fn instance(&self, label: &str) -> Option<&Endpoint> {
         let address = self.instances.get(label)?;
-        let mut endpoints = self.targets.balancer.endpoints().iter();
-        endpoints.find(|endpoint| endpoint.address == *address)
+        self.targets.balancer.find(&(*address).into())
     }
 
     /// Whether it is time to report `now` that the route is in use. The next call returns `false`.
@@ -169,15 +166,14 @@ impl PassthroughRoute {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::passthrough::PassthroughEndpointPlan;
+    use crate::plan::EndpointPlan;
 
     const DB: &str = "db.default.dc1.internal.1.consul";
 
     fn plan(ports: &[u16]) -> PassthroughPlan {
-        let endpoints = ports.iter().map(|port| PassthroughEndpointPlan {
-            address: ([192, 0, 2, 1], *port).into(),
-            weight: 1,
-            instance: format!("{port:016x}").into(),
+        let endpoints = ports.iter().map(|port| EndpointPlan {
+            instance: Some(format!("{port:016x}").into()),
+            ..EndpointPlan::at(([192, 0, 2, 1], *port).into())
         });
         PassthroughPlan {
             connect_timeout: Default::default(),

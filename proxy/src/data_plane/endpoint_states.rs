@@ -49,12 +49,32 @@ impl EndpointStates {
         self.state(service, port, EndpointPlace::Address(address))
     }
 
-    /// The endpoint of `target` for a plan.
-    pub(super) fn endpoint(&mut self, target: &TargetPlan, plan: &EndpointPlan) -> Endpoint {
+    /// The endpoints of `target`. `before`: those that the same target had, which saves looking up their states.
+    pub(super) fn endpoints(&mut self, target: &TargetPlan, before: &[Endpoint]) -> Vec<Endpoint> {
+        let mut before = before.iter().peekable();
+        let endpoints = target.endpoints.iter().map(|plan| {
+            let key = (plan.instance.as_deref(), &plan.address);
+            while before.next_if(|known| known.sort_key() < key).is_some() {}
+            self.endpoint(
+                target,
+                plan,
+                before.next_if(|known| known.sort_key() == key),
+            )
+        });
+        endpoints.collect()
+    }
+
+    fn endpoint(
+        &mut self,
+        target: &TargetPlan,
+        plan: &EndpointPlan,
+        known: Option<&Endpoint>,
+    ) -> Endpoint {
         let (service, port) = (&target.service, target.port.as_ref());
-        let (state, behind) = match &plan.instance {
-            None => (self.at(service, port, plan.address), None),
-            Some(instance) => {
+        let (state, behind) = match (known, &plan.instance) {
+            (Some(known), _) => (known.state.clone(), known.behind.clone()),
+            (None, None) => (self.at(service, port, plan.address), None),
+            (None, Some(instance)) => {
                 let cluster = MeshServerName::parse(&target.server_name);
                 let cluster = cluster.map_or_else(String::new, |name| {
                     format!("{} {}", name.place, name.domain)

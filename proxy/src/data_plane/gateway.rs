@@ -329,7 +329,7 @@ mod tests {
                 port: None,
                 server_name: String::new(),
                 expected: Vec::new(),
-                endpoints: Vec::new(),
+                endpoints: Default::default(),
                 policy: BalancingPolicy::LeastLoad,
                 outlier: OutlierDetection::default(),
                 is_outside_mesh: false,

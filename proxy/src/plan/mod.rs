@@ -4,6 +4,7 @@
 //! Never: holds sockets, TLS state or counters. It can be sent to another process.
 
 mod container;
+mod endpoint;
 mod exposed;
 pub mod external;
 pub mod gateway;
@@ -41,10 +42,9 @@ use crate::plan::gateway::GatewayPortPlan;
 use crate::plan::passthrough::PassthroughPlan;
 
 pub use self::container::{ContainerPlan, FormerAddress, PodPlan, ProjectPlan};
+pub use self::endpoint::{EndpointPlan, EndpointSet};
 pub use self::exposed::ExposedPathPlan;
-pub use self::upstream::{
-    BranchLimits, BranchPlan, EndpointPlan, TargetPlan, UpstreamPlan, is_server_name,
-};
+pub use self::upstream::{BranchLimits, BranchPlan, TargetPlan, UpstreamPlan, is_server_name};
 pub use crate::filter::redirect::RouteResponse;
 pub use crate::http::route::{RoutePlan, SplitPlan};
 

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::endpoint::{EndpointPlan, EndpointSet};
 use crate::control::{self, socket};
 
 /// Second part of a server name that begins with an instance.
@@ -36,8 +37,8 @@ pub struct PassthroughRoutePlan {
     pub server_name: Arc<str>,
     /// The called service, for metrics and logs.
     pub destination: Arc<str>,
-    /// Empty: connections are closed.
-    pub endpoints: Vec<PassthroughEndpointPlan>,
+    /// Empty: connections are closed. Other gateways and servers have no label.
+    pub endpoints: EndpointSet,
     /// `None`: connections are never opened.
     pub routed: Option<RoutedExportPlan>,
 }
@@ -49,16 +50,6 @@ pub struct RoutedExportPlan {
     pub upstream: Arc<str>,
     /// The only cluster whose services may call.
     pub peer: Arc<str>,
-}
-
-/// An address to which a mesh gateway forwards connections.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct PassthroughEndpointPlan {
-    pub address: SocketAddr,
-    /// Relative weight, usually 1; endpoints with 0 are never chosen.
-    pub weight: u32,
-    /// Label by which callers select this instance; empty: the address is that of another gateway or a server.
-    pub instance: Arc<str>,
 }
 
 /// Separates the instance from a server name of the form `ID.instance.NAME`.
@@ -112,7 +103,7 @@ impl From<&PassthroughRoutePlan> for control::PassthroughRouteMessage {
         let endpoints = endpoints.map(|endpoint| control::PassthroughEndpointMessage {
             address: endpoint.address.to_string(),
             weight: endpoint.weight,
-            instance: endpoint.instance.to_string(),
+            instance: endpoint.instance.as_deref().unwrap_or_default().to_owned(),
         });
         Self {
             server_name: plan.server_name.to_string(),
@@ -137,10 +128,10 @@ impl TryFrom<control::PassthroughRouteMessage> for PassthroughRoutePlan {
 
     fn try_from(message: control::PassthroughRouteMessage) -> io::Result<Self> {
         let endpoints = message.endpoints.into_iter().map(|endpoint| {
-            Ok(PassthroughEndpointPlan {
-                address: socket(&endpoint.address)?,
+            Ok(EndpointPlan {
                 weight: endpoint.weight,
-                instance: endpoint.instance.into(),
+                instance: (!endpoint.instance.is_empty()).then(|| endpoint.instance.into()),
+                ..EndpointPlan::at(socket(&endpoint.address)?)
             })
         });
         Ok(Self {
@@ -192,11 +183,12 @@ mod tests {
                     upstream: "db#2".into(),
                     peer: "west".into(),
                 }),
-                endpoints: vec![PassthroughEndpointPlan {
-                    address: "10.0.0.1:21000".parse().unwrap(),
+                endpoints: EndpointPlan {
                     weight: 2,
-                    instance: "0123456789abcdef".into(),
-                }],
+                    instance: Some("0123456789abcdef".into()),
+                    ..EndpointPlan::at("10.0.0.1:21000".parse().unwrap())
+                }
+                .into(),
             }],
         };
         assert_eq!(

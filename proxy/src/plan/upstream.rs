@@ -1,17 +1,17 @@
 //! The upstreams of a service: their branches, targets and endpoints.
 
 use std::io;
-use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use rustls_pki_types::ServerName;
 use weft_identity::ca::SpiffeId;
 
+use super::endpoint::{EndpointPlan, EndpointSet};
 use crate::balance::{BalancingPolicy, OutlierDetection};
 use crate::config::address;
 use crate::config::{HttpSettings, TcpOrUnixAddress};
-use crate::control::{self, nanos, socket, spiffe};
+use crate::control::{self, nanos, spiffe};
 use crate::http::route::{RequestHashPolicy, RoutePlan};
 
 /// Separates the service's name from a number if a registration has several upstreams to one service.
@@ -91,7 +91,7 @@ pub struct TargetPlan {
     pub server_name: String,
     /// SPIFFE ids of which an endpoint must present one.
     pub expected: Vec<SpiffeId>,
-    pub endpoints: Vec<EndpointPlan>,
+    pub endpoints: EndpointSet,
     pub policy: BalancingPolicy,
     pub outlier: OutlierDetection,
     /// Whether the endpoints are terminating gateways.
@@ -105,22 +105,6 @@ pub struct TargetPlan {
 #[must_use]
 pub fn is_server_name(name: &str) -> bool {
     ServerName::try_from(name).is_ok()
-}
-
-/// An instance of a service.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct EndpointPlan {
-    /// Address of the instance's proxy, or of the instance itself if it needs none. Port 0: the one that the application has called.
-    pub address: SocketAddr,
-    /// Relative weight, usually 1; endpoints with 0 are never chosen.
-    pub weight: u32,
-    /// Id of the proxy registration, if the endpoint is on this node.
-    pub local_proxy_id: Option<Arc<str>>,
-    /// For an instance behind a mesh gateway, whose address this is then: its label, by which the gateway is asked for
-    /// it. `None`: the endpoint is the instance itself.
-    pub instance: Option<Arc<str>>,
-    /// Whether the address is that of a pod's application, which has no proxy at this port.
-    pub is_plaintext: bool,
 }
 
 pub(super) const POLICIES: [(&str, BalancingPolicy); 5] = [
@@ -234,17 +218,7 @@ impl TryFrom<control::BranchMessage> for BranchPlan {
 impl From<&TargetPlan> for control::TargetMessage {
     fn from(plan: &TargetPlan) -> Self {
         let policy = POLICIES.iter().find(|(_, policy)| *policy == plan.policy);
-        let endpoints = plan
-            .endpoints
-            .iter()
-            .map(|endpoint| control::EndpointMessage {
-                address: endpoint.address.to_string(),
-                weight: endpoint.weight,
-                local_proxy_id: endpoint.local_proxy_id.as_deref().map(str::to_owned),
-                instance: endpoint.instance.as_deref().map(str::to_owned),
-                is_plaintext: endpoint.is_plaintext,
-            });
-        let endpoints: Vec<_> = endpoints.collect();
+        let endpoints = plan.endpoints.iter().map(Into::into).collect();
         let (endpoints, named_port) = match plan.port.clone() {
             None => (endpoints, None),
             Some(name) => (Vec::new(), Some(control::NamedPort { name, endpoints })),
@@ -287,15 +261,7 @@ impl TryFrom<control::TargetMessage> for TargetPlan {
             None => (None, message.endpoints),
             Some(named) => (Some(named.name), named.endpoints),
         };
-        let endpoints = endpoints.into_iter().map(|endpoint| {
-            Ok::<_, io::Error>(EndpointPlan {
-                address: socket(&endpoint.address)?,
-                weight: endpoint.weight,
-                local_proxy_id: endpoint.local_proxy_id.map(Arc::from),
-                instance: endpoint.instance.map(Arc::from),
-                is_plaintext: endpoint.is_plaintext,
-            })
-        });
+        let endpoints = endpoints.into_iter().map(EndpointPlan::try_from);
         Ok(Self {
             service: message.service.into(),
             port,

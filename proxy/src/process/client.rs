@@ -13,11 +13,13 @@ use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
 
+use super::endpoint_changes::LongEndpointLists;
 use super::frames::{ControlFrames, invalid, send};
 use super::log_forwarding;
 use crate::control::{
-    ApplyRequest, ControlHello, ControlMessage, ControlMessageKind, ControlRequest,
-    ControlRequestKind, DrainRequest, MetricsMessage, MetricsRequest, ReplaceRequest,
+    ApplyChangesRequest, ApplyRequest, ControlHello, ControlMessage, ControlMessageKind,
+    ControlRequest, ControlRequestKind, DrainRequest, MetricsMessage, MetricsRequest,
+    ReplaceRequest,
 };
 use crate::data_plane::SnapshotFault;
 use crate::observe::access_log::line_queue::LineQueue;
@@ -37,6 +39,8 @@ pub struct ProxyProcessClient {
     out: OwnedWriteHalf,
     answers: mpsc::Receiver<ControlMessageKind>,
     last: mpsc::Receiver<MetricsMessage>,
+    /// Those of the last snapshot that the process has accepted on this connection.
+    sent: LongEndpointLists,
 }
 
 /// Properties of a proxy process.
@@ -101,7 +105,12 @@ impl ProxyProcessClient {
             drop((say, say_last));
             lost.notify_one();
         });
-        let mut client = Self { out, answers, last };
+        let mut client = Self {
+            out,
+            answers,
+            last,
+            sent: LongEndpointLists::default(),
+        };
         let hello = ControlHello {
             log_level: log_level.to_owned(),
         };
@@ -142,23 +151,40 @@ impl ProxyProcessClient {
         memo: Bytes,
         valid_until: i64,
     ) -> io::Result<(u64, Vec<SnapshotFault>)> {
-        let apply = ApplyRequest {
+        let request = |snapshot: &ProxySnapshot| ApplyRequest {
             snapshot: Some(snapshot.into()),
-            memo,
+            memo: memo.clone(),
             valid_until,
         };
-        self.apply_encoded(apply).await
-    }
-
-    pub(super) async fn apply_encoded(
-        &mut self,
-        apply: ApplyRequest,
-    ) -> io::Result<(u64, Vec<SnapshotFault>)> {
-        let ControlMessageKind::Applied(applied) =
-            self.ask(ControlRequestKind::Apply(apply), ANSWER).await?
-        else {
+        let (mut lists, mut rest) = (std::mem::take(&mut self.sent), snapshot.clone());
+        let endpoints = lists.extract_changes(&mut rest);
+        let mut response = None;
+        if !endpoints.is_empty() {
+            let changes = ApplyChangesRequest {
+                apply: Some(request(&rest)),
+                endpoints,
+            };
+            response = Some(
+                self.ask(ControlRequestKind::ApplyChanges(changes), ANSWER)
+                    .await?,
+            );
+        }
+        if matches!(response, None | Some(ControlMessageKind::Unknown(_))) {
+            response = Some(
+                self.ask(ControlRequestKind::Apply(request(snapshot)), ANSWER)
+                    .await?,
+            );
+        }
+        let Some(ControlMessageKind::Applied(applied)) = response else {
             return Err(unexpected_response());
         };
+        if applied
+            .faults
+            .iter()
+            .all(|fault| fault.reason != "proxy.snapshot")
+        {
+            self.sent = lists;
+        }
         let faults = applied.faults.into_iter().map(SnapshotFault::from);
         Ok((applied.index, faults.collect()))
     }

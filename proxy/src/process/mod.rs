@@ -12,6 +12,7 @@
 //! [`data_plane`](crate::data_plane) applies it as within an agent.
 
 mod client;
+mod endpoint_changes;
 mod fd_passing;
 mod frames;
 mod log_forwarding;

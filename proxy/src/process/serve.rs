@@ -10,21 +10,24 @@ use std::process::Child;
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message as _;
+use bytes::Bytes;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 use weft_proto::clock::Clock;
 
+use super::client::InheritedState;
 use super::client::ProxyProcessClient;
+use super::endpoint_changes::LongEndpointLists;
 use super::frames::{ControlFrames, invalid, send};
 use super::log_forwarding::{LINES_MAX, LogForwarder};
 use super::takeover::ProcessStartup;
 use super::{RUNNING, build, start};
 use crate::control::{
-    ApplyRequest, ApplyResult, CommandResult, ControlMessage, ControlMessageKind, ControlRequest,
-    ControlRequestKind, MetricsMessage, ProxyProcessStatus, UnknownRequest,
+    ApplyChangesRequest, ApplyRequest, ApplyResult, CommandResult, ControlMessage,
+    ControlMessageKind, ControlRequest, ControlRequestKind, MetricsMessage, ProxyProcessStatus,
+    UnknownRequest,
 };
 use crate::data_plane::{DataPlane, SnapshotFault};
 use crate::observe::access_log::line_queue::LineQueue;
@@ -159,8 +162,8 @@ pub(super) struct ProxyServer {
     /// Final metrics of processes and proxies that have ended.
     pub(super) counted_before: ProxyMetrics,
     pub(super) successor: Option<Child>,
-    /// The last [`ApplyRequest`], encoded; empty: none yet.
-    pub(super) applied: Vec<u8>,
+    /// The last snapshot; `None`: none yet.
+    applied: Option<InheritedState>,
     pub(super) valid_until: i64,
     /// Whether a service manager also listens on the control socket. No other process can be reached there while this
     /// one runs.
@@ -200,7 +203,7 @@ impl ProxyServer {
             previous: None,
             counted_before: ProxyMetrics::default(),
             successor: None,
-            applied: Vec::new(),
+            applied: None,
             valid_until: 0,
             is_managed: false,
             is_permanent: false,
@@ -257,7 +260,7 @@ impl ProxyServer {
                     self.send_message(ControlMessageKind::AccessLog(crate::control::AccessLogLines::from(batch))).await;
                 }
                 _ = terminate.recv() => {
-                    let waits = self.expects_successor && !self.is_draining && !self.applied.is_empty();
+                    let waits = self.expects_successor && !self.is_draining && self.applied.is_some();
                     stop_at.get_or_insert(self.clock.monotonic() + if waits { SUCCESSOR_TIMEOUT } else { Duration::ZERO });
                 }
                 _ = look.tick() => {
@@ -318,10 +321,7 @@ impl ProxyServer {
                 ControlMessageKind::Status(self.status())
             }
             ControlRequestKind::Apply(apply) => match self.apply(apply).await {
-                Ok((index, faults)) => ControlMessageKind::Applied(ApplyResult {
-                    index,
-                    faults: faults.iter().map(Into::into).collect(),
-                }),
+                Ok(applied) => applied_message(applied),
                 Err(why) => {
                     tracing::error!(reason = "proxy.snapshot", error = %why, "cannot decode the agent's snapshot");
                     let fault = crate::control::FaultMessage {
@@ -334,6 +334,10 @@ impl ProxyServer {
                         faults: vec![fault],
                     })
                 }
+            },
+            ControlRequestKind::ApplyChanges(changes) => match self.apply_changes(changes).await {
+                Some(applied) => applied_message(applied),
+                None => ControlMessageKind::Unknown(crate::control::UnknownRequest {}),
             },
             ControlRequestKind::Metrics(_) => ControlMessageKind::Metrics(self.count().await),
             ControlRequestKind::Drain(drain) => {
@@ -365,10 +369,7 @@ impl ProxyServer {
             build: self.build.clone(),
             pid: std::process::id(),
             up_millis: u64::try_from(up.as_millis()).unwrap_or(u64::MAX),
-            applied: match self.applied.is_empty() {
-                true => None,
-                false => ApplyRequest::decode(&self.applied[..]).ok(),
-            },
+            applied: self.last_request(),
         }
     }
 
@@ -376,20 +377,53 @@ impl ProxyServer {
         &mut self,
         apply: ApplyRequest,
     ) -> io::Result<(u64, Vec<SnapshotFault>)> {
+        let snapshot = apply.snapshot.unwrap_or_default().try_into()?;
+        Ok(self
+            .apply_snapshot(snapshot, apply.memo, apply.valid_until)
+            .await)
+    }
+
+    /// `None`: they do not fit the last snapshot, and nothing has changed.
+    pub(super) async fn apply_changes(
+        &mut self,
+        changes: ApplyChangesRequest,
+    ) -> Option<(u64, Vec<SnapshotFault>)> {
+        let (apply, lists) = (
+            changes.apply?,
+            LongEndpointLists::of(&self.applied.as_ref()?.snapshot),
+        );
+        let snapshot = lists.restore(apply.snapshot?.try_into().ok()?, changes.endpoints)?;
+        Some(
+            self.apply_snapshot(snapshot, apply.memo, apply.valid_until)
+                .await,
+        )
+    }
+
+    /// The request that gives another process the state of this one.
+    pub(super) fn last_request(&self) -> Option<ApplyRequest> {
+        self.applied.as_ref().map(|applied| ApplyRequest {
+            snapshot: Some((&applied.snapshot).into()),
+            memo: applied.memo.clone(),
+            valid_until: self.valid_until,
+        })
+    }
+
+    async fn apply_snapshot(
+        &mut self,
+        snapshot: ProxySnapshot,
+        memo: Bytes,
+        valid_until: i64,
+    ) -> (u64, Vec<SnapshotFault>) {
         // An agent that has just started does not know the certificates yet.
-        let apply = ApplyRequest {
-            valid_until: apply.valid_until.max(self.valid_until),
-            ..apply
-        };
-        let encoded = apply.encode_to_vec();
+        self.valid_until = self.valid_until.max(valid_until);
         // The open connections of the previous process have to follow the same rules.
         if let Some(before) = &mut self.previous
-            && let Err(error) = before.apply_encoded(apply.clone()).await
+            && let Err(error) = before
+                .apply(&snapshot, memo.clone(), self.valid_until)
+                .await
         {
             tracing::debug!(%error, "the previous proxy process has ended");
         }
-        self.valid_until = apply.valid_until;
-        let snapshot: ProxySnapshot = apply.snapshot.unwrap_or_default().try_into()?;
         if self.is_draining && self.is_managed && !self.is_replaced && !snapshot.services.is_empty()
         {
             self.restart_after_drain().await;
@@ -399,8 +433,9 @@ impl ProxyServer {
             plane.apply(&snapshot).await;
         }
         let faults = self.plane.apply(&snapshot).await;
-        self.applied = encoded;
-        Ok((snapshot.index, faults))
+        let index = snapshot.index;
+        self.applied = Some(InheritedState { snapshot, memo });
+        (index, faults)
     }
 
     /// Starts new proxies after a drain, because there are services again. Open connections of the previous ones
@@ -515,7 +550,7 @@ impl ProxyServer {
             return false;
         }
         let alone = self.clock.monotonic().saturating_sub(self.quiet_since);
-        if self.applied.is_empty() {
+        if self.applied.is_none() {
             return alone >= UNCONFIGURED_TIMEOUT;
         }
         let now = i64::try_from(self.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
@@ -580,4 +615,11 @@ pub(super) async fn next_request(
         Ok(Some(ask)) => Ok(ask.kind),
         Ok(None) | Err(_) => Err(ControlConnectionClosed),
     }
+}
+
+fn applied_message((index, faults): (u64, Vec<SnapshotFault>)) -> ControlMessageKind {
+    ControlMessageKind::Applied(ApplyResult {
+        index,
+        faults: faults.iter().map(Into::into).collect(),
+    })
 }

@@ -9,7 +9,6 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use prost::Message as _;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -194,9 +193,7 @@ impl ProxyServer {
         let passed_sockets = self.plane.duplicate_listeners().await;
         let control = control.as_fd().try_clone_to_owned()?;
         let mut hand_over = HandOver {
-            applied: Some(
-                ApplyRequest::decode(&self.applied[..]).map_err(|why| invalid(&why.to_string()))?,
-            ),
+            applied: Some(self.last_request().unwrap_or_default()),
             passed_sockets: Vec::new(),
             is_managed: self.is_managed,
         };

@@ -1,5 +1,6 @@
 //! Conversion to and from messages, passing of sockets, and the control connection.
 
+mod endpoint_changes;
 mod gateway_plans;
 mod namespaces;
 mod plan_parts;
@@ -188,13 +189,14 @@ fn target(policy: BalancingPolicy, here: Option<&str>) -> TargetPlan {
         port: here.map(|_| "admin".to_owned()),
         server_name: "db.default.dc1.internal.1.consul".to_owned(),
         expected: vec![db],
-        endpoints: vec![EndpointPlan {
+        endpoints: EndpointPlan {
             address: "[::1]:21000".parse().unwrap(),
             weight: 0,
             local_proxy_id: here.map(Arc::from),
             instance: here.map(|_| "0123456789abcdef".into()),
             is_plaintext: false,
-        }],
+        }
+        .into(),
         policy,
         outlier: OutlierDetection {
             max_failures: 2,

@@ -108,7 +108,7 @@ mod tests {
     use weft_proxy::plan::{EndpointPlan, RoutePlan};
 
     use super::*;
-    use crate::chain::locality::LocatedEndpoint;
+    use crate::chain::located_endpoints::LocatedEndpoint;
 
     /// A branch whose targets are these subsets of `db`.
     fn branch(subsets: impl Iterator<Item = usize>) -> DiscoveryBranch {
@@ -125,18 +125,15 @@ mod tests {
 
     /// With its target, a hundredth of the limit.
     fn endpoints() -> KnownEndpoints {
-        let endpoint = LocatedEndpoint {
-            plan: EndpointPlan {
-                address: "192.0.2.1:21000".parse().unwrap(),
-                weight: 1,
-                local_proxy_id: None,
-                instance: None,
-                is_plaintext: false,
-            },
+        let endpoint = |port| LocatedEndpoint {
+            plan: EndpointPlan::at(([192, 0, 2, 1], port).into()),
             locality: None,
         };
         KnownEndpoints {
-            endpoints: vec![endpoint; CHAIN_ENDPOINTS_MAX / 100 - 1],
+            endpoints: (1..)
+                .take(CHAIN_ENDPOINTS_MAX / 100 - 1)
+                .map(endpoint)
+                .collect(),
             ..KnownEndpoints::default()
         }
     }

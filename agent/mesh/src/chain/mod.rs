@@ -6,6 +6,7 @@ pub(crate) mod endpoint_budget;
 pub(crate) mod entries;
 pub(crate) mod graph;
 pub(crate) mod locality;
+pub(crate) mod located_endpoints;
 pub(crate) mod peer;
 pub(crate) mod remote_cluster;
 pub(crate) mod resolver;

@@ -4,22 +4,17 @@
 //! Never: reads a catalog; [`crate::inputs::reader`] does.
 //! Source: Consul docs, "Mesh gateways", "Cluster peering".
 
-use std::net::SocketAddr;
-
 use weft_catalog::exported_routes::ROUTING_GATEWAY;
 use weft_catalog::mesh::registration::RegisteredUpstream;
 use weft_catalog::mesh::server_name::external_server_name;
 use weft_identity::ca::{SpiffeError, SpiffeId};
-use weft_proxy::plan::EndpointPlan;
 
 use super::cluster_place::{ClusterGateways, ClusterPlace, GatewayMode};
 use super::locality::KnownEndpoints;
+use super::located_endpoints::EndpointRoute;
 use super::resolver::{DiscoveryChain, DiscoveryTarget};
 use crate::compile::proxy::{NodeContext, server_name};
 use crate::problem::ProxyProblem;
-
-/// Maximum number of mesh gateways through which one instance is called. Instances differ in theirs.
-const GATEWAYS_OF_AN_INSTANCE_MAX: usize = 3;
 
 /// The service of an upstream, as metrics, logs and plans name it: those of other clusters have a suffix. `datacenter`: the
 /// local one.
@@ -81,45 +76,17 @@ impl TargetIdentity {
     }
 }
 
-/// The endpoints through which the instances of a target are called, in order of preference. There is at least one group.
-pub(crate) fn routed(
+/// The ways to the instances of a target, in order of preference.
+pub(crate) fn endpoint_routes(
     target: &DiscoveryTarget,
-    instances: Vec<EndpointPlan>,
-    (gateways, mode): (&ClusterGateways, Option<GatewayMode>),
-) -> Vec<Vec<EndpointPlan>> {
-    let mode = match (&target.place, mode.unwrap_or(gateways.default_mode)) {
-        (ClusterPlace::Local, _) => return vec![instances],
-        (ClusterPlace::Peer(_), GatewayMode::Direct) => GatewayMode::Remote,
-        (_, mode) => mode,
-    };
-    let direct = |instance: &EndpointPlan| EndpointPlan {
-        instance: None,
-        ..instance.clone()
-    };
-    let groups = match mode {
-        GatewayMode::Direct => return vec![instances.iter().map(direct).collect()],
-        GatewayMode::Remote => vec![through(&gateways.remote, &instances)],
-        GatewayMode::Local => vec![
-            through(&gateways.own, &instances),
-            through(&gateways.remote, &instances),
-        ],
-    };
-    let is_used = |group: &Vec<EndpointPlan>| !group.is_empty();
-    let mut groups: Vec<_> = groups.into_iter().filter(is_used).collect();
-    if groups.is_empty() {
-        groups.push(Vec::new());
+    gateways: ClusterGateways,
+    mode: Option<GatewayMode>,
+) -> Vec<EndpointRoute> {
+    let remote = EndpointRoute::Gateways(gateways.remote);
+    match (&target.place, mode.unwrap_or(gateways.default_mode)) {
+        (ClusterPlace::Local, _) => vec![EndpointRoute::Unchanged],
+        (ClusterPlace::Peer(_), GatewayMode::Direct) | (_, GatewayMode::Remote) => vec![remote],
+        (_, GatewayMode::Direct) => vec![EndpointRoute::Direct],
+        (_, GatewayMode::Local) => vec![EndpointRoute::Gateways(gateways.own), remote],
     }
-    groups
-}
-
-fn through(gateways: &[SocketAddr], instances: &[EndpointPlan]) -> Vec<EndpointPlan> {
-    let count = gateways.len().min(GATEWAYS_OF_AN_INSTANCE_MAX);
-    let endpoints = instances.iter().enumerate().flat_map(|(at, instance)| {
-        let used = gateways.iter().cycle().skip(at % gateways.len().max(1));
-        used.take(count).map(|gateway| EndpointPlan {
-            address: *gateway,
-            ..instance.clone()
-        })
-    });
-    endpoints.collect()
 }

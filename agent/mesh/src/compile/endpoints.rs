@@ -1,5 +1,6 @@
 //! Which instances of a service are the endpoints of a target. Pure functions.
 
+use std::cell::LazyCell;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
@@ -9,8 +10,16 @@ use weft_config::definition::supervised::is_worker;
 use weft_pod_records::PortProtocol;
 use weft_proxy::plan::EndpointPlan;
 
-use crate::chain::locality::{LocatedEndpoint, of_instance};
+use crate::chain::locality::of_instance;
+use crate::chain::located_endpoints::LocatedEndpoint;
 use crate::chain::resolver::DiscoveryTarget;
+
+/// An instance that may get calls.
+pub(crate) struct EndpointCandidate {
+    pub(crate) endpoint: LocatedEndpoint,
+    /// It gets calls only if no other instance does, such as a container before its first HEALTHCHECK.
+    pub(crate) is_last_resort: bool,
+}
 
 /// Endpoints of `target` among a service's instances, without those whose checks are critical. `here`: the name of this
 /// node, and whether a service id is a proxy that runs here.
@@ -19,40 +28,45 @@ pub(crate) fn endpoints(
     rows: &[InstanceHealth<'_>],
     here: (&str, &dyn Fn(&str) -> bool),
 ) -> Vec<LocatedEndpoint> {
-    let (node, is_ours) = here;
     // A service with sidecars is called through them, although a gateway may be linked to it, too.
     let is_in_mesh = is_in_mesh(rows);
-    let is_in_subset = subset_filter(&target.filter, target.only_passing);
-    let is_meant = |row: &&InstanceHealth<'_>| match is_gateway(row) {
-        // The gateway selects the instances of the subset.
-        true => !is_in_mesh && target.instance.is_empty(),
-        false => is_in_subset(row) && is_instance(row, &target.instance),
-    };
+    let rows = rows.iter().filter(|row| !is_in_mesh || !is_gateway(row));
     let (last_resort, preferred): (Vec<_>, Vec<_>) = rows
-        .iter()
-        .filter(is_meant)
-        // A caller that names an address means that instance, whatever its health.
-        .filter(|row| {
-            has_address(row, &target.instance)
-                || !row.checks.iter().any(|check| check.status == "critical")
-        })
-        // Such as a container before its first HEALTHCHECK.
-        .partition(|row| {
-            row.service.meta.contains_key(CONTAINER_META)
-                && row.checks.iter().any(|check| check.status == "warning")
-        });
-    let rows = if preferred.is_empty() {
+        .filter_map(candidates(target, here))
+        .partition(|one| one.is_last_resort);
+    let found = if preferred.is_empty() {
         last_resort
     } else {
         preferred
     };
-    let mut found: Vec<_> = rows
-        .into_iter()
-        .filter_map(|row| endpoint(row, &target.port, node, is_ours))
-        .collect();
+    let mut found: Vec<_> = found.into_iter().map(|one| one.endpoint).collect();
     found.sort_by_key(|endpoint| endpoint.plan.address);
     found.dedup_by_key(|endpoint| endpoint.plan.address);
     found
+}
+
+/// Judges one instance, without regard to the others. `here`: as for [`endpoints`].
+pub(crate) fn candidates(
+    target: &DiscoveryTarget,
+    (node, is_ours): (&str, &dyn Fn(&str) -> bool),
+) -> impl Fn(&InstanceHealth<'_>) -> Option<EndpointCandidate> {
+    let is_in_subset = LazyCell::new(|| subset_filter(&target.filter, target.only_passing));
+    move |row| {
+        let is = |status: &str| row.checks.iter().any(|check| check.status == status);
+        let is_meant = match is_gateway(row) {
+            // The gateway selects the instances of the subset.
+            true => target.instance.is_empty(),
+            false => is_in_subset(row) && is_instance(row, &target.instance),
+        };
+        // A caller that names an address means that instance, whatever its health.
+        if !is_meant || (is("critical") && !has_address(row, &target.instance)) {
+            return None;
+        }
+        Some(EndpointCandidate {
+            endpoint: endpoint(row, &target.port, node, is_ours)?,
+            is_last_resort: row.service.meta.contains_key(CONTAINER_META) && is("warning"),
+        })
+    }
 }
 
 /// Whether a proxy, or an application that needs none, is the instance with this service id, node or address. Empty: any is.

@@ -196,7 +196,7 @@ fn passthrough(plan: &PassthroughPlan) -> Value {
             json!({
                 "Address": endpoint.address.to_string(),
                 "Weight": endpoint.weight,
-                "Instance": &*endpoint.instance,
+                "Instance": endpoint.instance.as_deref().unwrap_or_default(),
             })
         });
         let routed = route.routed.as_ref().map(|routed| &*routed.upstream);

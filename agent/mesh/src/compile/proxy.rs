@@ -31,14 +31,15 @@ use weft_proxy::plan::{
 };
 
 pub(crate) use super::endpoints::{
-    endpoints, is_gateway, is_in_mesh, no_gateway_problem, subset_filter,
+    EndpointCandidate, candidates, endpoints, is_gateway, is_in_mesh, no_gateway_problem,
+    subset_filter,
 };
 use super::exposed;
 pub(crate) use super::opaque_settings::OpaqueSettings;
 use super::settings;
 use crate::chain::cluster_place::{ClusterPlace, GatewayMode};
-use crate::chain::locality::{KnownEndpoints, by_distance, in_one_group};
-use crate::chain::remote_cluster::{TargetIdentity, routed, upstream_label};
+use crate::chain::locality::KnownEndpoints;
+use crate::chain::remote_cluster::{TargetIdentity, endpoint_routes, upstream_label};
 use crate::chain::resolver::{DiscoveryBranch, DiscoveryChain, DiscoveryTarget, NamedPorts};
 use crate::inputs::pod_addresses::ROUTED_SETTING;
 use crate::observe::{access_log, traces};
@@ -559,13 +560,9 @@ pub(crate) fn branch_of(
             let (reason, why) = no_gateway_problem(&target.service);
             name(reason, why);
         }
-        let groups = match own_locality {
-            Some(own) if branch.prefers_near => by_distance(known, own),
-            _ => in_one_group(known),
-        };
-        let groups = groups.into_iter();
-        let groups = groups.flat_map(|group| routed(target, group, (&gateways, mode)));
-        targets.extend(groups.map(|endpoints| TargetPlan {
+        let caller = own_locality.filter(|_| branch.prefers_near);
+        let groups = known.groups(caller, &endpoint_routes(target, gateways, mode));
+        targets.extend(groups.into_iter().map(|endpoints| TargetPlan {
             service: target.service.as_str().into(),
             port: port.map(str::to_owned),
             server_name: identity.server_name.clone(),

@@ -17,20 +17,20 @@ use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_catalog::mesh::server_name::{MeshServerName, external_server_name, internal_server_name};
 use weft_catalog::peering::instance_label;
 use weft_catalog::view::ViewTopic;
-use weft_catalog::{InstanceHealth, ServiceInstance};
+use weft_catalog::{InstanceHealth, InstanceSet};
 use weft_proto::service_name::ServiceName;
 use weft_proto::v1;
 use weft_proxy::plan::ServicePlan;
 use weft_proxy::plan::passthrough::RoutedExportPlan;
-use weft_proxy::plan::passthrough::{
-    PassthroughEndpointPlan, PassthroughPlan, PassthroughRoutePlan,
-};
+use weft_proxy::plan::passthrough::{PassthroughPlan, PassthroughRoutePlan};
+use weft_proxy::plan::{EndpointPlan, EndpointSet};
 
 use crate::chain::cluster_place::ClusterPlace;
 use crate::chain::entries::service_protocol;
 use crate::chain::resolver::DiscoveryTarget;
 use crate::compile::proxy;
 use crate::compile::proxy::{NodeContext, is_gateway};
+use crate::inputs::followed_instances::{EndpointUse, JudgedWith, application_id};
 use crate::inputs::hostnames::HostnameFollower;
 use crate::inputs::pending_data::PendingData;
 use crate::inputs::reader::CatalogInputReader;
@@ -216,7 +216,7 @@ struct ServerNameReader<'a> {
 }
 
 /// Where a server name leads, as far as it is known: `None` if data is missing.
-type FoundEndpoints = Option<Vec<PassthroughEndpointPlan>>;
+type FoundEndpoints = Option<EndpointSet>;
 
 impl<'a> ServerNameReader<'a> {
     fn new(
@@ -372,14 +372,14 @@ impl<'a> ServerNameReader<'a> {
             without_domain(server_name, domain).map(|_| CalledTarget::parse(server_name, domain));
         let (destination, endpoints) = match called {
             Some(Some(called)) => self.own_target(called),
-            Some(None) => (server_name.into(), Some(Vec::new())),
+            Some(None) => (server_name.into(), Some(EndpointSet::default())),
             None => match of_peers.next() {
                 Some((called, peer)) => {
                     let endpoints = match called {
                         CalledTarget::Exported { .. } => self.resolved(&peer.gateways),
                         CalledTarget::Servers { .. } => self.resolved(&peer.servers),
                         // Only the cluster itself uses such names.
-                        CalledTarget::Service { .. } => Some(Vec::new()),
+                        CalledTarget::Service { .. } => Some(EndpointSet::default()),
                     };
                     let place = ClusterPlace::Peer(peer.name.clone());
                     (called.label(&place), endpoints)
@@ -388,7 +388,7 @@ impl<'a> ServerNameReader<'a> {
                     self.note_unknown("the peerings".to_owned());
                     return None;
                 }
-                None => (server_name.into(), Some(Vec::new())),
+                None => (server_name.into(), Some(EndpointSet::default())),
             },
         };
         let routed = match called.flatten() {
@@ -436,7 +436,7 @@ impl<'a> ServerNameReader<'a> {
         let mut consumers = consumers?.into_iter();
         match consumers.any(|consumer| consumer.eq_ignore_ascii_case(peer)) {
             true => self.instances(&whole_service(service)),
-            false => Some(Vec::new()),
+            false => Some(EndpointSet::default()),
         }
     }
 
@@ -469,26 +469,26 @@ impl<'a> ServerNameReader<'a> {
         let service = &target.service;
         let topic = ViewTopic::connect(service);
         let found = self.catalog.catalog.read(&topic, |reader| {
-            let proxies = reader.connect_instances(service);
-            let applications = reader.service_instances(service);
-            let is_in_mesh = proxies.rows.iter().any(|row| !is_gateway(row));
-            let rows = proxies.rows.iter();
-            let rows = rows.filter(|row| !is_in_mesh || !is_gateway(row));
-            let endpoints = rows.flat_map(|row| {
-                // One at a time, because each has a label.
-                let row = std::slice::from_ref(row);
-                let instance: Arc<str> = label(&row[0], &applications.rows).into();
-                let found = proxy::endpoints(target, row, ("", &|_| false));
-                found.into_iter().map(move |found| PassthroughEndpointPlan {
-                    address: found.plan.address,
-                    weight: found.plan.weight,
-                    instance: instance.clone(),
-                })
-            });
-            let mut endpoints: Vec<_> = endpoints.collect();
-            endpoints.sort_by_key(|endpoint| endpoint.address);
-            endpoints.dedup_by_key(|endpoint| endpoint.address);
-            (proxies.index.max(applications.index).get(), endpoints)
+            let applications = reader.service_instance_set(service);
+            let (context, judge) = (
+                JudgedWith::Applications(&applications.rows),
+                proxy::candidates(target, ("", &|_| false)),
+            );
+            let (index, endpoints) = self.catalog.instances.endpoints(
+                &reader,
+                target,
+                EndpointUse::MeshGateway,
+                &context,
+                &|row| {
+                    let mut endpoint = judge(row)?.endpoint;
+                    endpoint.plan.instance = label(row, &applications.rows).map(Arc::from);
+                    Some(proxy::EndpointCandidate {
+                        endpoint,
+                        is_last_resort: false,
+                    })
+                },
+            );
+            (index.max(applications.index.get()), endpoints.all())
         });
         if found.is_none() {
             self.note_unknown(format!("the instances of {service}"));
@@ -520,7 +520,7 @@ impl<'a> ServerNameReader<'a> {
     /// The healthy mesh gateways of another datacenter; none if there is no such datacenter.
     fn gateways(&self, datacenter: &str, place: &ClusterPlace) -> FoundEndpoints {
         if !self.catalog.catalog.knows_datacenter(datacenter) {
-            return Some(Vec::new());
+            return Some(EndpointSet::default());
         }
         let addresses = self.gateway_addresses(place);
         if addresses.is_none() {
@@ -577,12 +577,7 @@ impl<'a> ServerNameReader<'a> {
         }
         let others = found.into_iter();
         let others = others.filter(|address| !self.own_ports.contains(address));
-        let endpoints = others.map(|address| PassthroughEndpointPlan {
-            address,
-            weight: 1,
-            instance: Arc::default(),
-        });
-        Some(endpoints.collect())
+        Some(others.map(EndpointPlan::at).collect())
     }
 
     /// A config entry, if it exists; `None`: not known yet.
@@ -640,25 +635,21 @@ fn without_domain<'a>(server_name: &'a str, domain: &str) -> Option<&'a str> {
     server_name.strip_suffix(domain)?.strip_suffix('.')
 }
 
-/// Label of the application behind a proxy; empty for a terminating gateway, which is no instance of the service.
-fn label(proxy: &InstanceHealth<'_>, applications: &[ServiceInstance<'_>]) -> String {
+/// Label of the application behind a proxy; `None` for a terminating gateway, which is no instance of the service.
+fn label(proxy: &InstanceHealth<'_>, applications: &InstanceSet) -> Option<String> {
     let node = &proxy.node.name;
     if is_gateway(proxy) {
-        return String::new();
+        return None;
     }
     if proxy.service.kind != CONNECT_PROXY {
-        return instance_label(node, &proxy.service.id);
+        return Some(instance_label(node, &proxy.service.id));
     }
     let registration = ProxyRegistration::from_service(proxy.service);
     let named = registration.map(|registration| registration.destination_id);
     let named = named.ok().filter(|id| !id.is_empty());
     // The id is optional: the application on the same node is meant then.
-    let id = named.or_else(|| {
-        let mut applications = applications.iter();
-        let found = applications.find(|one| one.node.name == *node && one.service.kind.is_empty());
-        found.map(|found| found.service.id.clone())
-    });
-    id.map_or_else(String::new, |id| instance_label(node, &id))
+    let id = named.or_else(|| application_id(applications, node))?;
+    Some(instance_label(node, &id))
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 pub(crate) mod catalog_reader;
 mod container_upstreams;
+pub(crate) mod followed_instances;
 pub(crate) mod hostnames;
 pub(crate) mod pending_data;
 pub(crate) mod pod_addresses;

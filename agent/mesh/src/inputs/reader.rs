@@ -32,6 +32,7 @@ use weft_proxy::plan::MeshTrust;
 
 use super::catalog_reader::CatalogReader;
 use super::container_upstreams;
+use super::followed_instances::{EndpointUse, FollowedInstances, JudgedWith, PortSource};
 use super::pod_addresses::{CallerPlace, PodRoutes};
 use super::virtual_upstreams::ADDRESSES_MAX;
 use super::virtual_upstreams::RequestedVirtualAddresses;
@@ -94,6 +95,7 @@ pub(crate) struct CatalogInputReader {
     pub(crate) catalog: CatalogReader,
     pub(crate) config: MeshConfig,
     pub(crate) pods: PodRoutes,
+    pub(crate) instances: FollowedInstances,
 }
 
 impl CatalogInputReader {
@@ -166,12 +168,10 @@ impl CatalogInputReader {
 
     fn container_upstreams(&self, service: &str, address: IpAddr) -> Vec<Value> {
         let known = self.catalog.read(&ViewTopic::connect(service), |reader| {
-            let instances: Vec<_> = reader
-                .service_instances(service)
-                .rows
-                .into_iter()
-                .map(|instance| &**instance.service)
-                .collect();
+            let instances =
+                self.instances
+                    .distinct_ports(&reader, service, PortSource::Applications);
+            let instances: Vec<_> = instances.iter().map(Arc::as_ref).collect();
             container_upstreams::upstreams(service, address, &instances)
         });
         known.unwrap_or_else(|| container_upstreams::upstreams(service, address, &[]))
@@ -485,8 +485,10 @@ impl CatalogInputReader {
     fn named_ports(&self, service: &str) -> Option<NamedPorts> {
         let topic = ViewTopic::connect(&service.to_ascii_lowercase());
         self.catalog.read(&topic, |reader| {
-            let instances = reader.service_instances(service).rows.into_iter();
-            proxy::ports_of_instances(instances.map(|instance| &**instance.service))
+            let instances =
+                self.instances
+                    .distinct_ports(&reader, service, PortSource::Applications);
+            proxy::ports_of_instances(instances.iter().map(Arc::as_ref))
         })
     }
 
@@ -505,19 +507,22 @@ impl CatalogInputReader {
         let is_ours = |id: &str| proxies.contains_key(id);
         let topic = ViewTopic::connect(&target.service.to_ascii_lowercase());
         self.catalog.read(&topic, |reader| {
-            let answer = reader.connect_instances(&target.service);
-            let here = (
-                self.config.node_name.as_str(),
-                &is_ours as &dyn Fn(&str) -> bool,
+            let node = self.config.node_name.as_str();
+            let judge = proxy::candidates(target, (node, &is_ours));
+            let (index, endpoints) = self.instances.endpoints(
+                &reader,
+                target,
+                EndpointUse::Caller,
+                &JudgedWith::OwnNode(node),
+                &judge,
             );
-            let endpoints = proxy::endpoints(target, &answer.rows, here);
             let outside = reader.is_outside_mesh(&target.service);
             let found = KnownEndpoints {
                 endpoints,
                 is_outside_mesh: outside.rows,
                 ..KnownEndpoints::default()
             };
-            (answer.index.max(outside.index).get(), found)
+            (index.max(outside.index.get()), found)
         })
     }
 

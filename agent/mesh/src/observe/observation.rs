@@ -295,7 +295,7 @@ fn observed_proxy(
     let upstream = |upstream: &UpstreamStatus| v1::ObservedUpstream {
         name: upstream.name.clone(),
         bind: upstream.bind.clone(),
-        endpoints: upstream.endpoints.clone(),
+        endpoints: upstream.endpoint_addresses(),
     };
     v1::ObservedProxy {
         id: row.id.clone(),

@@ -8,7 +8,7 @@ use weft_identity::CertificateFields;
 use weft_proto::v1;
 use weft_proxy::data_plane::SnapshotFault;
 use weft_proxy::plan::passthrough::PassthroughPlan;
-use weft_proxy::plan::{BranchPlan, UpstreamPlan};
+use weft_proxy::plan::{BranchPlan, EndpointPlan, EndpointSet, UpstreamPlan};
 
 use crate::compile::compiled_mesh::{CompiledMesh, RunningTerminatingGateway};
 use crate::problem::{ProblemSeverity, ProxyProblem};
@@ -54,8 +54,27 @@ pub struct UpstreamStatus {
     pub name: String,
     /// Local address at which the application reaches the upstream.
     pub bind: String,
-    /// Addresses of the instances that may be called.
-    pub endpoints: Vec<String>,
+    /// In order of preference. They are listed only on request, because there may be thousands.
+    endpoints: Vec<EndpointSet>,
+}
+
+impl UpstreamStatus {
+    #[must_use]
+    pub fn has_endpoints(&self) -> bool {
+        self.endpoints.iter().any(|group| !group.is_empty())
+    }
+
+    /// Addresses of the instances that may be called, without duplicates, in order of preference.
+    #[must_use]
+    pub fn endpoint_addresses(&self) -> Vec<String> {
+        let mut seen = BTreeSet::new();
+        // An instance behind mesh gateways has an endpoint for each of them.
+        let once = self.endpoints.iter().flatten().filter(|endpoint| {
+            let address = endpoint.instance.is_none().then_some(endpoint.address);
+            seen.insert((address, endpoint.instance.clone()))
+        });
+        once.map(|endpoint| endpoint.address.to_string()).collect()
+    }
 }
 
 /// `before`: the previous result.
@@ -206,7 +225,7 @@ fn terminating_gateway(
                 subset => format!("{subset}.{}", plan.name),
             },
             bind: String::new(),
-            endpoints: instances.map(|one| one.address.to_string()).collect(),
+            endpoints: vec![instances.map(|one| EndpointPlan::at(one.address)).collect()],
         }
     });
     let addresses: Vec<String> = gateway.ports.iter().map(ToString::to_string).collect();
@@ -295,10 +314,7 @@ fn routes(listener: &PassthroughPlan) -> Vec<UpstreamStatus> {
     let rows = routes.map(|route| UpstreamStatus {
         name: route.destination.to_string(),
         bind: String::new(),
-        endpoints: {
-            let endpoints = route.endpoints.iter();
-            endpoints.map(|one| one.address.to_string()).collect()
-        },
+        endpoints: vec![route.endpoints.clone()],
     });
     rows.collect()
 }
@@ -324,17 +340,9 @@ fn called_services(upstreams: &[UpstreamPlan]) -> Vec<UpstreamStatus> {
     rows.collect()
 }
 
-/// Addresses of the endpoints without duplicates, in order of preference.
-fn endpoints(branches: &[BranchPlan]) -> Vec<String> {
+fn endpoints(branches: &[BranchPlan]) -> Vec<EndpointSet> {
     let targets = branches.iter().flat_map(|branch| &branch.targets);
-    let all = targets.flat_map(|target| &target.endpoints);
-    let mut seen = BTreeSet::new();
-    // An instance behind mesh gateways has an endpoint for each of them.
-    let once = all.filter(|endpoint| {
-        let address = endpoint.instance.is_none().then_some(endpoint.address);
-        seen.insert((address, endpoint.instance.clone()))
-    });
-    once.map(|endpoint| endpoint.address.to_string()).collect()
+    targets.map(|target| target.endpoints.clone()).collect()
 }
 
 fn gateway_addresses(plan: &weft_proxy::plan::ServicePlan) -> Vec<String> {

@@ -5,7 +5,7 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use weft_proxy::balance::BalancingPolicy;
 use weft_proxy::config::TcpOrUnixAddress;
-use weft_proxy::plan::{PodPlan, ServicePlan, TargetPlan, UpstreamPlan};
+use weft_proxy::plan::{EndpointPlan, PodPlan, ServicePlan, TargetPlan, UpstreamPlan};
 
 use crate::inputs::pod_addresses::{AddressRoute, PodRoutes};
 
@@ -32,9 +32,11 @@ pub(crate) fn complete(plan: &mut ServicePlan, before: &[UpstreamPlan], routes: 
                     target.server_name =
                         format!("{}.instance.{}", PodPlan::ADDRESS_LABEL, target.server_name);
                     // A pod may call its own ports, also through a host port.
-                    for endpoint in &mut target.endpoints {
-                        endpoint.is_plaintext = pod.has_address(endpoint.address.ip());
-                    }
+                    let endpoints = target.endpoints.iter().map(|endpoint| EndpointPlan {
+                        is_plaintext: pod.has_address(endpoint.address.ip()),
+                        ..endpoint.clone()
+                    });
+                    target.endpoints = endpoints.collect();
                 }
                 // A config entry has chosen the policy.
                 _ if target.policy != BalancingPolicy::default() => {}
@@ -68,12 +70,12 @@ fn keep_one_endpoint<'a>(
         .flat_map(|target| &target.endpoints)
         .map(|endpoint| endpoint.address.ip())
         .collect();
-    let chosen = target.endpoints.drain(..).max_by_key(|endpoint| {
+    let chosen = target.endpoints.iter().max_by_key(|endpoint| {
         let mut hasher = DefaultHasher::new();
         (caller.address, endpoint.address.ip()).hash(&mut hasher);
         (used.contains(&endpoint.address.ip()), hasher.finish())
     });
-    target.endpoints.extend(chosen);
+    target.endpoints = chosen.into_iter().cloned().collect();
 }
 
 /// Gives each upstream the name that it had. An open HTTP connection finds its upstream by name, and the numbers in the names would

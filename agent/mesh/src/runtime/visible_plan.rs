@@ -79,7 +79,7 @@ fn visible_service(
     if let Some(gateway) = &mut visible.passthrough {
         // Other routes lead to gateways or servers.
         gateway.routes.retain(|route| {
-            route.endpoints.iter().all(|one| one.instance.is_empty())
+            route.endpoints.iter().all(|one| one.instance.is_none())
                 || (rights.may_read)(&route.destination)
         });
     }

@@ -10,7 +10,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use weft_catalog::mesh::server_name::MeshServerName;
-use weft_proxy::plan::passthrough::PassthroughEndpointPlan;
+use weft_proxy::plan::EndpointSet;
 use weft_proxy::plan::external::ExternalServicePlan;
 use envoy_types::pb::envoy::config::cluster::v3::circuit_breakers::Thresholds;
 use envoy_types::pb::envoy::config::cluster::v3::circuit_breakers::thresholds::RetryBudget;
@@ -135,7 +135,7 @@ pub(super) fn original_destination() -> Cluster {
 /// Endpoints that get bytes as they arrive. They are sent separately, because they change often.
 pub(super) fn plain_cluster(
     name: &str,
-    endpoints: &[PassthroughEndpointPlan],
+    endpoints: &EndpointSet,
 ) -> (Cluster, ClusterLoadAssignment) {
     let cluster = Cluster {
         cluster_discovery_type: Some(ClusterDiscoveryType::Type(DiscoveryType::Eds.into())),

@@ -14,9 +14,10 @@ use envoy_types::util::pack_any;
 use weft_catalog::exported_routes::PEER_CALLER;
 use weft_catalog::mesh::server_name::{external_server_name, internal_server_name};
 use weft_proxy::config::{HttpSettings, TcpOrUnixAddress};
+use weft_proxy::plan::EndpointSet;
 use weft_proxy::plan::external::ExternalServicePlan;
 use weft_proxy::plan::gateway::{ClientAddressPlan, GatewayListenerPlan};
-use weft_proxy::plan::passthrough::{PassthroughEndpointPlan, PassthroughPlan, RoutedExportPlan};
+use weft_proxy::plan::passthrough::{PassthroughPlan, RoutedExportPlan};
 use weft_proxy::plan::{InboundPlan, ProxySnapshot, ServicePlan};
 
 use super::listener::{
@@ -195,15 +196,15 @@ impl EnvoyResources {
             let labelled = route
                 .endpoints
                 .iter()
-                .filter(|one| !one.instance.is_empty() && name.contains(".external."));
+                .filter(|_| name.contains(".external."));
             for (instance, endpoint) in labelled
-                .map(|one| (&one.instance, one))
+                .filter_map(|one| Some((one.instance.as_ref()?, one)))
                 .collect::<std::collections::BTreeMap<_, _>>()
             {
                 let name = format!("{instance}.instance.{name}");
                 chains.push(for_names(
                     vec![name.clone()],
-                    self.unopened(plan, &name, std::slice::from_ref(endpoint)),
+                    self.unopened(plan, &name, &endpoint.clone().into()),
                 ));
             }
         }
@@ -214,7 +215,7 @@ impl EnvoyResources {
         &mut self,
         plan: &ServicePlan,
         server_name: &str,
-        endpoints: &[PassthroughEndpointPlan],
+        endpoints: &EndpointSet,
     ) -> FilterChain {
         let name = server_name.replace('*', "any");
         let (mut cluster, assignment) = cluster::plain_cluster(&name, endpoints);

@@ -114,13 +114,14 @@ fn target(service: &str, subset: &str, port: u16) -> TargetPlan {
         port: None,
         server_name: format!("{subset}{dot}{service}.default.dc1.internal.{DOMAIN}"),
         expected: vec![spiffe(service)],
-        endpoints: vec![EndpointPlan {
+        endpoints: EndpointPlan {
             address: ([10, 0, 0, 2], port).into(),
             weight: 1,
             local_proxy_id: None,
             instance: None,
             is_plaintext: false,
-        }],
+        }
+        .into(),
         policy: BalancingPolicy::LeastLoad,
         outlier: OutlierDetection::default(),
         is_outside_mesh: false,

@@ -81,13 +81,14 @@ impl TestGateway {
             port: None,
             server_name: "db.default.dc1.internal.mesh".to_owned(),
             expected: vec![mesh.spiffe("db")],
-            endpoints: vec![EndpointPlan {
+            endpoints: EndpointPlan {
                 address: endpoint,
                 weight: 1,
                 local_proxy_id: None,
                 instance: None,
                 is_plaintext: false,
-            }],
+            }
+            .into(),
             policy: BalancingPolicy::RoundRobin,
             outlier: OutlierDetection::default(),
             is_outside_mesh: false,

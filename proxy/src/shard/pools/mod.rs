@@ -1,5 +1,6 @@
 //! The connections that a shard has opened, and keeps for further use.
 
+mod configured;
 mod idle;
 pub(super) mod tunnels;
 
@@ -13,13 +14,14 @@ use std::time::Duration;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
+use self::configured::ConfiguredEndpoints;
 use self::idle::{Http2Pool, IdleConnections, close_spare, find_open};
 use self::tunnels::{TunnelKey, TunnelPool};
 use super::context::ShardContext;
 use super::http::HttpTransport;
-use super::{NO_PORT, RefusalCause, external};
+use super::{NO_PORT, RefusalCause};
 use crate::balance::Endpoint;
-use crate::config::{MeshService, RunningConfig, TcpOrUnixAddress, UpstreamTarget};
+use crate::config::{MeshService, TcpOrUnixAddress, UpstreamTarget};
 use crate::http::exchange::HttpConnection;
 use crate::http::http2::Http2Connection;
 use crate::tls::DirectTlsStream;
@@ -104,9 +106,8 @@ impl From<HttpTransport> for PooledConnection {
 pub(super) struct ConnectionPools {
     context: Rc<ShardContext>,
     tunnels: RefCell<TunnelPool>,
-    /// Keys of all endpoints in the configuration, with the outage timeout of the caller. Connections with other keys
-    /// are closed.
-    configured: RefCell<HashMap<TunnelKey, Duration>>,
+    /// Connections to other endpoints are closed.
+    configured: RefCell<ConfiguredEndpoints>,
     application_http1: RefCell<IdleConnections<TcpOrUnixAddress>>,
     application_http2: Http2Pool<TcpOrUnixAddress>,
     pod_http1: RefCell<IdleConnections<PodConnectionKey>>,
@@ -202,7 +203,7 @@ impl ConnectionPools {
 
     /// Drains the tunnels to endpoints that a new configuration lacks.
     pub(super) fn follow_config(&self) {
-        *self.configured.borrow_mut() = configured_keys(&self.context.config());
+        *self.configured.borrow_mut() = ConfiguredEndpoints::of(&self.context.config());
         self.sweep_tunnels();
     }
 
@@ -217,12 +218,10 @@ impl ConnectionPools {
             .sweep(now, APPLICATION_IDLE_SECONDS, |_| true);
         self.upstream_http1
             .borrow_mut()
-            .sweep(now, UPSTREAM_IDLE_SECONDS, |key| {
-                configured.contains_key(key)
-            });
+            .sweep(now, UPSTREAM_IDLE_SECONDS, |key| configured.contains(key));
         self.upstream_http2
             .borrow_mut()
-            .retain(|key, _| configured.contains_key(key));
+            .retain(|key, _| configured.contains(key));
         self.pod_http1
             .borrow_mut()
             .sweep(now, APPLICATION_IDLE_SECONDS, |_| true);
@@ -239,7 +238,7 @@ impl ConnectionPools {
         let configured = self.configured.borrow();
         self.tunnels
             .borrow_mut()
-            .sweep(|key| configured.get(key).copied())
+            .sweep(|key| configured.outage_timeout(key))
     }
 
     /// Lets the tunnels end with their last stream.
@@ -363,29 +362,6 @@ impl ConnectionPools {
         let took = since.map(|since| self.context.clock.monotonic().saturating_sub(since));
         took.is_some_and(|took| took < AT_ONCE) && !self.answering.borrow().contains(application)
     }
-}
-
-/// Pool keys of all endpoints in the configuration.
-#[expect(clippy::mutable_key_type, reason = "a key is compared by address")]
-fn configured_keys(config: &RunningConfig) -> HashMap<TunnelKey, Duration> {
-    let keys = config.services.iter().flat_map(|service| {
-        let targets = service
-            .outbounds
-            .iter()
-            .flat_map(|outbound| outbound.targets());
-        targets.flat_map(|target| {
-            let endpoints = target.balancer.endpoints().iter();
-            endpoints.map(|endpoint| (TunnelKey::new(target, endpoint), service.outage_timeout))
-        })
-    });
-    let inbound = config.services.iter().filter_map(|s| s.inbound.as_ref());
-    let external = inbound.filter_map(|inbound| inbound.external.as_ref());
-    let outside_mesh = external.flat_map(|external| {
-        let instances = external.balancer.endpoints().iter();
-        instances.filter_map(|instance| external::tls_key(external, instance.address))
-    });
-    keys.chain(outside_mesh.map(|key| (key, Duration::ZERO)))
-        .collect()
 }
 
 async fn connect_plaintext(

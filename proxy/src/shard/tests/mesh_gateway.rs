@@ -3,7 +3,8 @@
 use super::*;
 use crate::data_plane::DataPlane;
 use crate::observe::access_log::line_queue::LineDestination;
-use crate::plan::passthrough::{PassthroughEndpointPlan, PassthroughPlan, PassthroughRoutePlan};
+use crate::plan::EndpointPlan;
+use crate::plan::passthrough::{PassthroughPlan, PassthroughRoutePlan};
 use crate::plan::{ProxySnapshot, ServicePlan};
 
 /// A gateway at `port` with routes for these server names. An endpoint is an instance with a label.
@@ -14,10 +15,9 @@ fn gateway(
 ) -> ProxySnapshot {
     let routes = routes.iter().map(|(server_name, endpoints)| {
         let endpoints = endpoints.iter();
-        let endpoints = endpoints.map(|(address, instance)| PassthroughEndpointPlan {
-            address: *address,
-            weight: 1,
-            instance: (*instance).into(),
+        let endpoints = endpoints.map(|(address, instance)| EndpointPlan {
+            instance: (!instance.is_empty()).then(|| (*instance).into()),
+            ..EndpointPlan::at(*address)
         });
         PassthroughRoutePlan {
             routed: Default::default(),

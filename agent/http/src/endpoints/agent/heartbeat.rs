@@ -38,7 +38,7 @@ pub(crate) async fn record(call: ApiCall) -> Result<ApiReply, ApiError> {
             .filter(|problem| problem.severity == ProblemSeverity::Critical);
         response.problems = critical.map(|problem| problem.detail.clone()).collect();
         let unavailable = proxy.upstreams.iter().filter(|upstream| {
-            upstream.endpoints.is_empty()
+            !upstream.has_endpoints()
                 && call.guard.allows(
                     AclResource::Service,
                     upstream.name.as_bytes(),

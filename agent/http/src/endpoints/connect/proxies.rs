@@ -252,6 +252,8 @@ fn upstream(json: &mut JsonWriter, row: &UpstreamStatus) {
         json.key("Name").string(&row.name);
         json.key("Bind").string(&row.bind);
         json.key("Endpoints")
-            .list(&row.endpoints, |json, endpoint| json.string(endpoint));
+            .list(&row.endpoint_addresses(), |json, endpoint| {
+                json.string(endpoint)
+            });
     });
 }

@@ -104,7 +104,13 @@ async fn a_server_name_leads_to_instances_or_to_another_cluster() {
         let mut routes = listener.routes.iter();
         let route = routes.find(|route| *route.server_name == *name).unwrap();
         let endpoints = route.endpoints.iter();
-        let endpoints = endpoints.map(|one| format!("{} {}", one.address, one.instance));
+        let endpoints = endpoints.map(|one| {
+            format!(
+                "{} {}",
+                one.address,
+                one.instance.as_deref().unwrap_or_default()
+            )
+        });
         let endpoints: Vec<String> = endpoints.collect();
         assert_eq!(endpoints.join(", "), expected, "{name}");
     }

@@ -12,9 +12,11 @@ use weft_pod_records::routing::PodReadiness;
 
 use super::{CatalogInputReader, MESH_ENTRY};
 use crate::chain::cluster_place::ClusterPlace;
-use crate::chain::locality::{KnownEndpoints, LocatedEndpoint};
+use crate::chain::locality::KnownEndpoints;
+use crate::chain::located_endpoints::LocatedEndpoint;
 use crate::chain::resolver::{self, DiscoveryChain, DiscoveryTarget};
 use crate::compile::proxy;
+use crate::inputs::followed_instances::PortSource;
 use crate::inputs::pod_addresses::{AddressRoute, ServiceCaller, ServiceRoute, endpoint};
 
 /// The kinds of config entries that decide where a call goes.
@@ -114,11 +116,12 @@ impl CatalogInputReader {
     pub(super) fn port_protocol(&self, service: &str, port: &str) -> PortProtocol {
         let tag = PortProtocol::Tcp.address_tag(port);
         let is_tcp = self.catalog.read(&ViewTopic::connect(service), |reader| {
-            reader
-                .connect_instances(service)
-                .rows
+            let proxies = self
+                .instances
+                .distinct_ports(&reader, service, PortSource::Proxies);
+            proxies
                 .iter()
-                .any(|row| row.service.tagged_addresses.contains_key(&tag))
+                .any(|proxy| proxy.tagged_addresses.contains_key(&tag))
         });
         if is_tcp == Some(true) {
             PortProtocol::Tcp
@@ -141,7 +144,7 @@ impl CatalogInputReader {
             AddressRoute::Service(route) => self.service_endpoints(target, route, called)?,
         };
         Some(KnownEndpoints {
-            endpoints,
+            endpoints: endpoints.into_iter().collect(),
             ..KnownEndpoints::default()
         })
     }

@@ -16,7 +16,7 @@ use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_catalog::mesh::{imported_address, is_wildcard, stands_for};
 use weft_catalog::peering::instance_label;
 use weft_catalog::view::ViewTopic;
-use weft_catalog::{InstanceHealth, ServiceInstance, StateReader};
+use weft_catalog::{InstanceHealth, InstanceSet, StateReader};
 use weft_identity::ca::TrustDomain;
 use weft_proto::v1::{self, PeeringStage};
 use weft_proxy::plan::EndpointPlan;
@@ -25,13 +25,15 @@ use weft_proxy::plan::{MeshTrust, PeerTrustPlan};
 use super::{CatalogInputReader, cut_offs, with_entry_problems};
 use crate::chain::cluster_place::{CalledPeer, ClusterGateways, ClusterPlace, GatewayMode};
 use crate::chain::entries::{is_http, service_protocol};
-use crate::chain::locality::{KnownEndpoints, LocatedEndpoint};
+use crate::chain::locality::KnownEndpoints;
+use crate::chain::located_endpoints::{LocatedEndpoint, LocatedEndpoints};
 use crate::chain::peer::{follow_into_peers, resolve_in_peer};
 use crate::chain::remote_cluster::unreachable_chain;
 use crate::chain::resolver;
 use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget};
 use crate::compile::proxy;
 use crate::compile::proxy::ChainKey;
+use crate::inputs::followed_instances::{EndpointUse, JudgedWith, application_id};
 use crate::problem::ProxyProblem;
 
 /// Kind of the gateways between clusters.
@@ -337,14 +339,16 @@ impl CatalogInputReader {
         let service = target.service.as_str();
         let topic = ViewTopic::connect(service);
         let (index, endpoints) = self.catalog.read_in(&target.place, topic, |reader| {
-            let answer = reader.connect_instances(service);
-            // A service with sidecars is called through them, although a gateway may be linked to it, too.
-            let is_in_mesh = proxy::is_in_mesh(&answer.rows);
-            let rows = answer.rows.iter();
-            let rows = rows.filter(|row| !is_in_mesh || !proxy::is_gateway(row));
-            let applications = reader.service_instances(service).rows;
-            let endpoints = rows.filter_map(|row| remote_instance(target, row, &applications));
-            (answer.index.get(), endpoints.collect::<Vec<_>>())
+            let applications = reader.service_instance_set(service).rows;
+            let context = JudgedWith::Applications(&applications);
+            self.instances
+                .endpoints(&reader, target, EndpointUse::Caller, &context, &|row| {
+                    let endpoint = remote_instance(target, row, &applications)?;
+                    Some(proxy::EndpointCandidate {
+                        endpoint,
+                        is_last_resort: false,
+                    })
+                })
         })?;
         let mut known = KnownEndpoints {
             endpoints,
@@ -374,10 +378,11 @@ impl CatalogInputReader {
                 instance: None,
                 is_plaintext: false,
             };
-            known.endpoints = Vec::from_iter(is_available.then_some(LocatedEndpoint {
-                plan,
-                locality: None,
-            }));
+            known.endpoints =
+                LocatedEndpoints::from_iter(is_available.then_some(LocatedEndpoint {
+                    plan,
+                    locality: None,
+                }));
         }
         if known.endpoints.is_empty() && self.protocol_in_peer(name, service).is_none() {
             let what = format!(
@@ -512,7 +517,7 @@ impl CatalogInputReader {
 fn remote_instance(
     target: &DiscoveryTarget,
     row: &InstanceHealth<'_>,
-    applications: &[ServiceInstance<'_>],
+    applications: &InstanceSet,
 ) -> Option<LocatedEndpoint> {
     let (mut address, mut port) = wan_address(row);
     if matches!(target.place, ClusterPlace::Peer(_)) {
@@ -540,10 +545,7 @@ fn remote_instance(
         None => service.id.clone(),
         // The id is optional: the application on the same node is meant then.
         Some(proxy) if proxy.destination_id.is_empty() => {
-            let mut applications = applications.iter();
-            let found = applications
-                .find(|one| one.node.name == row.node.name && one.service.kind.is_empty());
-            found.map_or(proxy.destination_name, |found| found.service.id.clone())
+            application_id(applications, &row.node.name).unwrap_or(proxy.destination_name)
         }
         Some(proxy) => proxy.destination_id,
     };

@@ -1,0 +1,88 @@
+//! Snapshots that differ in a few of many endpoints.
+
+use std::ops::Range;
+
+use prost::Message as _;
+
+use super::*;
+
+fn with_endpoints(ports: Range<u16>) -> ProxySnapshot {
+    let mut snapshot = snapshot();
+    let target = &mut Arc::make_mut(&mut snapshot.services[0]).upstreams[0].branches[0].targets[0];
+    target.endpoints = ports
+        .map(|port| EndpointPlan::at(([127, 0, 0, 1], port).into()))
+        .collect();
+    snapshot
+}
+
+/// Applies the snapshots in order, and returns the size of each request that the process has understood.
+async fn request_sizes(snapshots: &[ProxySnapshot], knows_changes: bool) -> Vec<usize> {
+    let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
+    let agent = async {
+        let (mut client, ..) =
+            ProxyProcessClient::connect(ours, "", Arc::default(), Arc::default())
+                .await
+                .unwrap();
+        for snapshot in snapshots {
+            client.apply(snapshot, Default::default(), 0).await.unwrap();
+        }
+    };
+    let process = async {
+        let (read, mut write) = theirs.into_split();
+        let (mut frames, mut server, mut sizes) = (ControlFrames::new(read), serving(), Vec::new());
+        while let Some(request) = frames.next::<ControlRequest>().await.unwrap() {
+            let (size, applied) = (
+                request.encoded_len(),
+                control::ControlMessageKind::Applied(Default::default()),
+            );
+            let response = match request.kind.unwrap() {
+                ControlRequestKind::Hello(_) => {
+                    control::ControlMessageKind::Status(server.status())
+                }
+                ControlRequestKind::Apply(whole) => {
+                    server.apply(whole).await.map(|_| applied.clone()).unwrap()
+                }
+                ControlRequestKind::ApplyChanges(changes) if knows_changes => server
+                    .apply_changes(changes)
+                    .await
+                    .map(|_| applied.clone())
+                    .unwrap(),
+                _ => control::ControlMessageKind::Unknown(control::UnknownRequest {}),
+            };
+            if response == applied {
+                assert_eq!(
+                    server.last_request().unwrap().snapshot,
+                    Some((&snapshots[sizes.len()]).into())
+                );
+                sizes.push(size);
+            }
+            send(
+                &mut write,
+                &control::ControlMessage {
+                    kind: Some(response),
+                },
+            )
+            .await
+            .unwrap();
+        }
+        sizes
+    };
+    tokio::join!(agent, process).1
+}
+
+#[test]
+fn only_changes_are_sent_unless_the_process_is_older() {
+    crate::testing::run(async {
+        let snapshots = [1..2, 1..3_000, 2..3_001, 2..3_001, 0..0, 1..3_000].map(with_endpoints);
+        for (knows_changes, expected) in [
+            (true, [false, true, false, false, false, true]),
+            (false, [false, true, true, true, false, true]),
+        ] {
+            let sizes = request_sizes(&snapshots, knows_changes).await;
+            assert_eq!(
+                Vec::from_iter(sizes.iter().map(|size| *size > sizes[0] + 100)),
+                expected
+            );
+        }
+    });
+}
