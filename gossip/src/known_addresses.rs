@@ -6,6 +6,7 @@
 use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::Path;
+use std::time::Duration;
 
 use crate::error::GossipError;
 
@@ -63,6 +64,20 @@ impl KnownAddresses {
             }
         }
         known
+    }
+
+    /// Whether to replace `saved`, which has this age. In a large fleet some member changes all the time, and a few addresses
+    /// are enough to find the pool.
+    pub(crate) fn is_worth_saving(&self, saved: &Self, age: Duration) -> bool {
+        /// The servers are among them.
+        const FIRST_ADDRESSES: usize = 16;
+        let is_urgent = (self.incarnation, &self.cluster) != (saved.incarnation, &saved.cluster)
+            || self
+                .addresses
+                .iter()
+                .take(FIRST_ADDRESSES)
+                .ne(saved.addresses.iter().take(FIRST_ADDRESSES));
+        is_urgent || (self != saved && age.as_secs() >= self.addresses.len() as u64)
     }
 
     fn text(&self) -> String {
@@ -131,5 +146,26 @@ mod tests {
             KnownAddresses::load(&path).unwrap().addresses,
             [("n".to_owned(), ([10, 0, 0, 9], 1).into())]
         );
+    }
+
+    #[test]
+    fn a_long_list_is_saved_rarely_unless_its_start_changes() {
+        let with = |ports: std::ops::Range<u16>| KnownAddresses {
+            addresses: ports
+                .map(|port| (port.to_string(), ([10, 0, 0, 1], port).into()))
+                .collect(),
+            ..KnownAddresses::default()
+        };
+        for (ports, seconds, expected) in [
+            (0..1_000, 5_000, false),
+            (0..999, 5, false),
+            (0..999, 999, true),
+            (1..1_000, 0, true),
+        ] {
+            assert_eq!(
+                with(ports).is_worth_saving(&with(0..1_000), Duration::from_secs(seconds)),
+                expected
+            );
+        }
     }
 }

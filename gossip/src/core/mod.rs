@@ -15,6 +15,7 @@ mod cluster;
 mod coordinates;
 mod diagnostics;
 mod exchange;
+mod idle_timers;
 mod notices;
 mod periodic_tasks;
 mod state_merge;
@@ -179,6 +180,8 @@ struct FocaRuntime {
     /// foca's token of the current series of probes, and the delay of its first probe as a share of the interval.
     probe_token: Option<TimerToken>,
     first_probe: f64,
+    /// foca's gossip timer while there is nothing to send, and when it last fired.
+    paused_gossip: Option<(Duration, Timer<SwimIdentity>)>,
 }
 
 impl FocaRuntime {
@@ -219,6 +222,10 @@ impl Runtime<SwimIdentity> for FocaRuntime {
             }
             Timer::ProbeRandomMember(_) | Timer::SendIndirectProbe { .. } => {
                 self.after(after * self.probe_interval_factor, CoreTimer::Swim(event));
+            }
+            Timer::PeriodicGossip(_) => {
+                self.paused_gossip = None;
+                self.after(after, CoreTimer::Swim(event));
             }
             _ => self.after(after, CoreTimer::Swim(event)),
         }
@@ -370,11 +377,19 @@ impl GossipCore {
     /// Deadline by which [`Self::handle_timers`] must be called.
     #[must_use]
     pub fn next_timer(&self) -> Option<Duration> {
-        self.effects.timers.keys().next().map(|(at, _)| *at)
+        let first = self.effects.timers.iter().take(2);
+        // The sweep can wait for the wake-up of the next probe.
+        first
+            .map(|((at, _), timer)| match timer {
+                CoreTimer::Sweep => *at + SWEEP_INTERVAL / 2,
+                _ => *at,
+            })
+            .min()
     }
 
     /// Takes the next effect to perform, in order.
     pub fn poll(&mut self) -> Option<GossipAction> {
+        self.resume_gossip();
         self.effects.actions.pop_front()
     }
 
@@ -384,6 +399,7 @@ impl GossipCore {
         if self.phase == MembershipPhase::Left {
             return true;
         }
+        let was_probing = self.failure_detector.unanswered_probe().is_some();
         let sound = match body.split_first() {
             Some((&KIND_SWIM, data)) => match self.swim.handle_data(data, &mut self.effects) {
                 Ok(()) => true,
@@ -398,6 +414,9 @@ impl GossipCore {
             _ => false,
         };
         self.settle();
+        if was_probing && self.failure_detector.unanswered_probe().is_none() {
+            self.skip_indirect_probe();
+        }
         sound
     }
 
@@ -414,14 +433,7 @@ impl GossipCore {
                 break;
             }
             match entry.remove() {
-                CoreTimer::Swim(timer) => {
-                    if matches!(timer, Timer::SendIndirectProbe { .. }) {
-                        self.probe_over_tcp();
-                    }
-                    if let Err(error) = self.swim.handle_timer(timer, &mut self.effects) {
-                        tracing::debug!(%error, "gossip timer");
-                    }
-                }
+                CoreTimer::Swim(timer) => self.on_swim_timer(timer),
                 CoreTimer::Sync => self.on_sync_timer(),
                 CoreTimer::Reconnect => self.on_reconnect_timer(),
                 CoreTimer::Sweep => self.on_sweep_timer(),

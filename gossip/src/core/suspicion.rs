@@ -78,6 +78,14 @@ pub(super) struct FailureDetector {
 }
 
 impl FailureDetector {
+    /// Whether a member is suspected or has missed a direct probe, or this node itself seems slow.
+    pub(super) fn has_doubts(&self) -> bool {
+        let is_overdue = |round: &ProbeRound| round.acked.is_none() && round.intermediaries > 0;
+        self.health > 0
+            || !self.suspicions.is_empty()
+            || self.round.as_ref().is_some_and(is_overdue)
+    }
+
     /// The member and the number of the probe in progress, unless it has an ack.
     pub(super) fn unanswered_probe(&self) -> Option<(&SwimIdentity, u8)> {
         let round = self.round.as_ref().filter(|round| round.acked.is_none())?;

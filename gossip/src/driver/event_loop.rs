@@ -63,6 +63,7 @@ pub(super) fn spawn(
         commands,
         known: parts.known,
         is_known_outdated: true,
+        known_saved_at: Duration::ZERO,
         known_path: config.known_path.clone(),
         rejoin_after_leave: config.rejoin_after_leave,
         port: config.core.advertise.port(),
@@ -90,6 +91,7 @@ struct GossipEventLoop {
     known: KnownAddresses,
     /// Whether a member has changed since `known` was computed.
     is_known_outdated: bool,
+    known_saved_at: Duration,
     known_path: Option<PathBuf>,
     rejoin_after_leave: bool,
     port: u16,
@@ -167,7 +169,7 @@ impl GossipEventLoop {
         };
         // Members that have joined in the last seconds may be the only ones that keep their addresses.
         if self.core.local().status == GossipMemberStatus::Alive {
-            self.take_known();
+            self.known = self.current_known();
         }
         self.save_known().await;
         self.published
@@ -339,11 +341,17 @@ impl GossipEventLoop {
     }
 
     async fn housekeeping(&mut self) -> LoopControl {
-        if std::mem::take(&mut self.is_known_outdated) && self.take_known() {
-            self.save_known().await;
+        let now = self.clock.monotonic();
+        if std::mem::take(&mut self.is_known_outdated) {
+            let known = self.current_known();
+            if known.is_worth_saving(&self.known, now.saturating_sub(self.known_saved_at)) {
+                (self.known, self.known_saved_at) = (known, now);
+                self.save_known().await;
+            } else {
+                self.is_known_outdated = known != self.known;
+            }
         }
         self.measure_clock_skew();
-        let now = self.clock.monotonic();
         self.lately.update_gauges(now, &self.published.metrics);
         if self.core.peers_active() == 0 && now >= self.reseed_at && self.leaving.is_none() {
             self.reseed_at = now + RESEED;
@@ -354,8 +362,7 @@ impl GossipEventLoop {
         LoopControl::Go
     }
 
-    /// Updates `known` from the core. Returns whether it has changed.
-    fn take_known(&mut self) -> bool {
+    fn current_known(&self) -> KnownAddresses {
         let local = self.core.local();
         let mut known = KnownAddresses {
             incarnation: local.incarnation,
@@ -367,9 +374,7 @@ impl GossipEventLoop {
         if known.addresses.is_empty() {
             known.addresses.clone_from(&self.known.addresses);
         }
-        let is_changed = known != self.known;
-        self.known = known;
-        is_changed
+        known
     }
 
     fn probe_over_tcp(&self, probe: TcpProbe) {
