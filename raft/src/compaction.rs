@@ -20,6 +20,7 @@ use crate::status::OpenraftMetrics;
 use crate::types::{LogId, Types};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// Applied entries that are never purged, whatever the limit in bytes.
 const MARGIN_ENTRIES: u64 = 256;
 /// Minimum number of entries per purge: each purge is a separate write to the log.
@@ -108,7 +109,12 @@ pub(crate) async fn compact_until_stopped(
     // The index that the requested snapshot must cover, and the number of checks left to wait for it.
     let mut building: Option<(u64, u32)> = None;
     let mut requested = Instant::now();
+    let mut applied = progress.watch_applied_next();
     loop {
+        if building.is_none() {
+            // Without new entries, only the age of the last snapshot can make one due.
+            let _ = tokio::time::timeout(IDLE_CHECK_INTERVAL, applied.changed()).await;
+        }
         tick.tick().await;
         let age = requested.elapsed();
         let view = compaction_inputs(&metrics, store.as_ref(), &snapshots, &progress, age);

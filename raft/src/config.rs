@@ -14,7 +14,7 @@ pub struct RaftNodeConfig {
     pub id: RaftId,
     /// Name of the cluster (its datacenter). Peers of other clusters are refused.
     pub cluster: String,
-    /// Interval of the leader's heartbeats. Default 50 ms.
+    /// Interval of the leader's heartbeats. Default 100 ms.
     pub heartbeat: Duration,
     /// Minimum election timeout. Default 200 ms.
     pub election_min: Duration,
@@ -22,6 +22,8 @@ pub struct RaftNodeConfig {
     pub election_max: Duration,
     /// Factor on the three durations above (`raft_multiplier`), 1 to 10. Default 1.
     pub multiplier: u32,
+    /// Whether heartbeats are sent twice as often, so that the short lease for reads has no gaps. Default false.
+    pub renews_read_lease: bool,
     /// Number of entries applied since the last snapshot that triggers the next one. Default 16,384.
     pub snapshot_entries: u64,
     /// Minimum time between two snapshots while the new entries have less than half the size of the last one. Default 30 s.
@@ -64,10 +66,11 @@ impl RaftNodeConfig {
         Self {
             id,
             cluster: cluster.to_owned(),
-            heartbeat: Duration::from_millis(50),
+            heartbeat: Duration::from_millis(100),
             election_min: Duration::from_millis(200),
             election_max: Duration::from_millis(400),
             multiplier: 1,
+            renews_read_lease: false,
             snapshot_entries: 16_384,
             snapshot_interval: Duration::from_secs(30),
             snapshot_bytes: 256 * 1024 * 1024,
@@ -133,7 +136,7 @@ impl RaftNodeConfig {
     /// Maximum time for which a leader waits for the reply to a heartbeat. The next one to the same server is sent after
     /// that. So a quorum has replied to a heartbeat that is younger than the lease if replies take no longer than this.
     pub(crate) fn reply_timeout(&self) -> Duration {
-        self.heartbeat_scaled() * 3
+        self.heartbeat_scaled() * 3 / 2
     }
 
     /// Maximum size of a frame, in bytes: an append with one huge entry, or a full payload.

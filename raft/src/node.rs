@@ -43,7 +43,7 @@ use crate::types::{OpaqueBytes, Types};
 use crate::votes::{SavedVote, VoteRecord};
 
 /// Number of heartbeats without a reply of the quorum after which proposals in flight are reported as unknown.
-const LOST_HEARTBEATS: u32 = 36;
+const LOST_HEARTBEATS: u32 = 18;
 
 /// A proposal that was committed and applied here.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -343,7 +343,7 @@ impl RaftNode {
         self.inner.leader_silence() >= self.inner.config.heartbeat_scaled() * heartbeats
     }
 
-    /// Waits until this follower has had no contact with its leader for ten heartbeats; returns the time since the last
+    /// Waits until this follower has had no contact with its leader for five heartbeats; returns the time since the last
     /// one.
     pub async fn leader_silent(&self) -> Duration {
         let limit = self.inner.config.heartbeat_scaled() * LONG_SILENCE_HEARTBEATS;
@@ -357,7 +357,7 @@ impl RaftNode {
         }
     }
 
-    /// Time since the start of the last silence of at least ten heartbeats that ended with contact to a leader.
+    /// Time since the start of the last silence of at least five heartbeats that ended with contact to a leader.
     /// Connections to the leader that are older may be dead, since its heartbeats may use another route now.
     #[must_use]
     pub fn since_leader_silence_began(&self) -> Option<Duration> {
@@ -735,7 +735,7 @@ impl RaftNodeStartup {
             .reads_on
             .unwrap_or_else(tokio::runtime::Handle::current);
         spawn_on(&reads_on, rounds.serve(waiting));
-        let heartbeat = config.heartbeat_scaled();
+        let heartbeat = config.heartbeat_scaled() / if config.renews_read_lease { 2 } else { 1 };
         spawn(heartbeats::run(raft.clone(), status.clone(), heartbeat));
         spawn(compaction::compact_until_stopped(
             raft.clone(),

@@ -175,7 +175,10 @@ impl RaftNodeStatus {
     /// A status is published at least every two heartbeats, so they run again long before an election is due.
     fn needs_election_timer(&self, heartbeat: Duration) -> bool {
         let is_led = matches!(self.role, RaftRole::Leader | RaftRole::Follower);
-        !is_led || self.last_contact.is_none_or(|since| since >= heartbeat * 2)
+        !is_led
+            || self
+                .last_contact
+                .is_none_or(|since| since >= heartbeat * 3 / 2)
     }
 
     fn peers(&self) -> impl Iterator<Item = &Peer> {
@@ -283,10 +286,10 @@ pub(crate) struct StatusPublisher {
 
 /// Number of heartbeats without contact after which a leader counts as unknown: two and a half times the maximum
 /// election timeout, so that the others can have a new leader by then.
-pub(crate) const SILENT_HEARTBEATS: u32 = 20;
+pub(crate) const SILENT_HEARTBEATS: u32 = 10;
 /// Number of heartbeats without a reply of the quorum after which a leader accepts no new proposals. In normal
-/// operation replies are up to two heartbeats old, and on slow networks up to six.
-const UNANSWERED_HEARTBEATS: u32 = 6;
+/// operation replies are about one heartbeat old, and on slow networks up to three.
+const UNANSWERED_HEARTBEATS: u32 = 3;
 
 impl StatusPublisher {
     pub(crate) async fn run(self) {
@@ -303,7 +306,7 @@ impl StatusPublisher {
                 turn = Some(now);
             }
             // Publishing with openraft's report of each heartbeat saves a wake-up. The timeout below is for silence.
-            if turned || !running || published.elapsed() >= self.every / 2 {
+            if turned || !running || published.elapsed() >= self.every / 4 {
                 published = Instant::now();
                 self.publish(&metrics, running);
             }

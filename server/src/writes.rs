@@ -29,7 +29,7 @@ use crate::write_batches::may_share_call;
 const DEPOSED_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Missing heartbeats after which a write is forwarded only once the leader has answered a read.
-const MISSED_HEARTBEATS_MAX: u32 = 4;
+const MISSED_HEARTBEATS_MAX: u32 = 2;
 
 /// Text of [`WriteFailure::Denied`] if the rights for a write were checked on ACL tables that the leader has changed since.
 /// The caller catches up, checks them again and repeats the write.

@@ -35,8 +35,8 @@ impl FollowerVotes {
     pub(crate) fn new(transport: Arc<PeerTransport>, config: &RaftNodeConfig) -> Self {
         Self {
             transport,
-            time_limit: config.heartbeat_scaled(),
-            time_limit_min: config.heartbeat_scaled(),
+            time_limit: config.heartbeat_scaled() / 2,
+            time_limit_min: config.heartbeat_scaled() / 2,
             time_limit_max: config.reply_timeout(),
             membership: None,
             links: Vec::new(),

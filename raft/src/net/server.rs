@@ -35,7 +35,7 @@ use crate::wire::{self, frame::Kind, transfer_reply};
 
 /// Number of missing heartbeats after which connections to the leader may be dead. This is 500 ms unless
 /// `raft_multiplier` is set, longer than the pauses of a busy machine.
-pub(crate) const LONG_SILENCE_HEARTBEATS: u32 = 10;
+pub(crate) const LONG_SILENCE_HEARTBEATS: u32 = 5;
 
 pub(crate) type OpenraftHandle = openraft::Raft<Types, StateMachineAdapter>;
 

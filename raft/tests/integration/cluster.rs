@@ -259,7 +259,7 @@ async fn a_leader_far_from_the_others_keeps_its_lease() {
     let world = World::cluster(3, options).await;
     let leader = world.leader().await;
     let term = world.node(leader).status().term;
-    // A round trip takes 300 ms, and a heartbeat is sent every 200 ms.
+    // A round trip takes 300 ms, and a heartbeat is sent every 400 ms.
     world.delay(Duration::from_millis(150));
     for _ in 0..2 {
         // Longer than a lease, without a write that would extend it.
