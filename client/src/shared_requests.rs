@@ -184,7 +184,7 @@ async fn open_stream(connection: ServerConnection) {
         let message = tokio::select! {
             biased;
             message = replies.next() => message,
-            _ = late.tick() => {
+            () = unanswered.next_tick(&mut late) => {
                 unanswered.find_late();
                 continue;
             }
@@ -206,6 +206,8 @@ struct UnansweredRequests {
     requests: Mutex<HashMap<u64, UnansweredRequest>>,
     /// Notified when replies have arrived.
     answered: Notify,
+    /// Notified when requests were sent.
+    sent: Notify,
     /// Whether the stream has ended. It changes only under the lock of `requests`.
     has_ended: AtomicBool,
 }
@@ -233,6 +235,14 @@ impl UnansweredRequest {
 impl UnansweredRequests {
     fn len(&self) -> usize {
         self.requests.lock().len()
+    }
+
+    /// Waits for a tick while a request may become late. An idle stream needs no timer.
+    async fn next_tick(&self, ticks: &mut tokio::time::Interval) {
+        while self.len() == 0 {
+            self.sent.notified().await;
+        }
+        ticks.tick().await;
     }
 
     fn finish(&self, replies: Vec<v1::RelayedReply>) {
@@ -354,6 +364,7 @@ impl OutgoingRequests {
                 _ => self.queue.try_recv().ok(),
             };
         }
+        self.unanswered.sent.notify_one();
         message
     }
 }

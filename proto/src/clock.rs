@@ -10,6 +10,24 @@ pub trait Clock: Send + Sync + 'static {
     fn monotonic(&self) -> Duration;
     /// Wall-clock time. May jump in either direction.
     fn wall(&self) -> UnixMillis;
+
+    /// Time until the next multiple of `period`. Loops that pause this long wake together, and waking is most of what an idle
+    /// process costs (ADR 68).
+    fn until_tick(&self, period: Duration) -> Duration {
+        until_multiple(self.monotonic(), period)
+    }
+}
+
+/// Time from `now` to the next multiple of `period`, or to the one after it for a timer that has fired slightly early.
+#[must_use]
+pub fn until_multiple(now: Duration, period: Duration) -> Duration {
+    let passed = now.as_nanos().checked_rem(period.as_nanos()).unwrap_or(0);
+    let left = period.saturating_sub(Duration::from_nanos(u64::try_from(passed).unwrap_or(0)));
+    if left < period / 16 {
+        left + period
+    } else {
+        left
+    }
 }
 
 /// The operating system's clocks.
@@ -210,6 +228,23 @@ mod tests {
             ("", None),
         ] {
             assert_eq!(from_http_date(text), millis.map(UnixMillis), "{text}");
+        }
+    }
+
+    #[test]
+    fn loops_with_any_start_wake_at_the_same_time() {
+        let millis = Duration::from_millis;
+        for (now, wake) in [
+            (0, 1_000),
+            (1, 1_000),
+            (900, 1_000),
+            (999, 2_000),
+            (1_000, 2_000),
+        ] {
+            assert_eq!(
+                millis(now) + until_multiple(millis(now), millis(1_000)),
+                millis(wake)
+            );
         }
     }
 }

@@ -80,7 +80,7 @@ pub(crate) async fn run(server: Arc<ServerCore>, pending: Arc<PendingCoordinates
         tokio::select! {
             biased;
             _ = stop.wait_for(|stopped| *stopped) => return,
-            () = tokio::time::sleep(BATCH_INTERVAL) => {}
+            () = tokio::time::sleep(server.clock.until_tick(BATCH_INTERVAL)) => {}
         }
         for batch in pending.take() {
             let count = batch.coordinates.len();

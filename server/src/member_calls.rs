@@ -126,6 +126,6 @@ pub(crate) async fn watch_clock(server: Arc<ServerCore>) {
             (true, false) => tracing::info!("this server's clock is no longer known to be wrong"),
             _ => {}
         }
-        tokio::time::sleep(DOUBT_INTERVAL).await;
+        tokio::time::sleep(server.clock.until_tick(DOUBT_INTERVAL)).await;
     }
 }

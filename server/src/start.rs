@@ -217,7 +217,11 @@ impl Server {
                         .iter()
                         .any(|one| is_at(&one.peer.address, ip))
             }),
-            AgentAdmission::new(core.published.clone(), core.tokens.clone()),
+            AgentAdmission::new(
+                core.published.clone(),
+                core.tokens.clone(),
+                core.clock.clone(),
+            ),
         );
         let (rpc_tx, rpc_rx) = mpsc::channel(RPC_BACKLOG);
         let raft = core.raft.clone();
@@ -389,7 +393,7 @@ async fn housekeeping(core: Arc<ServerCore>) {
         tokio::select! {
             biased;
             _ = stop.wait_for(|stopped| *stopped) => return,
-            () = tokio::time::sleep(Duration::from_secs(1)) => {}
+            () = tokio::time::sleep(core.clock.until_tick(Duration::from_secs(1))) => {}
         }
     }
 }
@@ -418,6 +422,7 @@ fn raft_config(config: &ServerConfig, id: RaftId) -> RaftNodeConfig {
         snapshot_entries: config.snapshot_threshold,
         snapshot_interval: config.snapshot_interval,
         trailing_entries: config.trailing_logs,
+        renews_read_lease: config.lease_reads,
         ..RaftNodeConfig::new(id, &config.datacenter)
     }
 }

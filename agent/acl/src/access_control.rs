@@ -335,9 +335,10 @@ impl AccessControl {
         let (mut stop, mut has_warned) = (std::pin::pin!(stop), false);
         let mut written = summary(&checks.resolver.cache.known());
         loop {
-            let is_stopped = tokio::time::timeout(STORE_INTERVAL, &mut stop)
-                .await
-                .is_ok();
+            let is_stopped =
+                tokio::time::timeout(checks.clock.until_tick(STORE_INTERVAL), &mut stop)
+                    .await
+                    .is_ok();
             let known = checks.resolver.cache.known();
             let (current, file) = (summary(&known), file.clone());
             if current != written {

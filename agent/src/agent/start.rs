@@ -629,11 +629,15 @@ fn start_certificate_tasks(base: &AgentBase, parts: &ClusterParts) {
         &base.stop,
     );
     let pools = parts.datacenters.pool().into_iter().chain([&parts.gossip]);
-    let publishing =
-        enrolment::ca_tag::publish(context.clone(), pools.cloned().collect(), move || {
+    let publishing = enrolment::ca_tag::publish(
+        context.clone(),
+        pools.cloned().collect(),
+        base.clock.clone(),
+        move || {
             role.reconnect();
             remote.reconnect();
-        });
+        },
+    );
     tokio::spawn(stop.clone().run_until_cancelled_owned(publishing));
     if let AgentRole::Server(_, enrolment) = &parts.role {
         let renewal = ServerCertificateRenewal {

@@ -11,6 +11,7 @@ use std::time::Duration;
 use weft_gossip::Gossip;
 use weft_identity::cluster_ca::short_id;
 use weft_identity::{CertificateFields, TlsContext};
+use weft_proto::clock::Clock;
 
 /// `ISSUER:ROOT,ROOT`, as short ids.
 pub(super) const TAG: &str = "ca";
@@ -47,6 +48,7 @@ pub(super) fn own_tag(context: &TlsContext) -> String {
 pub(crate) async fn publish(
     context: Arc<TlsContext>,
     pools: Vec<Arc<Gossip>>,
+    clock: Arc<dyn Clock>,
     reconnect: impl Fn(),
 ) {
     let (mut published, mut issuers) = (None, BTreeSet::new());
@@ -68,6 +70,6 @@ pub(crate) async fn publish(
             }
         }
         (published, issuers) = (own, now);
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(clock.until_tick(CHECK_INTERVAL)).await;
     }
 }

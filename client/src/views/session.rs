@@ -13,7 +13,7 @@ use prost::Message as _;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::MissedTickBehavior;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use weft_base::{Backoff, jittered};
 use weft_catalog::view::ViewFrame;
@@ -42,8 +42,10 @@ const LEADERLESS: Duration = Duration::from_millis(1_500);
 /// Shortest and longest time to stay at the next server if it has no leader either: perhaps there is none.
 const STAY: Duration = Duration::from_secs(2);
 const STAY_MAX: Duration = Duration::from_secs(60);
-/// Interval for removing idle views, for retrying refused ones, and for noticing a new token of the agent.
-const TIDY_EVERY: Duration = Duration::from_secs(1);
+/// Interval for removing idle views, for retrying refused ones, and for noticing a new token of the agent. It is
+/// done with the first message after the shorter time, so that it needs no wake-up of its own.
+const TIDY_AFTER_MIN: Duration = Duration::from_millis(800);
+const TIDY_AFTER_MAX: Duration = Duration::from_millis(1_250);
 
 /// Pause before a view whose complete content could not be read is requested again.
 const UNREADABLE_PAUSE_MILLIS: u64 = 5_000;
@@ -274,10 +276,19 @@ impl<'a> ViewSession<'a> {
         let half = u64::try_from(STREAM_AGE.as_millis() / 2).unwrap_or(0);
         let age = STREAM_AGE + Duration::from_millis(self.rng.random_range(0..=half));
         let mut old = std::pin::pin!(tokio::time::sleep(age));
-        let mut silence = std::pin::pin!(tokio::time::sleep(SILENCE));
-        let mut tick = tokio::time::interval(TIDY_EVERY);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let (mut received_at, mut tidied_at) = (Instant::now(), Instant::now());
+        let mut timer = std::pin::pin!(tokio::time::sleep(TIDY_AFTER_MAX));
         loop {
+            if tidied_at.elapsed() >= TIDY_AFTER_MIN {
+                if let Some(end) = self.tidy() {
+                    return end;
+                }
+                tidied_at = Instant::now();
+                // Not `reset`, after which the runtime still wakes at the earlier time.
+                timer.set(tokio::time::sleep_until(
+                    (tidied_at + TIDY_AFTER_MAX).min(received_at + SILENCE),
+                ));
+            }
             self.take_tasks();
             tokio::select! {
                 biased;
@@ -287,7 +298,7 @@ impl<'a> ViewSession<'a> {
                         Some(Err(why)) => return ViewSessionEnd::Lost(why),
                         None => return ViewSessionEnd::Lost("the server ended the stream".to_owned()),
                     };
-                    silence.as_mut().reset(tokio::time::Instant::now() + SILENCE);
+                    received_at = Instant::now();
                     if let Some(end) = self.take(reply) {
                         return end;
                     }
@@ -299,24 +310,27 @@ impl<'a> ViewSession<'a> {
                     room.send(request(next));
                 }
                 () = self.inner.changed.notified() => {}
-                _ = tick.tick() => {
-                    self.inner.remove_unused(self.inner.now());
-                    self.send_tokens();
-                    self.retry_refused(self.inner.clock.monotonic());
-                    if self.streams.agent_token() != self.token {
-                        return ViewSessionEnd::NewToken;
+                () = &mut timer => {
+                    if received_at.elapsed() >= SILENCE {
+                        self.streams.switch_server();
+                        return ViewSessionEnd::Lost(format!("the server was silent for {SILENCE:?}"));
                     }
-                    self.inner.demand.end_if_expired(self.inner.now());
-                    if !self.inner.needs_server() { return ViewSessionEnd::Idle;
-                    }
-                }
-                () = &mut silence => {
-                    self.streams.switch_server();
-                    return ViewSessionEnd::Lost(format!("the server was silent for {SILENCE:?}"));
+                    timer.set(tokio::time::sleep(TIDY_AFTER_MAX));
                 }
                 () = &mut old => return ViewSessionEnd::Old,
             }
         }
+    }
+
+    fn tidy(&mut self) -> Option<ViewSessionEnd> {
+        self.inner.remove_unused(self.inner.now());
+        self.send_tokens();
+        self.retry_refused(self.inner.clock.monotonic());
+        if self.streams.agent_token() != self.token {
+            return Some(ViewSessionEnd::NewToken);
+        }
+        self.inner.demand.end_if_expired(self.inner.now());
+        (!self.inner.needs_server()).then_some(ViewSessionEnd::Idle)
     }
 
     /// The server accepted the stream: subscribe to every view, with the fingerprint of its current content.

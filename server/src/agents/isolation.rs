@@ -21,12 +21,20 @@ impl IsolationMonitor {
         let (publish, isolated) = watch::channel(false);
         tokio::spawn(async move {
             let mut stop = server.stop.subscribe();
+            let mut status = server.raft.watch_status();
             let mut without_leader = 0;
             loop {
+                let pause = async {
+                    if without_leader == 0 {
+                        // An error means that Raft has stopped, and has no leader either.
+                        drop(status.wait_for(|status| status.leader.is_none()).await);
+                    }
+                    tokio::time::sleep(server.clock.until_tick(READ_INTERVAL)).await;
+                };
                 tokio::select! {
                     biased;
                     _ = stop.wait_for(|stopped| *stopped) => return,
-                    () = tokio::time::sleep(READ_INTERVAL) => {}
+                    () = pause => {}
                 }
                 without_leader = match server.meta().known_leader {
                     true => 0,

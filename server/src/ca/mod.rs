@@ -203,7 +203,7 @@ impl CertificateAuthority {
                 None if !self.is_secondary() => FIRST_ROOT_INTERVAL,
                 _ => CHECK_INTERVAL,
             };
-            tokio::time::sleep(pause).await;
+            tokio::time::sleep(self.server.clock.until_tick(pause)).await;
         }
     }
 

@@ -17,7 +17,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 pub(super) async fn run(server: &ServerCore) {
     let mut progress = RestoreProgress::default();
     loop {
-        tokio::time::sleep(PROGRESS_CHECK_INTERVAL).await;
+        tokio::time::sleep(server.clock.until_tick(PROGRESS_CHECK_INTERVAL)).await;
         let now = server.clock.monotonic();
         let Some(restore_id) = progress.abandoned(now, server.state().staged_restore()) else {
             continue;

@@ -69,7 +69,7 @@ async fn create_first_tokens(server: &ServerCore) {
             true => CHECK_INTERVAL,
             false => RETRY_INTERVAL,
         };
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(server.clock.until_tick(pause)).await;
     }
 }
 
@@ -180,6 +180,6 @@ async fn delete_expired(server: &ServerCore) {
             true => RETRY_INTERVAL,
             false => CHECK_INTERVAL,
         };
-        tokio::time::sleep(pause).await;
+        tokio::time::sleep(server.clock.until_tick(pause)).await;
     }
 }

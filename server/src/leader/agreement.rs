@@ -28,7 +28,7 @@ pub(super) async fn run(server: &ServerCore) {
     // The previous leader may not have compared its last changes.
     let mut last = (server.clock.monotonic(), 0);
     loop {
-        tokio::time::sleep(every.min(COMPARE_CHECK_INTERVAL)).await;
+        tokio::time::sleep(server.clock.until_tick(every.min(COMPARE_CHECK_INTERVAL))).await;
         let (now, index) = (server.clock.monotonic(), server.state().index().get());
         let entries = index.saturating_sub(last.1);
         let many = last.1 > 0 && entries >= COMPARE_AFTER_ENTRIES;

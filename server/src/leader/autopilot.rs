@@ -33,7 +33,7 @@ enum MembershipChange {
 pub(super) async fn run(server: &ServerCore, health: &Mutex<ServerHealth>) {
     let mut stable_since: BTreeMap<RaftId, Duration> = BTreeMap::new();
     loop {
-        tokio::time::sleep(AUTOPILOT_INTERVAL).await;
+        tokio::time::sleep(server.clock.until_tick(AUTOPILOT_INTERVAL)).await;
         let Some(gossip) = server.gossip.load_full() else {
             continue;
         };

@@ -44,7 +44,7 @@ pub(super) async fn run(server: &ServerCore, observations: &Arc<ObservationRound
                 advance(server, observations, &name, observes).await;
             })
             .await;
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(server.clock.until_tick(CHECK_INTERVAL)).await;
     }
 }
 

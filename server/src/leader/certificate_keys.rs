@@ -30,7 +30,7 @@ pub(super) async fn run(server: &ServerCore) {
         if let Some(ca) = resealed_cluster_ca(server) {
             super::propose(server, "certificate_keys", Command::ClusterCa(ca)).await;
         }
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(server.clock.until_tick(CHECK_INTERVAL)).await;
     }
 }
 

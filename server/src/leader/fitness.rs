@@ -22,7 +22,7 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(server: &ServerCore) {
     loop {
-        tokio::time::sleep(CHECK_INTERVAL).await;
+        tokio::time::sleep(server.clock.until_tick(CHECK_INTERVAL)).await;
         let Some(fault) = own_fault(server) else {
             continue;
         };

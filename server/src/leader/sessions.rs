@@ -48,7 +48,7 @@ pub(super) async fn run(server: &ServerCore) {
     loop {
         // Measures the sleep only: a burst of expiries takes time without being a pause.
         let before = server.clock.monotonic();
-        tokio::time::sleep(TICK).await;
+        tokio::time::sleep(server.clock.until_tick(TICK)).await;
         let gap = server.clock.monotonic().saturating_sub(before);
         if gap > PAUSE_DETECTED_AFTER {
             tracing::warn!(gap = ?gap, "this leader was paused; session timers start over");

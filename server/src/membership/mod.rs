@@ -83,7 +83,7 @@ pub(crate) async fn run(membership: Arc<Membership>) {
             None => {}
         }
         let pause = if server.raft.is_initialized() {
-            Duration::from_secs(1)
+            clock.until_tick(Duration::from_secs(1))
         } else {
             FORMATION_INTERVAL
         };

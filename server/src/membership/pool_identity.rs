@@ -44,7 +44,7 @@ pub(crate) async fn run(server: Arc<ServerCore>) {
             biased;
             _ = stop.wait_for(|stopped| *stopped) => return,
             () = changed => {}
-            () = tokio::time::sleep(pause) => {}
+            () = tokio::time::sleep(server.clock.until_tick(pause)) => {}
         }
     }
 }

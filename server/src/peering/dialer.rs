@@ -80,7 +80,7 @@ pub(crate) async fn run(peerings: &Arc<ServerPeerings>) {
         tokio::select! {
             () = changed => {}
             Some(_) = connections.join_next() => {}
-            () = tokio::time::sleep(CHECK_INTERVAL) => {}
+            () = tokio::time::sleep(peerings.core.clock.until_tick(CHECK_INTERVAL)) => {}
         }
     }
 }

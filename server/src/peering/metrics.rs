@@ -91,7 +91,7 @@ pub(super) async fn refresh(peerings: &ServerPeerings) {
         tokio::select! {
             biased;
             _ = stop.wait_for(|stopped| *stopped) => return,
-            () = tokio::time::sleep(REFRESH_INTERVAL) => {}
+            () = tokio::time::sleep(peerings.core.clock.until_tick(REFRESH_INTERVAL)) => {}
         }
     }
 }

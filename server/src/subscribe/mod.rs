@@ -38,6 +38,7 @@ use self::topic_feed::TopicFeed;
 use crate::observation::ObservationStore;
 use crate::read_index_rounds::LeaderContactInfo;
 use crate::state_machine::published::PublishedState;
+use crate::time::agent_ticks::AgentTicks;
 use crate::token_permissions::TokenPermissionReader;
 
 /// Maximum number of replies that wait to be sent on a stream.
@@ -115,6 +116,7 @@ pub(crate) struct SubscriptionDependencies {
 }
 
 struct SubscriptionsInner {
+    ticks: AgentTicks,
     identity: SubscribeServerInfo,
     published: Arc<PublishedState>,
     freshness: Arc<dyn ServerFreshness>,
@@ -137,6 +139,7 @@ impl Subscriptions {
         let bucket = StreamTokenBucket::new(limits.opens_per_second, limits.opens_burst);
         Self {
             shared: Arc::new(SubscriptionsInner {
+                ticks: AgentTicks::new(server.clock.clone()),
                 identity: server.identity,
                 published: server.published,
                 freshness: server.freshness,

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::mpsc;
-use tokio::time::MissedTickBehavior;
 use tonic::Streaming;
 use weft_catalog::acl::AclAccess;
 use weft_catalog::view::ViewTopic;
@@ -139,8 +138,8 @@ impl SubscriberStream {
         }
         let out = self.out.clone();
         let mut stop = self.permit.shared.stop.clone();
-        let mut tick = tokio::time::interval(BOOKMARK_INTERVAL);
-        tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let ticks = self.permit.shared.ticks.join();
+        let mut tick = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         loop {
             let nearly = self.prepare_replies();
             tokio::select! {
@@ -157,7 +156,8 @@ impl SubscriberStream {
                 Some((sync, fresh)) = self.barriers.next() => self.finish_sync(sync, fresh),
                 () = self.notifier.ready.notified(), if self.pending.is_empty() => {}
                 Ok(()) = self.demands.changed() => self.bookmark_due = true,
-                _ = tick.tick() => {
+                () = &mut tick => {
+                    tick.set(tokio::time::sleep(ticks.until_next(BOOKMARK_INTERVAL)));
                     // With a new stream, the agent learns of the restore and requests all views again.
                     if self.permit.shared.published.load().restore_epoch() != self.restore_epoch {
                         return;

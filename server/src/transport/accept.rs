@@ -444,6 +444,10 @@ mod tests {
             published.clone(),
             clock,
         );
-        AgentAdmission::new(published, Arc::new(tokens))
+        AgentAdmission::new(
+            published,
+            Arc::new(tokens),
+            Arc::new(weft_proto::clock::SystemClock::new()),
+        )
     }
 }

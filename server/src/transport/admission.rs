@@ -9,9 +9,11 @@ use std::time::Duration;
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::{TableTopic, TopicSet, WatchTopic};
+use weft_proto::clock::Clock;
 use weft_proto::v1;
 
 use crate::state_machine::published::PublishedState;
+use crate::time::agent_ticks::AgentTicks;
 use crate::token_permissions::TokenPermissionReader;
 
 /// Reason id with which a revoked machine is refused.
@@ -44,14 +46,20 @@ pub enum AgentCredential {
 pub(crate) struct AgentAdmission {
     published: Arc<PublishedState>,
     tokens: Arc<TokenPermissionReader>,
+    ticks: Arc<AgentTicks>,
 }
 
 impl AgentAdmission {
-    pub(crate) const fn new(
+    pub(crate) fn new(
         published: Arc<PublishedState>,
         tokens: Arc<TokenPermissionReader>,
+        clock: Arc<dyn Clock>,
     ) -> Self {
-        Self { published, tokens }
+        Self {
+            published,
+            tokens,
+            ticks: Arc::new(AgentTicks::new(clock)),
+        }
     }
 
     /// Reason id and text, if the agent is refused.
@@ -109,12 +117,13 @@ impl AgentAdmission {
         // A revocation must not wait for the next check: the agent would register again, and replace its leaf certificates.
         let mut revocations = TopicSet::default();
         revocations.add(WatchTopic::Table(TableTopic::Operator));
+        let ticks = self.ticks.join();
         loop {
             let changed = self.published.hub().watch(&revocations);
             if let Some((reason, error)) = self.refusal(&greeting, &credential) {
                 return tracing::warn!(reason, node.name = %greeting.node_name, error, "closing the connection of an agent");
             }
-            let _ = tokio::time::timeout(CHECK_INTERVAL, changed).await;
+            let _ = tokio::time::timeout(ticks.until_next(CHECK_INTERVAL), changed).await;
         }
     }
 }

@@ -37,7 +37,7 @@ use tokio_util::sync::CancellationToken;
 use weft_acl::AccessControl;
 use weft_base::{Backoff, jittered};
 use weft_catalog::view::ViewTopic;
-use weft_catalog::{CatalogState, ReadTrace};
+use weft_catalog::{CatalogState, ReadTrace, TableTopic, TopicSet, TopicWatch, WatchTopic};
 use weft_identity::ca::KeyAndRequest;
 use weft_identity::pki::clock_refusal;
 use weft_identity::sealed_text::certificate_purpose;
@@ -57,8 +57,9 @@ use signer::{CaAccess, LeafSigner};
 use weft_client::views::CatalogViews;
 use weft_cluster::{Backend, ClusterOperator, RequestRelay};
 
-/// Interval at which certificates are checked for renewal.
+/// Interval at which certificates are checked for renewal, while one is due soon and otherwise.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A leaf certificate that was not requested for this long is no longer renewed.
 const IDLE_LIMIT: Duration = Duration::from_secs(3 * 24 * 3_600);
 /// A leaf certificate that was requested within this time is in use: proxies request theirs every 10 minutes.
@@ -104,6 +105,7 @@ pub struct LeafCertificates {
 }
 
 struct LeafCertificatesInner {
+    entry_added: tokio::sync::Notify,
     entries: Mutex<BTreeMap<String, Arc<LeafEntry>>>,
     /// Certificates that had expired when this agent started, until they are requested.
     expired: Mutex<BTreeMap<String, Arc<LeafWithKey>>>,
@@ -182,6 +184,7 @@ impl LeafCertificates {
             tracing::info!(leaves = entries.len(), "loaded leaf certificates from disk");
         }
         let inner = LeafCertificatesInner {
+            entry_added: Default::default(),
             entries: Mutex::new(entries),
             expired: Mutex::new(expired),
             refusals: LeafRefusals::default(),
@@ -360,18 +363,23 @@ impl LeafCertificates {
         let expired = self.inner.expired.lock().remove(service);
         let entry = Arc::new(LeafEntry::new(expired, self.inner.clock.monotonic()));
         entries.insert(service.to_owned(), entry.clone());
+        self.inner.entry_added.notify_one();
         Ok(entry)
     }
 
     /// Renews certificates that are due, until `stop`.
     pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
+            let mut ca_changed = self.inner.watch_ca();
             loop {
                 tokio::select! {
                     biased;
                     () = stop.cancelled() => return,
-                    () = tokio::time::sleep(CHECK_INTERVAL) => {}
+                    () = ca_changed => tokio::time::sleep(CHECK_INTERVAL / 2).await,
+                    () = self.inner.entry_added.notified() => {}
+                    () = tokio::time::sleep(self.inner.until_check()) => {}
                 }
+                ca_changed = self.inner.watch_ca();
                 let entries: Vec<_> = {
                     let entries = self.inner.entries.lock();
                     entries
@@ -670,6 +678,29 @@ impl LeafCertificatesInner {
         if let Some(disk) = &self.disk {
             disk.remove(service);
         }
+    }
+
+    fn until_check(&self) -> Duration {
+        let soon = seconds_now(&*self.clock) + 2.0 * IDLE_CHECK_INTERVAL.as_secs_f64();
+        let entries: Vec<_> = self.entries.lock().values().cloned().collect();
+        let is_idle = entries
+            .iter()
+            .all(|entry| entry.plan.lock().due.is_some_and(|due| due > soon));
+        self.clock.until_tick(if is_idle {
+            IDLE_CHECK_INTERVAL
+        } else {
+            CHECK_INTERVAL
+        })
+    }
+
+    /// A new root or a revocation can make a renewal due at once.
+    fn watch_ca(&self) -> TopicWatch {
+        let mut topics = TopicSet::default();
+        topics.add(WatchTopic::Table(TableTopic::MeshCa));
+        self.views
+            .as_ref()
+            .map_or_else(|| self.backend.hub(), CatalogViews::hub)
+            .watch(&topics)
     }
 
     /// The CA's state, as far as this agent knows it.

@@ -97,7 +97,7 @@ pub(super) async fn run(server: &ServerCore, ca: &CertificateAuthority, client: 
                 running.push(duty.perform(task, entry));
             }
         }
-        let mut pause = pin!(tokio::time::sleep(CHECK_INTERVAL));
+        let mut pause = pin!(tokio::time::sleep(server.clock.until_tick(CHECK_INTERVAL)));
         loop {
             tokio::select! {
                 biased;
