@@ -94,21 +94,27 @@ impl KeyStore for PodRequests {
         let wait = format!("{}s", REQUEST_TIMEOUT.as_secs() / 2);
         let request = get_request(
             &format!("/v1/kv/{prefix}"),
-            [("recurse", "true"), ("index", &index), ("wait", &wait)].into_iter(),
+            [
+                ("recurse", "true"),
+                ("index", &index),
+                ("since", &index),
+                ("wait", &wait),
+            ]
+            .into_iter(),
             &self.token,
         )?;
         let response = self.send(request).await?;
-        let index = response
-            .headers()
-            .get("x-consul-index")
-            .and_then(|index| index.to_str().ok()?.parse().ok());
+        let number = |header: &str| response.headers().get(header)?.to_str().ok()?.parse().ok();
+        let (index, index_sum) = (number("x-consul-index"), number("x-weft-index-sum"));
         match (response.status(), index) {
             (StatusCode::OK, Some(index)) => Ok(ListedKeys {
                 index,
+                index_sum,
                 body: response.body().to_vec(),
             }),
             (StatusCode::NOT_FOUND, Some(index)) => Ok(ListedKeys {
                 index,
+                index_sum,
                 body: Vec::new(),
             }),
             _ => Err(error_text(&response)),

@@ -226,8 +226,8 @@ const TXN: RequiredPermission = RequiredPermission::Named(&[
 pub(super) static TABLE: &[RoutedHandler] = &[
     // Keys
     route(GET, "/v1/kv/", KEYS_SEEN,
-        &["index", "wait", "stale", "consistent", "leader", "max_stale", "recurse", "keys", "separator", "seperator", "raw"],
-        to!(kv::get), "Reads a key, the keys under a prefix, or their names.", "api-docs/kv#read-key"),
+        &["index", "wait", "stale", "consistent", "leader", "max_stale", "recurse", "keys", "separator", "seperator", "raw", "since"],
+        to!(kv::get), "Reads a key, the keys under a prefix, or their names. With `recurse`, `since` omits keys up to that `ModifyIndex`, and `X-Weft-Index-Sum` has the sum of all, which reveals deletions.", "api-docs/kv#read-key"),
     route(PUT, "/v1/kv/", RequiredPermission::PathName(AclResource::Key, AclAccess::Write), &["flags", "cas", "acquire", "release"],
         to!(kv::put), "Writes a key, optionally only if it has not changed, or with a lock.", "api-docs/kv#create-update-key"),
     route(DELETE, "/v1/kv/", RequiredPermission::Named(&[(AclResource::Key, AclAccess::Write), (AclResource::KeyPrefix, AclAccess::Write)]), &["recurse", "cas"],

@@ -23,7 +23,7 @@ const REPORT_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::f
 /// The key/value store, through the agent's HTTP API.
 #[async_trait]
 pub trait KeyStore: Send + Sync {
-    /// A blocking query for the keys below a prefix.
+    /// A blocking query for the keys below a prefix. It may omit those that have not changed since `index`.
     async fn list(&self, prefix: &str, index: u64) -> Result<ListedKeys, String>;
     /// Sets a key; `None` deletes it.
     async fn write(&self, key: &str, value: Option<String>) -> Result<(), String>;
@@ -32,6 +32,8 @@ pub trait KeyStore: Send + Sync {
 /// The response to [`KeyStore::list`].
 pub struct ListedKeys {
     pub index: u64,
+    /// The wrapping sum of the modify indexes of all keys; `None`: none is omitted.
+    pub index_sum: Option<u64>,
     /// Empty if there are no keys.
     pub body: Vec<u8>,
 }
@@ -55,6 +57,8 @@ pub(crate) struct SharedRecords {
 struct StoredKey {
     key: String,
     value: Option<String>,
+    #[serde(default)]
+    modify_index: u64,
 }
 
 impl StoredKey {
@@ -75,11 +79,11 @@ pub(crate) async fn follow(
 ) {
     let of_node = keys.pods(node);
     let of_all = keys.shared();
-    let pods = |stored: ReadKeys| {
-        PodRecordChange::Pods(stored.and_then(|stored| parse_pods(&stored, &of_node)))
+    let pods = |stored: ReadKeys<'_>| {
+        PodRecordChange::Pods(stored.and_then(|stored| parse_pods(stored, &of_node)))
     };
-    let shared = |stored: ReadKeys| {
-        PodRecordChange::Shared(stored.and_then(|stored| parse_shared(&stored, keys)))
+    let shared = |stored: ReadKeys<'_>| {
+        PodRecordChange::Shared(stored.and_then(|stored| parse_shared(stored, keys)))
     };
     tokio::join!(
         follow_prefix(store, &of_node, Duration::ZERO, &pods, changes),
@@ -124,25 +128,55 @@ fn parse_shared(stored: &[StoredKey], keys: ClusterKeys<'_>) -> Result<SharedRec
     })
 }
 
-type ReadKeys = Result<Vec<StoredKey>, String>;
+type ReadKeys<'a> = Result<&'a [StoredKey], String>;
+
+/// Merges listed keys into the sorted `known` ones. Returns false if keys were deleted or restored, so that all must be read again.
+fn merge(known: &mut Vec<StoredKey>, listed: Vec<StoredKey>, index_sum: Option<u64>) -> bool {
+    let Some(index_sum) = index_sum else {
+        *known = listed;
+        return true;
+    };
+    for one in listed {
+        match known.binary_search_by(|other| other.key.cmp(&one.key)) {
+            Ok(at) => known[at] = one,
+            Err(at) => known.insert(at, one),
+        }
+    }
+    known
+        .iter()
+        .map(|one| one.modify_index)
+        .fold(0, u64::wrapping_add)
+        == index_sum
+}
 
 async fn follow_prefix(
     store: &dyn KeyStore,
     prefix: &str,
     pause: Duration,
-    parse: &(dyn Fn(ReadKeys) -> PodRecordChange + Sync),
+    parse: &(dyn Fn(ReadKeys<'_>) -> PodRecordChange + Sync),
     changes: &mpsc::Sender<PodRecordChange>,
 ) {
-    let mut index = 0;
+    let (mut index, mut known) = (0, Vec::new());
     loop {
         let listed = store.list(prefix, index).await;
+        let is_whole = index == 0;
         index = listed.as_ref().map_or(0, |listed| listed.index);
         let pause = if listed.is_ok() { pause } else { RETRY_PAUSE };
         // No node is without pods: the agent's own is always there.
-        let stored = listed.and_then(|listed| {
-            serde_json::from_slice(&listed.body)
-                .map_err(|_| format!("the controller has not written {prefix} yet"))
+        let merged = listed.and_then(|listed| {
+            let keys = serde_json::from_slice(&listed.body)
+                .map_err(|_| format!("the controller has not written {prefix} yet"))?;
+            Ok(merge(
+                &mut known,
+                keys,
+                listed.index_sum.filter(|_| !is_whole),
+            ))
         });
+        if merged == Ok(false) {
+            index = 0;
+            continue;
+        }
+        let stored = merged.map(|_| &known[..]);
         if changes.send(parse(stored)).await.is_err() {
             return;
         }
@@ -167,5 +201,31 @@ pub(crate) async fn report_late_pods(
         } else {
             backoff.reset();
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn keys(indexes: &[(&str, u64)]) -> Vec<StoredKey> {
+        indexes
+            .iter()
+            .map(|&(key, modify_index)| StoredKey {
+                key: key.to_owned(),
+                value: None,
+                modify_index,
+            })
+            .collect()
+    }
+
+    #[test]
+    fn changed_keys_are_merged_and_a_deletion_is_noticed() {
+        let mut known = keys(&[("a", 1), ("c", 2)]);
+        assert!(merge(&mut known, keys(&[("b", 3), ("c", 4)]), Some(8)));
+        assert!(known.iter().map(|one| &one.key).eq(["a", "b", "c"]));
+        assert!(!merge(&mut known, keys(&[("d", 5)]), Some(12)));
+        assert!(merge(&mut known, keys(&[("d", 5)]), None));
+        assert_eq!(known.len(), 1, "an older server sends all keys");
     }
 }

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 use http::StatusCode;
-use http::header::{CONTENT_SECURITY_POLICY, HeaderValue, X_CONTENT_TYPE_OPTIONS};
+use http::header::{CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, X_CONTENT_TYPE_OPTIONS};
 use weft_catalog::IndexedResult;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_proto::json::{JsonWriter, records};
@@ -19,6 +19,8 @@ use crate::request::reply::ApiReply;
 
 /// Estimated JSON size of an entry besides its key and value.
 const ENTRY_OVERHEAD_BYTES: usize = 160;
+/// Response header with the wrapping sum of the modify indexes under a prefix, also of the keys that `since` omits.
+const INDEX_SUM: HeaderName = HeaderName::from_static("x-weft-index-sum");
 
 pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     let key = key(&call)?;
@@ -79,6 +81,11 @@ fn require_list(call: &ApiCall, prefix: &[u8]) -> Result<(), ApiError> {
 
 async fn list(call: &ApiCall, prefix: &[u8]) -> Result<ApiReply, ApiError> {
     require_list(call, prefix)?;
+    let since = call
+        .query
+        .has("since")
+        .then(|| number(call, "since"))
+        .transpose()?;
     read(call, ReadFeatures::PLAIN, |pass| {
         let mut answer = pass.reader.kv_list(prefix);
         let index = answer.index.get();
@@ -90,6 +97,15 @@ async fn list(call: &ApiCall, prefix: &[u8]) -> Result<ApiReply, ApiError> {
         if answer.rows.is_empty() {
             return ReadResult::exact(index, missing());
         }
+        let index_sum = since.map(|since| {
+            let sum = answer
+                .rows
+                .iter()
+                .map(|entry| entry.modify_index)
+                .fold(0, u64::wrapping_add);
+            answer.rows.retain(|entry| entry.modify_index > since);
+            sum
+        });
         let size = answer
             .rows
             .iter()
@@ -97,7 +113,11 @@ async fn list(call: &ApiCall, prefix: &[u8]) -> Result<ApiReply, ApiError> {
             .sum();
         let mut json = JsonWriter::with_capacity(size);
         json.list(&answer.rows, |json, entry| records::kv(json, entry, true));
-        ReadResult::exact(index, ApiReply::json(json.into_bytes()))
+        let mut reply = ApiReply::json(json.into_bytes());
+        if let Some(sum) = index_sum {
+            reply = reply.with(INDEX_SUM, HeaderValue::from(sum));
+        }
+        ReadResult::exact(index, reply)
     })
     .await
 }

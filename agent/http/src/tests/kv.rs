@@ -462,3 +462,22 @@ async fn keys_are_taken_as_they_are_when_they_are_not_validated() {
         .await;
     world.stop().await;
 }
+
+#[tokio::test]
+async fn a_list_can_omit_unchanged_keys() {
+    let world = World::start().await;
+    let mut indexes = Vec::new();
+    for key in ["a", "b"] {
+        world.ask(&format!("PUT /v1/kv/p/{key}"), "v").await;
+        indexes.push(world.get(&format!("/v1/kv/p/{key}")).await.index());
+    }
+    for (since, count) in [(0, 2), (indexes[0], 1), (indexes[1], 0)] {
+        let listed = world.get(&format!("/v1/kv/p/?recurse&since={since}")).await;
+        assert_eq!(listed.json().as_array().unwrap().len(), count);
+        assert_eq!(
+            listed.header("X-Weft-Index-Sum"),
+            (indexes[0] + indexes[1]).to_string()
+        );
+    }
+    world.stop().await;
+}

@@ -130,6 +130,7 @@ impl KeyStore for FakeNode {
             .collect();
         Ok(ListedKeys {
             index,
+            index_sum: None,
             body: keys.to_string().into(),
         })
     }
