@@ -31,9 +31,7 @@ pub(crate) async fn reads(
     found: RowSink<'_>,
 ) -> Result<()> {
     let leader = cluster.client(rows::leader(cluster).await?);
-    put(leader, "/v1/acl/policy", &policy(0, &rules())).await?;
-    let token = json!({"SecretID": MEASURED, "Policies": [{"Name": "bench-0"}]});
-    put(leader, "/v1/acl/token", &token).await?;
+    create_measured_token(leader, &rules()).await?;
     for number in 1..POLICIES {
         let rules = format!(r#"key_prefix "team-{number}/" {{ policy = "write" }}"#);
         put(leader, "/v1/acl/policy", &policy(number, &rules)).await?;
@@ -76,6 +74,13 @@ fn rules() -> String {
 
 fn policy(number: usize, rules: &str) -> serde_json::Value {
     json!({"Name": format!("bench-{number}"), "Rules": rules})
+}
+
+/// Creates the token [`MEASURED`] with these rules.
+pub(crate) async fn create_measured_token(server: SocketAddr, rules: &str) -> Result<()> {
+    put(server, "/v1/acl/policy", &policy(0, rules)).await?;
+    let token = json!({"SecretID": MEASURED, "Policies": [{"Name": "bench-0"}]});
+    put(server, "/v1/acl/token", &token).await
 }
 
 /// Sends a request with the management token. Access control begins some time after the first election.

@@ -15,8 +15,8 @@ use crate::peer::SystemKind;
 use crate::report::BenchmarkRun;
 use crate::turns::{in_turns, uninterrupted};
 use crate::{
-    acl, agents, catalog, control_plane, failover, members, mesh, overload, rows, scale, soak,
-    specialists, view_streams, watch,
+    acl, agents, catalog, control_plane, failover, fleet, members, mesh, overload, rows, scale,
+    soak, specialists, view_streams, watch,
 };
 
 const EARLIER_HOSTS: [IpAddr; 3] = [
@@ -75,7 +75,7 @@ struct BenchArguments {
         default_value = "one-node,watched,access-log"
     )]
     variants: Vec<String>,
-    /// Mesh, gateway, delay, overload and agent rows to run, as prefixes of their names after the first dot [default: all].
+    /// Mesh, gateway, delay, overload, agent, fleet and change rows to run, as prefixes of their names after the first dot [default: all].
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
     /// Path of weft-proxy's example `pair` [default: examples/pair beside this program].
@@ -84,6 +84,8 @@ struct BenchArguments {
     /// Print the table only: write no file to results/.
     #[arg(long)]
     no_save: bool,
+    #[command(flatten)]
+    fleet: fleet::FleetOptions,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -143,15 +145,33 @@ enum BenchmarkGroup {
     Gateway,
     /// Bulk transfers and small requests over a link with delay, compared with a direct connection; runs alone, weft only.
     Delay,
+    /// Real agents with TLS and ACLs: their cost when idle and at one change a second, and how fast they react; runs alone.
+    Fleet,
+    /// The cost of one change of a service with 300 and with 3,000 instances; runs alone, weft only.
+    Change,
+}
+
+impl BenchmarkGroup {
+    /// Whether the group runs alone, with a network and processes of its own.
+    fn is_isolated(&self) -> bool {
+        matches!(self, Self::Delay | Self::Fleet | Self::Change)
+    }
 }
 
 pub(crate) fn main() -> Result<ExitCode> {
     let mut arguments = BenchArguments::parse();
-    if arguments.what.contains(&BenchmarkGroup::Delay) {
+    if arguments.what.iter().any(BenchmarkGroup::is_isolated) {
         if arguments.what.len() > 1 || arguments.weft.is_none() {
-            bail!("`delay` runs alone, and needs --weft PATH");
+            bail!("`delay`, `fleet` and `change` each run alone, and need --weft PATH");
         }
-        arguments.peers.clear();
+        let has_peers = arguments.what == [BenchmarkGroup::Fleet] && !arguments.fleet.mesh;
+        let peers = arguments
+            .peers
+            .split(',')
+            .filter(|peer| has_peers && *peer != SystemKind::Etcd.name());
+        arguments.peers = peers.collect::<Vec<_>>().join(",");
+        // A missing peer cannot be installed from inside the new network.
+        systems(&arguments)?;
         if let Some(code) = mesh::delay::link::rerun_in_own_network()? {
             return Ok(code);
         }
@@ -253,6 +273,12 @@ impl BenchmarkRunner<'_> {
         if self.arguments.what.contains(&BenchmarkGroup::Delay) {
             return self.delays(round, &systems).await;
         }
+        if let [what @ (BenchmarkGroup::Fleet | BenchmarkGroup::Change)] = self.arguments.what[..] {
+            for system in systems {
+                self.fleet(round, what, system).await;
+            }
+            return Ok(());
+        }
         if self.arguments.earlier.is_some() {
             // Two builds differ too little to be measured one after the other.
             let builds = systems
@@ -304,6 +330,24 @@ impl BenchmarkRunner<'_> {
             mesh::delay::round(&plan, build, &self.data, &mut found).await;
         }
         Ok(())
+    }
+
+    /// Runs the fleet rows or the change rows.
+    async fn fleet(&self, round: usize, what: BenchmarkGroup, system: &BenchSystem) {
+        let (options, wanted) = (&self.arguments.fleet, &self.arguments.rows);
+        let mut found = |row: String, figures| match figures {
+            Ok(figures) => self.note(round, system.name, row, figures),
+            Err(error) => self.fail(system.name, &row, &error),
+        };
+        let ended = match what {
+            BenchmarkGroup::Fleet => {
+                fleet::rows(system, options, &self.data, wanted, &mut found).await
+            }
+            _ => fleet::change::rows(system, options, &self.data, wanted, &mut found).await,
+        };
+        if let Err(error) = ended {
+            self.fail(system.name, &format!("{what:?}").to_lowercase(), &error);
+        }
     }
 
     fn mesh_benchmark(&self) -> Result<mesh::MeshBenchmark> {

@@ -42,6 +42,8 @@ pub(crate) enum BenchFeature {
     Acl,
     /// TLS, a gossip key, and ACLs that deny by default.
     Production,
+    /// `Production` with the mesh's CA, from which client agents get their certificates.
+    AutoEncrypt,
     /// weft only.
     AuditLog,
     /// weft only: Consul's leader always reads during its lease.
@@ -81,7 +83,10 @@ impl BenchCluster {
         let dir = tempfile::Builder::new()
             .prefix(system.kind.name())
             .tempdir_in(data)?;
-        if matches!(system.feature, Some(BenchFeature::Production)) {
+        if matches!(
+            system.feature,
+            Some(BenchFeature::Production | BenchFeature::AutoEncrypt)
+        ) {
             production::make_certificates(&system.binary, dir.path())?;
         }
         let servers = hosts
@@ -150,6 +155,9 @@ impl BenchCluster {
             }
             Some(BenchFeature::Production) => {
                 command.arg(production::settings(self.dir.path(), true));
+            }
+            Some(BenchFeature::AutoEncrypt) => {
+                command.arg(production::auto_encrypt_settings(self.dir.path(), true));
             }
             Some(BenchFeature::EnvoyPort) => {
                 command.arg(format!("-grpc-port={ENVOY_PORT}"));
@@ -352,8 +360,18 @@ impl BenchCluster {
 
     /// The flag that a client agent needs to join, if any.
     pub(crate) fn client_settings(&self) -> Option<String> {
-        let is_closed = matches!(self.system.feature, Some(BenchFeature::Production));
-        is_closed.then(|| production::settings(self.dir.path(), false))
+        match self.system.feature? {
+            BenchFeature::Production => Some(production::settings(self.folder(), false)),
+            BenchFeature::AutoEncrypt => {
+                Some(production::auto_encrypt_settings(self.folder(), false))
+            }
+            _ => None,
+        }
+    }
+
+    /// Directory of the servers' files. It is removed when the cluster is dropped.
+    pub(crate) fn folder(&self) -> &Path {
+        self.dir.path()
     }
 
     /// IP addresses of the servers.

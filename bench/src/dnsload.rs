@@ -79,7 +79,7 @@ async fn drive(target: SocketAddr, tally: &LoadTally, mut packet: Vec<u8>) {
 }
 
 /// Whether an answer has the code NOERROR and records.
-fn has_records(answer: &[u8]) -> bool {
+pub(crate) fn has_records(answer: &[u8]) -> bool {
     answer[3] & 0x0f == 0 && answer[6..8] != [0, 0]
 }
 

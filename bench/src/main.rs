@@ -16,6 +16,7 @@ mod control_plane;
 mod dnsload;
 mod failover;
 mod figures;
+mod fleet;
 mod grpc;
 mod http;
 mod load;

@@ -1,6 +1,6 @@
-//! Reads CPU time and memory of processes from `/proc`.
+//! Reads CPU time, memory and disk writes of processes from `/proc`.
 //!
-//! Source: proc(5), `/proc/PID/stat` fields 14 and 15, `/proc/PID/status`, `/proc/PID/smaps_rollup`.
+//! Source: proc(5), `/proc/PID/stat` fields 14 and 15, `/proc/PID/status`, `/proc/PID/smaps_rollup`, `/proc/PID/io`.
 
 use std::collections::HashMap;
 use std::path::PathBuf;
@@ -72,7 +72,14 @@ pub(crate) fn cpu_sum(pids: &[u32]) -> Result<Duration> {
 
 /// A process, its children, and theirs.
 pub(crate) fn with_descendants(pid: u32) -> Result<Vec<u32>> {
-    let children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+    let mut children = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children"))?;
+    for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+        let thread = thread?.path();
+        if !thread.ends_with(pid.to_string()) {
+            // The file is missing if the thread has ended in the meantime.
+            children += &std::fs::read_to_string(thread.join("children")).unwrap_or_default();
+        }
+    }
     let mut all = vec![pid];
     for child in children.split_whitespace() {
         all.extend(with_descendants(child.parse()?)?);
@@ -95,23 +102,42 @@ pub(crate) fn memory(pid: u32) -> Result<ProcessMemory> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
         .with_context(|| format!("process {pid} is gone"))?;
     let rollup = std::fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default();
-    let rss_kib = kib(&status, "VmRSS:").context("/proc/PID/status has no VmRSS")?;
-    let anon_kib = kib(&status, "RssAnon:").context("/proc/PID/status has no RssAnon")?;
+    let rss_kib = field(&status, "VmRSS:").context("/proc/PID/status has no VmRSS")?;
+    let anon_kib = field(&status, "RssAnon:").context("/proc/PID/status has no RssAnon")?;
     Ok(ProcessMemory {
         rss_kib,
         anon_kib,
-        pss_kib: kib(&rollup, "Pss:").unwrap_or(0),
+        pss_kib: field(&rollup, "Pss:").unwrap_or(0),
     })
+}
+
+/// Total memory of several processes.
+pub(crate) fn memory_sum(pids: &[u32]) -> Result<ProcessMemory> {
+    let mut sum = ProcessMemory::default();
+    for pid in pids {
+        let used = memory(*pid)?;
+        sum.rss_kib += used.rss_kib;
+        sum.anon_kib += used.anon_kib;
+        sum.pss_kib += used.pss_kib;
+    }
+    Ok(sum)
+}
+
+/// Bytes that the process has caused to be written to disk. A page counts each time that it becomes dirty.
+pub(crate) fn written_bytes(pid: u32) -> Result<u64> {
+    let file = format!("/proc/{pid}/io");
+    let io = std::fs::read_to_string(&file).context(file)?;
+    field(&io, "write_bytes:").context("/proc/PID/io has no write_bytes")
 }
 
 /// Largest resident memory of the process since its start, in KiB.
 pub(crate) fn peak_rss_kib(pid: u32) -> Result<u64> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))
         .with_context(|| format!("process {pid} is gone"))?;
-    kib(&status, "VmHWM:").context("/proc/PID/status has no VmHWM")
+    field(&status, "VmHWM:").context("/proc/PID/status has no VmHWM")
 }
 
-fn kib(text: &str, name: &str) -> Option<u64> {
+fn field(text: &str, name: &str) -> Option<u64> {
     text.lines()
         .find_map(|line| line.strip_prefix(name))?
         .split_whitespace()
@@ -130,7 +156,7 @@ mod tests {
         assert_eq!(cpu_of(stat, 100), Some(Duration::from_secs(2)));
         assert_eq!(cpu_of("nonsense", 100), None);
         assert_eq!(
-            kib("VmPeak:\t 9 kB\nVmRSS:\t   1234 kB\n", "VmRSS:"),
+            field("VmPeak:\t 9 kB\nVmRSS:\t   1234 kB\n", "VmRSS:"),
             Some(1234)
         );
     }

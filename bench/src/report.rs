@@ -10,7 +10,7 @@ use anyhow::{Context, Result};
 use serde_json::{Value, json};
 
 use crate::figures::{EARLIER, RowSample, median, over_rounds, ratios_by_round};
-use crate::{members, scale};
+use crate::{fleet, members, scale};
 
 /// A complete run: its environment and all results.
 #[derive(Debug)]
@@ -27,7 +27,7 @@ pub(crate) struct BenchmarkRun {
 }
 
 /// Columns: heading, name of the figure, number of decimals.
-const COLUMNS: [(&str, &str, usize); 67] = [
+const COLUMNS: [(&str, &str, usize); 81] = [
     ("rate/s", "rate_per_s", 0),
     ("p50 µs", "p50_us", 0),
     ("direct p50 µs", "direct_p50_us", 0),
@@ -95,10 +95,24 @@ const COLUMNS: [(&str, &str, usize); 67] = [
     ("agent RSS MiB", "agent_rss_mib", 1),
     ("agent anonymous MiB", "agent_anon_mib", 1),
     ("agent idle CPU %", "agent_cpu_percent", 2),
+    ("server % of a core", "server_core_percent", 2),
+    ("agent % of a core", "agent_core_percent", 3),
+    ("agent disk KiB/s", "agent_disk_kib_per_s", 2),
+    ("all joined s", "all_joined_s", 1),
+    ("all have written s", "all_written_s", 1),
+    ("all healthy s", "all_healthy_s", 1),
+    ("all have called s", "all_called_s", 1),
+    ("all noticed s", "all_noticed_s", 1),
+    ("server CPU µs", "server_cpu_us", 0),
+    ("DNS agent CPU µs", "dns_agent_cpu_us", 0),
+    ("mesh agent CPU µs", "mesh_agent_cpu_us", 0),
+    ("proxy CPU µs", "proxy_cpu_us", 0),
+    ("DNS agent disk bytes", "dns_agent_disk_bytes", 0),
+    ("mesh agent disk bytes", "mesh_agent_disk_bytes", 0),
 ];
 
 /// Figures that are compared: label, name of the figure, and whether smaller is better.
-const RATIOS: [(&str, &str, bool); 13] = [
+const RATIOS: [(&str, &str, bool); 21] = [
     ("CPU", "cpu_us_per_op", true),
     ("rate", "rate_per_s", false),
     ("gap", "gap_p50_ms", true),
@@ -112,6 +126,14 @@ const RATIOS: [(&str, &str, bool); 13] = [
     ("rate", "mib_per_s", false),
     ("CPU", "cpu_s_per_gib", true),
     ("time", "effective_ms", true),
+    ("server CPU", "server_core_percent", true),
+    ("agent CPU", "agent_core_percent", true),
+    ("agent RSS", "agent_rss_mib", true),
+    ("agent anonymous", "agent_anon_mib", true),
+    ("joined", "all_joined_s", true),
+    ("written", "all_written_s", true),
+    ("healthy", "all_healthy_s", true),
+    ("noticed", "all_noticed_s", true),
 ];
 
 impl BenchmarkRun {
@@ -193,6 +215,10 @@ impl BenchmarkRun {
         for (heading, figure, digits) in COLUMNS {
             let values = over_rounds(&self.samples, row, system, figure);
             if values.is_empty() || (figure == "failed" && values.iter().all(|v| *v == 0.0)) {
+                continue;
+            }
+            if row.ends_with(fleet::change::RATIO_SUFFIX) {
+                parts.push(format!("{heading} {:.2}×", median(&values)));
                 continue;
             }
             let mut part = format!("{heading} {}", number(median(&values), digits));

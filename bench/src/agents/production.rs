@@ -6,9 +6,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Result;
-use serde_json::json;
 
-use crate::acl::{self, MEASURED};
+use crate::acl;
 use crate::agents;
 use crate::cluster::BenchCluster;
 use crate::rows::{self, RowSink};
@@ -25,10 +24,7 @@ pub(crate) async fn rows(
     found: RowSink<'_>,
 ) -> Result<()> {
     let leader = cluster.client(rows::leader(cluster).await?);
-    let policy = json!({"Name": "bench", "Rules": RULES});
-    acl::put(leader, "/v1/acl/policy", &policy).await?;
-    let token = json!({"SecretID": MEASURED, "Policies": [{"Name": "bench"}]});
-    acl::put(leader, "/v1/acl/token", &token).await?;
+    acl::create_measured_token(leader, RULES).await?;
     let mut found = |row: String, figures| found(format!("{row}.production"), figures);
     agents::one(cluster, time, data, wanted, &mut found).await
 }

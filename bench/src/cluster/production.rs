@@ -37,3 +37,21 @@ pub(crate) fn settings(dir: &Path, is_server: bool) -> String {
         acl {{ enabled = true default_policy = "deny" tokens {{ master = "{MANAGEMENT}" agent = "{MANAGEMENT}" default = "{token}" }} }}"#
     )
 }
+
+/// The flag with an agent's settings if servers issue the certificates of client agents, which have only the narrow token.
+pub(crate) fn auto_encrypt_settings(dir: &Path, is_server: bool) -> String {
+    let own = match is_server {
+        // On loopback, the connections of all agents may come from one address.
+        true => {
+            settings(dir, true)
+                + " auto_encrypt { allow_tls = true } limits { rpc_max_conns_per_client = 10000 }"
+        }
+        false => format!(
+            r#"-hcl=encrypt = "{GOSSIP_KEY}" verify_outgoing = true verify_server_hostname = true
+            ca_file = "{}/consul-agent-ca.pem" auto_encrypt {{ tls = true }}
+            acl {{ enabled = true default_policy = "deny" tokens {{ agent = "{MEASURED}" default = "{MEASURED}" }} }}"#,
+            dir.display()
+        ),
+    };
+    own + r#" connect { enabled = true } primary_datacenter = "dc1""#
+}

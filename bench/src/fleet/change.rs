@@ -1,0 +1,395 @@
+//! Measures what one change of a service costs, with 300 and with 3,000 instances.
+//!
+//! Each size has a cluster of its own. Both get their changes alternately, so that the machine's speed does not affect the
+//! ratio.
+//!
+//! Owns: the instances, which exist only in the catalog. Never: reports a cost if changes were merged or lost.
+
+use std::net::Ipv4Addr;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use serde_json::{Value, json};
+use tokio::time::{sleep, timeout};
+
+use super::agents::{FleetAgent, FleetServers};
+use super::api::{HTTP_TIMEOUT, wait_until_ok};
+use super::usage::{ResourceUsage, UsageMeter};
+use super::{FleetOptions, FleetRowSink};
+use crate::cluster::BenchSystem;
+use crate::figures::RowFigures;
+use crate::http::BenchConnection;
+use crate::rows::is_wanted;
+use crate::stopwatch::BenchStopwatch;
+
+/// End of the names of rows whose figures are those of the large service divided by those of the small one.
+pub(crate) const RATIO_SUFFIX: &str = ".ratio";
+const SERVICE: &str = "large";
+const SIDECAR: &str = "large-sidecar-proxy";
+/// An instance takes five of the 64 operations of a transaction.
+const INSTANCES_PER_TRANSACTION: usize = 12;
+/// Longer than the time for which an agent collects changes before it writes them to disk.
+const DISK_INTERVAL: Duration = Duration::from_secs(3);
+
+const ROWS: [ChangeRow; 4] = [
+    ChangeRow {
+        name: "cpu.health",
+        resource: MeasuredResource::Cpu,
+        change: health_change,
+    },
+    ChangeRow {
+        name: "cpu.instance",
+        resource: MeasuredResource::Cpu,
+        change: instance_change,
+    },
+    ChangeRow {
+        name: "disk.health",
+        resource: MeasuredResource::Disk,
+        change: health_change,
+    },
+    ChangeRow {
+        name: "disk.instance",
+        resource: MeasuredResource::Disk,
+        change: instance_change,
+    },
+];
+
+struct ChangeRow {
+    name: &'static str,
+    resource: MeasuredResource,
+    /// The operations of a transaction that makes an instance available or unavailable.
+    change: fn(instance: u32, is_available: bool) -> Vec<Value>,
+}
+
+#[derive(Clone, Copy)]
+enum MeasuredResource {
+    Cpu,
+    Disk,
+}
+
+/// Starts both clusters and measures them. `wanted`: see [`is_wanted`].
+pub(crate) async fn rows(
+    system: &BenchSystem,
+    options: &FleetOptions,
+    data: &Path,
+    wanted: &[String],
+    found: FleetRowSink<'_>,
+) -> Result<()> {
+    let rows: Vec<_> = ROWS
+        .iter()
+        .filter(|row| is_wanted(row.name, wanted))
+        .collect();
+    ensure!(
+        !rows.is_empty(),
+        "--rows selects none of: {}",
+        ROWS.map(|row| row.name).join(", ")
+    );
+    let small = ServiceCluster::ready(system, 1, 300, data).await?;
+    let large = ServiceCluster::ready(system, 2, 3_000, data).await?;
+    sleep(options.settle_time()).await;
+    let (small_meter, large_meter) = (small.meter()?, large.meter()?);
+    sleep(options.window()).await;
+    let (small_idle, large_idle) = (small_meter.stop()?, large_meter.stop()?);
+    for row in rows {
+        let interval = match row.resource {
+            // At the interval of the disk rows, the cost of a change is lost in the noise of the idle cost.
+            MeasuredResource::Cpu => Duration::from_millis(options.interval_ms.into()),
+            MeasuredResource::Disk => DISK_INTERVAL,
+        };
+        // An even number, so that each row ends with all instances available.
+        let count = u32::try_from(options.window().as_millis() / interval.as_millis())? / 2 * 2;
+        small.warm_up(row)?;
+        large.warm_up(row)?;
+        sleep(DISK_INTERVAL).await;
+        let (small_meter, large_meter) = (small.meter()?, large.meter()?);
+        tokio::try_join!(small.send_changes(row, count, interval), async {
+            sleep(interval / 2).await;
+            large.send_changes(row, count, interval).await
+        })?;
+        sleep(DISK_INTERVAL - interval).await;
+        let of_small = small_meter
+            .stop()?
+            .per_change(&small_idle, row.resource, count);
+        let of_large = large_meter
+            .stop()?
+            .per_change(&large_idle, row.resource, count);
+        let both = of_large.as_ref().ok().zip(of_small.as_ref().ok());
+        let ratios = both.map(|(large, small)| ratios(large, small));
+        found(format!("change.{}.{}", row.name, small.size), of_small);
+        found(format!("change.{}.{}", row.name, large.size), of_large);
+        if let Some(ratios) = ratios {
+            found(format!("change.{}{RATIO_SUFFIX}", row.name), Ok(ratios));
+        }
+    }
+    Ok(())
+}
+
+fn ratios(large: &RowFigures, small: &RowFigures) -> RowFigures {
+    large
+        .iter()
+        .map(|(name, value)| (*name, value / small[name]))
+        .collect()
+}
+
+/// A server with the service, an agent that has looked it up in DNS, and an agent whose sidecar has it as its upstream.
+struct ServiceCluster {
+    size: u32,
+    dns_agent: FleetAgent,
+    mesh_agent: FleetAgent,
+    /// After the agents: they end before their data is removed.
+    server: FleetServers,
+}
+
+impl ServiceCluster {
+    async fn ready(system: &BenchSystem, network: u8, size: u32, data: &Path) -> Result<Self> {
+        let server = FleetServers::ready(system, network, 1, data).await?;
+        server.allow_calls("caller", SERVICE)?;
+        let instances: Vec<_> = (0..size)
+            .map(|number| instance_change(number, true))
+            .collect();
+        for batch in instances.chunks(INSTANCES_PER_TRANSACTION) {
+            server.api().put("/v1/txn", &batch.concat().into())?;
+        }
+        let caller = json!([{"name": "caller", "port": 9_000}]);
+        let cluster = Self {
+            size,
+            dns_agent: server.start_agent(0, json!([]), None)?,
+            mesh_agent: server.start_agent(1, caller, Some(SERVICE))?,
+            server,
+        };
+        cluster.dns_agent.wait_joined()?;
+        cluster.mesh_agent.wait_joined()?;
+        cluster.dns_agent.api.wait_resolves(SERVICE)?;
+        cluster.wait_endpoints(size)?;
+        Ok(cluster)
+    }
+
+    /// Makes a change and reverts it, and checks that both take effect in the proxy.
+    fn warm_up(&self, row: &ChangeRow) -> Result<()> {
+        for (is_available, endpoints) in [(false, self.size - 1), (true, self.size)] {
+            self.server
+                .api()
+                .put("/v1/txn", &(row.change)(0, is_available).into())?;
+            self.wait_endpoints(endpoints)?;
+        }
+        Ok(())
+    }
+
+    fn wait_endpoints(&self, expected: u32) -> Result<()> {
+        wait_until_ok(|| {
+            let proxies = self.mesh_agent.api.get("/v1/agent/connect/proxies")?;
+            let proxy = &proxies[0];
+            let endpoints = proxy["Upstreams"][0]["Endpoints"].as_array();
+            let count = endpoints.context("the proxy has no upstream")?.len();
+            ensure!(
+                count == expected as usize,
+                "the proxy has {count} endpoints, expected {expected}"
+            );
+            ensure!(
+                proxy["AppliedIndex"] == proxy["Index"],
+                "the proxy has not applied its configuration"
+            );
+            Ok(())
+        })
+    }
+
+    async fn send_changes(&self, row: &ChangeRow, count: u32, interval: Duration) -> Result<()> {
+        let mut connection = BenchConnection::open(self.server.cluster.client(0)).await?;
+        for number in 0..count {
+            let clock = BenchStopwatch::start();
+            // A prime step spreads the changes over the whole service.
+            let instance = number / 2 * 997 % self.size;
+            let body = serde_json::to_string(&(row.change)(instance, number % 2 == 1))?;
+            timeout(HTTP_TIMEOUT, connection.put("/v1/txn", &body)).await??;
+            // A slow write does not shorten the next interval, in which the agents must finish their work.
+            sleep(interval.saturating_sub(clock.elapsed()).max(interval / 2)).await;
+        }
+        Ok(())
+    }
+
+    fn meter(&self) -> Result<ClusterMeter<'_>> {
+        Ok(ClusterMeter {
+            cluster: self,
+            // Read first, so that these requests are not measured.
+            updates: self.update_counters()?,
+            server: UsageMeter::start(self.server.cluster.pids())?,
+            dns_agent: UsageMeter::start(vec![self.dns_agent.pid()])?,
+            mesh_agent: UsageMeter::start(vec![self.mesh_agent.pid()])?,
+            proxy: UsageMeter::start(self.mesh_agent.proxy_pids()?)?,
+        })
+    }
+
+    /// Number of updates that have arrived so far, by their receiver.
+    fn update_counters(&self) -> Result<RowFigures> {
+        let (dns, mesh) = (self.dns_agent.api, self.mesh_agent.api);
+        Ok(RowFigures::from([
+            ("DNS agent", dns.counter("weft_view_changes_total")?),
+            ("mesh agent", mesh.counter("weft_view_changes_total")?),
+            ("proxy", mesh.counter("weft_proxy_snapshots_applied_total")?),
+        ]))
+    }
+}
+
+/// A running measurement of each process of a cluster.
+struct ClusterMeter<'c> {
+    cluster: &'c ServiceCluster,
+    updates: RowFigures,
+    server: UsageMeter,
+    dns_agent: UsageMeter,
+    mesh_agent: UsageMeter,
+    proxy: UsageMeter,
+}
+
+impl ClusterMeter<'_> {
+    fn stop(self) -> Result<ClusterUsage> {
+        let since_start = |(receiver, count)| (receiver, count - self.updates[receiver]);
+        Ok(ClusterUsage {
+            server: self.server.stop()?,
+            dns_agent: self.dns_agent.stop()?,
+            mesh_agent: self.mesh_agent.stop()?,
+            proxy: self.proxy.stop()?,
+            updates: self
+                .cluster
+                .update_counters()?
+                .into_iter()
+                .map(since_start)
+                .collect(),
+        })
+    }
+}
+
+struct ClusterUsage {
+    server: ResourceUsage,
+    dns_agent: ResourceUsage,
+    mesh_agent: ResourceUsage,
+    proxy: ResourceUsage,
+    /// Number of updates that arrived, by their receiver.
+    updates: RowFigures,
+}
+
+impl ClusterUsage {
+    /// The cost of one of `count` changes. All figures are positive.
+    fn per_change(
+        &self,
+        idle: &Self,
+        resource: MeasuredResource,
+        count: u32,
+    ) -> Result<RowFigures> {
+        let count = f64::from(count);
+        for (receiver, updates) in &self.updates {
+            ensure!(
+                *updates >= count,
+                "{count} changes reached the {receiver} as {updates} updates: raise --interval-ms"
+            );
+        }
+        let dns_agent = self.dns_agent.above(idle.dns_agent);
+        let mesh_agent = self.mesh_agent.above(idle.mesh_agent);
+        let proxy = self.proxy.above(idle.proxy);
+        let mut figures = match resource {
+            MeasuredResource::Cpu => RowFigures::from([
+                (
+                    "server_cpu_us",
+                    self.server.above(idle.server).cpu_seconds * 1e6,
+                ),
+                ("dns_agent_cpu_us", dns_agent.cpu_seconds * 1e6),
+                ("mesh_agent_cpu_us", mesh_agent.cpu_seconds * 1e6),
+                ("proxy_cpu_us", proxy.cpu_seconds * 1e6),
+            ]),
+            MeasuredResource::Disk => RowFigures::from([
+                ("dns_agent_disk_bytes", dns_agent.disk_bytes),
+                (
+                    "mesh_agent_disk_bytes",
+                    mesh_agent.disk_bytes + proxy.disk_bytes,
+                ),
+            ]),
+        };
+        for (name, value) in &mut figures {
+            ensure!(
+                *value > 0.0,
+                "{name} is not above the idle cost: raise --window"
+            );
+            *value /= count;
+        }
+        Ok(figures)
+    }
+}
+
+/// Sets the checks of an instance and of its sidecar.
+fn health_change(instance: u32, is_passing: bool) -> Vec<Value> {
+    let status = if is_passing { "passing" } else { "critical" };
+    let operation = |service| {
+        json!({"Check": {"Verb": "set", "Check": {
+            "Node": node_name(instance), "CheckID": service, "Name": service, "ServiceID": service, "Status": status
+        }}})
+    };
+    [SERVICE, SIDECAR].map(operation).into()
+}
+
+/// Registers or deregisters a node with an instance and its sidecar.
+fn instance_change(instance: u32, is_registered: bool) -> Vec<Value> {
+    let node = node_name(instance);
+    if !is_registered {
+        return vec![json!({"Node": {"Verb": "delete", "Node": {"Node": node}}})];
+    }
+    let address = Ipv4Addr::from_bits(Ipv4Addr::new(127, 9, 0, 1).to_bits() + instance);
+    let service = json!({"ID": SERVICE, "Service": SERVICE, "Port": 9_000});
+    let sidecar = json!({
+        "ID": SIDECAR, "Service": SIDECAR, "Kind": "connect-proxy", "Port": 21_000,
+        "Proxy": {"DestinationServiceName": SERVICE, "DestinationServiceID": SERVICE}
+    });
+    let mut operations = vec![
+        json!({"Node": {"Verb": "set", "Node": {"Node": node, "Address": address}}}),
+        json!({"Service": {"Verb": "set", "Node": node, "Service": service}}),
+        json!({"Service": {"Verb": "set", "Node": node, "Service": sidecar}}),
+    ];
+    operations.extend(health_change(instance, true));
+    operations
+}
+
+fn node_name(instance: u32) -> String {
+    format!("machine-{instance:04}")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn cost_of_ten_changes(cpu_seconds: f64, updates: f64) -> Result<RowFigures> {
+        let usage = |cpu_seconds| {
+            let each = ResourceUsage {
+                seconds: 10.0,
+                cpu_seconds,
+                disk_bytes: 0.0,
+            };
+            ClusterUsage {
+                server: each,
+                dns_agent: each,
+                mesh_agent: each,
+                proxy: each,
+                updates: [("proxy", updates)].into(),
+            }
+        };
+        usage(cpu_seconds).per_change(&usage(1.0), MeasuredResource::Cpu, 10)
+    }
+
+    #[test]
+    fn costs_and_ratios_exclude_the_idle_cost() {
+        let small = cost_of_ten_changes(1.5, 10.0).unwrap();
+        let large = cost_of_ten_changes(3.0, 10.0).unwrap();
+        assert_eq!(small["proxy_cpu_us"], 50_000.0);
+        assert_eq!(ratios(&large, &small)["proxy_cpu_us"], 4.0);
+    }
+
+    #[test]
+    fn merged_changes_are_an_error() {
+        let error = cost_of_ten_changes(1.5, 9.0).unwrap_err().to_string();
+        assert!(error.contains("reached the proxy as 9 updates"), "{error}");
+    }
+
+    #[test]
+    fn a_cost_below_the_noise_is_an_error() {
+        let error = cost_of_ten_changes(1.0, 10.0).unwrap_err().to_string();
+        assert!(error.contains("not above the idle cost"), "{error}");
+    }
+}

@@ -1,0 +1,117 @@
+//! Measures the CPU time and the disk writes of groups of processes that are almost idle.
+
+use std::process::Command;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result};
+use weft_harness::process::output_of;
+
+use crate::procfs;
+use crate::stopwatch::BenchStopwatch;
+
+/// Prints the sum of the CPU clocks of some processes, in nanoseconds.
+///
+/// `/proc` has either clock ticks or only the living threads, and rustix cannot read another process's clock. The clock's id
+/// is the one that clock_getcpuclockid(3) returns on Linux.
+const READ_CPU_CLOCKS: &str = "import sys, time; print(sum(time.clock_gettime_ns(~int(pid) << 3 | 2) for pid in sys.argv[1:]))";
+
+/// What a group of processes has used in some time.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct ResourceUsage {
+    pub(super) seconds: f64,
+    pub(super) cpu_seconds: f64,
+    pub(super) disk_bytes: f64,
+}
+
+impl ResourceUsage {
+    pub(super) fn percent_of_core(self) -> f64 {
+        self.cpu_seconds / self.seconds * 100.0
+    }
+
+    /// Subtracts what idle processes use in the same time. Noise can make the result negative.
+    pub(super) fn above(self, idle: Self) -> Self {
+        let scale = self.seconds / idle.seconds;
+        Self {
+            seconds: self.seconds,
+            cpu_seconds: self.cpu_seconds - idle.cpu_seconds * scale,
+            disk_bytes: self.disk_bytes - idle.disk_bytes * scale,
+        }
+    }
+}
+
+/// A running measurement of a group of processes.
+pub(super) struct UsageMeter {
+    pids: Vec<u32>,
+    disk_bytes: u64,
+    cpu: Duration,
+    clock: BenchStopwatch,
+}
+
+impl UsageMeter {
+    pub(super) fn start(pids: Vec<u32>) -> Result<Self> {
+        for pid in &pids {
+            // A process that has ended keeps its counters until it is reaped, but not its memory.
+            procfs::memory(*pid).with_context(|| format!("process {pid} has ended"))?;
+        }
+        let written = pids.iter().map(|pid| procfs::written_bytes(*pid));
+        Ok(Self {
+            disk_bytes: written.sum::<Result<_>>()?,
+            cpu: cpu_time(&pids)?,
+            clock: BenchStopwatch::start(),
+            pids,
+        })
+    }
+
+    /// # Errors
+    /// One of the processes has ended.
+    pub(super) fn stop(self) -> Result<ResourceUsage> {
+        let now = Self::start(self.pids)?;
+        Ok(ResourceUsage {
+            seconds: self.clock.elapsed().as_secs_f64(),
+            cpu_seconds: (now.cpu - self.cpu).as_secs_f64(),
+            disk_bytes: (now.disk_bytes - self.disk_bytes) as f64,
+        })
+    }
+}
+
+/// Total CPU time of processes, including threads that have ended.
+fn cpu_time(pids: &[u32]) -> Result<Duration> {
+    let mut command = Command::new("python3");
+    command.args(["-I", "-S", "-c", READ_CPU_CLOCKS]);
+    let output = output_of(command.args(pids.iter().map(u32::to_string)))?;
+    Ok(Duration::from_nanos(output.trim().parse()?))
+}
+
+#[cfg(test)]
+mod tests {
+    use rustix::time::{ClockId, clock_gettime};
+
+    use super::*;
+
+    #[test]
+    fn a_thread_that_has_ended_counts() {
+        let pids = [std::process::id()];
+        let before = cpu_time(&pids).unwrap();
+        let work = || while clock_gettime(ClockId::ThreadCPUTime).tv_nsec < 20_000_000 {};
+        std::thread::spawn(work).join().unwrap();
+        assert!(cpu_time(&pids).unwrap() - before >= Duration::from_millis(20));
+    }
+
+    #[test]
+    fn a_process_that_has_ended_is_an_error() {
+        let mut child = Command::new("true").spawn().unwrap();
+        child.wait().unwrap();
+        assert!(UsageMeter::start(vec![child.id()]).is_err());
+    }
+
+    #[test]
+    fn idle_usage_is_subtracted_for_the_same_time() {
+        let usage = |seconds, cpu_seconds, disk_bytes| ResourceUsage {
+            seconds,
+            cpu_seconds,
+            disk_bytes,
+        };
+        let extra = usage(20.0, 5.0, 900.0).above(usage(10.0, 1.0, 100.0));
+        assert_eq!(extra, usage(20.0, 3.0, 700.0));
+    }
+}
