@@ -3,7 +3,7 @@
 //! Each size has a cluster of its own. Both get their changes alternately, so that the machine's speed does not affect the
 //! ratio.
 //!
-//! Owns: the instances, which exist only in the catalog. Never: reports a cost if changes were merged or lost.
+//! Owns: the instances, which exist only in the catalog. Never: reports a cost of changes that did not arrive.
 
 use std::net::Ipv4Addr;
 use std::path::Path;
@@ -31,6 +31,8 @@ const SIDECAR: &str = "large-sidecar-proxy";
 const INSTANCES_PER_TRANSACTION: usize = 12;
 /// Longer than the time for which an agent collects changes before it writes them to disk.
 const DISK_INTERVAL: Duration = Duration::from_secs(3);
+/// Share of the changes that must arrive separately. A short stall of the machine merges a few.
+const SEPARATE_SHARE_MIN: f64 = 0.95;
 
 const ROWS: [ChangeRow; 4] = [
     ChangeRow {
@@ -114,6 +116,8 @@ pub(crate) async fn rows(
         let of_large = large_meter
             .stop()?
             .per_change(&large_idle, row.resource, count);
+        small.wait_endpoints(small.size)?;
+        large.wait_endpoints(large.size)?;
         let both = of_large.as_ref().ok().zip(of_small.as_ref().ok());
         let ratios = both.map(|(large, small)| ratios(large, small));
         found(format!("change.{}.{}", row.name, small.size), of_small);
@@ -279,10 +283,12 @@ impl ClusterUsage {
         let count = f64::from(count);
         for (receiver, updates) in &self.updates {
             ensure!(
-                *updates >= count,
+                *updates >= count * SEPARATE_SHARE_MIN,
                 "{count} changes reached the {receiver} as {updates} updates: raise --interval-ms"
             );
         }
+        // Changes that were merged count as one, so that they cannot lower the cost.
+        let count = self.updates.values().copied().fold(count, f64::min);
         let dns_agent = self.dns_agent.above(idle.dns_agent);
         let mesh_agent = self.mesh_agent.above(idle.mesh_agent);
         let proxy = self.proxy.above(idle.proxy);
@@ -355,7 +361,7 @@ fn node_name(instance: u32) -> String {
 mod tests {
     use super::*;
 
-    fn cost_of_ten_changes(cpu_seconds: f64, updates: f64) -> Result<RowFigures> {
+    fn cost_of_100_changes(cpu_seconds: f64, updates: f64) -> Result<RowFigures> {
         let usage = |cpu_seconds| {
             let each = ResourceUsage {
                 seconds: 10.0,
@@ -370,26 +376,32 @@ mod tests {
                 updates: [("proxy", updates)].into(),
             }
         };
-        usage(cpu_seconds).per_change(&usage(1.0), MeasuredResource::Cpu, 10)
+        usage(cpu_seconds).per_change(&usage(1.0), MeasuredResource::Cpu, 100)
     }
 
     #[test]
     fn costs_and_ratios_exclude_the_idle_cost() {
-        let small = cost_of_ten_changes(1.5, 10.0).unwrap();
-        let large = cost_of_ten_changes(3.0, 10.0).unwrap();
-        assert_eq!(small["proxy_cpu_us"], 50_000.0);
+        let small = cost_of_100_changes(1.5, 100.0).unwrap();
+        let large = cost_of_100_changes(3.0, 100.0).unwrap();
+        assert_eq!(small["proxy_cpu_us"], 5_000.0);
         assert_eq!(ratios(&large, &small)["proxy_cpu_us"], 4.0);
     }
 
     #[test]
-    fn merged_changes_are_an_error() {
-        let error = cost_of_ten_changes(1.5, 9.0).unwrap_err().to_string();
-        assert!(error.contains("reached the proxy as 9 updates"), "{error}");
+    fn a_few_merged_changes_do_not_lower_the_cost() {
+        let cost = cost_of_100_changes(97.0, 96.0).unwrap();
+        assert_eq!(cost["proxy_cpu_us"], 1e6);
+    }
+
+    #[test]
+    fn many_merged_changes_are_an_error() {
+        let error = cost_of_100_changes(1.5, 94.0).unwrap_err().to_string();
+        assert!(error.contains("reached the proxy as 94 updates"), "{error}");
     }
 
     #[test]
     fn a_cost_below_the_noise_is_an_error() {
-        let error = cost_of_ten_changes(1.0, 10.0).unwrap_err().to_string();
+        let error = cost_of_100_changes(1.0, 100.0).unwrap_err().to_string();
         assert!(error.contains("not above the idle cost"), "{error}");
     }
 }
