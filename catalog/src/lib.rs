@@ -56,11 +56,12 @@ pub use apply::mesh_ca::{MESH_CA_BYTES_MAX, MESH_CUT_OFFS_MAX, MESH_ROOTS_MAX};
 pub use apply::migration::MIGRATION_PAUSE_MILLIS;
 pub use apply::namespace::NAMESPACES_MAX;
 pub use apply::peering::{
-    PEER_IMPORT_BYTES_MAX, PEER_INSTANCES_MAX, PEER_SERVICES_MAX, PEERING_BYTES_MAX,
-    PEERING_NAME_BYTES_MAX, PEERINGS_MAX,
+    OLD_PEER_INSTANCES_MAX, PEER_IMPORT_BYTES_MAX, PEER_SERVICES_MAX, PEERING_BYTES_MAX,
+    PEERING_NAME_BYTES_MAX, PEERINGS_MAX, peer_instances_max,
 };
 pub use apply::recover::RECOVERY_INDEX_STEP;
 pub use apply::restore::{RESTORE_BYTES_MAX, RESTORE_CHUNK_BYTES_MAX, RESTORED_INDEX_MAX};
+pub use apply::revoke::REVOKED_NODES_MAX;
 pub use apply::session::LOCK_DELAY_MILLIS_MAX;
 pub use apply::txn::TXN_OPS_MAX;
 pub use apply::{

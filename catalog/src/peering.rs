@@ -21,9 +21,11 @@ use crate::digest::WordHasher;
 use crate::exported_routes::followed_by_peers;
 use crate::keys::{self, FoldedName, NamePair, NamePairRef};
 use crate::mesh::{self, CONNECT_PROXY};
-use crate::state::{CatalogState, InstanceRow};
+use crate::state::{CatalogState, InstanceGroup, InstanceRow};
 use crate::topics::ReadTrace;
 
+/// Lowest cluster version in which an import can change single instances.
+pub const INSTANCE_CHANGES_MIN_VERSION: u32 = 6;
 /// Kinds of config entries that are exported with a service.
 pub(crate) const EXPORTED_KINDS: [Kind; 4] = [
     Kind::ServiceDefaults,
@@ -37,6 +39,69 @@ const SERVERS: &str = "consul";
 const LABEL_BYTES: usize = 8;
 /// Tagged addresses that only mean something in their own cluster.
 const VIRTUAL_ADDRESSES: [&str; 2] = ["virtual", "consul-virtual"];
+
+/// Identifies an exported or imported instance: its node and its id, both folded.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct InstanceKey(NamePair);
+
+impl From<&v1::PeerInstance> for InstanceKey {
+    fn from(instance: &v1::PeerInstance) -> Self {
+        let node = instance.node.as_ref().map_or("", |node| &node.name);
+        let id = instance.service.as_ref().map_or("", |service| &service.id);
+        Self(NamePair(keys::name(node), keys::name(id)))
+    }
+}
+
+impl From<&v1::PeerInstanceKey> for InstanceKey {
+    fn from(key: &v1::PeerInstanceKey) -> Self {
+        Self(NamePair(keys::name(&key.node), keys::name(&key.id)))
+    }
+}
+
+impl From<&InstanceKey> for v1::PeerInstanceKey {
+    fn from(InstanceKey(NamePair(node, id)): &InstanceKey) -> Self {
+        Self {
+            node: node.to_string(),
+            id: id.to_string(),
+        }
+    }
+}
+
+/// The parts of the state from which [`exported_service`] makes a service. Comparing them visits no instance.
+pub struct ExportSources {
+    /// The instances and their proxies.
+    groups: [Option<InstanceGroup>; 2],
+    config_sum: u64,
+    is_behind_gateway: bool,
+}
+
+impl ExportSources {
+    /// The sources of the service with this folded name.
+    #[must_use]
+    pub fn of(state: &CatalogState, name: &str) -> Self {
+        let tables = [
+            &state.instances_by_service,
+            &state.instances_by_mesh_service,
+        ];
+        Self {
+            groups: tables.map(|table| table.get(name).cloned()),
+            config_sum: state.config.sum(),
+            is_behind_gateway: state.is_behind_gateway(name),
+        }
+    }
+
+    /// Whether both give the same service. `false` does not mean that it differs.
+    #[must_use]
+    pub fn is_same(&self, other: &Self) -> bool {
+        let mut groups = self.groups.iter().zip(&other.groups);
+        self.config_sum == other.config_sum
+            && self.is_behind_gateway == other.is_behind_gateway
+            && groups.all(|pair| match pair {
+                (Some(one), Some(other)) => one.ptr_eq(other),
+                (one, other) => one.is_none() && other.is_none(),
+            })
+    }
+}
 
 /// Name of an instance in TLS handshakes, by which callers in other clusters choose it: 16 hex digits. `service_id` is that
 /// of the application, not of its proxy.
@@ -260,28 +325,43 @@ pub fn imported_bytes(state: &CatalogState, peer: &str) -> usize {
     nodes.chain(instances).chain(checks).chain(entries).sum()
 }
 
-/// Whether `service` has an instance or an entry that is not imported in this form. The status of checks does not count.
+/// An imported service as the peer has sent it. `import`: see [`CatalogState::imported`]; `name` is folded.
 #[must_use]
-pub fn adds_to_import(state: &CatalogState, peer: &str, service: &v1::PeerService) -> bool {
-    let without_status = |instance: &v1::PeerInstance| {
-        let mut instance = instance.clone();
-        for check in &mut instance.checks {
-            check.status.clear();
-        }
-        instance.encode_to_vec()
-    };
-    let known = imported_service(&state.imported(peer), &keys::name(&service.name));
-    let instances: BTreeSet<Vec<u8>> = known.instances.iter().map(without_status).collect();
-    let is_new_instance = |instance| !instances.contains(&without_status(instance));
-    let is_new_entry = |entry| !known.entries.contains(entry);
-    service.instances.iter().any(is_new_instance) || service.entries.iter().any(is_new_entry)
-}
-
-/// An imported service as the peer has sent it.
-fn imported_service(import: &CatalogState, name: &FoldedName) -> v1::PeerService {
+pub fn imported_service(import: &CatalogState, name: &str) -> v1::PeerService {
     let group = import.instances_by_service.get(name);
     let rows = group.into_iter().flat_map(|group| group.values());
-    let instances = rows.map(|row| v1::PeerInstance {
+    v1::PeerService {
+        name: name.to_owned(),
+        instances: rows.map(|row| instance_without_indexes(row)).collect(),
+        entries: imported_entries(import, name),
+    }
+}
+
+/// One instance of [`imported_service`].
+#[must_use]
+pub fn imported_instance(
+    import: &CatalogState,
+    name: &str,
+    key: &InstanceKey,
+) -> Option<v1::PeerInstance> {
+    let row = import.instances_by_service.get(name)?.get(&key.0)?;
+    Some(instance_without_indexes(row))
+}
+
+/// The config entries of [`imported_service`].
+#[must_use]
+pub fn imported_entries(import: &CatalogState, name: &str) -> Vec<v1::ConfigEntry> {
+    let entries = stored_entries(import, name);
+    entries.map(|entry| row_without_indexes(entry)).collect()
+}
+
+fn instance_without_indexes(row: &InstanceRow) -> v1::PeerInstance {
+    let checks = row.checks.iter().map(|check| v1::Check {
+        create_index: 0,
+        modify_index: 0,
+        ..v1::Check::clone(check)
+    });
+    v1::PeerInstance {
         node: Some(v1::Node {
             create_index: 0,
             modify_index: 0,
@@ -292,29 +372,21 @@ fn imported_service(import: &CatalogState, name: &FoldedName) -> v1::PeerService
             modify_index: 0,
             ..v1::Service::clone(&row.service)
         }),
-        checks: {
-            let checks = row.checks.iter().map(|check| v1::Check {
-                create_index: 0,
-                modify_index: 0,
-                ..v1::Check::clone(check)
-            });
-            checks.collect()
-        },
-    });
-    v1::PeerService {
-        name: name.to_string(),
-        instances: instances.collect(),
-        entries: stored_entries(import, name)
-            .map(|entry| row_without_indexes(entry))
-            .collect(),
+        checks: checks.collect(),
     }
 }
 
 /// Hash of an exported service. Two clusters compare it to find out what must be sent again.
 #[must_use]
 pub fn service_hash(service: &v1::PeerService) -> u64 {
+    message_hash(service)
+}
+
+/// Hash of a part of an exported service, such as an instance.
+#[must_use]
+pub fn message_hash(message: &impl prost::Message) -> u64 {
     let mut fold = WordHasher::new();
-    fold.bytes(&service.encode_to_vec());
+    fold.bytes(&message.encode_to_vec());
     fold.finish()
 }
 

@@ -5,9 +5,12 @@
 pub mod states;
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures::FutureExt as _;
+use parking_lot::Mutex;
 use prost::Message as _;
 use serde_json::{Map, Value};
 use weft_catalog::peering::imported_services;
@@ -18,7 +21,10 @@ use weft_proto::v1::{
 };
 
 use self::states::{apply, check_restored, newest_catalog, rows};
-use super::import_check::{check_facts, valid_services};
+use super::import_check::check_facts;
+use super::import_size::IMPORTED_BYTES_MAX;
+use super::imports::{ImportStore, PeerImports};
+use super::records::{PeeringWriteError, peering_by_name};
 use super::token::PeeringToken;
 
 const PEER: &str = "east";
@@ -29,20 +35,28 @@ const MESSAGES_MAX: u64 = 32;
 /// A peer changes nothing but its own import, and can remove all of it. What is imported can be returned by the API and
 /// restored from a snapshot. The input is messages that each follow their length, or one with the JSON of a token.
 pub fn messages(bytes: &[u8]) {
-    let mut catalog = peered_catalog();
-    let own = rows(catalog.state());
+    let catalog = FuzzedCatalog(Mutex::new(peered_catalog()));
+    let state = catalog.state();
+    let own = rows(&state);
+    let peering = peering_by_name(&state, PEER).expect("it was just written");
+    let mut imports = PeerImports::new(&peering, IMPORTED_BYTES_MAX);
+    let round = imports.begin_round(&state).round;
+    let mut import = |export| {
+        let written = imports.write(&catalog, v1::PeerExport { round, ..export });
+        _ = written.now_or_never().expect("nothing waits");
+    };
     let mut rest = bytes;
-    for index in 4..4 + MESSAGES_MAX {
+    for _ in 0..MESSAGES_MAX {
         let Ok(received) = v1::PeerMessage::decode_length_delimited(&mut rest) else {
             break;
         };
         match received.message {
-            Some(Message::Export(export)) => import(&mut catalog, index, export),
+            Some(Message::Export(export)) => import(export),
             Some(Message::Facts(facts)) => _ = check_facts(&facts),
             _ => {}
         }
     }
-    let state = catalog.state();
+    let state = &*catalog.state();
     check_imported(&state.imported(PEER));
     check_restored(state);
     snapshot::check_consistent(state).expect("a state that can be restored");
@@ -52,7 +66,7 @@ pub fn messages(bytes: &[u8]) {
         removed: imported_services(state, PEER).into_keys().collect(),
         ..v1::PeerExport::default()
     };
-    import(&mut catalog, 4 + MESSAGES_MAX, everything);
+    import(everything);
     let left = catalog.state().imported(PEER).counts();
     let left = [left.nodes, left.instances, left.checks, left.config_entries];
     assert_eq!(left, [0; 4]);
@@ -91,18 +105,23 @@ fn peered_catalog() -> Catalog {
     catalog
 }
 
-/// Imports as `PeerImports` does. A refused import changes nothing.
-fn import(catalog: &mut Catalog, index: u64, export: v1::PeerExport) {
-    let import = v1::PeerImport {
-        peer: PEER.to_owned(),
-        id: PEERING_ID.to_owned(),
-        services: valid_services(export.services, true, |_, _| {}),
-        removed: export.removed,
-    };
-    let before = imported_services(catalog.state(), PEER);
-    let outcome = apply(catalog, index, command(Change::Import(import)));
-    if matches!(outcome.result, Some(outcome::Result::Refusal(_))) {
+struct FuzzedCatalog(Mutex<Catalog>);
+
+impl ImportStore for FuzzedCatalog {
+    fn state(&self) -> Arc<CatalogState> {
+        Arc::new(self.0.lock().state().clone())
+    }
+
+    /// A refused import changes nothing.
+    async fn write_import(&self, import: v1::PeerImport) -> Result<(), PeeringWriteError> {
+        let mut catalog = self.0.lock();
+        let before = imported_services(catalog.state(), PEER);
+        let outcome = catalog.apply_next(0, command(Change::Import(import)));
+        let Some(outcome::Result::Refusal(refusal)) = outcome.result else {
+            return Ok(());
+        };
         assert_eq!(imported_services(catalog.state(), PEER), before);
+        Err(PeeringWriteError::Refused(refusal.message))
     }
 }
 

@@ -12,7 +12,7 @@ use weft_proto::v1::{self, PeeringStage, peering_command::Change};
 use crate::apply::{deregister, register};
 use crate::config_entry::{Kind, ParsedConfigEntry};
 use crate::keys::{self, FoldedName, NamePair, NamePairRef};
-use crate::peering::EXPORTED_KINDS;
+use crate::peering::{EXPORTED_KINDS, INSTANCE_CHANGES_MIN_VERSION};
 use crate::refusal::{CatalogCommandResult, applied, conflict, invalid, not_found, unit};
 use crate::rows::StateChange;
 use crate::state::CatalogState;
@@ -24,12 +24,24 @@ pub const PEERINGS_MAX: usize = 256;
 pub const PEERING_NAME_BYTES_MAX: usize = 63;
 /// Maximum size of a peering's record.
 pub const PEERING_BYTES_MAX: usize = 256 << 10;
-/// Maximum size of one import, and so of one imported service.
+/// Maximum size of one import command.
 pub const PEER_IMPORT_BYTES_MAX: usize = 4 << 20;
 /// Maximum number of services that can be imported from a peer.
 pub const PEER_SERVICES_MAX: usize = 10_000;
 /// Maximum number of service instances that can be imported from a peer.
-pub const PEER_INSTANCES_MAX: usize = 50_000;
+const PEER_INSTANCES_MAX: usize = 200_000;
+/// Maximum number of instances from a peer below cluster version 6.
+pub const OLD_PEER_INSTANCES_MAX: usize = 50_000;
+
+/// Maximum number of service instances that this cluster imports from one peer.
+#[must_use]
+pub fn peer_instances_max(state: &CatalogState) -> usize {
+    if state.cluster_version() >= INSTANCE_CHANGES_MIN_VERSION {
+        PEER_INSTANCES_MAX
+    } else {
+        OLD_PEER_INSTANCES_MAX
+    }
+}
 
 pub(crate) fn command(
     change: &mut StateChange<'_>,
@@ -143,18 +155,22 @@ fn import_services(
     for service in &import.services {
         replace_service(&mut imported, now, service)?;
     }
+    for service in &import.changes {
+        change_service(&mut imported, now, service)?;
+    }
     if touched.is_empty() {
         return Ok(unit());
     }
     let counts = state.counts();
+    let instances_max = peer_instances_max(change.state);
     if counts.services > PEER_SERVICES_MAX
-        || counts.instances > PEER_INSTANCES_MAX
+        || counts.instances > instances_max
         || counts.config_entries > PEER_SERVICES_MAX * EXPORTED_KINDS.len()
     {
         return Err(conflict(
             "peering.import.too_many",
             format!(
-                "peer {peer:?} exports more than {PEER_SERVICES_MAX} services or {PEER_INSTANCES_MAX} instances: export fewer there"
+                "peer {peer:?} exports more than {PEER_SERVICES_MAX} services or {instances_max} instances: export fewer there"
             ),
         ));
     }
@@ -179,7 +195,8 @@ fn check_import(
         known.stage(),
         PeeringStage::Deleting | PeeringStage::Terminated
     );
-    if known.id != import.id || (has_ended && !import.services.is_empty()) {
+    let only_removes = import.services.is_empty() && import.changes.is_empty();
+    if known.id != import.id || (has_ended && !only_removes) {
         return Err(conflict(
             "peering.import.stale",
             format!("the import belongs to an earlier peering {peer:?}, or to one that has ended"),
@@ -209,14 +226,46 @@ fn replace_service(
         stale.remove(&key);
     }
     remove_instances(change, now, stale);
+    replace_entries(change, &name, &service.entries)
+}
+
+fn change_service(
+    change: &mut StateChange<'_>,
+    now: UnixMillis,
+    service: &v1::PeerServiceChange,
+) -> Result<(), v1::Refusal> {
+    let name = keys::name(&service.name);
+    for instance in &service.instances {
+        put_instance(change, now, &name, instance)?;
+    }
+    // An instance that was renamed may belong to another service by now.
+    let group = change.state.instances_by_service.get(&name);
+    let removed = service
+        .removed
+        .iter()
+        .map(|key| NamePair(keys::name(&key.node), keys::name(&key.id)))
+        .filter(|key| group.is_some_and(|group| group.contains_key(key)))
+        .collect();
+    remove_instances(change, now, removed);
+    if service.entries.is_empty() {
+        return Ok(());
+    }
+    replace_entries(change, &name, &service.entries)
+}
+
+fn replace_entries(
+    change: &mut StateChange<'_>,
+    name: &FoldedName,
+    entries: &[v1::ConfigEntry],
+) -> Result<(), v1::Refusal> {
     for kind in EXPORTED_KINDS {
-        let mut entries = service.entries.iter();
-        let entry =
-            entries.find(|entry| entry.kind == kind.as_str() && *keys::fold(&entry.name) == *name);
+        let entry = entries
+            .iter()
+            .find(|entry| entry.kind == kind.as_str() && *keys::fold(&entry.name) == **name);
         match entry {
-            Some(entry) => put_entry(change, kind, &name, entry)?,
+            Some(entry) => put_entry(change, kind, name, entry)?,
             None => {
-                change.drop_config(kind, &name);
+                change.drop_config(kind, name);
             }
         }
     }

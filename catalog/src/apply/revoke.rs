@@ -16,7 +16,7 @@ use crate::rows::StateChange;
 use crate::{TableTopic, keys, mesh};
 
 /// Maximum number of revoked machines.
-const REVOKED_NODES_MAX: usize = 16_384;
+pub const REVOKED_NODES_MAX: usize = 16_384;
 
 pub(crate) fn command(
     change: &mut StateChange<'_>,

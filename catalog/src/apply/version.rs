@@ -163,6 +163,10 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         | Command::MeshCa(_) => 1,
         Command::Acl(_) => ACL_MIN_VERSION,
         Command::Acme(_) => ACME_MIN_VERSION,
+        Command::Peering(v1::PeeringCommand {
+            change: Some(v1::peering_command::Change::Import(import)),
+            ..
+        }) if !import.changes.is_empty() => crate::peering::INSTANCE_CHANGES_MIN_VERSION,
         Command::Peering(_) => PEERING_MIN_VERSION,
         Command::ClusterCa(_) => CLUSTER_CA_MIN_VERSION,
         Command::Migration(_) | Command::Namespace(_) => 6,

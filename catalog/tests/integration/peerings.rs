@@ -132,6 +132,7 @@ fn import(id: &str, services: Vec<v1::PeerService>, removed: &[&str]) -> Change 
         peer: "east".to_owned(),
         id: id.to_owned(),
         services,
+        changes: Vec::new(),
         removed: removed.iter().map(|name| (*name).to_owned()).collect(),
     })
 }

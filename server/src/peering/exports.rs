@@ -1,104 +1,276 @@
 //! What a peer still has to get of the services exported to it.
 //!
+//! A peer gets a service once, and then only the instances that change. A peer below cluster version 6 can only replace a
+//! service as a whole, and keeps the old one if the new one exceeds a limit. So it gets as many instances as it can store.
+//!
 //! Owns: the comparison with what the peer has, and messages of a limited size.
 //! Never: decides what is exported, or sends a message.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use prost::Message as _;
-use weft_catalog::CatalogState;
 use weft_catalog::exported_routes::leave_routes_to_gateways;
-use weft_catalog::peering::{exported_service, exported_services, name_of_key, service_hash};
+use weft_catalog::peering::{
+    ExportSources, InstanceKey, exported_service, exported_services, name_of_key, service_hash,
+};
+use weft_catalog::{CatalogState, OLD_PEER_INSTANCES_MAX};
 use weft_proto::v1;
 
-/// Maximum size of a message, except one with a single service. The peer writes each message as one entry of its log.
-const EXPORT_BYTES_MAX: usize = 256 << 10;
-/// Maximum size of a service. An entry of the log has at most 1 MiB.
-const SERVICE_BYTES_MAX: usize = 1_000_000;
+use super::import_check::check_peer_instance;
+use super::import_size::IMPORTED_BYTES_MAX;
+use super::service_change::{BATCH_BYTES, ServiceDigest, instance_status, split_change};
+
+/// Maximum size of a service that is sent as a whole. An entry of the log has at most 1 MiB.
+pub(super) const SERVICE_BYTES_MAX: usize = 1_000_000;
 /// Maximum number of removed services in a message.
 const REMOVED_MAX: usize = 1_000;
+/// Upper bound of what protobuf adds to an instance in a list: its tag and length.
+const FRAMING_BYTES: usize = 4;
 
 /// The exports to one peer, as far as the peer has them.
-#[derive(Debug, Default)]
+#[derive(Default)]
 pub(super) struct PeerExports {
+    peer: String,
     round: u64,
-    /// Hash of each service that the peer has, or will have once it has written what was sent.
-    peer_has: BTreeMap<String, u64>,
+    /// Each service that the peer has, or will have once it has written what was sent.
+    peer_has: BTreeMap<String, SentService>,
     /// Names of services to compare again.
-    changed: Vec<String>,
+    changed: Vec<Arc<str>>,
     removed: Vec<String>,
+    /// Compared, but not sent yet.
+    waiting_parts: VecDeque<v1::PeerServicePart>,
+    waiting_services: VecDeque<v1::PeerService>,
     /// The services that the peer gets, as of the last comparison.
-    exported: BTreeSet<std::sync::Arc<str>>,
+    exported: BTreeSet<Arc<str>>,
+    /// Sum over `peer_has`.
+    total: ExportSize,
     /// Earlier versions apply routes themselves.
     needs_routes: bool,
     /// Earlier versions get only the services of `default`: they would store the others there.
     has_namespaces: bool,
+    accepts_parts: bool,
+}
+
+#[derive(Default)]
+struct SentService {
+    hash: u64,
+    /// `None`: only the hash is known.
+    digest: Option<ServiceDigest>,
+    /// `None`: it must be compared.
+    sources: Option<ExportSources>,
+    size: ExportSize,
+    is_partial: bool,
+}
+
+#[derive(Clone, Copy, Default)]
+struct ExportSize {
+    instances: usize,
+    bytes: usize,
 }
 
 impl PeerExports {
     /// Begins with what the peer has.
-    pub(super) fn new(imported: v1::PeerImported) -> Self {
+    pub(super) fn new(peer: &str, imported: v1::PeerImported) -> Self {
+        let hashes = imported.hashes.into_iter();
         Self {
+            peer: peer.to_owned(),
             round: imported.round,
-            peer_has: imported.hashes,
+            peer_has: hashes
+                .map(|(name, hash)| {
+                    (
+                        name,
+                        SentService {
+                            hash,
+                            ..SentService::default()
+                        },
+                    )
+                })
+                .collect(),
             needs_routes: !imported.leaves_routes_to_gateways,
             has_namespaces: imported.has_namespaces,
+            accepts_parts: imported.accepts_parts,
             ..Self::default()
         }
     }
 
     /// Finds what differs from `state`; [`Self::next_message`] returns it.
-    pub(super) fn compare(&mut self, state: &CatalogState, peer: &str) {
-        self.exported = exported_services(state, peer);
+    pub(super) fn compare(&mut self, state: &CatalogState) {
+        let mut exported = exported_services(state, &self.peer);
         if !self.has_namespaces {
-            self.exported
-                .retain(|key| name_of_key(state, key).is_in_default());
+            exported.retain(|key| name_of_key(state, key).is_in_default());
         }
-        let exported: BTreeSet<&str> = self.exported.iter().map(|name| &**name).collect();
+        // The config entries of a service name only others that are exported.
+        if exported != self.exported {
+            for sent in self.peer_has.values_mut() {
+                sent.sources = None;
+            }
+        }
         let has = self.peer_has.keys();
         let removed = has.filter(|name| !exported.contains(name.as_str()));
         self.removed = removed.cloned().collect();
         // Reversed, because they are taken from the end.
-        let names = exported.iter().rev().map(|name| (*name).to_owned());
-        self.changed = names.collect();
+        self.changed = exported.iter().rev().cloned().collect();
+        self.exported = exported;
     }
 
     /// The next message; `None`: the peer has everything, once it has written the earlier ones.
     pub(super) fn next_message(&mut self, state: &CatalogState) -> Option<v1::PeerExport> {
         let mut message = v1::PeerExport {
             round: self.round,
+            removed: self
+                .removed
+                .drain(..self.removed.len().min(REMOVED_MAX))
+                .collect(),
             ..v1::PeerExport::default()
         };
-        let removed = self.removed.len().min(REMOVED_MAX);
-        for name in self.removed.drain(..removed) {
-            self.peer_has.remove(&name);
-            message.removed.push(name);
+        for name in &message.removed {
+            self.take_sent(name);
         }
         let mut bytes = 0;
-        while let Some(name) = self.changed.pop() {
-            let mut service = exported_service(state, &name, &self.exported);
-            if !self.needs_routes {
-                leave_routes_to_gateways(state, &mut service);
-            }
-            let hash = service_hash(&service);
-            if self.peer_has.get(&name) == Some(&hash) {
-                continue;
-            }
-            let size = service.encoded_len();
-            if size > SERVICE_BYTES_MAX {
-                tracing::warn!(service.name = %name, size_bytes = size, max_bytes = SERVICE_BYTES_MAX, "an exported service has too many instances for peers; they keep what they have of it");
-                self.peer_has.insert(name, hash);
-                continue;
-            }
-            if bytes > 0 && bytes + size > EXPORT_BYTES_MAX {
-                self.changed.push(name);
+        loop {
+            let part_size = self
+                .waiting_parts
+                .front()
+                .map(v1::PeerServicePart::encoded_len);
+            if let Some(size) = part_size.or(self
+                .waiting_services
+                .front()
+                .map(v1::PeerService::encoded_len))
+            {
+                if bytes > 0 && bytes + size > BATCH_BYTES {
+                    break;
+                }
+                bytes += size;
+                message.parts.extend(self.waiting_parts.pop_front());
+                message.services.extend(self.waiting_services.pop_front());
+            } else if let Some(name) = self.changed.pop() {
+                self.compare_service(state, &name);
+            } else {
                 break;
             }
-            bytes += size;
-            self.peer_has.insert(name, hash);
-            message.services.push(service);
         }
-        let is_empty = message.services.is_empty() && message.removed.is_empty();
-        (!is_empty).then_some(message)
+        (bytes > 0 || !message.removed.is_empty()).then_some(message)
     }
+
+    fn take_sent(&mut self, name: &str) -> SentService {
+        let sent = self.peer_has.remove(name).unwrap_or_default();
+        self.total.instances -= sent.size.instances;
+        self.total.bytes -= sent.size.bytes;
+        sent
+    }
+
+    /// Queues what the peer lacks of a service.
+    fn compare_service(&mut self, state: &CatalogState, name: &str) {
+        let sources = ExportSources::of(state, name);
+        // Other services may have made room for a partial one.
+        let complete = self
+            .peer_has
+            .get(name)
+            .filter(|sent| self.accepts_parts || !sent.is_partial);
+        if complete
+            .and_then(|sent| sent.sources.as_ref())
+            .is_some_and(|known| known.is_same(&sources))
+        {
+            return;
+        }
+        let before = self.take_sent(name);
+        let mut service = exported_service(state, name, &self.exported);
+        if !self.needs_routes {
+            leave_routes_to_gateways(state, &mut service);
+        }
+        let problem = self.keep_importable(&mut service);
+        if let Some(why) = problem.as_ref().filter(|_| !before.is_partial) {
+            tracing::warn!(peering.peer = %self.peer, reason = "peering.export.partial", service.name = name, instances = service.instances.len(), error = %why, "a peer gets only some instances of an exported service");
+        }
+        let mut sent = SentService {
+            hash: service_hash(&service),
+            digest: None,
+            sources: Some(sources),
+            size: ExportSize {
+                instances: service.instances.len(),
+                bytes: service.encoded_len(),
+            },
+            is_partial: problem.is_some(),
+        };
+        if self.accepts_parts {
+            let is_whole = before.digest.is_none();
+            let change = sent
+                .digest
+                .insert(before.digest.unwrap_or_default())
+                .update(service);
+            if sent.hash != before.hash {
+                self.queue_parts(change, is_whole, sent.hash);
+            }
+        } else if sent.hash != before.hash {
+            self.waiting_services.push_back(service);
+        }
+        self.total.instances += sent.size.instances;
+        self.total.bytes += sent.size.bytes;
+        self.peer_has.insert(name.to_owned(), sent);
+    }
+
+    fn queue_parts(&mut self, change: v1::PeerServiceChange, is_whole: bool, hash: u64) {
+        let mut changes = split_change(change).into_iter();
+        while let Some(change) = changes.next() {
+            self.waiting_parts.push_back(v1::PeerServicePart {
+                change: Some(change),
+                is_whole,
+                is_last: changes.len() == 0,
+                hash,
+            });
+        }
+    }
+
+    /// Leaves out the instances for which the peer would refuse the service. Returns why, if there are any.
+    fn keep_importable(&self, service: &mut v1::PeerService) -> Option<String> {
+        let mut problem = None;
+        service.instances.retain(|instance| {
+            check_peer_instance(instance)
+                .map_err(|why| problem = Some(why))
+                .is_ok()
+        });
+        let room = ExportSize {
+            instances: OLD_PEER_INSTANCES_MAX.saturating_sub(self.total.instances),
+            bytes: IMPORTED_BYTES_MAX
+                .saturating_sub(self.total.bytes)
+                .min(SERVICE_BYTES_MAX),
+        };
+        if !self.accepts_parts
+            && (service.instances.len() > room.instances || service.encoded_len() > room.bytes)
+        {
+            shorten(service, room);
+            problem = Some(format!(
+                "the peer's version has no room for more. In the peer's cluster, {}",
+                weft_catalog::FINALIZE_HINT
+            ));
+        }
+        problem
+    }
+}
+
+/// Keeps the instances that fit, healthy ones first.
+fn shorten(service: &mut v1::PeerService, room: ExportSize) {
+    let mut instances = std::mem::take(&mut service.instances);
+    let mut bytes = service.encoded_len();
+    if bytes > SERVICE_BYTES_MAX {
+        // Only `service-defaults`, and no instance: callers must not bypass the routes that do not fit.
+        service.entries.truncate(1);
+    }
+    instances.sort_by_cached_key(|instance| {
+        let status = instance_status(instance);
+        (status == "critical", status == "warning")
+    });
+    let fitting = instances
+        .into_iter()
+        .take(room.instances)
+        .take_while(|instance| {
+            bytes += instance.encoded_len() + FRAMING_BYTES;
+            bytes <= room.bytes
+        });
+    service.instances = fitting.collect();
+    // The peer computes the hash in this order.
+    service
+        .instances
+        .sort_by_cached_key(|instance| InstanceKey::from(instance));
 }

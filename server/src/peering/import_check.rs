@@ -1,14 +1,16 @@
 //! Checks what a peer exports before it is imported: another cluster may be faulty or hostile.
 //!
 //! Owns: which names, addresses and config entries a peer may send. The state checks the rest when it imports.
-//! Never: repairs a service; one with an error is not imported.
+//! Never: repairs a service; a change with an error is not imported.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
+use prost::Message as _;
 use serde_json::{Map, Value};
-use weft_catalog::MESH_CUT_OFFS_MAX;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
+use weft_catalog::peering::imported_entries;
+use weft_catalog::{CatalogState, MESH_CUT_OFFS_MAX};
 use weft_identity::ca::{SpiffeId, TrustDomain, root_facts};
 use weft_proto::compact_map::CompactMap;
 use weft_proto::service_name::{ServiceName, parse_namespace};
@@ -24,23 +26,37 @@ const ITEMS_MAX: usize = 256;
 const CHECKS_MAX: usize = 8;
 const ROOTS_MAX: usize = 16;
 const ROOT_BYTES_MAX: usize = 16 << 10;
-const ADDRESSES_MAX: usize = 64;
+pub(super) const ADDRESSES_MAX: usize = 64;
+/// Maximum size of an instance with its node and checks. It must fit into an entry of the log.
+const INSTANCE_BYTES_MAX: usize = 1_000_000;
 
-/// The services of a message that may be imported. `refused` gets the name of each other one, and what is wrong.
-/// `has_namespaces`: services outside `default` can be stored.
-pub(super) fn valid_services(
-    mut services: Vec<v1::PeerService>,
+/// Checks a command before it is proposed. `import`: what is imported so far. `has_namespaces`: services outside `default`
+/// can be stored.
+///
+/// Errors: what is wrong, for the log.
+pub(super) fn check_import(
+    import: &CatalogState,
+    command: &v1::PeerImport,
     has_namespaces: bool,
-    mut refused: impl FnMut(&str, &str),
-) -> Vec<v1::PeerService> {
+) -> Result<(), String> {
     let mut nodes = BTreeMap::new();
-    services.retain(|service| {
-        let checked = check_service(service)
-            .and_then(|()| check_namespace(service, has_namespaces))
-            .and_then(|()| check_same_nodes(service, &mut nodes));
-        checked.map_err(|why| refused(&service.name, &why)).is_ok()
-    });
-    services
+    let mut check = |service: &v1::PeerService| {
+        check_service(service)?;
+        check_namespace(service, has_namespaces)?;
+        check_same_nodes(service, &mut nodes)
+    };
+    command.services.iter().try_for_each(&mut check)?;
+    command.changes.iter().try_for_each(|change| {
+        check(&v1::PeerService {
+            name: change.name.clone(),
+            instances: change.instances.clone(),
+            entries: if change.entries.is_empty() {
+                imported_entries(import, &change.name)
+            } else {
+                change.entries.clone()
+            },
+        })
+    })
 }
 
 /// A message describes each node in one way. Every change of a node visits all its instances, so that a message that
@@ -69,24 +85,7 @@ fn check_service(service: &v1::PeerService) -> Result<(), String> {
             service.name
         ));
     }
-    for instance in &service.instances {
-        let (Some(node), Some(instance_service)) = (&instance.node, &instance.service) else {
-            return Err("an instance has no node or no service".to_owned());
-        };
-        check_node(node)?;
-        check_instance(instance_service)?;
-        if instance.checks.len() > CHECKS_MAX {
-            return Err(format!(
-                "the instance {:?} has too many checks",
-                instance_service.id
-            ));
-        }
-        for check in &instance.checks {
-            check_name("a check's id", &check.id)?;
-            check_value("a check's output", &check.output)?;
-            check_object("a check's definition", &check.definition_json)?;
-        }
-    }
+    service.instances.iter().try_for_each(check_peer_instance)?;
     // A service without instances is listed only by this entry, so that its other entries would never be removed.
     let is_defaults = |entry: &v1::ConfigEntry| {
         entry.kind == Kind::ServiceDefaults.as_str() && entry.name == service.name
@@ -101,6 +100,33 @@ fn check_service(service: &v1::PeerService) -> Result<(), String> {
             ParsedConfigEntry::checked(parsed.kind, parsed.service_name().to_string(), parsed.body)
         });
         checked.map_err(|why| format!("{} {:?}: {why}", entry.kind, entry.name))?;
+    }
+    Ok(())
+}
+
+/// Checks one instance. The exporting side does so too, and leaves out those that would be refused.
+pub(super) fn check_peer_instance(instance: &v1::PeerInstance) -> Result<(), String> {
+    let (Some(node), Some(instance_service)) = (&instance.node, &instance.service) else {
+        return Err("an instance has no node or no service".to_owned());
+    };
+    check_node(node)?;
+    check_instance(instance_service)?;
+    if instance.checks.len() > CHECKS_MAX {
+        return Err(format!(
+            "the instance {:?} has too many checks",
+            instance_service.id
+        ));
+    }
+    for check in &instance.checks {
+        check_name("a check's id", &check.id)?;
+        check_value("a check's output", &check.output)?;
+        check_object("a check's definition", &check.definition_json)?;
+    }
+    if instance.encoded_len() > INSTANCE_BYTES_MAX {
+        return Err(format!(
+            "the instance {:?} is too large",
+            instance_service.id
+        ));
     }
     Ok(())
 }
@@ -267,17 +293,23 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_contradicts_an_earlier_node_of_the_message_is_left_out() {
+    fn a_service_that_contradicts_an_earlier_node_of_the_message_is_refused() {
         let mut moved = service();
         moved.instances[0].node.as_mut().unwrap().address = "192.0.2.8".into();
-        let mut refused = Vec::new();
-        let valid = valid_services(vec![service(), moved, service()], true, |name, why| {
-            refused.push(format!("{name}: {why}"));
-        });
-        assert_eq!(valid, [service(), service()]);
+        let check = |services| {
+            check_import(
+                &CatalogState::default(),
+                &v1::PeerImport {
+                    services,
+                    ..Default::default()
+                },
+                true,
+            )
+        };
+        assert_eq!(check(vec![service(), service()]), Ok(()));
         assert_eq!(
-            refused,
-            [r#"web: the message has two different nodes "n1""#]
+            check(vec![service(), moved]).unwrap_err(),
+            r#"the message has two different nodes "n1""#
         );
     }
 

@@ -14,6 +14,7 @@ mod diagnose;
 mod dial;
 pub(crate) mod dialer;
 mod exports;
+mod frozen_services;
 #[cfg(any(test, fuzzing))]
 #[path = "../../../fuzz/checks/peers.rs"]
 pub mod fuzz_checks;
@@ -26,11 +27,15 @@ mod operator;
 mod port;
 mod records;
 mod service;
+mod service_change;
+mod service_update;
 mod session;
 mod status;
 #[cfg(test)]
 mod tests;
 mod token;
+#[cfg(test)]
+mod transfer_tests;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -117,7 +122,7 @@ impl ServerPeerings {
             } else {
                 self.server_addresses(state)
             },
-            gateways: weft_catalog::peering::mesh_gateways(state),
+            gateways: announced_gateways(state),
             cut_offs: ca.map(|ca| ca.cut_offs.clone()).unwrap_or_default(),
         }
     }
@@ -125,7 +130,7 @@ impl ServerPeerings {
     /// `host:port` at which peers reach the servers: their own peering ports, or mesh gateways that lead there.
     fn server_addresses(&self, state: &CatalogState) -> Vec<String> {
         if is_through_gateways(state) {
-            return weft_catalog::peering::mesh_gateways(state);
+            return announced_gateways(state);
         }
         let Some(port) = self.core.config.peering.first().map(|at| at.port()) else {
             return Vec::new();
@@ -163,4 +168,11 @@ fn is_through_gateways(state: &CatalogState) -> bool {
             .is_some_and(|peering| peering.through_gateways),
         _ => false,
     }
+}
+
+/// The mesh gateways for a peer. It would end the connection if it got more.
+fn announced_gateways(state: &CatalogState) -> Vec<String> {
+    let mut gateways = weft_catalog::peering::mesh_gateways(state);
+    gateways.truncate(import_check::ADDRESSES_MAX);
+    gateways
 }

@@ -229,22 +229,20 @@ impl PeerSession<'_> {
                     accepted
                 }
                 Some(Message::Imported(imported)) => {
+                    imports.note_peer_version(&imported);
                     *self.requests.peer_has.lock() = Some(imported);
                     self.requests.added.notify_one();
                     Ok(())
                 }
-                Some(Message::Export(export)) => {
-                    // An older connection must not write what a newer one has replaced.
-                    if !peerings.streams.is_newest(name, self.number) {
-                        return replaced();
-                    }
-                    imports.write(peerings, export).await
-                }
+                // An older connection must not write what a newer one has replaced.
+                Some(_) if !peerings.streams.is_newest(name, self.number) => return replaced(),
+                Some(Message::Export(export)) => imports.write(peerings, export).await,
                 Some(Message::Heartbeat(_)) => {
-                    if imports.needs_round(&peerings.core.state()) {
+                    let marked = imports.mark_frozen(peerings).await;
+                    if marked.is_ok() && imports.needs_round(&peerings.core.state()) {
                         self.request_round(&mut imports);
                     }
-                    Ok(())
+                    marked
                 }
                 // From a newer version.
                 None => Ok(()),
@@ -296,7 +294,7 @@ impl PeerSession<'_> {
             }
             messages.extend(self.requests.imported.lock().take().map(Message::Imported));
             if let Some(peer_has) = self.requests.peer_has.lock().take() {
-                exports = Some(PeerExports::new(peer_has));
+                exports = Some(PeerExports::new(name, peer_has));
             }
             for ready in messages {
                 if !self.transmit(outgoing, ready).await {
@@ -304,7 +302,7 @@ impl PeerSession<'_> {
                 }
             }
             if let Some(exports) = &mut exports {
-                exports.compare(&state, name);
+                exports.compare(&state);
                 while let Some(export) = exports.next_message(&state) {
                     if !self.transmit(outgoing, Message::Export(export)).await {
                         return closed();

@@ -276,8 +276,12 @@ async fn a_full_import_follows_only_health_and_removals_until_it_has_room() {
             round,
             services,
             removed: removed.iter().map(|name| (*name).to_owned()).collect(),
+            parts: Vec::new(),
         };
-        imports.write(&server.parts.peerings, export).await.unwrap();
+        imports
+            .write(&*server.parts.peerings, export)
+            .await
+            .unwrap();
         imported(&server, "east")
     };
     let row = |name: &str, port| (name.to_owned(), port);
@@ -294,7 +298,7 @@ async fn a_full_import_follows_only_health_and_removals_until_it_has_room() {
     let shop = service("shop", 3).await;
     let mut other_protocol = orders.clone();
     other_protocol.entries[0].json = orders.entries[0].json.replace("tcp", "http");
-    for refused in [shop.clone(), service("orders", 4).await, other_protocol] {
+    for refused in [shop.clone(), other_protocol] {
         let index = server.state().imported("east").index();
         assert_eq!(send(&mut imports, round, vec![refused], &[]).await, both);
         assert_eq!(server.state().imported("east").index(), index);
@@ -305,7 +309,8 @@ async fn a_full_import_follows_only_health_and_removals_until_it_has_room() {
     send(&mut imports, round, vec![shop.clone(), orders.clone()], &[]).await;
     let hashes = imported_services(&server.state(), "east");
     assert_eq!(hashes["orders"], service_hash(&orders));
-    orders.instances.clear();
+    // The old port must not stay.
+    let orders = service("orders", 4).await;
     assert_eq!(
         send(&mut imports, round, vec![orders], &[]).await,
         [row("large", 1)]
@@ -331,14 +336,20 @@ fn only_a_peer_with_namespaces_gets_their_services() {
         &json!({"Kind": "exported-services", "Name": "default", "Services": services}),
     );
     for (has_namespaces, expected) in [(false, &["db"][..]), (true, &["db", "shop/db"])] {
-        let mut exports = PeerExports::new(v1::PeerImported {
-            has_namespaces,
-            ..v1::PeerImported::default()
-        });
-        exports.compare(catalog.state(), "west");
+        let mut exports = PeerExports::new(
+            "west",
+            v1::PeerImported {
+                has_namespaces,
+                ..v1::PeerImported::default()
+            },
+        );
+        exports.compare(catalog.state());
         let sent = exports.next_message(catalog.state()).unwrap().services;
-        let sent =
-            super::import_check::valid_services(sent, true, |name, why| panic!("{name}: {why}"));
+        let command = v1::PeerImport {
+            services: sent.clone(),
+            ..Default::default()
+        };
+        super::import_check::check_import(&CatalogState::default(), &command, true).unwrap();
         assert_eq!(
             sent.iter().map(|one| &one.name).collect::<Vec<_>>(),
             expected

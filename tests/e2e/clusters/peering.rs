@@ -268,3 +268,24 @@ fn a_prepared_query_finds_the_instances_of_a_peer() {
         .with_rules(r#"service "orders" { policy = "read" } node_prefix "" { policy = "read" }"#);
     assert_eq!(port(&only_own, "direct"), None);
 }
+
+#[test]
+fn a_service_that_is_larger_than_an_entry_of_the_log_follows_its_changes() {
+    let (east, west) = (cluster("east").start(), cluster("west").start());
+    let write = |path: &str, body: Value| east.at(1).put(path, body.to_string()).unwrap().ok();
+    // 40 instances of 128 KB, because the check of each has a copy of the tags.
+    let service = json!({"Service": "orders", "Port": 80, "Tags": vec!["x".repeat(4_000); 16]});
+    for n in 0..40 {
+        write(
+            "/v1/catalog/register",
+            json!({"Node": format!("n{n}"), "Address": "192.0.2.1", "Service": service}),
+        );
+    }
+    peer(&east, &west);
+    import_orders(&east, &west, 80);
+    write("/v1/catalog/deregister", json!({"Node": "n0"}));
+    west.until("all but the removed instance", || {
+        let rows = west.at(11).get(ORDERS).ok()?.ok().json();
+        (rows.as_array()?.len() == 39 && rows[0]["Node"]["Node"] == "n1").then_some(())
+    });
+}

@@ -51,7 +51,7 @@ fn import(world: &World, port: u32) {
         peer: "east".to_owned(),
         id: "1b".to_owned(),
         services: vec![orders],
-        removed: Vec::new(),
+        ..v1::PeerImport::default()
     };
     apply(world, Change::Import(import));
 }

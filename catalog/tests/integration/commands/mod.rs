@@ -369,6 +369,19 @@ fn peer_service(rng: &mut CommandRng) -> v1::PeerService {
     }
 }
 
+fn peer_service_change(rng: &mut CommandRng) -> v1::PeerServiceChange {
+    let service = peer_service(rng);
+    v1::PeerServiceChange {
+        name: service.name,
+        instances: service.instances,
+        removed: vec![v1::PeerInstanceKey {
+            node: node(rng).name,
+            id: rng.pick(&IDS).into(),
+        }],
+        entries: service.entries,
+    }
+}
+
 /// Changes a peering or what is imported from it. Sometimes tombstones are removed instead.
 pub fn stamped_with_peering(rng: &mut CommandRng, index: u64) -> v1::Stamped {
     let peer = rng.pick(&["east", "west"]).to_owned();
@@ -393,6 +406,7 @@ pub fn stamped_with_peering(rng: &mut CommandRng, index: u64) -> v1::Stamped {
             peer,
             id: "1".into(),
             services: (0..rng.roll(3)).map(|_| peer_service(rng)).collect(),
+            changes: (0..rng.roll(2)).map(|_| peer_service_change(rng)).collect(),
             removed: (0..rng.roll(2))
                 .map(|_| rng.pick(&["web", "DB"]).into())
                 .collect(),
