@@ -14,8 +14,8 @@ use crate::config::{ConcurrencyLimit, ExternalService};
 use crate::observe::access_log::line_queue::LineQueue;
 use crate::plan::passthrough::{PassthroughPlan, PassthroughRoutePlan};
 
-/// Maximum number of concurrent connections of a gateway.
-const CONNECTIONS_MAX: u32 = 16_384;
+/// Maximum number of concurrent connections of a gateway. Each tunnel is one, and needs two open files.
+const CONNECTIONS_MAX: u32 = 131_072;
 /// Maximum number of these that have not sent a server name yet.
 const HELLOS_MAX: u32 = 2_048;
 /// Time between two reports that a route is in use. The agent forgets those that are not.
@@ -55,6 +55,9 @@ pub struct PassthroughRoute {
 }
 
 impl PassthroughGateway {
+    /// Limit of [`Self::connections`].
+    pub const CONNECTIONS_MAX: u32 = CONNECTIONS_MAX;
+
     /// The gateway for a plan. Routes that have not changed are shared with `before`.
     #[must_use]
     pub fn new(

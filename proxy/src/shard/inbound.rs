@@ -76,20 +76,18 @@ impl ProxyShard {
         proven: Result<AuthenticatedConnection, RefusalCause>,
         address: Option<SocketAddr>,
     ) {
-        let proven = proven.and_then(|(caller, stream)| {
-            let caller = Rc::new(AuthenticatedCaller { address, ..caller });
-            match self.connections.has_room_for_tunnel(service, &caller) {
-                true => Ok((caller, stream)),
-                false => Err(RefusalCause::new("proxy.tunnels")),
-            }
-        });
         let (caller, stream) = match proven {
             Ok(proven) => proven,
             Err(cause) if cause.reason == CLOSED_WITHOUT_HELLO => return,
             Err(cause) => return self.recorder.turn_away(service, &cause, address),
         };
+        let caller = Rc::new(AuthenticatedCaller { address, ..caller });
         match stream {
             AuthenticatedStream::Tunnel(records, _) => {
+                let Some(_permit) = self.connections.tunnel_permit(service, &caller) else {
+                    let cause = RefusalCause::new("proxy.tunnels");
+                    return self.recorder.turn_away(service, &cause, address);
+                };
                 let accept = self.streams_of(service, &caller);
                 let side = TunnelSide::Acceptor(accept);
                 let (tunnel, driver) = Tunnel::new(*records, side, self.context.tick.clone());

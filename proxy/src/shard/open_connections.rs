@@ -16,7 +16,8 @@ use tokio_util::sync::CancellationToken;
 use weft_identity::ca::{MeshVerifier, PeerRole, RefusalReason};
 
 use super::context::ShardContext;
-use super::{AuthenticatedCaller, seconds, tunnel_limit};
+use super::tunnel_limit::{CallingMachine, TunnelEnds, TunnelLimit, TunnelPermit};
+use super::{AuthenticatedCaller, seconds};
 use crate::config::{IDLE_TIMEOUT, PlaintextPolicy};
 use crate::config::{MeshService, OutboundListener, RunningConfig, TcpOrUnixAddress};
 use crate::relay::RelayHandle;
@@ -177,6 +178,7 @@ pub(super) struct OpenConnections {
     verifier: MeshVerifier,
     /// To services of this node.
     incoming: RefCell<Vec<IncomingConnection>>,
+    tunnel_limit: TunnelLimit,
     /// From local applications, and from clients of gateways.
     outgoing: RefCell<Vec<OutgoingConnection>>,
     /// Without a client certificate (permissive mode), by service.
@@ -195,6 +197,7 @@ impl OpenConnections {
             context,
             verifier,
             incoming: RefCell::default(),
+            tunnel_limit: TunnelLimit::default(),
             outgoing: RefCell::default(),
             plaintext: RefCell::default(),
             draining: CancellationToken::new(),
@@ -311,21 +314,20 @@ impl OpenConnections {
         self.incoming.borrow_mut().push(entry);
     }
 
-    /// Whether the caller may open a further tunnel to the service.
-    pub(super) fn has_room_for_tunnel(
+    /// The permit for a further tunnel of the caller to the service; `None`: it has too many.
+    pub(super) fn tunnel_permit(
         &self,
         service: &MeshService,
         caller: &AuthenticatedCaller,
-    ) -> bool {
-        let source = |caller: &AuthenticatedCaller| caller.address.map(|address| address.ip());
-        let watched = self.incoming.borrow();
-        let of = |entry: &&IncomingConnection| {
-            matches!(entry.what, IncomingHandle::Tunnel(_))
-                && entry.service == service.id
-                && entry.caller.id == caller.id
+    ) -> Option<TunnelPermit<'_>> {
+        let address = caller.address.map(|address| address.ip());
+        let machine =
+            CallingMachine::new(address, &caller.chain, &caller.id, &service.identity.spiffe);
+        let ends = TunnelEnds {
+            caller: caller.id.clone(),
+            service: service.id.clone(),
         };
-        let open = watched.iter().filter(of).map(|entry| source(&entry.caller));
-        tunnel_limit::has_room(open, source(caller))
+        self.tunnel_limit.try_acquire(ends, machine)
     }
 
     /// Ends the connection if the current configuration does not allow it, for example because an intention has

@@ -1,21 +1,118 @@
 //! How many tunnels one calling service may have to one service of a shard. Intentions apply only to the streams in a
 //! tunnel, so any service of the mesh can open one.
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::sync::Arc;
 
-/// Each machine of the calling service has its own.
-const TUNNELS_MAX: usize = 4_096;
+use rustls::pki_types::CertificateDer;
+use weft_identity::ca::SpiffeId;
+
+/// Each thread of each calling machine has its own: 40,000 for 10,000 machines.
+const TUNNELS_MAX: usize = 65_536;
 /// Keeps one machine from using up those of the others.
-const TUNNELS_OF_AN_ADDRESS_MAX: usize = 256;
+const TUNNELS_OF_A_MACHINE_MAX: usize = 256;
+/// A certificate ends with its signature, and so many bytes of that identify it.
+const SIGNATURE_BYTES: usize = 16;
 
-/// Whether a further tunnel from `source` is accepted. `open`: the sources of the caller's open tunnels.
-pub(super) fn has_room(open: impl Iterator<Item = Option<IpAddr>>, source: Option<IpAddr>) -> bool {
-    let (mut all, mut of_source) = (0, 0);
-    for address in open {
-        all += 1;
-        of_source += usize::from(address == source);
+/// The open tunnels of a shard.
+#[derive(Default)]
+pub(super) struct TunnelLimit(RefCell<BTreeMap<TunnelEnds, TunnelCounts>>);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct TunnelEnds {
+    pub(super) caller: SpiffeId,
+    /// Id of the called proxy's registration.
+    pub(super) service: Arc<str>,
+}
+
+#[derive(Default)]
+struct TunnelCounts {
+    all: usize,
+    by_machine: BTreeMap<CallingMachine, usize>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct CallingMachine {
+    address: Option<IpAddr>,
+    signature: Option<[u8; SIGNATURE_BYTES]>,
+}
+
+/// Counts a tunnel until it is dropped.
+pub(super) struct TunnelPermit<'a> {
+    limit: &'a TunnelLimit,
+    ends: TunnelEnds,
+    machine: CallingMachine,
+}
+
+impl TunnelLimit {
+    /// `None`: a limit is reached.
+    pub(super) fn try_acquire(
+        &self,
+        ends: TunnelEnds,
+        machine: CallingMachine,
+    ) -> Option<TunnelPermit<'_>> {
+        let mut open = self.0.borrow_mut();
+        let counts = open.entry(ends.clone()).or_default();
+        if counts.all >= TUNNELS_MAX
+            || counts.by_machine.get(&machine) >= Some(&TUNNELS_OF_A_MACHINE_MAX)
+        {
+            return None;
+        }
+        counts.all += 1;
+        *counts.by_machine.entry(machine).or_default() += 1;
+        Some(TunnelPermit {
+            limit: self,
+            ends,
+            machine,
+        })
     }
-    all < TUNNELS_MAX && of_source < TUNNELS_OF_AN_ADDRESS_MAX
+}
+
+impl CallingMachine {
+    /// Machines of other clusters share the address of a mesh gateway, so they are distinguished by their certificates.
+    /// Within a cluster only the address counts, because one machine can request many certificates.
+    pub(super) fn new(
+        address: Option<IpAddr>,
+        chain: &[CertificateDer<'_>],
+        caller: &SpiffeId,
+        called: &SpiffeId,
+    ) -> Self {
+        let is_remote = caller.trust_domain() != called.trust_domain()
+            || datacenter(caller) != datacenter(called);
+        let leaf = chain.first().filter(|_| is_remote);
+        Self {
+            address,
+            signature: leaf.and_then(|leaf| leaf.last_chunk().copied()),
+        }
+    }
+}
+
+impl Drop for TunnelPermit<'_> {
+    fn drop(&mut self) {
+        let mut open = self.limit.0.borrow_mut();
+        let Some(counts) = open.get_mut(&self.ends) else {
+            return;
+        };
+        counts.all -= 1;
+        match counts.by_machine.get_mut(&self.machine) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = counts.by_machine.remove(&self.machine),
+        }
+        if counts.all == 0 {
+            open.remove(&self.ends);
+        }
+    }
+}
+
+fn datacenter(id: &SpiffeId) -> Option<&str> {
+    match id {
+        SpiffeId::Service { datacenter, .. } | SpiffeId::MeshGateway { datacenter, .. } => {
+            Some(datacenter)
+        }
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -24,15 +121,37 @@ mod tests {
 
     use super::*;
 
+    /// How many of 70,000 tunnels from `datacenter` are accepted, if they have so many addresses and certificates.
+    fn accepted(datacenter: &str, addresses: u32, certificates: u32) -> usize {
+        let id = |datacenter| {
+            SpiffeId::parse(&format!("spiffe://11111111-2222-3333-4444-555555555555.consul/ns/default/dc/{datacenter}/svc/web")).unwrap()
+        };
+        let (limit, caller, called) = (TunnelLimit::default(), id(datacenter), id("dc1"));
+        let permits = (0..70_000).filter_map(|number: u32| {
+            let address = Some(Ipv4Addr::from(number % addresses).into());
+            let chain = [(number % certificates).to_be_bytes().repeat(8).into()];
+            let ends = TunnelEnds {
+                caller: caller.clone(),
+                service: "db".into(),
+            };
+            limit.try_acquire(ends, CallingMachine::new(address, &chain, &caller, &called))
+        });
+        let permits: Vec<_> = permits.collect();
+        let count = permits.len();
+        drop(permits);
+        assert!(limit.0.borrow().is_empty());
+        count
+    }
+
     #[test]
     fn thousands_of_machines_have_room_but_no_single_one_takes_it_all() {
-        let machine = |number: u32| Some(IpAddr::from(Ipv4Addr::from(number)));
-        assert!(has_room((0..4_095).map(machine), machine(5_000)));
-        assert!(!has_room((0..4_096).map(machine), machine(5_000)));
+        assert_eq!(accepted("dc1", 10_000, 10_000), 65_536);
+        assert_eq!(accepted("dc1", 1, 10_000), 256);
+    }
 
-        let of_one = |count| std::iter::repeat_n(machine(1), count);
-        assert!(has_room(of_one(255), machine(1)));
-        assert!(!has_room(of_one(256), machine(1)));
-        assert!(has_room(of_one(256), machine(2)));
+    #[test]
+    fn machines_behind_one_mesh_gateway_count_separately() {
+        assert_eq!(accepted("dc2", 1, 10_000), 65_536);
+        assert_eq!(accepted("dc2", 1, 2), 512);
     }
 }
