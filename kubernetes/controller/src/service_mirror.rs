@@ -66,8 +66,7 @@ async fn mirror(
     } else {
         BTreeMap::new()
     };
-    written
-        .retain(|name, was| wanted.get(name) == Some(was) && is_mirror.contains_key(name.as_str()));
+    written.retain(|name, _| wanted.contains_key(name) && is_mirror.contains_key(name.as_str()));
     for (name, _) in is_mirror
         .iter()
         .filter(|(name, is_mirror)| **is_mirror && !wanted.contains_key(**name))
@@ -75,18 +74,24 @@ async fn mirror(
         delete_if_present(&kube.own_api::<Service>(), name).await?;
     }
     for (name, endpoints) in wanted {
-        if written.contains_key(&name) || is_mirror.get(name.as_str()) == Some(&false) {
+        if written.get(&name) == Some(&endpoints) || is_mirror.get(name.as_str()) == Some(&false) {
             continue;
         }
-        if write(kube, &name, &endpoints).await? {
+        let before = written.remove(&name).unwrap_or_default();
+        if write(kube, &name, &endpoints, &before).await? {
             written.insert(name, endpoints);
         }
     }
     Ok(())
 }
 
-/// Writes a Service and its EndpointSlices. Returns false if another Service has the name.
-async fn write(kube: &KubeApi, name: &str, endpoints: &MirroredEndpoints) -> kube::Result<bool> {
+/// Writes a Service and the EndpointSlices that differ from `before`. Returns false if another Service has the name.
+async fn write(
+    kube: &KubeApi,
+    name: &str,
+    endpoints: &MirroredEndpoints,
+    before: &MirroredEndpoints,
+) -> kube::Result<bool> {
     let services = kube.own_api();
     let service = Service {
         metadata: ObjectMeta {
@@ -108,23 +113,53 @@ async fn write(kube: &KubeApi, name: &str, endpoints: &MirroredEndpoints) -> kub
     {
         return Ok(false);
     }
-    let slices = kube.own_api();
-    let mut wanted = BTreeSet::new();
-    for (port, addresses) in endpoints {
-        let slice = slice(&service, *port, addresses);
-        create_or_merge(&slices, &slice).await?;
-        wanted.insert(slice.name_any());
-    }
+    let slices = kube.own_api::<EndpointSlice>();
     let own = ListParams::default().labels(&format!("{LABEL},{SERVICE_LABEL}={name}"));
-    for slice in slices.list_metadata(&own).await? {
-        if !wanted.contains(&slice.name_any()) {
-            delete_if_present(&slices, &slice.name_any()).await?;
+    let mut stale: BTreeSet<String> = slices
+        .list_metadata(&own)
+        .await?
+        .iter()
+        .map(|slice| slice.name_any())
+        .collect();
+    let before = slices_of(&service, before);
+    for slice in slices_of(&service, endpoints) {
+        let exists = stale.remove(&slice.name_any());
+        if !exists || !before.contains(&slice) {
+            create_or_merge(&slices, &slice).await?;
         }
+    }
+    for name in stale {
+        delete_if_present(&slices, &name).await?;
     }
     Ok(true)
 }
 
-fn slice(service: &Service, port: u16, addresses: &BTreeSet<Ipv4Addr>) -> EndpointSlice {
+/// A slice that is too large is halved by the next bit of the addresses. So a new instance moves no other one between two
+/// existing slices, where it could be missing from both for a moment.
+fn slices_of(service: &Service, endpoints: &MirroredEndpoints) -> Vec<EndpointSlice> {
+    let mut slices = Vec::new();
+    for (port, addresses) in endpoints {
+        let mut waiting = vec![(String::new(), addresses.clone())];
+        while let Some((bits, addresses)) = waiting.pop() {
+            if addresses.len() > ENDPOINTS_MAX {
+                let (zeros, ones) = addresses
+                    .into_iter()
+                    .partition(|address| (address.to_bits() >> bits.len()) & 1 == 0);
+                waiting.extend([(format!("{bits}0"), zeros), (format!("{bits}1"), ones)]);
+            } else if !addresses.is_empty() {
+                slices.push(slice(service, *port, &bits, &addresses));
+            }
+        }
+    }
+    slices
+}
+
+fn slice(
+    service: &Service,
+    port: u16,
+    suffix: &str,
+    addresses: &BTreeSet<Ipv4Addr>,
+) -> EndpointSlice {
     let name = service.name_any();
     let labels = [
         (LABEL, "true"),
@@ -144,11 +179,11 @@ fn slice(service: &Service, port: u16, addresses: &BTreeSet<Ipv4Addr>) -> Endpoi
         metadata: ObjectMeta {
             labels: Some(labels.into()),
             owner_references: service.owner_ref(&()).map(|owner| vec![owner]),
-            ..metadata(&format!("{name}.{port}"))
+            ..metadata(format!("{name}.{port}.{suffix}").trim_end_matches('.'))
         },
         address_type: "IPv4".to_owned(),
         ports: Some(ports.into_iter().collect()),
-        endpoints: endpoints.take(ENDPOINTS_MAX).collect(),
+        endpoints: endpoints.collect(),
     }
 }
 
@@ -200,6 +235,35 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn a_large_service_has_all_its_instances_in_stable_slices() {
+        let service = Service {
+            metadata: metadata("db"),
+            ..Service::default()
+        };
+        let slices = |addresses: std::ops::Range<u32>| {
+            slices_of(
+                &service,
+                &[(80, addresses.map(Ipv4Addr::from).collect())].into(),
+            )
+        };
+        assert_eq!(slices(0..1_000)[0].name_any(), "db.80");
+        let all = slices(0..10_000);
+        assert_eq!(
+            all.iter()
+                .map(|slice| slice.endpoints.len())
+                .collect::<Vec<_>>(),
+            [625; 16]
+        );
+        assert_eq!(
+            slices(1..10_000)
+                .iter()
+                .filter(|slice| !all.contains(slice))
+                .count(),
+            1
+        );
+    }
 
     #[test]
     fn only_healthy_instances_from_outside_kubernetes_are_endpoints() {
