@@ -25,7 +25,8 @@ const ENGINE_SOCKET: &str = "/var/run/docker.sock";
 /// In the data directory.
 const NAMES_FILE: &str = "container-names.json";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-const RESPONSE_BYTES_MAX: usize = 16 << 20;
+/// The largest response lists all instances of a service.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 /// Pause between two starts of a helper that fails.
 const HELPER_PAUSE: Duration = Duration::from_secs(5);
 

@@ -12,6 +12,7 @@ mod backend;
 mod catalog_view;
 mod cluster_ca;
 pub mod distance;
+mod limit;
 pub mod member_tags;
 mod membership;
 mod observer;
@@ -28,6 +29,7 @@ pub use backend::{
 };
 pub use catalog_view::{CatalogView, CatalogViewState, DatacenterDirectory};
 pub use cluster_ca::{ClusterCaChange, ClusterCaStatus, ClusterRoot};
+pub use limit::{CapacityLimit, LimitUsage};
 pub use membership::{
     KeyringAction, KeyringReport, MemberDiagnosis, PoolMember, PoolMembership, SerfMemberStatus,
     UserEventError,

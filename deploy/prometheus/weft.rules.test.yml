@@ -268,3 +268,14 @@ tests:
   - expr: count by (alertname, datacenter) (ALERTS{alertstate="firing"})
     eval_time: 20m
     exp_samples: [{labels: '{alertname="WeftAgentCertificateExpires", datacenter="ill"}', value: 1}]
+
+- interval: 1m
+  input_series:
+  - {series: 'weft_limit_used{datacenter="well", instance="a1", limit="views"}', values: '79+0x20'}
+  - {series: 'weft_limit_max{datacenter="well", instance="a1", limit="views"}', values: '100+0x20'}
+  - {series: 'weft_limit_used{datacenter="ill", instance="a1", limit="views"}', values: '80+0x20'}
+  - {series: 'weft_limit_max{datacenter="ill", instance="a1", limit="views"}', values: '100+0x20'}
+  promql_expr_test:
+  - expr: count by (alertname, datacenter) (ALERTS{alertstate="firing"})
+    eval_time: 20m
+    exp_samples: [{labels: '{alertname="WeftLimitNearlyReached", datacenter="ill"}', value: 1}]

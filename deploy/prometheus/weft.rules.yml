@@ -133,6 +133,16 @@ groups:
         -why` to find the machine with the wrong clock, and repair its time synchronization.
       runbook: docs/src/how-to/alerts.md#weftclockskew
 
+  - alert: WeftLimitNearlyReached
+    expr: weft_limit_used / weft_limit_max >= 0.8
+    for: 15m
+    labels: {severity: warning}
+    annotations:
+      summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the limit {{ $labels.limit }}'
+      description: >-
+        At the limit, weft refuses or drops what exceeds it. `weft check` names the setting or command that helps.
+      runbook: docs/src/how-to/alerts.md#weftlimitnearlyreached
+
 - name: weft-mesh
   rules:
   - alert: WeftCallsFail

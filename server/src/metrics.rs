@@ -3,6 +3,8 @@
 //! Owns: the handles, registered once.
 //! Never: uses a label that a user can choose.
 
+pub(crate) mod limit_usage;
+
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 

@@ -16,6 +16,7 @@ use weft_cluster::{
     AuditSink, ChangePage, ChangeQuery, ClusterObservations, ObservationDemands, PeeringOperator,
     UpgradeStatus,
 };
+use weft_cluster::{CapacityLimit, LimitUsage};
 use weft_gossip::Gossip;
 use weft_identity::{Secret, ServerKey};
 use weft_proto::clock::Clock;
@@ -170,6 +171,30 @@ impl Server {
         self.parts.acme.metrics.register(registry);
         self.parts.peerings.register_metrics(registry);
         self.parts.core.raft.metrics().register(registry);
+    }
+
+    /// How much of its own limits this server uses.
+    #[must_use]
+    pub fn limit_usage(&self) -> [LimitUsage; 3] {
+        let core = &self.parts.core;
+        let (used, limits) = (&core.metrics.subscribe, &core.config.views);
+        let count = |value: i64| usize::try_from(value).unwrap_or_default();
+        [
+            CapacityLimit::ServerAgents.usage(count(used.streams.get()), limits.streams),
+            CapacityLimit::ServerViews.usage(count(used.topics.get()), limits.topics),
+            self.parts.max_conns.usage(),
+        ]
+    }
+
+    /// How much of its limits the cluster uses; `None` unless this server leads, so that each is reported once.
+    #[must_use]
+    pub fn cluster_limit_usage(&self) -> Option<Vec<LimitUsage>> {
+        self.parts.core.status().is_leader().then(|| {
+            let mut usage = crate::metrics::limit_usage::of_state(&self.state());
+            usage.extend(self.parts.peerings.limit_usage());
+            usage.extend(self.parts.ca.limit_usage());
+            usage
+        })
     }
 
     /// `host:port` of the leader's server port, if one is known.

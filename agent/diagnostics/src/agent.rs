@@ -1,5 +1,7 @@
 //! Checks of the queried agent and its machine.
 
+pub(crate) mod limits;
+
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -7,6 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 use weft_base::shell_word;
 
+use self::limits::USED_MAX_PERCENT;
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{
     AgentCheck, CHECKS as CHECKS_PATH, CheckFacts, HOST, MEMBERS, SELF, SERVICES, is_denied,
@@ -21,8 +24,6 @@ use crate::verdict::{CheckProblem, fail_if_marked, pass_without};
 
 /// Minimum share of free memory, disk space or inodes, in percent.
 const FREE_MIN_PERCENT: f64 = 5.0;
-/// Maximum share of a limit that is in use, in percent.
-const USED_MAX_PERCENT: f64 = 80.0;
 /// Health checks that wait for their turn, above which they are late.
 const WAITING_CHECKS_MAX: f64 = 16.0;
 /// Consecutive failed attempts, below which nothing is reported.

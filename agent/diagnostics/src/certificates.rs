@@ -75,7 +75,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "ca.agent",
         condition: "the agent's own certificate is renewed in time",
-        hint: "find the reason with weft monitor (join.renewal); if it has expired, use weft join-token create",
+        hint: "find the reason with weft monitor (join.renewal); if the servers refuse, use weft join-token create",
         evaluate: agent,
     },
     DiagnosticCheck {

@@ -39,6 +39,7 @@ const PROXIES: &str = "Proxies";
 pub(crate) static GROUPS: &[CheckGroup] = &[
     group(THE_AGENT, CheckScope::Command, agent::COMMAND_CHECKS),
     group(THE_AGENT, CheckScope::Agent, agent::CHECKS),
+    group(THE_AGENT, CheckScope::Agent, agent::limits::CHECKS),
     group(THE_AGENT, CheckScope::Agent, crate::containers::CHECKS),
     group(SERVERS, CheckScope::Cluster, servers::CLUSTER_CHECKS),
     group(SERVERS, CheckScope::Agent, servers::CHECKS),

@@ -145,16 +145,22 @@ impl CheckFacts {
         name: &str,
         is_meant: impl Fn(&Value) -> bool,
     ) -> Result<f64, CheckVerdict> {
-        let gauges = self.response(METRICS)?["Gauges"]
-            .as_array()
-            .into_iter()
-            .flatten();
-        let values = gauges
-            .filter(|one| one["Name"] == name && is_meant(&one["Labels"]))
+        let values = self
+            .gauges(name)?
+            .filter(|one| is_meant(&one["Labels"]))
             .filter_map(|one| one["Value"].as_f64());
         values
             .reduce(|sum, value| sum + value)
             .ok_or_else(|| missing(name))
+    }
+
+    /// All series of a gauge.
+    pub(crate) fn gauges(&self, name: &str) -> Result<impl Iterator<Item = &Value>, CheckVerdict> {
+        let gauges = self.response(METRICS)?["Gauges"]
+            .as_array()
+            .into_iter()
+            .flatten();
+        Ok(gauges.filter(move |one| one["Name"] == name))
     }
 
     /// Agents of earlier versions have none.

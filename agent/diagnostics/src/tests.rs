@@ -8,6 +8,7 @@ mod entries;
 mod gossip;
 mod harmless;
 mod healthy;
+mod limits;
 mod mesh;
 mod runs;
 mod servers;
@@ -33,6 +34,7 @@ type Fault = (&'static [&'static str], fn(&mut CheckFacts));
 
 const FAULTS: &[&[Fault]] = &[
     agent::FAULTS,
+    limits::FAULTS,
     servers::FAULTS,
     gossip::FAULTS,
     certificates::FAULTS,

@@ -36,6 +36,7 @@ use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
+use weft_cluster::LimitUsage;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 use weft_proxy::observe::sidecar_report::SidecarReport;
@@ -103,6 +104,12 @@ impl NodeMesh {
         self.state.records.log_metrics.register(registry);
         self.state.records.collector.register(registry);
         observe::metrics_collector::register(registry, self.state.clone());
+    }
+
+    /// How much of their limits the proxies use.
+    #[must_use]
+    pub fn limit_usage(&self) -> Vec<LimitUsage> {
+        observe::metrics_collector::limit_usage(&self.state)
     }
 
     /// Status of each proxy of this node, ordered by id.

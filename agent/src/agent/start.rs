@@ -35,6 +35,7 @@ use crate::auto_encrypt::AutomaticCertificate;
 use crate::cloud_join::JoinAddresses;
 use crate::datacenters::{DatacenterLinks, LinkDependencies};
 use crate::diagnosis::history_recorder::HistoryRecorder;
+use crate::diagnosis::limit_metrics::LimitCollector;
 use crate::diagnosis::observation_reporter::{ObservationReporter, ReporterMetrics};
 use crate::diagnosis::own_facts::OwnFacts;
 use crate::diagnosis::probes::NodeProber;
@@ -434,6 +435,13 @@ async fn start_mesh(
     } = parts;
     let mesh = NodeMesh::new();
     mesh.register_metrics(&mut registry.lock());
+    registry.lock().register_collector(Box::new(LimitCollector {
+        role: role.clone(),
+        gossip: parts.gossip.clone(),
+        members_max: crate::settings::gossip::members_max(config),
+        views: backends.views.clone(),
+        mesh: mesh.clone(),
+    }));
     let task = tokio::spawn(mesh.clone().run(
         mesh_config(config, base.seed, proxy_process::settings(config)?),
         MeshDeps {

@@ -1,6 +1,7 @@
 //! What this agent finds out about itself, and reports while the cluster is being observed (ADR 33, ADR 52).
 
 pub(crate) mod history_recorder;
+pub(crate) mod limit_metrics;
 pub(crate) mod observation_reporter;
 pub(crate) mod own_facts;
 pub(crate) mod probes;

@@ -15,7 +15,8 @@ use weft_http::InProcessApi;
 use crate::in_process_request::{get_request, send_request};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// A service of 10,000 instances has about 60 MB with 4 KB of output for each.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
 
 /// Reads facts with a secret that needs no server.
 pub(crate) struct OwnFacts {

@@ -25,17 +25,26 @@ pub(crate) fn gossip_config(
     raft_id: Option<&str>,
     sealing: &SealingKey,
 ) -> anyhow::Result<GossipDriverConfig> {
-    let mut core = GossipCoreConfig::new(
-        &config.node.name,
-        id,
-        &config.datacenter,
-        config.network.advertise_serf_lan(),
-    );
+    let mut core = lan_defaults(config, id);
     core.timing = timing(&config.gossip);
     core.tags = node::tags(config, id, raft_id);
     let mut gossip = GossipDriverConfig::new(core, config.network.serf_lan);
     gossip.rejoin_after_leave = config.join.rejoin_after_leave;
     complete(gossip, config, &config.gossip, "local", sealing)
+}
+
+/// Maximum number of members of the datacenter's pool.
+pub(crate) fn members_max(config: &RuntimeConfig) -> usize {
+    lan_defaults(config, "").members_max
+}
+
+fn lan_defaults(config: &RuntimeConfig, id: &str) -> GossipCoreConfig {
+    GossipCoreConfig::new(
+        &config.node.name,
+        id,
+        &config.datacenter,
+        config.network.advertise_serf_lan(),
+    )
 }
 
 /// Gossip with the servers of all datacenters; `None`: it is switched off.

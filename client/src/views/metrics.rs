@@ -8,6 +8,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
+use weft_cluster::{CapacityLimit, LimitUsage};
 
 use super::{CatalogViews, ViewFreshness};
 
@@ -92,6 +93,19 @@ impl ViewMetrics {
 /// Registers the metrics that are computed at each scrape.
 pub(super) fn collect(registry: &mut Registry, views: CatalogViews) {
     registry.register_collector(Box::new(ViewCollector(views)));
+}
+
+impl CatalogViews {
+    /// How much of `views.max` and `views.max_bytes` is in use.
+    #[must_use]
+    pub fn limit_usage(&self) -> [LimitUsage; 2] {
+        let (views, config) = (self.inner.all(), &self.inner.config);
+        let bytes = views.iter().map(|view| view.bytes()).sum();
+        [
+            CapacityLimit::Views.usage(views.len(), config.max),
+            CapacityLimit::ViewBytes.usage(bytes, config.max_bytes),
+        ]
+    }
 }
 
 struct ViewCollector(CatalogViews);

@@ -11,11 +11,13 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{CaIssuedLeaf, CaIssuedLeaves};
 
 /// Maximum number of leaf certificates in the table; further services are left out.
-const ISSUED_MAX: usize = 16_384;
+const ISSUED_MAX: usize = 262_144;
 /// Maximum number of leaf certificates in a report.
 const REPORTED_MAX: usize = 1_000;
 /// Expired leaf certificates stay visible for a day, so that operators notice them.
 const SHOWN_EXPIRED_SECONDS: i64 = 86_400;
+/// Time between two searches for these, each of which visits the whole table.
+const PRUNE_SECONDS: u64 = 60;
 
 #[derive(Default)]
 pub(super) struct IssuedLeaves(Mutex<IssuedLeafTable>);
@@ -23,6 +25,7 @@ pub(super) struct IssuedLeaves(Mutex<IssuedLeafTable>);
 #[derive(Default)]
 struct IssuedLeafTable {
     since: i64,
+    pruned_at: i64,
     leaves: BTreeMap<(String, String), CaIssuedLeaf>,
 }
 
@@ -31,31 +34,31 @@ impl IssuedLeaves {
     pub(super) fn begin(&self, now: UnixMillis) {
         *self.0.lock() = IssuedLeafTable {
             since: seconds(now),
-            leaves: BTreeMap::new(),
+            ..IssuedLeafTable::default()
         };
     }
 
     pub(super) fn record(&self, leaf: CaIssuedLeaf, now: UnixMillis) {
-        let leaves = &mut self.0.lock().leaves;
-        let key = (leaf.node.clone(), leaf.service.clone());
-        if leaves.len() >= ISSUED_MAX && !leaves.contains_key(&key) {
-            let oldest = seconds(now) - SHOWN_EXPIRED_SECONDS;
-            leaves.retain(|_, leaf| leaf.not_after > oldest);
-            if leaves.len() >= ISSUED_MAX {
-                return;
-            }
+        let (mut table, now) = (self.0.lock(), seconds(now));
+        if now.abs_diff(table.pruned_at) >= PRUNE_SECONDS {
+            table.pruned_at = now;
+            table
+                .leaves
+                .retain(|_, leaf| leaf.not_after > now - SHOWN_EXPIRED_SECONDS);
         }
-        leaves.insert(key, leaf);
+        let key = (leaf.node.clone(), leaf.service.clone());
+        if table.leaves.len() < ISSUED_MAX || table.leaves.contains_key(&key) {
+            table.leaves.insert(key, leaf);
+        }
     }
 
     /// The [`REPORTED_MAX`] leaf certificates that expire first, in that order.
     pub(super) fn report(&self) -> CaIssuedLeaves {
         let table = self.0.lock();
-        let mut leaves: Vec<_> = table.leaves.values().cloned().collect();
+        let mut leaves: Vec<_> = table.leaves.values().collect();
         leaves.sort_by_key(|leaf| leaf.not_after);
-        leaves.truncate(REPORTED_MAX);
         CaIssuedLeaves {
-            leaves,
+            leaves: leaves.into_iter().take(REPORTED_MAX).cloned().collect(),
             since: table.since,
             provider: None,
         }
@@ -64,4 +67,25 @@ impl IssuedLeaves {
 
 fn seconds(at: UnixMillis) -> i64 {
     i64::try_from(at.get() / 1_000).unwrap_or(i64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_leaf_that_expires_first_is_found_in_a_large_fleet() {
+        let issued = IssuedLeaves::default();
+        let leaf = |not_after: i64| CaIssuedLeaf {
+            node: format!("n{not_after}"),
+            not_after,
+            ..CaIssuedLeaf::default()
+        };
+        for not_after in (1..=50_000).rev() {
+            issued.record(leaf(not_after), UnixMillis(0));
+        }
+        assert_eq!(issued.report().leaves[0], leaf(1));
+        issued.record(leaf(300_000), UnixMillis(200_000_000));
+        assert_eq!(issued.report().leaves, [leaf(300_000)]);
+    }
 }

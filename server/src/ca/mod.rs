@@ -178,6 +178,10 @@ impl CertificateAuthority {
             .map(|row| v1::MeshCa::clone(row))
     }
 
+    pub(crate) fn limit_usage(&self) -> Option<weft_cluster::LimitUsage> {
+        self.limit.usage(self.server.clock.monotonic())
+    }
+
     fn now(&self) -> UnixMillis {
         self.server.clock.wall()
     }

@@ -17,8 +17,8 @@ use super::metrics::ObservationMetrics;
 use super::node_report::{EncodedReport, ReportArrival, StoredReport};
 use super::{OBSERVATION_LIFETIME, ObservationRefusal};
 
-/// Maximum number of nodes. A server has as many view streams at most (`views.server_agents`).
-const NODES_MAX: usize = 8_192;
+/// Maximum number of nodes. A gossip pool has no more.
+const NODES_MAX: usize = 32_768;
 /// Maximum size of all reports together, encoded.
 const REPORTS_BYTES_MAX: usize = 128 << 20;
 /// Maximum size of what one node has reported, encoded.

@@ -12,8 +12,11 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use weft_catalog::peering::{exported_services, imported_bytes};
+use weft_catalog::{PEER_SERVICES_MAX, peer_instances_max};
+use weft_cluster::{CapacityLimit, LimitUsage};
 
 use super::ServerPeerings;
+use super::import_size::IMPORTED_BYTES_MAX;
 use super::records::{all_peerings, imported_names};
 use super::status::status_from_reply;
 
@@ -80,6 +83,35 @@ impl PeeringMetrics {
         ] {
             family.remove(&label);
         }
+    }
+}
+
+impl ServerPeerings {
+    /// How much of its limits the import from each peer uses.
+    pub(crate) fn limit_usage(&self) -> Vec<LimitUsage> {
+        let state = self.core.state();
+        let of_peers = all_peerings(&state).into_iter().flat_map(|peering| {
+            let counts = state.imported(&peering.name).counts();
+            let label = PeerLabel {
+                peer: peering.name.clone(),
+            };
+            let bytes = self
+                .metrics
+                .imported_bytes
+                .get(&label)
+                .map_or(0, |size| size.get());
+            [
+                CapacityLimit::ImportedServices.usage(counts.services, PEER_SERVICES_MAX),
+                CapacityLimit::ImportedInstances
+                    .usage(counts.instances, peer_instances_max(&state)),
+                CapacityLimit::ImportedBytes.usage(
+                    usize::try_from(bytes).unwrap_or_default(),
+                    IMPORTED_BYTES_MAX,
+                ),
+            ]
+            .map(|usage| usage.of(&peering.name))
+        });
+        of_peers.collect()
     }
 }
 

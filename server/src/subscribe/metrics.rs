@@ -9,8 +9,8 @@ use prometheus_client::registry::Registry;
 /// Handles of the metrics. Clones share the same counters.
 #[derive(Clone, Default)]
 pub struct SubscribeMetrics {
-    pub(super) streams: Gauge,
-    pub(super) topics: Gauge,
+    pub(crate) streams: Gauge,
+    pub(crate) topics: Gauge,
     pub(super) looks: Counter,
     pub(super) bytes: Counter,
     sent: Family<UpdateKindLabel, Counter>,

@@ -62,7 +62,7 @@ pub struct SubscribeLimits {
 impl Default for SubscribeLimits {
     fn default() -> Self {
         Self {
-            streams: 8_192,
+            streams: 16_384,
             topics_per_stream: 8_192,
             topics: 65_536,
             opens_per_second: 200,

@@ -86,7 +86,7 @@ impl ServerPortAcceptor {
         enrol: impl Fn(PermittedConnection) + Clone + Send + 'static,
         stop: impl Future<Output = ()>,
     ) {
-        let counts = ConnectionsByAddress::default();
+        let of_remote_servers = ConnectionsByAddress::default();
         let unfit = Arc::new(RefusalLog::new(Arc::clone(
             &self.max_conns_per_client.clock,
         )));
@@ -109,9 +109,14 @@ impl ServerPortAcceptor {
                     continue;
                 }
             };
-            let limit = self.max_conns_per_client.get();
-            let limit = self.transport.connection_limit(from.ip(), limit);
-            let Some(seat) = AddressPermit::take(&counts, from.ip(), limit) else {
+            let of_agents = self.max_conns_per_client.get();
+            let limit = self.transport.connection_limit(from.ip(), of_agents);
+            let counts = if limit == of_agents {
+                &self.max_conns_per_client.open
+            } else {
+                &of_remote_servers
+            };
+            let Some(seat) = AddressPermit::take(counts, from.ip(), limit) else {
                 self.max_conns_per_client.refused(from, limit);
                 continue;
             };

@@ -13,6 +13,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
+use weft_cluster::{CapacityLimit, LimitUsage};
 use weft_proto::clock::Clock;
 
 use super::ServerPortConnection;
@@ -20,6 +21,8 @@ use super::ServerPortConnection;
 /// Limit of the connections per address (`limits.rpc_max_conns_per_client`), and the count of refused ones.
 pub(crate) struct MaxConns {
     max: AtomicUsize,
+    /// Without the servers of other datacenters, which have a higher limit.
+    pub(super) open: ConnectionsByAddress,
     refused: Counter,
     last_logged: Mutex<Option<Duration>>,
     pub(super) clock: Arc<dyn Clock>,
@@ -32,6 +35,7 @@ impl MaxConns {
     pub(crate) fn new(max: usize, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
             max: max.into(),
+            open: ConnectionsByAddress::default(),
             refused: Counter::default(),
             last_logged: Mutex::new(None),
             clock,
@@ -44,6 +48,12 @@ impl MaxConns {
             "Connections refused at limits.rpc_max_conns_per_client",
             self.refused.clone(),
         );
+    }
+
+    /// The use of the address with the most connections.
+    pub(crate) fn usage(&self) -> LimitUsage {
+        let most = self.open.lock().values().copied().max();
+        CapacityLimit::AddressConnections.usage(most.unwrap_or_default(), self.get())
     }
 
     pub(crate) fn set(&self, max: usize) {

@@ -187,6 +187,28 @@ fn bounds_of_values_and_connections_are_taken_by_a_reload() {
 }
 
 #[test]
+fn a_limit_that_is_nearly_reached_is_a_finding() {
+    let mut w = World::servers(1).clients(1);
+    with_file(&mut w, 1)("views { server_agents = 1 }");
+    let w = w.start();
+    w.until("a view", || {
+        w.at(11)
+            .get("/v1/health/service/consul?cached")
+            .ok()
+            .filter(|reply| reply.status == 200)
+    });
+    let report = output_text(&w.cli(1, &["check", "-only=agent", "-o", "json"]));
+    for expected in [
+        "100 % of the limit on agents whose views the server updates is in use: 1 of 1",
+        "raise views.server_agents",
+    ] {
+        assert!(report.contains(expected), "{report}");
+    }
+    assert!(metric(&w, 1, "weft_limit_used", "\"members\"") >= 2.0);
+    assert!(metric(&w, 11, "weft_limit_used", "\"views\"") >= 1.0);
+}
+
+#[test]
 fn writes_beyond_those_in_progress_wait_and_are_refused() {
     let mut w = World::plain(3)
         .with(r#"-hcl=performance { rpc_hold_timeout = "80s" }"#)

@@ -323,7 +323,7 @@ impl ConfigBuilder<'_> {
         let first_wait = time("first_wait", &raw.first_wait, "3s");
         ViewsLimits {
             max: self.count_usize("views.max", raw.max, 4_096, 1),
-            max_bytes: self.count_usize("views.max_bytes", raw.max_bytes, 64 << 20, 1 << 20),
+            max_bytes: self.count_usize("views.max_bytes", raw.max_bytes, 256 << 20, 1 << 20),
             idle_ttl,
             missing_idle_ttl,
             first_wait,
@@ -334,7 +334,7 @@ impl ConfigBuilder<'_> {
     fn served_views(&mut self, raw: &RawViews) -> ServedViews {
         let rate = 1..=i64::from(u32::MAX);
         ServedViews {
-            agents: self.count_usize("views.server_agents", raw.server_agents, 8_192, 1),
+            agents: self.count_usize("views.server_agents", raw.server_agents, 16_384, 1),
             per_agent: self.count_usize("views.server_per_agent", raw.server_per_agent, 8_192, 1),
             views: self.count_usize("views.server_max", raw.server_max, 65_536, 1),
             streams_per_second: self.count_u32(

@@ -154,7 +154,12 @@ fn metrics() -> Value {
     ]
     .map(|name| json!({"Name": name, "Count": 500}));
     let ca = json!({"Name": "weft_tls_ca_expires_seconds", "Labels": {"interface": "internal_rpc"}, "Value": 1_900_000_000});
-    let gauges = [&gauges[..], &[tombstones, ca][..]].concat();
+    let gauges = [
+        &gauges[..],
+        &[tombstones, ca][..],
+        &super::limits::gauges("views", "", 79, 100),
+    ]
+    .concat();
     json!({"Gauges": gauges, "Counters": counters})
 }
 

@@ -50,7 +50,7 @@ const WAN: &str = "wan";
 const PREPARED_MAX: usize = 256;
 
 /// Maximum number of services in the plan of a gateway that an external proxy runs.
-const ADVANCE_SERVICES_MAX: usize = 1_024;
+const ADVANCE_SERVICES_MAX: usize = 16_384;
 
 /// Compiles the mesh gateways of a node.
 pub(crate) struct MeshGatewayCompiler {

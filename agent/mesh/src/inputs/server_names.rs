@@ -9,10 +9,13 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use weft_cluster::{CapacityLimit, LimitUsage};
 use weft_proxy::plan::ProxySnapshot;
 
 /// Maximum number of names for one gateway.
-const NAMES_MAX: usize = 1_024;
+const NAMES_MAX: usize = 16_384;
+/// Maximum number of these that are not known to lead somewhere.
+const UNCONFIRMED_MAX: usize = 1_024;
 /// Maximum number of names that lead nowhere and make room for new ones in one reconciliation. Anyone can send names to a
 /// gateway, and each new one is looked up on the servers.
 const REPLACED_MAX: usize = 16;
@@ -30,6 +33,8 @@ pub(crate) struct RequestedServerNames(Mutex<BTreeMap<String, NamesOfGateway>>);
 #[derive(Default)]
 struct NamesOfGateway {
     known: BTreeMap<String, RequestedName>,
+    /// Number of names that lead somewhere.
+    confirmed: usize,
     /// Number of names that have made room since the last [`RequestedServerNames::names`].
     replaced: usize,
     /// Whether it was logged that there is no room.
@@ -42,7 +47,14 @@ struct RequestedName {
     is_reported: bool,
     /// On the monotonic clock.
     last_use: Duration,
-    leads_nowhere: bool,
+    /// `None`: it was not looked up yet.
+    leads_nowhere: Option<bool>,
+}
+
+impl RequestedName {
+    fn is_confirmed(&self) -> bool {
+        self.leads_nowhere == Some(false)
+    }
 }
 
 impl RequestedServerNames {
@@ -67,7 +79,7 @@ impl RequestedServerNames {
             known.is_reported = true;
             return false;
         }
-        if names.known.len() >= NAMES_MAX && !names.make_room(gateway) {
+        if names.is_full() && !names.make_room(gateway) {
             return false;
         }
         let requested = RequestedName {
@@ -91,22 +103,37 @@ impl RequestedServerNames {
                 name.last_use = now;
             }
             let time_limit = match name.leads_nowhere {
-                true => UNKNOWN_IDLE_TIME,
-                false => IDLE_TIME,
+                Some(true) => UNKNOWN_IDLE_TIME,
+                _ => IDLE_TIME,
             };
             now.saturating_sub(name.last_use) < time_limit
         });
-        names.is_full_logged &= known.len() >= NAMES_MAX;
-        known.keys().cloned().collect()
+        names.confirmed = known.values().filter(|name| name.is_confirmed()).count();
+        names.is_full_logged &= names.is_full();
+        names.known.keys().cloned().collect()
     }
 
     /// Records whether a name leads to an endpoint.
     pub(crate) fn set_result(&self, gateway: &str, name: &str, leads_nowhere: bool) {
         let mut all = self.0.lock();
-        let names = all.get_mut(gateway);
-        if let Some(known) = names.and_then(|names| names.known.get_mut(name)) {
-            known.leads_nowhere = leads_nowhere;
+        if let Some(names) = all.get_mut(gateway)
+            && let Some(known) = names.known.get_mut(name)
+        {
+            names.confirmed -= usize::from(known.is_confirmed());
+            known.leads_nowhere = Some(leads_nowhere);
+            names.confirmed += usize::from(known.is_confirmed());
         }
+    }
+
+    /// The use of the gateway with the most names.
+    pub(crate) fn limit_usage(&self) -> Option<LimitUsage> {
+        let all = self.0.lock();
+        let (gateway, names) = all.iter().max_by_key(|(_, names)| names.known.len())?;
+        Some(
+            CapacityLimit::ServerNames
+                .usage(names.known.len(), NAMES_MAX)
+                .of(gateway),
+        )
     }
 
     /// Adds the names for which the gateways of an earlier agent have routes.
@@ -114,6 +141,7 @@ impl RequestedServerNames {
         for service in &snapshot.services {
             for route in service.passthrough.iter().flat_map(|plan| &plan.routes) {
                 self.add(&service.id, &route.server_name);
+                self.set_result(&service.id, &route.server_name, false);
             }
         }
     }
@@ -125,12 +153,19 @@ impl RequestedServerNames {
 }
 
 impl NamesOfGateway {
+    fn is_full(&self) -> bool {
+        self.known.len() >= NAMES_MAX || self.known.len() - self.confirmed >= UNCONFIRMED_MAX
+    }
+
     /// Forgets a name that leads nowhere. Returns `false` if there is none, or if there were too many.
     fn make_room(&mut self, gateway: &str) -> bool {
         if self.replaced >= REPLACED_MAX {
             return false;
         }
-        let useless = self.known.iter().find(|(_, known)| known.leads_nowhere);
+        let useless = self
+            .known
+            .iter()
+            .find(|(_, known)| known.leads_nowhere == Some(true));
         let Some(useless) = useless.map(|(name, _)| name.clone()) else {
             if !std::mem::replace(&mut self.is_full_logged, true) {
                 tracing::warn!(
@@ -149,6 +184,25 @@ impl NamesOfGateway {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn thousands_of_services_have_room() {
+        let requested = RequestedServerNames::default();
+        for name in (0..20_000)
+            .map(|n| format!("{n}.example"))
+            .take_while(|name| requested.add("gateway", name))
+        {
+            requested.set_result("gateway", &name, false);
+        }
+        assert_eq!(
+            requested.limit_usage(),
+            Some(
+                CapacityLimit::ServerNames
+                    .usage(16_384, 16_384)
+                    .of("gateway")
+            )
+        );
+    }
 
     #[test]
     fn names_are_forgotten_when_they_are_not_used() {
@@ -172,20 +226,20 @@ mod tests {
     #[test]
     fn names_that_lead_nowhere_make_room() {
         let requested = RequestedServerNames::default();
-        for n in 0..NAMES_MAX {
+        for n in 0..UNCONFIRMED_MAX {
             assert!(requested.add("gateway", &format!("{n}.example")));
         }
         assert!(!requested.add("gateway", "db.example"));
         requested.set_result("gateway", "7.example", true);
         assert!(requested.add("gateway", "db.example"));
         let names = requested.names("gateway", Duration::ZERO);
-        assert_eq!(names.len(), NAMES_MAX);
+        assert_eq!(names.len(), UNCONFIRMED_MAX);
         assert!(names.contains("db.example") && !names.contains("7.example"));
         for name in &names {
             requested.set_result("gateway", name, true);
         }
         let add_many = |prefix: &str| {
-            let new = (0..NAMES_MAX).map(|n| format!("{prefix}{n}.example"));
+            let new = (0..UNCONFIRMED_MAX).map(|n| format!("{prefix}{n}.example"));
             new.filter(|name| requested.add("gateway", name)).count()
         };
         assert_eq!(add_many("a"), REPLACED_MAX, "few at a time");

@@ -8,12 +8,16 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use parking_lot::Mutex;
+use weft_catalog::mesh::is_imported_address;
+use weft_cluster::{CapacityLimit, LimitUsage};
 use weft_proxy::config::TcpOrUnixAddress;
 use weft_proxy::egress::is_virtual;
 use weft_proxy::plan::ProxySnapshot;
 
 /// Maximum number of addresses for one proxy.
-pub(super) const ADDRESSES_MAX: usize = 1_024;
+pub(super) const ADDRESSES_MAX: usize = 16_384;
+/// Maximum number of these that wait for a lookup. Each needs a view, and a scan of the range calls many addresses.
+const UNRESOLVED_MAX: usize = 1_024;
 
 /// Virtual addresses with the names of their services; `None`: still to be looked up.
 type AddressServices = BTreeMap<IpAddr, Option<String>>;
@@ -30,8 +34,17 @@ impl RequestedVirtualAddresses {
         let mut all = self.0.lock();
         let known = all.entry(proxy.to_owned()).or_default();
         let before = known.len();
+        let needs_lookup = |address| is_virtual(address) && !is_imported_address(address);
+        let mut unresolved = known
+            .iter()
+            .filter(|(address, name)| name.is_none() && needs_lookup(**address))
+            .count();
         for address in addresses {
-            if known.len() >= ADDRESSES_MAX && !known.contains_key(&address) {
+            if known.contains_key(&address) {
+                continue;
+            }
+            unresolved += usize::from(needs_lookup(address));
+            if known.len() >= ADDRESSES_MAX || unresolved > UNRESOLVED_MAX {
                 tracing::warn!(reason = "proxy.limit", proxy.id = proxy, net.ip = %address, "too many services are called by virtual address; declare the important ones as upstreams");
                 break;
             }
@@ -88,6 +101,17 @@ impl RequestedVirtualAddresses {
         }
     }
 
+    /// The use of the proxy with the most addresses.
+    pub(crate) fn limit_usage(&self) -> Option<LimitUsage> {
+        let all = self.0.lock();
+        let (proxy, known) = all.iter().max_by_key(|(_, known)| known.len())?;
+        Some(
+            CapacityLimit::VirtualAddresses
+                .usage(known.len(), ADDRESSES_MAX)
+                .of(proxy),
+        )
+    }
+
     /// Drops proxies that are no longer registered.
     pub(crate) fn keep(&self, is_there: impl Fn(&str) -> bool) {
         self.0.lock().retain(|proxy, _| is_there(proxy));
@@ -110,11 +134,18 @@ mod tests {
             wanted.addresses("web"),
             [(one, Some("db".to_owned()))].into()
         );
-        let many: String = (0..2_000)
+        let many: String = (0..20_000)
             .map(|n| format!("240.1.{}.{}\n", n / 256, n % 256))
             .collect();
         assert!(wanted.add_lines("web", many.as_bytes()));
-        assert_eq!(wanted.addresses("web").len(), ADDRESSES_MAX);
+        assert_eq!(wanted.addresses("web").len(), 1 + UNRESOLVED_MAX);
+        for _ in 0..20 {
+            for address in wanted.addresses("web").into_keys() {
+                wanted.set_service("web", address, Some("db"));
+            }
+            wanted.add_lines("web", many.as_bytes());
+        }
+        assert_eq!(wanted.limit_usage().unwrap().used, ADDRESSES_MAX);
         wanted.keep(|proxy| proxy != "web");
         assert!(wanted.addresses("web").is_empty());
     }

@@ -14,6 +14,8 @@ use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::ConstCounter;
 use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
+use weft_cluster::{CapacityLimit, LimitUsage};
+use weft_proxy::config::PassthroughGateway;
 use weft_proxy::observe::resource_usage::ResourceUsage;
 use weft_proxy::observe::telemetry::{
     MirrorMetrics, PairMetrics, ProxyMetrics, REQUEST_BOUNDS_MICROS, RequestMetrics, ServicePair,
@@ -25,6 +27,29 @@ use crate::state::NodeMeshState;
 /// Registers the metrics that are computed at each scrape.
 pub(crate) fn register(registry: &mut Registry, state: Arc<NodeMeshState>) {
     registry.register_collector(Box::new(MeshCollector(state)));
+}
+
+/// How much of their limits the proxies use.
+pub(crate) fn limit_usage(state: &NodeMeshState) -> Vec<LimitUsage> {
+    let status = state.observed.status.load();
+    let gateways = status.iter().filter(|proxy| proxy.is_passthrough);
+    let connections = gateways.map(|gateway| {
+        let telemetry = state.observed.telemetry.lock();
+        let own = telemetry
+            .pairs()
+            .iter()
+            .filter(|(pair, _)| *pair.instance == *gateway.id);
+        let open: u64 = own
+            .map(|(_, counts)| counts.opened.saturating_sub(counts.closed))
+            .sum();
+        CapacityLimit::GatewayConnections
+            .usage(open as usize, PassthroughGateway::CONNECTIONS_MAX as usize)
+            .of(&gateway.id)
+    });
+    connections
+        .chain(state.requests.server_names.limit_usage())
+        .chain(state.requests.virtual_addresses.limit_usage())
+        .collect()
 }
 
 struct MeshCollector(Arc<NodeMeshState>);

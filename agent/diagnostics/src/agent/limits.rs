@@ -1,0 +1,144 @@
+//! The check of all limits whose use the agent reports in `weft_limit_used`.
+
+use weft_cluster::CapacityLimit;
+
+use crate::diagnostic_check::DiagnosticCheck;
+use crate::facts::{AgentCheck, CheckFacts};
+use crate::text::rounded_size;
+use crate::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_without};
+
+/// Share of a limit from which its use is reported.
+pub(super) const USED_MAX_PERCENT: f64 = 80.0;
+
+pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
+    id: "agent.limits",
+    condition: "less than 80 % of each limit is in use; the leader also reports those of the cluster",
+    hint: "raise the limit, or remove what is no longer needed; see the page Limits of the reference",
+    evaluate: nearly_reached,
+}];
+
+fn nearly_reached(facts: &CheckFacts) -> CheckResult {
+    // Skips the check on an agent of an earlier version.
+    facts.metric("weft_limit_used")?;
+    let problems = facts.gauges("weft_limit_used")?.filter_map(|gauge| {
+        let (labels, used) = (&gauge["Labels"], gauge["Value"].as_f64()?);
+        let max = facts
+            .metric_with_labels("weft_limit_max", |other| other == labels)
+            .ok()?;
+        let (name, subject) = (
+            labels["limit"].as_str()?,
+            labels["subject"].as_str().unwrap_or_default(),
+        );
+        (max > 0.0 && used * 100.0 >= max * USED_MAX_PERCENT)
+            .then(|| problem(name, subject, used, max))
+    });
+    pass_without(problems, CheckVerdict::Warning)
+}
+
+fn problem(name: &str, subject: &str, used: f64, max: f64) -> CheckProblem {
+    // An agent of a later version may have more limits.
+    let limit = CapacityLimit::ALL
+        .iter()
+        .copied()
+        .find(|limit| limit.name() == name);
+    let amount = |value: f64| {
+        if name.ends_with("_bytes") {
+            rounded_size(value)
+        } else {
+            value.to_string()
+        }
+    };
+    let what = limit.map(description);
+    let what = format!("{} {subject}", what.unwrap_or(name));
+    let percent = (used * 100.0 / max).floor();
+    let text = format!(
+        "{percent} % of the limit on {} is in use: {} of {}",
+        what.trim_end(),
+        amount(used),
+        amount(max)
+    );
+    CheckProblem::new(text).with_remedy(limit.map_or("", remedy))
+}
+
+/// What is limited. The name of the peer or proxy follows it.
+const fn description(limit: CapacityLimit) -> &'static str {
+    match limit {
+        CapacityLimit::AclTokens => "ACL tokens",
+        CapacityLimit::AclPolicies => "ACL policies",
+        CapacityLimit::AclRoles => "ACL roles",
+        CapacityLimit::JoinTokens => "open join tokens",
+        CapacityLimit::RevokedMachines => "revoked machines",
+        CapacityLimit::ConfigEntries => "config entries",
+        CapacityLimit::PreparedQueries => "prepared queries",
+        CapacityLimit::Namespaces => "namespaces",
+        CapacityLimit::Peerings => "peerings",
+        CapacityLimit::ImportedServices => "services imported from the peer",
+        CapacityLimit::ImportedInstances => "instances imported from the peer",
+        CapacityLimit::ImportedBytes => "the size of the import from the peer",
+        CapacityLimit::Members => "live members of the gossip pool",
+        CapacityLimit::Views => "the agent's views",
+        CapacityLimit::ViewBytes => "the size of the agent's views",
+        CapacityLimit::ServerAgents => "agents whose views the server updates",
+        CapacityLimit::ServerViews => "views that the server updates",
+        CapacityLimit::AddressConnections => "connections from one address to the server",
+        CapacityLimit::LeavesPerMinute => "leaf certificates signed in a minute",
+        CapacityLimit::GatewayConnections => "connections through the mesh gateway",
+        CapacityLimit::ServerNames => "services called through the mesh gateway",
+        CapacityLimit::VirtualAddresses => "addresses called through the proxy",
+    }
+}
+
+const fn remedy(limit: CapacityLimit) -> &'static str {
+    match limit {
+        CapacityLimit::AclTokens => {
+            "find unused tokens with weft acl token list and delete them; shorten MaxTokenTTL of the auth methods"
+        }
+        CapacityLimit::AclPolicies => {
+            "see weft acl policy list; node and service identities need no policy"
+        }
+        CapacityLimit::AclRoles => "find unused roles with weft acl role list and delete them",
+        CapacityLimit::JoinTokens => {
+            "see weft join-token list, and revoke unused tokens; a group of machines needs only one"
+        }
+        CapacityLimit::RevokedMachines => {
+            "see weft revoke -list; revoke only machines that are lost or stolen, not those that were shut down"
+        }
+        CapacityLimit::ConfigEntries => {
+            "delete the entries of services that no longer exist; move common settings to proxy-defaults"
+        }
+        CapacityLimit::PreparedQueries => {
+            "delete unused queries, which /v1/query lists; one template can replace a query for each service"
+        }
+        CapacityLimit::Namespaces => {
+            "find unused namespaces with weft namespace list and delete them"
+        }
+        CapacityLimit::Peerings => "find unused peerings with weft peering list and delete them",
+        CapacityLimit::ImportedServices
+        | CapacityLimit::ImportedInstances
+        | CapacityLimit::ImportedBytes => {
+            "export fewer services in the other cluster; weft services imported-services lists them"
+        }
+        CapacityLimit::Members => "split the fleet into several datacenters",
+        CapacityLimit::Views => {
+            "raise views.max on this agent, and above 8192 also views.server_per_agent on the servers"
+        }
+        CapacityLimit::ViewBytes => {
+            "raise views.max_bytes on this agent; weft views lists the views"
+        }
+        CapacityLimit::ServerAgents => {
+            "raise views.server_agents on the servers, or add read replicas"
+        }
+        CapacityLimit::ServerViews => "raise views.server_max on the servers",
+        CapacityLimit::AddressConnections => {
+            "many agents share an address, as behind NAT: raise limits.rpc_max_conns_per_client on the servers, then run weft reload"
+        }
+        CapacityLimit::LeavesPerMinute => "raise CSRMaxPerSecond with weft connect ca set-config",
+        CapacityLimit::GatewayConnections => "run more instances of the mesh gateway",
+        CapacityLimit::ServerNames => {
+            "let only other clusters reach the gateway's port; a name is forgotten after 10 minutes without a call"
+        }
+        CapacityLimit::VirtualAddresses => {
+            "declare the services that must stay reachable as upstreams of the proxy"
+        }
+    }
+}

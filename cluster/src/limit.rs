@@ -1,0 +1,117 @@
+//! The limits that a growing cluster approaches, as the metrics `weft_limit_*` and `weft check` name them.
+//!
+//! Never: enforces a limit or knows its value. Each component reports both when the metrics are read.
+
+/// A limit whose use is reported.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum CapacityLimit {
+    AclTokens,
+    AclPolicies,
+    AclRoles,
+    JoinTokens,
+    RevokedMachines,
+    ConfigEntries,
+    PreparedQueries,
+    Namespaces,
+    Peerings,
+    ImportedServices,
+    ImportedInstances,
+    ImportedBytes,
+    Members,
+    Views,
+    ViewBytes,
+    ServerAgents,
+    ServerViews,
+    AddressConnections,
+    LeavesPerMinute,
+    GatewayConnections,
+    ServerNames,
+    VirtualAddresses,
+}
+
+impl CapacityLimit {
+    pub const ALL: &[Self] = &[
+        Self::AclTokens,
+        Self::AclPolicies,
+        Self::AclRoles,
+        Self::JoinTokens,
+        Self::RevokedMachines,
+        Self::ConfigEntries,
+        Self::PreparedQueries,
+        Self::Namespaces,
+        Self::Peerings,
+        Self::ImportedServices,
+        Self::ImportedInstances,
+        Self::ImportedBytes,
+        Self::Members,
+        Self::Views,
+        Self::ViewBytes,
+        Self::ServerAgents,
+        Self::ServerViews,
+        Self::AddressConnections,
+        Self::LeavesPerMinute,
+        Self::GatewayConnections,
+        Self::ServerNames,
+        Self::VirtualAddresses,
+    ];
+
+    /// Value of the label `limit`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::AclTokens => "acl_tokens",
+            Self::AclPolicies => "acl_policies",
+            Self::AclRoles => "acl_roles",
+            Self::JoinTokens => "join_tokens",
+            Self::RevokedMachines => "revoked_machines",
+            Self::ConfigEntries => "config_entries",
+            Self::PreparedQueries => "prepared_queries",
+            Self::Namespaces => "namespaces",
+            Self::Peerings => "peerings",
+            Self::ImportedServices => "imported_services",
+            Self::ImportedInstances => "imported_instances",
+            Self::ImportedBytes => "imported_bytes",
+            Self::Members => "members",
+            Self::Views => "views",
+            Self::ViewBytes => "view_bytes",
+            Self::ServerAgents => "server_agents",
+            Self::ServerViews => "server_views",
+            Self::AddressConnections => "address_connections",
+            Self::LeavesPerMinute => "leaves_per_minute",
+            Self::GatewayConnections => "gateway_connections",
+            Self::ServerNames => "server_names",
+            Self::VirtualAddresses => "virtual_addresses",
+        }
+    }
+
+    #[must_use]
+    pub const fn usage(self, used: usize, max: usize) -> LimitUsage {
+        LimitUsage {
+            limit: self,
+            subject: String::new(),
+            used,
+            max,
+        }
+    }
+}
+
+/// How much of a limit is in use.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LimitUsage {
+    pub limit: CapacityLimit,
+    /// The peer or proxy, if each has its own limit; otherwise empty.
+    pub subject: String,
+    pub used: usize,
+    pub max: usize,
+}
+
+impl LimitUsage {
+    /// Sets the subject.
+    #[must_use]
+    pub fn of(self, subject: &str) -> Self {
+        Self {
+            subject: subject.to_owned(),
+            ..self
+        }
+    }
+}
