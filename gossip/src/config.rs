@@ -190,8 +190,14 @@ pub struct GossipCoreConfig {
     pub reconnect_timeout: Duration,
     /// How long a member that left stays in the list.
     pub tombstone_timeout: Duration,
-    /// Maximum number of members in the table; updates about further ones are dropped and counted.
+    /// Maximum number of members in the table; updates about further ones are dropped and counted. Failed and left members
+    /// are removed early to stay below it.
     pub members_max: usize,
+    /// Maximum number of failed and left client agents that stay in the list for longer than `departed_grace`. Each is part of
+    /// every state exchange, and the instances of a failed one are in the views of its services.
+    pub departed_max: usize,
+    /// Long enough that a network partition does not usually remove nodes from the catalog.
+    pub departed_grace: Duration,
     pub allowed_networks: AllowedNetworks,
     /// Whether to compute this node's network coordinate; false with `disable_coordinates`.
     pub coordinates: bool,
@@ -213,7 +219,10 @@ impl GossipCoreConfig {
             timing: LanTiming::default(),
             reconnect_timeout: Duration::from_secs(72 * 3600),
             tombstone_timeout: Duration::from_secs(24 * 3600),
-            members_max: 20_000,
+            // 10,000 machines, their successors, and room for departed ones.
+            members_max: 32_768,
+            departed_max: 1_024,
+            departed_grace: Duration::from_hours(1),
             allowed_networks: AllowedNetworks::default(),
             coordinates: true,
             peer_coordinates: false,

@@ -27,9 +27,17 @@ pub(crate) struct MemberRecord {
     pub(crate) tags_rank: Option<(u64, u64)>,
     /// When the status last changed.
     pub(crate) since: Duration,
+    /// How long it had been down at `since`. This node's clock may have started later than that.
+    down_before: Duration,
 }
 
 impl MemberRecord {
+    /// Time since it failed or left.
+    pub(crate) fn down_for(&self, now: Duration) -> Duration {
+        now.saturating_sub(self.since)
+            .saturating_add(self.down_before)
+    }
+
     /// Version of the tags if they belong to the current incarnation; 0 means "unknown".
     pub(crate) fn tags_version(&self) -> u64 {
         self.tags_rank
@@ -179,6 +187,7 @@ impl MemberTable {
             member,
             tags_rank,
             since,
+            down_before: Duration::ZERO,
         });
     }
 
@@ -209,7 +218,8 @@ impl MemberTable {
     /// Adds a member that was already `Left` or `Failed` when this node learned of it.
     pub(crate) fn insert_down(
         &mut self,
-        since: Duration,
+        now: Duration,
+        down_for: Duration,
         peer: &SwimIdentity,
         status: GossipMemberStatus,
     ) {
@@ -221,7 +231,8 @@ impl MemberTable {
             peer: peer.clone(),
             member,
             tags_rank: None,
-            since,
+            since: now.saturating_sub(down_for),
+            down_before: down_for.saturating_sub(now),
         });
     }
 
@@ -302,8 +313,8 @@ impl MemberTable {
         left_for: Duration,
     ) -> Vec<NodeId> {
         let over = |r: &&MemberRecord| match r.member.status {
-            GossipMemberStatus::Failed => now >= r.since + failed_for,
-            GossipMemberStatus::Left => now >= r.since + left_for,
+            GossipMemberStatus::Failed => r.down_for(now) >= failed_for,
+            GossipMemberStatus::Left => r.down_for(now) >= left_for,
             _ => false,
         };
         self.records
@@ -322,6 +333,7 @@ impl MemberTable {
             ..GossipMember::clone(&record.member)
         });
         record.since = now;
+        record.down_before = Duration::ZERO;
         let member = Arc::clone(&record.member);
         self.events.push_back(match status {
             GossipMemberStatus::Alive => MemberEvent::Joined(member),

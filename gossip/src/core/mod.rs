@@ -13,6 +13,7 @@
 
 mod cluster;
 mod coordinates;
+mod departed;
 mod diagnostics;
 mod exchange;
 mod idle_timers;
@@ -139,6 +140,7 @@ pub struct GossipCore {
     probe_durations: Arc<DurationHistogram>,
     /// New members without tags so far.
     untagged: BTreeSet<NodeId>,
+    departed: departed::DepartedMembers,
     started: Duration,
     /// Time of the first report that another live member has our name.
     name_taken_since: Option<Duration>,
@@ -305,6 +307,7 @@ impl GossipCore {
             counts: SwimCounts::default(),
             probe_durations: Arc::default(),
             untagged: BTreeSet::new(),
+            departed: departed::DepartedMembers::default(),
             started: now,
             name_taken_since: None,
             name_taken_reported: false,

@@ -65,6 +65,7 @@ impl GossipCore {
                 self.forget_swim(peer);
             }
         }
+        self.remove_excess_departed();
         let untagged = self.table.records().filter(|r| {
             r.member.status.is_active() && r.tags_rank.is_none_or(|(n, _)| n < r.peer.incarnation)
         });

@@ -46,7 +46,7 @@ impl GossipCore {
                     down_seconds: if r.member.status.is_active() {
                         0
                     } else {
-                        now.saturating_sub(r.since).as_secs()
+                        r.down_for(now).as_secs()
                     },
                     tags_version: r.tags_version(),
                     tags: r.member.tags.clone(),
@@ -165,6 +165,18 @@ impl GossipCore {
             tags,
         } = row;
         let active = matches!(status, WireStatus::Alive | WireStatus::Leaving);
+        let (now, down_for) = (self.effects.now, Duration::from_secs(down_seconds));
+        // Before it is admitted: it must not count towards the limit.
+        if !active
+            && peer.id != self.swim.identity().id
+            && (self.is_over(status, down_seconds)
+                || (self.table.get(&peer.id).is_none()
+                    && !is_server(&tags)
+                    && !self.has_room_for_departed(down_for))
+                || self.table.is_pruned(&peer))
+        {
+            return;
+        }
         if !lock(&self.shared).admit(&peer) {
             return;
         }
@@ -172,13 +184,6 @@ impl GossipCore {
             if !active && peer == *self.swim.identity() && self.phase == MembershipPhase::Running {
                 self.apply(foca::Member::down(peer), true); // foca answers by renewing our identity
             }
-            return;
-        }
-        let since = self
-            .effects
-            .now
-            .saturating_sub(Duration::from_secs(down_seconds));
-        if !active && (self.table.is_pruned(&peer) || self.is_over(status, down_seconds)) {
             return;
         }
         let held = self.table.get(&peer.id);
@@ -207,11 +212,12 @@ impl GossipCore {
                 self.table
                     .mark_left(self.effects.now, &peer.id, peer.incarnation);
                 self.table
-                    .insert_down(since, &peer, GossipMemberStatus::Left);
+                    .insert_down(now, down_for, &peer, GossipMemberStatus::Left);
             }
-            WireStatus::Failed => self
-                .table
-                .insert_down(since, &peer, GossipMemberStatus::Failed),
+            WireStatus::Failed => {
+                self.table
+                    .insert_down(now, down_for, &peer, GossipMemberStatus::Failed)
+            }
             WireStatus::Alive => {}
         }
         let rank = self.table.get(&peer.id).and_then(|r| r.tags_rank);
