@@ -16,7 +16,9 @@ const REVISION: &str = env!("WEFT_REVISION");
 
 fn main() -> ExitCode {
     match cli::main(std::env::args_os()) {
-        cli::Invocation::RunAgent(start) => weft_agent::run(start.config, start.load, REVISION),
+        cli::Invocation::RunAgent(start) => {
+            weft_agent::run(start.config, start.local_registration, start.load, REVISION)
+        }
         cli::Invocation::Finished(code) => code,
     }
 }

@@ -68,7 +68,12 @@ const EXIT_FATAL: u8 = 70;
 pub type LoadConfig = Arc<dyn Fn() -> Result<RuntimeConfig, String> + Send + Sync>;
 
 /// Runs the agent until it is stopped. Blocks. `revision`: the commit of the program.
-pub fn run(config: RuntimeConfig, load: LoadConfig, revision: &'static str) -> ExitCode {
+pub fn run(
+    config: RuntimeConfig,
+    local_registration: enrolment::LocalRegistration,
+    load: LoadConfig,
+    revision: &'static str,
+) -> ExitCode {
     node::REVISION.get_or_init(|| revision);
     let mut config = config;
     let sockets = match ActivatedSockets::from_env() {
@@ -96,7 +101,13 @@ pub fn run(config: RuntimeConfig, load: LoadConfig, revision: &'static str) -> E
             return ExitCode::from(EXIT_FATAL);
         }
     };
-    let code = runtime.block_on(run_async(config, load, sockets, health.handle()));
+    let code = runtime.block_on(run_async(
+        config,
+        local_registration,
+        load,
+        sockets,
+        health.handle(),
+    ));
     // Blocking work that is no longer needed (such as a snapshot without a reader) must not delay the exit.
     for runtime in [runtime, health] {
         runtime.shutdown_timeout(std::time::Duration::from_secs(1));
@@ -106,6 +117,7 @@ pub fn run(config: RuntimeConfig, load: LoadConfig, revision: &'static str) -> E
 
 async fn run_async(
     config: RuntimeConfig,
+    local_registration: enrolment::LocalRegistration,
     load: LoadConfig,
     sockets: ActivatedSockets,
     health: &tokio::runtime::Handle,
@@ -124,8 +136,16 @@ async fn run_async(
     let (process, mut stop_requests) = AgentProcess::new(load, manager.clone());
     // By default SIGHUP ends a process. A reload that is requested during the start follows it.
     let hangup = signal(SignalKind::hangup());
-    let started =
-        RunningAgent::start(config, clock, process.clone(), &manager, sockets, health).await;
+    let started = RunningAgent::start(
+        config,
+        local_registration,
+        clock,
+        process.clone(),
+        &manager,
+        sockets,
+        health,
+    )
+    .await;
     let parts = match started {
         Ok(parts) => Arc::new(parts),
         Err(cause) => {

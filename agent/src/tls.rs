@@ -305,17 +305,26 @@ fn domain(config: &RuntimeConfig) -> String {
     config.domain.trim_matches('.').to_ascii_lowercase()
 }
 
+/// The certificate that came with a join token, below the data directory.
+pub(crate) const ENROLLED_CERTIFICATE: &str = "identity/agent.pem";
+
 fn tls_material(
     config: &RuntimeConfig,
     sealing: &SealingKey,
     options: &TlsOptions,
     alpn: &[&str],
 ) -> TlsSettings {
+    let enrolled = config
+        .data_dir
+        .as_ref()
+        .map(|dir| dir.join(ENROLLED_CERTIFICATE));
+    let is_enrolled = |options: &TlsOptions| enrolled.is_some() && options.cert_file == enrolled;
     let mut settings = TlsSettings {
         ca_file: options.ca_file.clone(),
         ca_path: options.ca_path.clone(),
         cert_file: options.cert_file.clone(),
         key_file: options.key_file.clone(),
+        renews_expired: is_enrolled(options) && is_enrolled(&config.tls.internal_rpc),
         sealing: sealing.clone(),
         min_version: match options.min_version {
             TlsVersion::V12 => TlsMinVersion::Tls12,

@@ -25,6 +25,7 @@ pub mod gateway;
 mod hub;
 pub mod intention;
 mod keys;
+pub mod machine;
 pub mod mesh;
 pub mod peering;
 pub mod prepared_query;
@@ -50,7 +51,9 @@ pub use apply::acl::{
     ACL_AUTH_METHODS_MAX, ACL_BINDING_RULES_MAX, ACL_POLICIES_MAX, ACL_ROLES_MAX,
     ACL_ROW_BYTES_MAX, ACL_RULES_BYTES_MAX, ACL_TOKENS_MAX,
 };
-pub use apply::join_token::{JOIN_TOKEN_TTL_MILLIS_MAX, JOIN_TOKENS_MAX};
+pub use apply::join_token::{
+    GROUP_TOKEN_TTL_MILLIS_MAX, JOIN_TOKEN_TTL_MILLIS_MAX, JOIN_TOKENS_MAX,
+};
 pub use apply::kv::{KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 pub use apply::mesh_ca::{MESH_CA_BYTES_MAX, MESH_CUT_OFFS_MAX, MESH_ROOTS_MAX};
 pub use apply::migration::MIGRATION_PAUSE_MILLIS;

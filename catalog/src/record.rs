@@ -80,6 +80,10 @@ pub enum SnapshotRecord {
     Migration(v1::Migration),
     #[prost(message, tag = "34")]
     Namespace(v1::Namespace),
+    #[prost(message, tag = "35")]
+    Machine(v1::MachineRecord),
+    #[prost(message, tag = "36")]
+    GrantIssuer(v1::GrantIssuer),
 }
 
 /// A record of what is imported from a peer.
@@ -98,7 +102,7 @@ pub struct RecordMessage {
     /// `None` for a record type of a newer version.
     #[prost(
         oneof = "SnapshotRecord",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36"
     )]
     pub record: Option<SnapshotRecord>,
 }

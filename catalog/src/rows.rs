@@ -7,6 +7,7 @@
 mod acl;
 pub(crate) mod destination;
 mod instance;
+mod machine;
 mod peering;
 mod virtual_address;
 

@@ -4,6 +4,7 @@
 //! Never: changes by itself; [`crate::apply`] does that, through [`crate::rows`].
 
 mod acl;
+mod join_token;
 mod peering;
 
 use std::net::IpAddr;
@@ -21,6 +22,7 @@ use crate::record::IndexRow;
 use crate::staged_restore::StagedRestore;
 
 pub(crate) use acl::{AclLink, AclTables};
+pub(crate) use join_token::JoinTokenTable;
 pub(crate) use peering::PeeringTables;
 
 /// A service instance with everything that health queries return, prepared in advance.
@@ -123,7 +125,10 @@ pub struct CatalogState {
     /// By folded node name.
     pub(crate) coordinates: HashedTable<FoldedName, Arc<v1::Coordinate>>,
     /// By id. A user's restore does not replace them, because tokens in an archive may have been used since.
-    pub(crate) join_tokens: HashedTable<FoldedName, Arc<v1::JoinToken>>,
+    pub(crate) join_tokens: JoinTokenTable,
+    /// By node name.
+    pub(crate) machines: HashedTable<FoldedName, Arc<v1::MachineRecord>>,
+    pub(crate) grant_issuer: Option<Arc<v1::GrantIssuer>>,
     pub(crate) revoked_nodes: HashedTable<FoldedName, Arc<v1::RevokedNode>>,
     /// Without `default`.
     pub(crate) namespaces: HashedTable<FoldedName, Arc<v1::Namespace>>,
@@ -357,6 +362,12 @@ impl CatalogState {
         }
         if !self.revoked_nodes.is_empty() {
             fold.word(self.revoked_nodes.sum());
+        }
+        if !self.machines.is_empty() {
+            fold.word(self.machines.sum());
+        }
+        if let Some(issuer) = &self.grant_issuer {
+            fold.bytes(&prost::Message::encode_to_vec(&**issuer));
         }
         if !self.namespaces.is_empty() {
             fold.word(self.namespaces.sum());

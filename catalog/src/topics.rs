@@ -25,7 +25,7 @@ pub enum TableTopic {
     Checks,
     Kv,
     Sessions,
-    /// Autopilot's settings, the servers' public keys, and join tokens.
+    /// Autopilot's settings, the servers' public keys, join tokens, and revoked or replaced machines.
     Operator,
     ConfigEntries,
     /// Network coordinates of nodes.

@@ -20,13 +20,13 @@ pub struct JoinTokenArgs {
 enum JoinTokenSubcommand {
     /// Create a token and print it; it cannot be shown again
     #[command(
-        after_help = "Examples:\n  weft join-token create -node=web-1\n  weft join-token create -node=web-1 -service=web -gateway=edge -ttl=10m"
+        after_help = "Examples:\n  weft join-token create -node=web-1\n  weft join-token create -node=web-1 -service=web -gateway=edge -ttl=10m\n  weft join-token create -node-prefix=web- -uses=5000 -service=web -ttl=2160h"
     )]
     Create(JoinTokenCreateArgs),
     /// List open tokens, and those of the last day
     #[command(after_help = "Examples:\n  weft join-token list\n  weft join-token list -o json")]
     List(JoinTokenListArgs),
-    /// Revoke an open token
+    /// Revoke an open token; machines that have joined with it stay
     #[command(
         after_help = "Examples:\n  weft join-token revoke 7a1c…\n  weft join-token revoke -o json 7a1c…"
     )]
@@ -36,15 +36,24 @@ enum JoinTokenSubcommand {
 #[derive(clap::Args)]
 struct JoinTokenCreateArgs {
     /// Name of the node that may use the token
-    #[arg(long)]
-    node: String,
+    #[arg(long, required_unless_present = "node_prefix", conflicts_with_all = ["node_prefix", "uses"])]
+    node: Option<String>,
+    /// Create a token for a group: the machines whose node names begin with this
+    #[arg(long, value_name = "PREFIX", requires = "uses")]
+    node_prefix: Option<String>,
+    /// Number of machines of the group that may join
+    #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
+    uses: Option<u32>,
+    /// Where new machines reach the server port, such as a DNS name; may be repeated. Default: the current servers
+    #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
+    server: Vec<String>,
     /// A service that the machine may run, without a token of its own; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     service: Vec<String>,
     /// A gateway that the machine may run; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     gateway: Vec<String>,
-    /// Validity of the token, 1s to 168h; default: 1h
+    /// Validity of the token, 1s to 168h; default: 1h. For a group up to 8760h; default: 720h
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
     #[command(flatten)]
@@ -78,7 +87,10 @@ pub fn run(args: JoinTokenArgs) -> CliResult {
 }
 
 async fn create(client: AgentHttpClient, args: &JoinTokenCreateArgs) -> CliResult {
-    let mut body = json!({"Node": args.node, "Services": args.service, "Gateways": args.gateway});
+    let mut body = json!({
+        "Node": args.node, "NodePrefix": args.node_prefix, "MaxUses": args.uses,
+        "Services": args.service, "Gateways": args.gateway, "Servers": args.server,
+    });
     if let Some(ttl) = &args.ttl {
         body["TTL"] = json!(ttl);
     }
@@ -90,9 +102,15 @@ async fn create(client: AgentHttpClient, args: &JoinTokenCreateArgs) -> CliResul
     }
     // Only the token goes to standard output, so that it can be redirected to a file.
     output::line(field_text(&answer, "Token"))?;
+    let (users, machine) = match args.node_prefix.as_ref().zip(args.uses) {
+        Some((prefix, uses)) => (format!("by {uses} machines named {prefix}*"), "each"),
+        None => (
+            format!("once for node {}", field_text(&answer, "Node")),
+            "that",
+        ),
+    };
     weft_config::stderr::note!(
-        "The token can be used once for node {} until {}. On that machine, with the token in a file:\n  weft agent -data-dir=/var/lib/weft -join-token-file=FILE",
-        field_text(&answer, "Node"),
+        "The token can be used {users} until {}. On {machine} machine, with the token in a file:\n  weft agent -data-dir=/var/lib/weft -join-token-file=FILE",
         field_text(&answer, "ExpiresAt")
     );
     Ok(())
@@ -103,13 +121,24 @@ async fn list(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
-    let mut rows = vec![row(["ID", "Node", "Status", "Expires"])];
+    let mut rows = vec![row(["ID", "Node", "Status", "Expires", "Uses"])];
     for token in answer.as_array().into_iter().flatten() {
+        let (node, uses) = match token["NodePrefix"].as_str() {
+            Some(prefix) => (
+                format!("{prefix}*"),
+                format!("{}/{}", token["Uses"], token["MaxUses"]),
+            ),
+            None => (
+                field_text(token, "Node"),
+                format!("{}/1", u8::from(token["Status"] == "used")),
+            ),
+        };
         rows.push(vec![
             field_text(token, "ID"),
-            field_text(token, "Node"),
+            node,
             field_text(token, "Status"),
             field_text(token, "ExpiresAt"),
+            uses,
         ]);
     }
     output::table(&rows)

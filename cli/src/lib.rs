@@ -50,6 +50,7 @@ mod kv_file;
 pub mod leave;
 pub mod lock;
 pub mod login;
+pub mod machine;
 pub mod maint;
 pub mod members;
 pub mod migrate;

@@ -81,12 +81,12 @@ pub trait ClusterOperator: Send + Sync + 'static {
         source: SnapshotSource,
         without_keys: bool,
     ) -> Result<Vec<String>, OperatorError>;
-    /// Creates a join token for `node` with a new secret, valid until `expires_millis` (Unix time). The caller has to
-    /// store it in the replicated state.
+    /// Creates a join token with a new secret. `wanted` has its node or prefix, its end, and optionally addresses of servers.
+    /// The caller has to store it in the replicated state.
     ///
     /// # Errors
     /// This server issues no certificates, or none for this name.
-    fn join_ticket(&self, node: &str, expires_millis: u64) -> Result<JoinTicket, OperatorError>;
+    fn join_ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError>;
     /// Sends a request to the mesh's CA, on whichever server it runs. A refusal by the CA is a result, not an error.
     async fn ca(&self, op: v1::ca_request::Op) -> Result<v1::CaReply, OperatorError>;
     /// The status of the upgrade, after it was finalized if `finalize` is set.

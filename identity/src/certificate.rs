@@ -7,6 +7,13 @@ use rustls_pki_types::CertificateDer;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
+/// The extension with the grant of a machine. Like the arcs below 1.2.840.113556.1.8000.2554 in general, it is made of a random
+/// UUID and needs no registration. Unlike those below 2.25, its numbers are small enough for all TLS libraries.
+pub(crate) const GRANT_OID: &[u64] = &[
+    1, 2, 840, 113_556, 1, 8_000, 2_554, 2_964, 22_332, 33_915, 18_285, 48_513, 7_461_916,
+    11_842_204,
+];
+
 /// Fields of a peer's certificate, which is already verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CertificateFields {
@@ -28,6 +35,8 @@ pub struct CertificateFields {
     pub not_before: i64,
     /// Last second of validity, Unix time.
     pub not_after: i64,
+    /// In the certificate of an agent: its encoded `MachineGrant`; empty: it has none.
+    pub grant: Vec<u8>,
 }
 
 impl CertificateFields {
@@ -53,6 +62,7 @@ impl CertificateFields {
                 .to_vec(),
             not_before: certificate.validity().not_before.timestamp(),
             not_after: certificate.validity().not_after.timestamp(),
+            grant: grant(&certificate).unwrap_or_default(),
         };
         let names = certificate.subject_alternative_name().ok().flatten();
         for name in names
@@ -75,6 +85,12 @@ impl CertificateFields {
     pub fn read_pem(pem: &[u8]) -> Option<Self> {
         use rustls_pki_types::pem::PemObject as _;
         Self::read(&CertificateDer::from_pem_slice(pem).ok()?)
+    }
+
+    /// Whether the certificate's validity has ended.
+    #[must_use]
+    pub fn is_expired(&self, now: weft_proto::ids::UnixMillis) -> bool {
+        i64::try_from(now.get() / 1_000).unwrap_or(i64::MAX) > self.not_after
     }
 
     /// The node for which a join token has issued the certificate.
@@ -121,6 +137,13 @@ pub(crate) fn server_datacenter<'n>(name: &'n str, domain: &str) -> Option<&'n s
 #[must_use]
 pub fn server_name(datacenter: &str, domain: &str) -> String {
     format!("server.{datacenter}.{}", domain.trim_matches('.')).to_ascii_lowercase()
+}
+
+fn grant(certificate: &X509Certificate<'_>) -> Option<Vec<u8>> {
+    let oid = x509_parser::der_parser::Oid::from(GRANT_OID).ok()?;
+    let extension = certificate.get_extension_unique(&oid).ok()??;
+    let (_, content) = <&[u8]>::from_der(extension.value).ok()?;
+    Some(content.to_vec())
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {

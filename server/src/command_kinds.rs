@@ -20,6 +20,7 @@ pub(crate) fn is_leader_only(command: &Command) -> bool {
         | Command::ServerKey(_)
         | Command::MeshCa(_)
         | Command::Acme(_) => true,
+        Command::Machine(machine) => is_cleanup(machine),
         Command::Acl(acl) => match &acl.op {
             Some(Op::Initialize(_) | Op::SecretsKey(_)) => true,
             Some(Op::TokensDelete(tokens)) => tokens.expired,
@@ -53,6 +54,7 @@ pub(crate) fn frees_space(command: &Command) -> bool {
             migration.step,
             Some(Step::Resume(_) | Step::ResumeIfOverdue(_))
         ),
+        Command::Machine(machine) => is_cleanup(machine),
         Command::ConfigEntry(entry) => deletes(entry),
         Command::ConfigEntries(batch) => batch.changes.iter().all(deletes),
         Command::Intention(intention) => matches!(
@@ -76,6 +78,10 @@ pub(crate) fn frees_space(command: &Command) -> bool {
         ),
         _ => false,
     }
+}
+
+fn is_cleanup(command: &v1::MachineCommand) -> bool {
+    matches!(command.op, Some(v1::machine_command::Op::Cleanup(_)))
 }
 
 fn deletes(entry: &v1::ConfigEntryCommand) -> bool {

@@ -288,6 +288,7 @@ pub(crate) fn command_name(stamped: &v1::Stamped) -> &'static str {
         Some(Command::PreparedQuery(_)) => "prepared_query",
         Some(Command::Coordinates(_)) => "coordinates",
         Some(Command::JoinToken(_)) => "join_token",
+        Some(Command::Machine(_)) => "machine",
         Some(Command::RevokeNode(_)) => "revoke_node",
         Some(Command::ClusterCa(_)) => "cluster_ca",
         Some(Command::Namespace(_)) => "namespace",

@@ -27,7 +27,7 @@ use crate::leader::reconcile::{
     ClockReading, UNSEEN_CRITICAL_AFTER, deregister_removed, reconcile_commands,
 };
 use crate::leader::sessions::SessionStep;
-use crate::leader::{fitness, sessions};
+use crate::leader::{fitness, machines, sessions};
 use crate::metrics::ServerMetrics;
 use crate::read_index_rounds::{ReadIndexRounds, RunReadIndex};
 use crate::state_machine::fsm::CatalogStateMachine;
@@ -231,6 +231,27 @@ impl ReplicaDuties {
             replica.propose(raft, command).await.ok();
         }
     }
+}
+
+/// The next commands of a leader that concern machines which come and go; empty: there is nothing to do.
+#[must_use]
+pub fn machine_commands(
+    state: &CatalogState,
+    members: &[Arc<GossipMember>],
+    removed: &[Arc<GossipMember>],
+    datacenter: &str,
+    now: UnixMillis,
+) -> Vec<Command> {
+    let mut commands = deregister_removed(removed, members, state);
+    if commands.is_empty() {
+        let reading = ClockReading {
+            wall: now,
+            cluster: now,
+        };
+        commands = reconcile_commands(members, state, datacenter, reading, true);
+    }
+    commands.extend(machines::cleanup_command(state, now));
+    commands
 }
 
 /// A follower's request for the index that its linearizable reads must wait for.

@@ -360,6 +360,7 @@ fn config_paths(matches: &ArgMatches) -> Vec<PathBuf> {
 
 /// A configuration to start the agent with, and a function to reload it.
 pub(crate) struct AgentStart {
+    pub(crate) local_registration: weft_agent::enrolment::LocalRegistration,
     pub(crate) config: RuntimeConfig,
     /// Reads every source of the configuration again.
     pub(crate) load: Arc<dyn Fn() -> Result<RuntimeConfig, String> + Send + Sync>,
@@ -393,9 +394,15 @@ pub(crate) fn start(args: AgentArgs) -> Result<AgentStart, CliFailure> {
         request.enrolled = enrolled;
         config = read(&request)?;
     }
+    let local_registration =
+        weft_agent::enrolment::LocalRegistration::of(&request, &local_machine());
     let load =
         Arc::new(move || load_agent_config(&request).map_err(|problems| problems.to_string()));
-    Ok(AgentStart { config, load })
+    Ok(AgentStart {
+        local_registration,
+        config,
+        load,
+    })
 }
 
 #[cfg(test)]

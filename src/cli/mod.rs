@@ -30,8 +30,8 @@ use weft_cli::output::{self, OutputFormat};
 use weft_cli::{
     acl, acme, apply, argv, audit, ca, canary, catalog, changes, config, debug, edges, event,
     explain, force_leave, info, init, intention, join, join_token, keygen, keyring, kv, leave,
-    lock, login, maint, members, migrate, monitor, namespace, operator, peering, reload, revoke,
-    rtt, run, services, session, tap, tls, validate, views, watch,
+    lock, login, machine, maint, members, migrate, monitor, namespace, operator, peering, reload,
+    revoke, rtt, run, services, session, tap, tls, validate, views, watch,
 };
 
 use version::ProgramName;
@@ -103,6 +103,7 @@ enum TopLevelCommand {
     Lock(lock::LockArgs),
     Login(login::LoginArgs),
     Logout(login::LogoutArgs),
+    Machine(machine::MachineArgs),
     Maint(maint::MaintArgs),
     Man(man::ManArgs),
     Members(members::MembersArgs),
@@ -306,6 +307,7 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Lock(args) => lock::run(args),
         TopLevelCommand::Login(args) => login::login(args),
         TopLevelCommand::Logout(args) => login::logout(args),
+        TopLevelCommand::Machine(args) => machine::run(args),
         TopLevelCommand::Maint(args) => maint::run(args),
         TopLevelCommand::Man(args) => man::run(args),
         TopLevelCommand::Members(args) => members::run(args),

@@ -239,6 +239,18 @@ impl AccessControl {
         self.state.tokens.set(slot, secret)
     }
 
+    /// Sets the token that registers services unless another one is set for that; an empty secret removes it. `is_shared`: it
+    /// also does so for programs on this machine that send no token.
+    pub fn set_machine_token(&self, secret: &str, is_shared: bool) {
+        self.state.tokens.set_machine_token(secret, is_shared);
+    }
+
+    /// Whether [`Self::set_machine_token`] has shared this token with programs on this machine.
+    #[must_use]
+    pub fn is_shared_machine_token(&self, secret: &str) -> bool {
+        self.state.tokens.is_shared_machine_token(secret)
+    }
+
     /// Names a token with which the agent may connect if the servers refuse its own. It is used for nothing else.
     pub fn offer_token(&self, secret: Secret<String>) {
         *self.state.offered_token.lock() = Some(secret);

@@ -96,6 +96,10 @@ struct TokenSources {
     configured: SlotSecrets,
     /// These win over the configuration. An empty one was removed by the API.
     set_by_api: [Option<Arc<str>>; SLOTS],
+    /// Registers services if no other token is set for that.
+    machine: Arc<str>,
+    /// Whether programs on this machine may use `machine`.
+    shares_machine: bool,
 }
 
 struct EffectiveTokens {
@@ -143,6 +147,18 @@ impl AgentTokens {
         let mut sources = self.sources.lock();
         sources.configure(configured);
         self.in_effect.store(Arc::new(sources.effective()));
+    }
+
+    pub(crate) fn set_machine_token(&self, secret: &str, is_shared: bool) {
+        let mut sources = self.sources.lock();
+        sources.machine = Arc::from(secret);
+        sources.shares_machine = is_shared;
+        self.in_effect.store(Arc::new(sources.effective()));
+    }
+
+    pub(crate) fn is_shared_machine_token(&self, secret: &str) -> bool {
+        let sources = self.sources.lock();
+        sources.shares_machine && *sources.machine == *secret
     }
 
     /// Sets or removes a token, and saves it if there is a file.
@@ -205,7 +221,14 @@ impl TokenSources {
     fn effective(&self) -> EffectiveTokens {
         let own = |slot: TokenSlot| {
             let set_by_api = self.set_by_api[slot as usize].as_ref();
-            set_by_api.unwrap_or(&self.configured[slot as usize])
+            let configured = &self.configured[slot as usize];
+            let uses_machine =
+                configured.is_empty() && slot == TokenSlot::ConfigFileServiceRegistration;
+            set_by_api.unwrap_or(if uses_machine {
+                &self.machine
+            } else {
+                configured
+            })
         };
         let secrets = TokenSlot::ALL.map(|slot| {
             let is_missing = own(slot).is_empty() && slot.falls_back_to_default();

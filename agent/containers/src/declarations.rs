@@ -223,7 +223,7 @@ impl DeclarationWriter {
         self.placements.set(service, Placement::Namespace);
         if self.api.is_denied("write", service).await {
             return Err(format!(
-                "the token for containers may not register {key}: name it in the join token, or set docker.token to a token that may"
+                "the token for containers may not register {key}: name it in the join token or with weft machine services -add, or set docker.token to a token that may"
             ));
         }
         if self.dns_api.is_denied("read", service).await {

@@ -507,7 +507,7 @@ impl ContainerWatcher {
         let checking = self.config.api.is_denied("write", ServiceName::parse(key));
         if tokio::time::timeout(PERMISSION_TIMEOUT, checking).await == Ok(true) {
             return format!(
-                "the token for containers may not register {key}: name it in the join token, or set docker.token to a token that may"
+                "the token for containers may not register {key}: name it in the join token or with weft machine services -add, or set docker.token to a token that may"
             );
         }
         "its proxy does not listen; weft proxy status shows why".to_owned()

@@ -17,7 +17,8 @@ use crate::endpoints::agent::{
 use crate::endpoints::config::{canary, config_entry, config_txn, discovery_chain};
 use crate::endpoints::connect::{acme, connect_ca, edges, intention, proxies};
 use crate::endpoints::operator::{
-    autopilot, cluster_ca, join_token, keyring, migration, replicated_rows, revoke, upgrade,
+    autopilot, cluster_ca, join_token, keyring, machine, migration, replicated_rows, revoke,
+    upgrade,
 };
 use crate::endpoints::ui::{internal_ui, observation, service_topology};
 use crate::endpoints::{
@@ -156,6 +157,7 @@ const JOIN_TOKEN_CREATE: RequiredPermission = RequiredPermission::Named(&[
     (AclResource::Node, AclAccess::Write),
     (AclResource::Service, AclAccess::Write),
     (AclResource::Mesh, AclAccess::Read),
+    (AclResource::Acl, AclAccess::Write),
 ]);
 /// It deletes tokens and cuts services off, which needs both.
 const MEMBERSHIP_WRITE: RequiredPermission = RequiredPermission::Named(&[
@@ -536,11 +538,15 @@ pub(super) static TABLE: &[RoutedHandler] = &[
     route(POST, "/v1/operator/tls/ca/retire", MEMBERSHIP_WRITE, &["force"], to!(cluster_ca::retire),
         "Ends the trust in the CAs that were replaced.", "weft"),
     route(PUT, "/v1/operator/join-token", JOIN_TOKEN_CREATE, NONE, to!(join_token::create),
-        "Creates a join token, with which one node obtains its certificate.", "weft"),
+        "Creates a join token, with which one node, or each of a group, obtains its certificate.", "weft"),
     route(GET, "/v1/operator/join-tokens", OPERATOR_READ, READ, to!(join_token::list),
         "Lists the open join tokens, and those of the last day.", "weft"),
     route(DELETE, "/v1/operator/join-token/", OPERATOR_WRITE, NONE, to!(join_token::revoke),
         "Revokes a join token.", "weft"),
+    route(GET, "/v1/operator/machine-services/", ACL_READ, READ, to!(machine::services),
+        "Lists the services and gateways that a machine may run.", "weft"),
+    route(PUT, "/v1/operator/machine-services/", ACL_WRITE, NONE, to!(machine::change_services),
+        "Changes the services and gateways that a machine may run.", "weft"),
     route(PUT, "/v1/operator/revoked/", MEMBERSHIP_WRITE, NONE, to!(revoke::revoke),
         "Locks a machine out: ends its membership, certificate, tokens and leaf certificates.", "weft"),
     route(DELETE, "/v1/operator/revoked/", MEMBERSHIP_WRITE, NONE, to!(revoke::undo),

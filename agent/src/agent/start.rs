@@ -71,6 +71,7 @@ use crate::server_identity::ServerIdentity;
 /// What every component is started with.
 struct AgentBase {
     config: RuntimeConfig,
+    local_registration: enrolment::LocalRegistration,
     /// The node's id.
     id: String,
     seed: u64,
@@ -100,6 +101,7 @@ impl RunningAgent {
     /// Errors: which component failed, and the remedy.
     pub(crate) async fn start(
         config: RuntimeConfig,
+        local_registration: enrolment::LocalRegistration,
         clock: Arc<dyn Clock>,
         control: Arc<dyn ProcessControl>,
         manager: &ServiceManager,
@@ -117,6 +119,7 @@ impl RunningAgent {
         let seed = seed_of(&id, clock.as_ref());
         let base = AgentBase {
             config,
+            local_registration,
             id,
             seed,
             clock,
@@ -663,7 +666,7 @@ fn start_certificate_tasks(base: &AgentBase, parts: &ClusterParts) {
         base.seed,
     ) {
         renewal.register_metrics(&mut base.registry.lock());
-        tokio::spawn(renewal.run(stop.clone()));
+        tokio::spawn(renewal.run(base.local_registration, stop.clone()));
     }
 }
 

@@ -1,7 +1,6 @@
 //! The ACL token of a new machine, which it receives together with its certificate.
 //!
-//! Owns: what the token allows: to write the machine's own node, to read what DNS and the mesh need, and to run the services
-//! that its join token names.
+//! Owns: creating it while the cluster version is too low for records of machines, and finding it.
 //! Never: stores the secret; the replicated state has only its hash.
 
 use weft_catalog::acl::secret_hash;
@@ -13,11 +12,6 @@ use weft_proto::v1::{self, stamped::Command};
 use weft_server::Server;
 
 use super::service::{EnrolmentRefusal, write};
-
-/// Templated policy that allows to read all nodes, services and prepared queries.
-const DNS_TEMPLATE: &str = "builtin/dns";
-/// Templated policy that allows to register a gateway, and to read its routes and certificates.
-const GATEWAY_TEMPLATE: &str = "builtin/api-gateway";
 
 /// Creates the token for a machine whose join token has just been redeemed, and returns its secret. Its accessor id is
 /// the id of the join token: a machine that did not receive the reply repeats its request, and the new token then
@@ -94,11 +88,8 @@ pub(super) fn runs_services(state: &CatalogState, secret: &[u8]) -> bool {
 }
 
 fn join_token(state: &CatalogState, secret: &[u8]) -> Option<v1::JoinToken> {
-    let (hash, trace) = (enrolment::secret_hash(secret), ReadTrace::off());
-    let tokens = state.read(&trace).join_tokens().rows;
-    tokens
-        .iter()
-        .find(|token| token.secret_hash == hash)
+    state
+        .join_token(&enrolment::secret_hash(secret))
         .map(|token| v1::JoinToken::clone(token))
 }
 
@@ -108,35 +99,15 @@ fn agent_token(
     secret: &str,
     now: UnixMillis,
 ) -> v1::AclToken {
-    let template = |template: &str, name: &str| v1::AclTemplatedPolicy {
-        template_name: template.to_owned(),
-        variable_name: name.to_owned(),
-        datacenters: Vec::new(),
+    let allowed = v1::MachineServices {
+        services: used.services.clone(),
+        gateways: used.gateways.clone(),
     };
-    let gateways = used
-        .gateways
-        .iter()
-        .map(|name| template(GATEWAY_TEMPLATE, name));
-    let services = used.services.iter().map(|name| v1::AclServiceIdentity {
-        service_name: name.clone(),
-        datacenters: Vec::new(),
-    });
     v1::AclToken {
         accessor_id: used.id.clone(),
         secret_hash: secret_hash(secret).to_vec().into(),
-        description: format!("Agent token of {}, created by its join token", request.node),
-        node_identities: vec![v1::AclNodeIdentity {
-            node_name: request.node.clone(),
-            datacenter: request.datacenter.clone(),
-        }],
-        service_identities: services.collect(),
-        templated_policies: [template(DNS_TEMPLATE, "")]
-            .into_iter()
-            .chain(gateways)
-            .collect(),
-        local: true,
         created_millis: now.get(),
-        ..v1::AclToken::default()
+        ..weft_catalog::machine::agent_token(&request.node, &request.datacenter, &allowed)
     }
 }
 
@@ -181,6 +152,6 @@ mod tests {
             let mut all = weft_catalog::acl::identity::TEMPLATES.iter();
             all.any(|template| template.name == name && !template.needs_name)
         };
-        assert!(is_known(DNS_TEMPLATE));
+        assert!(is_known(templates[0]));
     }
 }

@@ -12,9 +12,10 @@ use serde_json::{Map, Value, json};
 use weft_config::{ConfigSources, MachineFacts, RuntimeConfig};
 use weft_identity::enrolment::JoinToken;
 use weft_identity::enrolment::secret_hash;
-use weft_identity::tls::TlsSettings;
+use weft_identity::tls::{RENEWAL_GRACE, TlsSettings};
 use weft_identity::{CertificateFields, SealingKey, Secret, TlsContext, files, pki};
 use weft_proto::clock::{Clock, SystemClock};
+use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, enrol_reply::Answer};
 use weft_server::ServerTransport;
 
@@ -84,26 +85,32 @@ pub fn enrolled(
         IdentityFiles::below(data_dir, &sealing_key(config)?),
         SystemClock::new(),
     );
-    let has_identity = is_enrolled && is_current(&files, &clock);
-    let Some(token) = token else {
-        return saved_settings(&files).map(Some);
-    };
-    let token = match JoinToken::parse(&token, clock.wall()) {
+    let has_identity = is_enrolled && is_valid_within(&files, &clock, RENEWAL_GRACE);
+    let token = match token.map(|text| JoinToken::parse(&text, clock.wall())) {
+        Some(Ok(token)) if !has_identity || replaces_identity(&files, &token) => token,
         // The token of the first start is usually still in the configuration.
-        Err(_) if has_identity => return saved_settings(&files).map(Some),
-        token => token?,
+        _ if has_identity => return saved_settings(&files).map(Some),
+        Some(token) => token?,
+        None if read_certificate_facts(&files.certificate).is_some() => bail!(
+            "{} expired more than 90 days ago; check this machine's clock, or start the agent with a new join token (`weft join-token create`)",
+            files.certificate.display()
+        ),
+        None => return saved_settings(&files).map(Some),
     };
-    if has_identity
-        && std::fs::read(&files.used_token)
-            .is_ok_and(|used| used == secret_hash(&token.ticket().secret))
-    {
-        return saved_settings(&files).map(Some);
-    }
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
         .context("cannot start a thread for the join request")?;
-    let rounds = if has_identity { 1 } else { ROUNDS };
+    let rounds = if has_identity && is_valid_within(&files, &clock, Duration::ZERO) {
+        1
+    } else {
+        ROUNDS
+    };
+    let mut ticket = token.ticket().clone();
+    if ticket.node.is_empty() {
+        ticket.node.clone_from(&config.node.name);
+    }
+    let token = JoinToken::new(ticket);
     let requested = check_name(request, machine, &token)
         .and_then(|()| runtime.block_on(request_from_servers(&files, &token, rounds, &clock)));
     match requested {
@@ -140,10 +147,17 @@ fn read_token(path: &Path) -> anyhow::Result<String> {
         .with_context(|| format!("join_token_file: cannot read {}", path.display()))
 }
 
-/// Whether the existing certificate is still valid.
-fn is_current(files: &IdentityFiles, clock: &dyn Clock) -> bool {
-    let now = i64::try_from(clock.wall().get() / 1_000).unwrap_or(i64::MAX);
-    read_certificate_facts(&files.certificate).is_some_and(|facts| facts.not_after > now)
+/// Whether the existing certificate is valid, or has expired at most `grace` ago.
+fn is_valid_within(files: &IdentityFiles, clock: &dyn Clock, grace: Duration) -> bool {
+    let then = UnixMillis(clock.wall().get().saturating_sub(grace.as_secs() * 1_000));
+    read_certificate_facts(&files.certificate).is_some_and(|facts| !facts.is_expired(then))
+}
+
+/// A token for a group is only for new machines: its successor may be copied to all of them.
+fn replaces_identity(files: &IdentityFiles, token: &JoinToken) -> bool {
+    let ticket = token.ticket();
+    ticket.node_prefix.is_empty()
+        && !std::fs::read(&files.used_token).is_ok_and(|used| used == secret_hash(&ticket.secret))
 }
 
 /// Reads the first certificate in a file.
@@ -207,6 +221,7 @@ async fn request_from_servers(
         datacenter: ticket.datacenter.clone(),
         secret: ticket.secret.clone(),
         public_key: public_key.into(),
+        uses_grants: true,
         build: env!("CARGO_PKG_VERSION").to_owned(),
         ..v1::EnrolRequest::default()
     };
@@ -221,6 +236,13 @@ async fn request_from_servers(
                 Ok(Answer::Enrolled(enrolled)) => return write_identity(files, ticket, &enrolled),
                 Ok(Answer::Refused(refused)) if refused.reason == "join.later" => {
                     last = format!("{server}: {}", refused.message);
+                }
+                // The machine that had this name may have stopped a moment ago.
+                Ok(Answer::Refused(refused))
+                    if refused.reason == "join_token.name_taken" && round + 1 < rounds =>
+                {
+                    last = refused.message;
+                    break;
                 }
                 Ok(Answer::Refused(refused)) => {
                     bail!("{server}: {} ({})", refused.message, refused.reason)
@@ -293,8 +315,13 @@ fn write_identity(
         let _ = std::fs::remove_file(data_dir.join("serf").join("local.keyring"));
     }
     weft_config::stderr::note!(
-        "node {} has its certificate; the join token is used up and can be deleted",
-        ticket.node
+        "node {} has its certificate; the join token {}can be deleted",
+        ticket.node,
+        if ticket.node_prefix.is_empty() {
+            "is used up and "
+        } else {
+            ""
+        }
     );
     Ok(())
 }

@@ -1,13 +1,14 @@
 //! Enrolment: certificates, and ACL tokens, for agents with a join token.
 //!
 //! Owns: the protocol (`wire`), the server's side (`service`, `agent_token`), the agent's first request
-//! (`first_certificate`) and its renewals (`renewal`), and the files of an agent's identity.
+//! (`first_certificate`) and its renewals (`renewal`, `machine_token`), and the files of an agent's identity.
 //! Never: validates a token; the replicated state does.
 
 mod agent_token;
 pub(crate) mod ca_tag;
 mod cluster_ca;
 mod first_certificate;
+mod machine_token;
 mod renewal;
 pub(crate) mod server_certificate;
 mod service;
@@ -19,6 +20,7 @@ use weft_identity::{SealingKey, SecretFile};
 
 pub(crate) use first_certificate::check_token;
 pub use first_certificate::{enrolled, gets_keys};
+pub use machine_token::LocalRegistration;
 pub(crate) use renewal::CertificateRenewal;
 pub(crate) use service::EnrolmentService;
 
@@ -43,7 +45,7 @@ impl IdentityFiles {
         let directory = data_dir.join("identity");
         Self {
             ca: directory.join("ca.pem"),
-            certificate: directory.join("agent.pem"),
+            certificate: data_dir.join(crate::tls::ENROLLED_CERTIFICATE),
             key: SecretFile::new(directory.join("agent-key.pem"), sealing),
             settings: SecretFile::new(directory.join("enrolled.json"), sealing),
             next_key: SecretFile::new(directory.join("agent-key.next.pem"), sealing),

@@ -1,4 +1,5 @@
-//! Renews the certificate of an enrolled agent in time, and when the cluster's CA changes.
+//! Renews the certificate of an enrolled agent in time, when the cluster's CA changes, and when the machine returns
+//! after the servers have cleaned up its ACL token.
 //!
 //! Owns: the time of renewal, and keeping the old certificate until the new one is on disk.
 //! Never: creates a new key: an attacker with the old key could renew anyway.
@@ -22,6 +23,7 @@ use weft_proto::v1::{self, enrol_reply::Answer};
 
 use super::super::tls::ConfiguredTls;
 use super::first_certificate::request_certificate;
+use super::machine_token::{LocalRegistration, MachineToken};
 use super::{IdentityFiles, ca_tag};
 use crate::role::server_discovery;
 
@@ -30,12 +32,16 @@ const RETRY_PAUSE_MIN: Duration = Duration::from_secs(1);
 /// Maximum pause between two attempts.
 const RETRY_PAUSE_MAX: Duration = Duration::from_mins(15);
 
+/// Longer lifetimes count as this one, so that the grant in the certificate is renewed within 30 days.
+const LIFETIME_SECONDS_MAX: i64 = 60 * 86_400;
+
 /// After a change of the CA, the renewals of all agents are spread over this time for each member.
 const SPREAD_MILLIS_PER_MEMBER: u64 = 10;
 
 /// Renews the certificate of an enrolled agent while it runs.
 pub(crate) struct CertificateRenewal {
     files: IdentityFiles,
+    token: MachineToken,
     context: Arc<TlsContext>,
     tls: ConfiguredTls,
     access: AccessControl,
@@ -63,6 +69,7 @@ impl CertificateRenewal {
             return None;
         }
         Some(Self {
+            token: MachineToken::read(&files),
             files,
             context: tls.rpc_context()?,
             tls: tls.clone(),
@@ -85,12 +92,35 @@ impl CertificateRenewal {
     }
 
     /// Runs until `stop` is cancelled.
-    pub(crate) async fn run(self, stop: CancellationToken) {
+    pub(crate) async fn run(self, local: LocalRegistration, stop: CancellationToken) {
+        tokio::join!(
+            self.keep_renewed(&stop),
+            stop.run_until_cancelled(self.token.follow(&self.access, local))
+        );
+    }
+
+    /// Waits until the machine's ACL token is gone, and the grant in its certificate may bring it back.
+    async fn until_token_is_missing(&self) {
+        loop {
+            self.token.missing.notified().await;
+            if self
+                .context
+                .own_certificate()
+                .is_some_and(|own| !own.grant.is_empty())
+            {
+                return;
+            }
+        }
+    }
+
+    async fn keep_renewed(&self, stop: &CancellationToken) {
         let (mut failures, mut followed) = (0, BTreeSet::new());
-        while let Some(tags) = stop
-            .run_until_cancelled(self.until_due(&mut followed))
-            .await
-        {
+        loop {
+            let tags = tokio::select! {
+                () = stop.cancelled() => return,
+                tags = self.until_due(&mut followed) => tags,
+                () = self.until_token_is_missing() => self.server_tags(),
+            };
             match self.renew().await {
                 Ok(()) => {
                     (failures, followed) = (0, tags);
@@ -133,7 +163,7 @@ impl CertificateRenewal {
         let now = i64::try_from(self.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
         let backdated = i64::try_from(pki::BACKDATED.as_secs()).unwrap_or_default();
         let from = from.saturating_add(backdated);
-        let lifetime = to.saturating_sub(from).max(0);
+        let lifetime = to.saturating_sub(from).clamp(0, LIFETIME_SECONDS_MAX);
         let spread = i64::try_from(self.seed % 1_000).unwrap_or_default();
         let at = from + lifetime / 3 + lifetime / 6 * spread / 1_000;
         u64::try_from(at.saturating_sub(now)).map_or(Duration::ZERO, Duration::from_secs)
@@ -199,6 +229,8 @@ impl CertificateRenewal {
             datacenter: self.datacenter.clone(),
             public_key: public_key.into(),
             agent_token: self.access.token(TokenSlot::Agent).to_string(),
+            machine_token: self.token.secret.reveal().clone(),
+            uses_grants: true,
             build: env!("CARGO_PKG_VERSION").to_owned(),
             ..v1::EnrolRequest::default()
         };
@@ -216,7 +248,7 @@ impl CertificateRenewal {
             }
         }
         bail!(
-            "{why}; if the certificate has expired or the CA was replaced meanwhile, this machine needs a new token (`weft join-token create`)"
+            "{why}; if the certificate expired more than 90 days ago, or the CA or the gossip key was replaced meanwhile, this machine needs a new token (`weft join-token create`)"
         )
     }
 

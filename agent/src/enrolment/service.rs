@@ -18,6 +18,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
+use weft_catalog::machine::MACHINES_MIN_VERSION;
 use weft_cluster::{JoinTicket, OperatorError};
 use weft_config::RuntimeConfig;
 use weft_gossip::{Gossip, GossipMember, GossipMemberStatus};
@@ -25,6 +26,7 @@ use weft_identity::cluster_ca::{certificates, issuer_among};
 use weft_identity::enrolment::{self, AgentCertificateSigner, IssuedAgentCertificate, JoinToken};
 use weft_identity::{CertificateFields, TlsContext, pki};
 use weft_proto::clock::Clock;
+use weft_proto::ids::new_uuid;
 use weft_proto::v1::join_token_command::Op;
 use weft_proto::v1::{self, enrol_reply::Answer, outcome, stamped::Command};
 use weft_raft::RaftStream;
@@ -64,7 +66,7 @@ pub(crate) struct EnrolmentService {
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 struct AnswerLabel {
-    /// `issued`, `renewed`, or the reason id of the refusal.
+    /// `issued`, `renewed`, `returned` (in addition to `renewed`), or the reason id of the refusal.
     result: String,
 }
 
@@ -132,11 +134,7 @@ impl EnrolmentService {
     }
 
     /// Creates a join token. See [`weft_cluster::ClusterOperator::join_ticket`].
-    pub(crate) fn ticket(
-        &self,
-        node: &str,
-        expires_millis: u64,
-    ) -> Result<JoinTicket, OperatorError> {
+    pub(crate) fn ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
         let invalid = |why: String| OperatorError::Invalid(why);
         let (Some(context), Some(signer)) = (&self.context, self.signer()) else {
             return Err(invalid(
@@ -144,9 +142,13 @@ impl EnrolmentService {
             ));
         };
         signer.map_err(|cause| OperatorError::Failed(cause.to_string()))?;
-        enrolment::agent_certificate_name(node, self.datacenter_and_domain()).map_err(|_| {
+        let (node, example, what) = match wanted.node_prefix.as_str() {
+            "" => (wanted.node.as_str(), wanted.node.clone(), "be"),
+            prefix => (prefix, format!("{prefix}1"), "begin"),
+        };
+        enrolment::agent_certificate_name(&example, self.datacenter_and_domain()).map_err(|_| {
             invalid(format!(
-                "{node:?} cannot be the name of a node with a certificate: letters, digits, - and _ in parts of at most 63, with dots between"
+                "{node:?} cannot {what} the name of a node with a certificate: letters, digits, - and _ in parts of at most 63, with dots between"
             ))
         })?;
         let roots = context.roots();
@@ -160,7 +162,18 @@ impl EnrolmentService {
                     .into(),
             ));
         }
-        let servers = self.server_addresses(|_, port| port);
+        if wanted.servers.len() > ADDRESSES_MAX
+            || !wanted.servers.iter().all(|server| is_host_and_port(server))
+        {
+            return Err(invalid(format!(
+                "Servers must be at most {ADDRESSES_MAX} addresses of the form HOST:PORT, such as weft.example.com:8300"
+            )));
+        }
+        let servers = if wanted.servers.is_empty() {
+            self.server_addresses(|_, port| port)
+        } else {
+            wanted.servers
+        };
         if servers.is_empty() {
             return Err(OperatorError::Failed(
                 "gossip has no live server yet; retry in a moment".into(),
@@ -171,12 +184,11 @@ impl EnrolmentService {
         })?;
         let ticket = v1::JoinTicket {
             secret: secret.clone(),
-            node: node.to_owned(),
             datacenter: self.datacenter.clone(),
             domain: self.domain.clone(),
             servers,
             ca_der,
-            expires_millis,
+            ..wanted
         };
         Ok(JoinTicket {
             text: JoinToken::new(ticket).text(),
@@ -231,7 +243,7 @@ impl EnrolmentService {
             ));
         };
         let (mut stream, facts) = context
-            .accept_without_certificate(stream, &from.to_string(), self.limit)
+            .accept_for_enrolment(stream, &from.to_string(), self.limit)
             .await
             .map_err(io::Error::other)?;
         let request: v1::EnrolRequest = wire::receive(&mut stream).await?;
@@ -292,21 +304,17 @@ impl EnrolmentService {
         let mut acl_token = String::new();
         if request.secret.is_empty() {
             let key_hash = enrolment::secret_hash(&request.public_key);
-            let own = facts
-                .is_some_and(|facts| facts.dns_names.contains(&name) && facts.key_hash == key_hash);
-            if !own {
+            let Some(own) =
+                facts.filter(|facts| facts.dns_names.contains(&name) && facts.key_hash == key_hash)
+            else {
                 return Err(EnrolmentRefusal::new(
                     "join.no_certificate",
                     format!("renewal requires the current certificate of {name}"),
                 ));
-            }
-            self.check_membership(&request, &key_hash).await?;
+            };
+            self.check_membership(&request, own).await?;
         } else {
-            self.redeem(&request).await?;
-            if self.acl_enabled {
-                let now = self.clock.wall();
-                acl_token = agent_token::create(&self.server, &request, now).await?;
-            }
+            acl_token = self.redeem(&request).await?;
         }
         // This server may be a moment behind the others, and the agent would go back to an earlier CA. Without a leader,
         // the files decide.
@@ -314,14 +322,24 @@ impl EnrolmentService {
         self.enrolled(&request, acl_token)
     }
 
-    /// Refuses the renewal of a machine that was revoked, or whose ACL token was deleted.
+    /// Refuses the renewal of a machine that was revoked or replaced, or whose ACL token was deleted.
     async fn check_membership(
         &self,
         request: &v1::EnrolRequest,
-        key_hash: &[u8],
+        certificate: &CertificateFields,
     ) -> Result<(), EnrolmentRefusal> {
         // Without a leader, this server's state decides: certificates must not expire because of an outage.
-        let _ = tokio::time::timeout(self.limit / 2, self.server.barrier()).await;
+        let barrier = tokio::time::timeout(self.limit / 2, self.server.barrier()).await;
+        let key_hash = &certificate.key_hash;
+        if matches!(barrier, Ok(Ok(_)))
+            && self.server.state().cluster_version() >= MACHINES_MIN_VERSION
+            && let Err(refused) = self.renew_grant(request, certificate).await
+            // The write may still take effect, and the servers would rely on a grant that the certificate lacks.
+            && self.server.state().machine_grant(&request.node, key_hash).is_none()
+            && request.uses_grants
+        {
+            return Err(refused);
+        }
         let (state, node) = (self.server.state(), &request.node);
         if state.is_revoked(node, Some(key_hash)) {
             return Err(EnrolmentRefusal::new(
@@ -329,8 +347,16 @@ impl EnrolmentService {
                 format!("the machine {node:?} was revoked"),
             ));
         }
+        if state.is_replaced(node, key_hash) {
+            return Err(EnrolmentRefusal::new(
+                "join.revoked",
+                format!("another machine has taken over the name {node:?}"),
+            ));
+        }
         let has_token = self.server.may_write_node(&request.agent_token, node)
             || (request.agent_token.is_empty()
+                && certificate.grant.is_empty()
+                && !certificate.is_expired(self.clock.wall())
                 && agent_token::exists_for(&state, node, &self.datacenter));
         if has_token {
             return Ok(());
@@ -349,6 +375,7 @@ impl EnrolmentService {
         let key = &request.public_key;
         let is_own = |facts: &&CertificateFields| {
             facts.is_server(&self.datacenter, &self.domain)
+                && !facts.is_expired(self.clock.wall())
                 && facts.key_hash == enrolment::secret_hash(key)
         };
         let Some(old) = facts
@@ -382,7 +409,11 @@ impl EnrolmentService {
             ));
         };
         let signer = signer.map_err(|cause| failed(cause.to_string()))?;
-        let signed = signer.sign(
+        let grant = self
+            .server
+            .state()
+            .machine_grant(&request.node, &enrolment::secret_hash(&request.public_key));
+        let signed = signer.with_grant(grant.as_ref()).sign(
             &request.node,
             self.datacenter_and_domain(),
             &request.public_key,
@@ -422,16 +453,119 @@ impl EnrolmentService {
         Some(AgentCertificateSigner::load((certificate, key), now).map_err(Into::into))
     }
 
-    async fn redeem(&self, request: &v1::EnrolRequest) -> Result<(), EnrolmentRefusal> {
-        let redeem = v1::JoinTokenRedeem {
+    /// Uses the join token. Returns the secret of the machine's ACL token; empty: it gets none.
+    async fn redeem(&self, request: &v1::EnrolRequest) -> Result<String, EnrolmentRefusal> {
+        // The token, and the cluster version that it needs, may be only a moment old.
+        let _ = tokio::time::timeout(self.limit / 4, self.server.barrier()).await;
+        let state = self.server.state();
+        let mut redeem = v1::JoinTokenRedeem {
             secret_hash: enrolment::secret_hash(&request.secret),
             node: request.node.clone(),
             used_by: enrolment::secret_hash(&request.public_key),
+            ..v1::JoinTokenRedeem::default()
         };
-        let command = Command::JoinToken(v1::JoinTokenCommand {
-            op: Some(Op::Redeem(redeem)),
-        });
-        write(&self.server, command).await
+        if state
+            .join_token(&redeem.secret_hash)
+            .is_some_and(|token| token.group.is_some())
+        {
+            self.check_name_is_free(&request.node)?;
+        }
+        let secret = if self.acl_enabled {
+            new_uuid()
+        } else {
+            String::new()
+        };
+        let has_records = state.cluster_version() >= MACHINES_MIN_VERSION;
+        if has_records {
+            redeem.credentials = Some(self.credentials(request, &secret));
+            redeem.accessor_id = new_uuid();
+        }
+        let op = Some(Op::Redeem(redeem));
+        write(
+            &self.server,
+            Command::JoinToken(v1::JoinTokenCommand { op }),
+        )
+        .await?;
+        if self.acl_enabled && !has_records {
+            return agent_token::create(&self.server, request, self.clock.wall()).await;
+        }
+        Ok(secret)
+    }
+
+    /// The replicated state checks this too, but the catalog is a moment behind gossip and Raft.
+    fn check_name_is_free(&self, node: &str) -> Result<(), EnrolmentRefusal> {
+        let members = self
+            .gossip()
+            .map(|gossip| gossip.members())
+            .unwrap_or_default();
+        let holder = if self
+            .server
+            .status()
+            .members
+            .iter()
+            .any(|member| member.peer.name.eq_ignore_ascii_case(node))
+        {
+            "a server"
+        } else if members
+            .iter()
+            .any(|member| member.status.is_active() && member.name.eq_ignore_ascii_case(node))
+        {
+            "a running machine"
+        } else {
+            return Ok(());
+        };
+        let text = format!(
+            "the name {node:?} belongs to {holder}: set another node_name, or retry when that is gone"
+        );
+        Err(EnrolmentRefusal::new("join_token.name_taken", text))
+    }
+
+    fn credentials(&self, request: &v1::EnrolRequest, secret: &str) -> v1::MachineCredentials {
+        let hash = (self.acl_enabled && !secret.is_empty())
+            .then(|| weft_catalog::acl::secret_hash(secret).to_vec());
+        v1::MachineCredentials {
+            datacenter: self.datacenter.clone(),
+            token_hash: hash.unwrap_or_default().into(),
+            uses_grants: request.uses_grants,
+        }
+    }
+
+    /// Renews the machine's grant, and restores its ACL token if that was cleaned up.
+    async fn renew_grant(
+        &self,
+        request: &v1::EnrolRequest,
+        certificate: &CertificateFields,
+    ) -> Result<(), EnrolmentRefusal> {
+        let has_token = || {
+            self.server
+                .may_write_node(&request.machine_token, &request.node)
+        };
+        let had_token = has_token();
+        let secret = if request.uses_grants {
+            &request.machine_token
+        } else {
+            &request.agent_token
+        };
+        let op = Some(v1::machine_command::Op::Renew(v1::MachineRenew {
+            node: request.node.clone(),
+            key_hash: certificate.key_hash.clone().into(),
+            credentials: Some(self.credentials(request, secret)),
+            grant: prost::Message::decode(&certificate.grant[..]).ok(),
+        }));
+        let written = write(&self.server, Command::Machine(v1::MachineCommand { op })).await;
+        if !had_token && has_token() {
+            self.count("returned");
+            tracing::info!(node.name = %request.node, "restored the ACL token of a machine that has returned");
+        }
+        match written {
+            // The machine may have a token from an operator instead; the caller checks that.
+            Err(refused)
+                if ["join.agent_token", "join.revoked"].contains(&refused.reason.as_str()) =>
+            {
+                Ok(())
+            }
+            written => written,
+        }
     }
 
     fn enrolled(
@@ -465,6 +599,19 @@ impl EnrolmentService {
         };
         self.answers.get_or_create(&label).inc();
     }
+}
+
+fn is_host_and_port(address: &str) -> bool {
+    let is_host = |host: &str| {
+        (1..=253).contains(&host.len())
+            && host
+                .bytes()
+                .all(|byte| byte.is_ascii_alphanumeric() || b".-_".contains(&byte))
+    };
+    address.parse::<SocketAddr>().is_ok()
+        || address.split_once(':').is_some_and(|(host, port)| {
+            is_host(host) && port.parse::<std::num::NonZeroU16>().is_ok()
+        })
 }
 
 /// Writes a command of a request. After a failure, the agent may repeat the request with the same token.

@@ -439,7 +439,7 @@ impl ClusterOperator for ClientBackend {
         Err(not_a_server())
     }
 
-    fn join_ticket(&self, _node: &str, _expires_millis: u64) -> Result<JoinTicket, OperatorError> {
+    fn join_ticket(&self, _wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
         Err(not_a_server())
     }
 

@@ -114,6 +114,7 @@ pub(crate) fn version(
     }
     change.state.scalars.cluster_version = command.version;
     change.assign_gateway_addresses();
+    super::machine::adopt_tokens(change);
     Ok(unit())
 }
 

@@ -1,25 +1,28 @@
 //! Join tokens: creating, redeeming and revoking.
 //!
-//! Owns: that a token can be used for one node, with one public key, for a limited time.
+//! Owns: that a token can be used for one node with one public key, or by a limited number of a group, for a limited time.
 //! Never: sees a secret: only hashes are compared. They are hashes of 32 random bytes, so a comparison that takes
 //! varying time reveals nothing useful.
-
-use std::sync::Arc;
 
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, join_token_command::Op};
 
+use super::machine;
 use crate::keys;
+use crate::machine::MACHINES_MIN_VERSION;
 use crate::refusal::{CatalogCommandResult, conflict, invalid, not_found, unit};
 use crate::rows::StateChange;
+use crate::state::JoinTokenTable;
 use crate::topics::TableTopic;
 
-/// Maximum number of join tokens stored.
-pub const JOIN_TOKENS_MAX: usize = 4096;
-/// Longest lifetime of a join token: a week.
+/// Maximum number of join tokens stored. Used and expired ones make room for new ones.
+pub const JOIN_TOKENS_MAX: usize = 65_536;
+/// The limit below [`MACHINES_MIN_VERSION`], towards which used and expired tokens count.
+const VERSION_5_TOKENS_MAX: usize = 4096;
+/// Longest lifetime of a join token for a group: a year.
+pub const GROUP_TOKEN_TTL_MILLIS_MAX: u64 = 365 * 24 * 3_600_000;
+/// Longest lifetime of a join token for one node: a week.
 pub const JOIN_TOKEN_TTL_MILLIS_MAX: u64 = 7 * 24 * 3_600_000;
-/// How long a token remains in the state after it expired, so that operators still see it: one day.
-const EXPIRED_TOKEN_RETENTION_MILLIS: u64 = 24 * 3_600_000;
 /// Length of a SHA-256 hash.
 const HASH_BYTES: usize = 32;
 
@@ -44,25 +47,30 @@ fn create_token(
     now: UnixMillis,
     create: &v1::JoinTokenCreate,
 ) -> CatalogCommandResult {
-    if create.id.is_empty() || create.node.is_empty() || create.secret_hash.len() != HASH_BYTES {
+    let (has_nodes, ttl_millis_max) = match &create.group {
+        Some(group) => (
+            create.node.is_empty() && !group.node_prefix.is_empty() && group.uses_max > 0,
+            GROUP_TOKEN_TTL_MILLIS_MAX,
+        ),
+        None => (!create.node.is_empty(), JOIN_TOKEN_TTL_MILLIS_MAX),
+    };
+    if create.id.is_empty() || !has_nodes || create.secret_hash.len() != HASH_BYTES {
         return Err(invalid(
             "join_token.incomplete",
             "A join token needs an id, a node name and the hash of its secret",
         ));
     }
-    if !(1..=JOIN_TOKEN_TTL_MILLIS_MAX).contains(&create.ttl_millis) {
+    if !(1..=ttl_millis_max).contains(&create.ttl_millis) {
         return Err(invalid(
             "join_token.ttl",
-            "A join token lives between 1 ms and 7 days",
+            "A join token lives between 1 ms and 7 days, or 365 days for a group",
         ));
     }
-    remove_expired_tokens(change, now);
-    if change.state.join_tokens.len() >= JOIN_TOKENS_MAX {
+    let limit = make_room(change, now);
+    if change.state.join_tokens.len() >= limit {
         return Err(conflict(
             "join_token.too_many",
-            format!(
-                "{JOIN_TOKENS_MAX} join tokens exist; revoke some, or wait until they have expired"
-            ),
+            format!("{limit} join tokens exist; revoke some, or wait until they have expired"),
         ));
     }
     let key = keys::name(&create.id);
@@ -78,13 +86,14 @@ fn create_token(
         node: create.node.clone(),
         services: create.services.clone(),
         gateways: create.gateways.clone(),
+        group: create.group.clone(),
         created_millis: now.get(),
         expires_millis: now.get().saturating_add(create.ttl_millis),
         create_index: change.index,
         modify_index: change.index,
         ..v1::JoinToken::default()
     };
-    change.state.join_tokens.insert(key, Arc::new(token));
+    change.state.join_tokens.insert(token);
     change.bump_table(TableTopic::Operator);
     Ok(unit())
 }
@@ -94,18 +103,13 @@ fn redeem_token(
     now: UnixMillis,
     redeem: &v1::JoinTokenRedeem,
 ) -> CatalogCommandResult {
-    let tokens = change.state.join_tokens.iter();
-    let known = tokens
-        .filter(|(_, token)| token.secret_hash == redeem.secret_hash)
-        .map(|(key, token)| (key.clone(), token.clone()))
-        .next();
-    let Some((key, token)) = known else {
+    let Some(token) = change.state.join_token(&redeem.secret_hash).cloned() else {
         return Err(not_found(
             "join_token.unknown",
             "this join token is not known here: it was revoked, ran out more than a day ago, or is another cluster's; make a new one with `weft join-token create`",
         ));
     };
-    if !token.node.eq_ignore_ascii_case(&redeem.node) {
+    if token.group.is_none() && !token.node.eq_ignore_ascii_case(&redeem.node) {
         return Err(conflict(
             "join_token.node",
             format!(
@@ -120,35 +124,125 @@ fn redeem_token(
             "this join token has expired; make a new one with `weft join-token create`",
         ));
     }
-    if token.used_millis != 0 {
-        return if token.used_by == redeem.used_by {
-            Ok(unit())
-        } else {
-            Err(conflict(
-                "join_token.used",
-                "this join token was used already, with another key: make a new one with `weft join-token create`, and find out who used this one",
-            ))
-        };
-    }
-    let used = v1::JoinToken {
-        used_millis: now.get().max(1),
-        used_by: redeem.used_by.clone(),
-        modify_index: change.index,
-        ..v1::JoinToken::clone(&token)
+    let used = match &token.group {
+        Some(group) => use_for_group(change, now, &token, group, redeem)?,
+        None => use_for_node(change, now, &token, redeem)?,
     };
-    change.state.join_tokens.insert(key, Arc::new(used));
-    super::revoke::admit_successor(change, redeem);
-    change.bump_table(TableTopic::Operator);
+    if let Some(credentials) = &redeem.credentials {
+        machine::admit(change, now, &token, redeem, credentials)?;
+    }
+    if let Some(mut used) = used {
+        used.modify_index = change.index;
+        change.state.join_tokens.insert(used);
+        super::revoke::admit_successor(change, redeem);
+        change.bump_table(TableTopic::Operator);
+    }
     Ok(unit())
 }
 
-fn revoke_token(change: &mut StateChange<'_>, id: &str) -> CatalogCommandResult {
+/// The token after this use; `None`: the machine repeats its request.
+fn use_for_node(
+    change: &StateChange<'_>,
+    now: UnixMillis,
+    token: &v1::JoinToken,
+    redeem: &v1::JoinTokenRedeem,
+) -> Result<Option<v1::JoinToken>, v1::Refusal> {
+    if token.used_millis == 0 {
+        return Ok(Some(v1::JoinToken {
+            used_millis: now.get().max(1),
+            used_by: redeem.used_by.clone(),
+            ..token.clone()
+        }));
+    }
+    if token.used_by != redeem.used_by {
+        return Err(conflict(
+            "join_token.used",
+            "this join token was used already, with another key: make a new one with `weft join-token create`, and find out who used this one",
+        ));
+    }
     if change
         .state
-        .join_tokens
-        .remove(keys::fold(id).as_ref())
-        .is_none()
+        .machine(&redeem.node)
+        .is_some_and(|record| record.withdrawn_millis > token.used_millis)
     {
+        return Err(conflict(
+            "join_token.used",
+            "this join token was used already, and the machine's permissions have changed since: make a new one with `weft join-token create`",
+        ));
+    }
+    Ok(None)
+}
+
+/// The token after this use; `None`: the machine repeats its request.
+fn use_for_group(
+    change: &StateChange<'_>,
+    now: UnixMillis,
+    token: &v1::JoinToken,
+    group: &v1::JoinGroup,
+    redeem: &v1::JoinTokenRedeem,
+) -> Result<Option<v1::JoinToken>, v1::Refusal> {
+    let (node, prefix) = (&redeem.node, &group.node_prefix);
+    if redeem.credentials.is_none() {
+        return Err(conflict(
+            "join.later",
+            "this server has not seen the end of the upgrade yet",
+        ));
+    }
+    if !keys::fold(node).starts_with(&*keys::fold(prefix)) {
+        let text = format!(
+            "this join token is for nodes whose names begin with {prefix:?}, not for {node:?}: set node_name"
+        );
+        return Err(conflict("join_token.node", text));
+    }
+    if change.state.revoked_nodes.contains_key(&*keys::fold(node)) {
+        let text = format!(
+            "the machine {node:?} was revoked, and a join token for a group cannot admit that name: use `weft join-token create -node={node}`"
+        );
+        return Err(conflict("join.revoked", text));
+    }
+    // The public key of a member is no secret, so only a machine that has not started yet can repeat its request.
+    let joining = change
+        .state
+        .machine(node)
+        .filter(|record| record.joining_since_millis != 0);
+    let identity = joining.and_then(|record| {
+        record
+            .identities
+            .last()
+            .filter(|last| last.granted_millis > record.withdrawn_millis)
+    });
+    if identity
+        .is_some_and(|last| last.key_hash == redeem.used_by && last.join_token_id == token.id)
+    {
+        return Ok(None);
+    }
+    if token.uses >= group.uses_max {
+        let text = format!(
+            "all {} uses of this join token are spent; make a new one with `weft join-token create`",
+            group.uses_max
+        );
+        return Err(conflict("join_token.used", text));
+    }
+    if let Some(holder) = machine::name_holder(change.state, now, node) {
+        let text = format!(
+            "the name {node:?} belongs to {holder}: set another node_name, or retry when that is gone"
+        );
+        return Err(conflict("join_token.name_taken", text));
+    }
+    let uses = token.uses + 1;
+    Ok(Some(v1::JoinToken {
+        uses,
+        used_millis: if uses == group.uses_max {
+            now.get().max(1)
+        } else {
+            0
+        },
+        ..token.clone()
+    }))
+}
+
+fn revoke_token(change: &mut StateChange<'_>, id: &str) -> CatalogCommandResult {
+    if change.state.join_tokens.remove(id).is_none() {
         return Err(not_found(
             "join_token.unknown",
             format!("there is no join token {id:?}"),
@@ -158,6 +252,20 @@ fn revoke_token(change: &mut StateChange<'_>, id: &str) -> CatalogCommandResult 
     Ok(unit())
 }
 
+/// Removes tokens that are of no use any more. Returns the limit that applies.
+fn make_room(change: &mut StateChange<'_>, now: UnixMillis) -> usize {
+    if change.state.cluster_version() < MACHINES_MIN_VERSION {
+        remove_expired_tokens(change, now);
+        return VERSION_5_TOKENS_MAX;
+    }
+    let tokens = &mut change.state.join_tokens;
+    let oldest = tokens.ended(now, 0).next();
+    if let Some(id) = oldest.filter(|_| tokens.len() >= JOIN_TOKENS_MAX) {
+        tokens.remove(&id);
+    }
+    JOIN_TOKENS_MAX
+}
+
 /// Removes tokens that expired more than a day ago.
 fn remove_expired_tokens(change: &mut StateChange<'_>, now: UnixMillis) {
     let tokens = change.state.join_tokens.iter();
@@ -165,12 +273,12 @@ fn remove_expired_tokens(change: &mut StateChange<'_>, now: UnixMillis) {
         .filter(|(_, token)| {
             token
                 .expires_millis
-                .saturating_add(EXPIRED_TOKEN_RETENTION_MILLIS)
+                .saturating_add(JoinTokenTable::RETENTION_MILLIS)
                 <= now.get()
         })
         .map(|(key, _)| key.clone())
         .collect();
     for key in old {
-        change.state.join_tokens.remove(&*key);
+        change.state.join_tokens.remove(&key);
     }
 }

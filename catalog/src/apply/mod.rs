@@ -13,6 +13,7 @@ pub(crate) mod deregister;
 pub(crate) mod intention;
 pub(crate) mod join_token;
 pub(crate) mod kv;
+pub(crate) mod machine;
 pub(crate) mod mesh_ca;
 pub(crate) mod migration;
 pub(crate) mod namespace;
@@ -282,7 +283,9 @@ impl Catalog {
             is_rebuild: false,
         };
         match command {
-            Command::Register(command) => register::register(&mut change, command),
+            Command::Register(command) => register::register(&mut change, command)
+                .inspect(|_| machine::note_registration(&mut change, command)),
+            Command::Machine(command) => machine::command(&mut change, now, command),
             Command::Deregister(command) => deregister::deregister(&mut change, now, command),
             Command::Kv(command) => kv::command(&mut change, now, command),
             Command::SessionCreate(command) => session::create(&mut change, now, command),

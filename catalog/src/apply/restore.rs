@@ -170,6 +170,8 @@ pub(crate) fn commit(
     let required = if restored.cluster_ca.is_some()
         || restored.migration.is_some()
         || has_peer_query
+        || !restored.machines.is_empty()
+        || restored.grant_issuer.is_some()
         || uses_namespaces
         || !restored.former_virtual_numbers.is_empty()
     {
@@ -256,6 +258,7 @@ fn install(
     for (name, row) in ours.revoked_nodes.iter() {
         restored.revoked_nodes.insert(name.clone(), row.clone());
     }
+    super::machine::keep_in_restore(ours, &mut restored);
     // A snapshot from before access control was enabled must not remove the protection of this cluster.
     if restored.acl_index() == 0 {
         restored.acl = ours.acl.clone();
@@ -283,6 +286,7 @@ fn install(
     change.touched.touch_everything();
     // An older cluster may have written the snapshot.
     change.assign_gateway_addresses();
+    super::machine::adopt_tokens(change);
     let rearmed = session::restart_ttls(change, now, term);
     debug_assert!(rearmed.is_ok(), "re-arming is never refused");
 }

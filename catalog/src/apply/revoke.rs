@@ -58,8 +58,9 @@ pub(crate) fn command(
         .iter()
         .filter(|(_, token)| token.node.eq_ignore_ascii_case(node));
     for id in tokens.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-        change.state.join_tokens.remove(&*id);
+        change.state.join_tokens.remove(&id);
     }
+    super::machine::note_revocation(change, node);
     let row = v1::RevokedNode {
         node: node.clone(),
         revoked_millis: now.get(),

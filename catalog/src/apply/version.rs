@@ -9,6 +9,7 @@ use weft_proto::v1::stamped::Command;
 
 use crate::config_entry::Kind;
 use crate::config_entry::namespaces::STORED_NAMESPACE;
+use crate::machine::MACHINES_MIN_VERSION;
 use crate::refusal::conflict;
 
 /// Highest cluster version that this build supports.
@@ -18,7 +19,8 @@ use crate::refusal::conflict;
 /// certificates of public authorities, sealed private keys in config entries, virtual addresses for services behind
 /// terminating gateways, and peered clusters. Version 5 adds revoked machines, the recovery key, changes of single
 /// intentions, and Vault as the CA. Version 6 adds the cluster's CA, prepared queries for a peer,
-/// allowed client networks, migrations from Consul, namespaces, and virtual addresses that services get back.
+/// allowed client networks, migrations from Consul, namespaces, virtual addresses that services get back,
+/// join tokens for groups, and records of machines.
 /// To add a command: raise this number, and set the command's version in [`required_cluster_version`].
 ///
 /// The same applies to a new field of a command or of a record in it. An older server would drop the field when it
@@ -107,6 +109,14 @@ fn names_recovery_key(command: &v1::MeshCaCommand) -> bool {
         .is_some_and(|wanted| !wanted.recovery_key.is_empty())
 }
 
+fn needs_machine_records(command: &v1::JoinTokenCommand) -> bool {
+    match &command.op {
+        Some(v1::join_token_command::Op::Create(create)) => create.group.is_some(),
+        Some(v1::join_token_command::Op::Redeem(redeem)) => redeem.credentials.is_some(),
+        _ => false,
+    }
+}
+
 fn names_services(command: &v1::JoinTokenCommand) -> bool {
     matches!(&command.op, Some(v1::join_token_command::Op::Create(create)) if !create.services.is_empty() || !create.gateways.is_empty())
 }
@@ -136,6 +146,8 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         }
         Command::RevokeNode(_) => REVOCATION_MIN_VERSION,
         Command::Intention(_) | Command::ConfigEntries(_) => 5,
+        Command::JoinToken(command) if needs_machine_records(command) => MACHINES_MIN_VERSION,
+        Command::Machine(_) => MACHINES_MIN_VERSION,
         Command::JoinToken(command) if names_services(command) => 5,
         Command::MeshCa(command) if has_intermediate(command) => INTERMEDIATE_MIN_VERSION,
         Command::Register(_)

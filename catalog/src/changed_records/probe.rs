@@ -29,6 +29,8 @@ enum ProbedRecords<'a> {
     ConfigEntries(Vec<ProbedEntry<'a>>),
     MeshCa(Option<Arc<v1::MeshCa>>),
     Acl(Vec<AclRecordChange>),
+    /// The ACL token of the machine with this node name.
+    MachineToken(&'a str, RecordAction),
 }
 
 impl<'a> RecordProbe<'a> {
@@ -62,6 +64,12 @@ impl<'a> RecordProbe<'a> {
             }
             Command::MeshCa(_) => ProbedRecords::MeshCa(state.mesh_ca.get(MESH_CA_KEY).cloned()),
             Command::Acl(command) => ProbedRecords::Acl(acl_changes(state, command)),
+            Command::JoinToken(v1::JoinTokenCommand {
+                op: Some(v1::join_token_command::Op::Redeem(redeem)),
+            }) => ProbedRecords::MachineToken(&redeem.node, RecordAction::Created),
+            Command::Machine(v1::MachineCommand {
+                op: Some(v1::machine_command::Op::ChangeServices(change)),
+            }) => ProbedRecords::MachineToken(&change.node, RecordAction::Changed),
             _ => return None,
         };
         Some(Self(records))
@@ -89,6 +97,19 @@ impl<'a> RecordProbe<'a> {
                 changes.into_iter().map(RecordChange::Acl).collect()
             }
             ProbedRecords::Acl(_) => Vec::new(),
+            ProbedRecords::MachineToken(node, action) => {
+                let token = state
+                    .machine_token(node)
+                    .filter(|token| token.modify_index == state.index().get());
+                Vec::from_iter(token.map(|token| {
+                    RecordChange::Acl(AclRecordChange {
+                        record: "token",
+                        name: token.accessor_id.clone(),
+                        description: token.description.clone(),
+                        action,
+                    })
+                }))
+            }
         }
     }
 }

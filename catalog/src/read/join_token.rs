@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use weft_proto::v1::JoinToken;
 use weft_proto::v1::RevokedNode;
 
@@ -10,6 +11,18 @@ use crate::topics::TableTopic;
 use crate::{CatalogState, keys};
 
 impl CatalogState {
+    /// The join token whose secret has this SHA-256 hash.
+    #[must_use]
+    pub fn join_token(&self, secret_hash: &Bytes) -> Option<&Arc<JoinToken>> {
+        self.join_tokens.with_secret_hash(secret_hash)
+    }
+
+    /// Number of join tokens that can still be used. Only these count towards the limit.
+    #[must_use]
+    pub fn open_join_tokens(&self) -> usize {
+        self.join_tokens.len() - self.join_tokens.ended(self.cluster_time(), 0).count()
+    }
+
     /// Whether the machine with this name is locked out. `key_hash`: SHA-256 of the public key in its certificate; `None`
     /// asks about the name, which is free again once another machine has joined with it.
     #[must_use]

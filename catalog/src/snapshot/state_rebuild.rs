@@ -95,11 +95,9 @@ impl StateRebuilder {
             SnapshotRecord::Coordinate(row) => {
                 change.put_coordinate(&keys::name(&row.node.clone()), row)
             }
-            SnapshotRecord::JoinToken(row) => {
-                self.state
-                    .join_tokens
-                    .insert(keys::name(&row.id), Arc::new(row));
-            }
+            SnapshotRecord::JoinToken(row) => self.state.join_tokens.insert(row),
+            SnapshotRecord::Machine(row) => self.state.put_machine(row),
+            SnapshotRecord::GrantIssuer(row) => self.state.grant_issuer = Some(Arc::new(row)),
             SnapshotRecord::RevokedNode(row) => {
                 self.state
                     .revoked_nodes

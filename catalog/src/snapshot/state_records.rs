@@ -81,6 +81,17 @@ impl CatalogState {
             .chain(self.cluster_ca().cloned().map(SnapshotRecord::ClusterCa))
             .chain(self.migration().cloned().map(SnapshotRecord::Migration))
             .chain(
+                self.machines
+                    .values()
+                    .map(|row| SnapshotRecord::Machine(v1::MachineRecord::clone(row))),
+            )
+            .chain(
+                self.grant_issuer
+                    .as_deref()
+                    .cloned()
+                    .map(SnapshotRecord::GrantIssuer),
+            )
+            .chain(
                 self.revoked_nodes
                     .values()
                     .map(|row| SnapshotRecord::RevokedNode(v1::RevokedNode::clone(row))),

@@ -20,7 +20,6 @@ impl World {
         let command = v1::JoinTokenCommand { op: Some(op) };
         let command = Command::JoinToken(command);
         let outcome = self.catalog.apply_next(self.now, command);
-        self.catalog.publish();
         match outcome.result {
             Some(Refusal(refusal)) => refusal.reason,
             _ => "ok".into(),
@@ -30,6 +29,7 @@ impl World {
     fn make(&mut self, id: &str, secret: u8, node: &str) -> String {
         self.apply(Op::Create(v1::JoinTokenCreate {
             gateways: Default::default(),
+            group: None,
             services: Default::default(),
             id: id.into(),
             secret_hash: Bytes::from(vec![secret; 32]),
@@ -43,6 +43,7 @@ impl World {
             secret_hash: Bytes::from(vec![secret; 32]),
             node: node.into(),
             used_by: Bytes::from(vec![key; 32]),
+            ..Default::default()
         }))
     }
 
@@ -83,7 +84,8 @@ fn tokens_are_revoked_forgotten_and_bounded() {
     assert_eq!(world.apply(Op::Revoke("T1".into())), "ok");
     assert_eq!(world.apply(Op::Revoke("t1".into())), "join_token.unknown");
     assert_eq!(world.redeem(1, "a", 7), "join_token.unknown");
-    for number in 0..JOIN_TOKENS_MAX {
+    // The limit before cluster version 6.
+    for number in 0..4_096 {
         assert_eq!(world.make(&format!("n{number}"), 3, "a"), "ok");
     }
     assert_eq!(world.make("more", 4, "a"), "join_token.too_many");
@@ -93,9 +95,30 @@ fn tokens_are_revoked_forgotten_and_bounded() {
 }
 
 #[test]
+fn used_and_expired_tokens_make_room() {
+    let mut world = World {
+        now: HOUR,
+        ..World::default()
+    };
+    world
+        .catalog
+        .apply_accepted(Command::ClusterVersion(v1::ClusterVersion { version: 6 }));
+    for number in 0..JOIN_TOKENS_MAX {
+        assert_eq!(world.make(&format!("n{number}"), 3, "a"), "ok");
+    }
+    assert_eq!(world.make("more", 4, "a"), "join_token.too_many");
+    assert_eq!(world.redeem(3, "a", 7), "ok");
+    assert_eq!(world.make("more", 4, "a"), "ok");
+    world.now += HOUR;
+    assert_eq!(world.make("last", 5, "a"), "ok");
+    assert_eq!(world.catalog.state().open_join_tokens(), 1);
+}
+
+#[test]
 fn incomplete_commands_change_nothing() {
     let mut world = World::default();
     let whole = v1::JoinTokenCreate {
+        group: None,
         gateways: Default::default(),
         services: Default::default(),
         id: "t".into(),

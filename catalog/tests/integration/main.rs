@@ -8,6 +8,7 @@ mod config_entries;
 mod coordinates;
 pub mod corpora;
 mod join_tokens;
+mod machines;
 mod mesh;
 mod mesh_ca;
 mod model;

@@ -103,7 +103,7 @@ impl<'a> ServiceRegistration<'a> {
             match self.register().await {
                 Ok(answer) if answer.status.is_success() => break,
                 Ok(answer) if answer.status == StatusCode::FORBIDDEN => {
-                    return Err(answer.failure_of_status().hint("name the service in the machine's join token, or pass a token with -token-file"));
+                    return Err(answer.failure_of_status().hint("name the service in the machine's join token, allow it with weft machine services -add, or pass a token with -token-file"));
                 }
                 Ok(answer)
                     if self.args.port.is_none() && answer.text().contains("Port or SocketPath") =>

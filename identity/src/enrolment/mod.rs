@@ -1,7 +1,7 @@
 //! Joining with a token: the token's format, and the certificate that an agent gets for it.
 //!
 //! Owns: the token's text form; the CA with which servers sign certificates of agents. A token is bound to a node name
-//! and can be used once. The private key stays on the agent; only the public key is sent.
+//! or to a prefix of names. The private key stays on the agent; only the public key is sent.
 //! Never: decides whether a token is still valid (the replicated state does), or opens sockets.
 
 mod signer;

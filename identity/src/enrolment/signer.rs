@@ -10,14 +10,16 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use rcgen::{
-    BasicConstraints, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, NameConstraints, PublicKeyData, SanType, SubjectPublicKeyInfo,
+    BasicConstraints, CustomExtension, ExtendedKeyUsagePurpose, GeneralSubtree, IsCa, Issuer,
+    KeyPair, KeyUsagePurpose, NameConstraints, PublicKeyData, SanType, SubjectPublicKeyInfo,
 };
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use weft_proto::ids::UnixMillis;
+use weft_proto::v1;
+use x509_parser::der_parser::asn1_rs::{OctetString, ToDer as _};
 
-use crate::certificate::CertificateFields;
+use crate::certificate::{CertificateFields, GRANT_OID};
 use crate::pki::{self, PemKeyPair, PkiError};
 
 /// Allowed in addition to the agent's own names, for connections on the same machine.
@@ -30,6 +32,7 @@ pub struct AgentCertificateSigner {
     certificate: String,
     /// Last second of validity, Unix time.
     not_after: i64,
+    grant: Option<CustomExtension>,
 }
 
 impl std::fmt::Debug for AgentCertificateSigner {
@@ -90,8 +93,20 @@ impl AgentCertificateSigner {
             issuer,
             certificate: pems.certificate,
             not_after: facts.not_after,
+            grant: None,
         };
         signer.remaining_lifetime(now).map(|_| signer)
+    }
+
+    /// Puts this grant into the certificates that are signed.
+    #[must_use]
+    pub fn with_grant(self, grant: Option<&v1::MachineGrant>) -> Self {
+        let encoded = grant.map(prost::Message::encode_to_vec);
+        let content = encoded.and_then(|encoded| OctetString::new(&encoded).to_der_vec().ok());
+        Self {
+            grant: content.map(|content| CustomExtension::from_oid_content(GRANT_OID, content)),
+            ..self
+        }
     }
 
     /// Remaining lifetime of the signer's certificate.
@@ -140,6 +155,7 @@ impl AgentCertificateSigner {
             ExtendedKeyUsagePurpose::ClientAuth,
         ];
         params.use_authority_key_identifier_extension = true;
+        params.custom_extensions.extend(self.grant.clone());
         let not_after = params.not_after.unix_timestamp();
         let certificate = params
             .signed_by(&key, &self.issuer)
@@ -326,8 +342,16 @@ mod tests {
 
         /// Certificate and key of an agent, signed by `signer`.
         fn agent(&self, signer: &AgentCertificateSigner) -> (PathBuf, PathBuf) {
+            self.agent_since(signer, now())
+        }
+
+        fn agent_since(
+            &self,
+            signer: &AgentCertificateSigner,
+            since: UnixMillis,
+        ) -> (PathBuf, PathBuf) {
             let (key, public) = pki::create_key().unwrap();
-            let issued = signer.sign("Web-1", PLACE, &public, HOUR, now()).unwrap();
+            let issued = signer.sign("Web-1", PLACE, &public, HOUR, since).unwrap();
             let files = (
                 self.root.path().join("agent.pem"),
                 self.root.path().join("agent-key.pem"),
@@ -394,6 +418,59 @@ mod tests {
             .await
             .unwrap_err();
         house.meet(server, forged).await.unwrap_err();
+    }
+
+    #[tokio::test]
+    async fn an_expired_certificate_is_accepted_only_for_its_renewal_and_not_for_ever() {
+        const DAY_MILLIS: u64 = 86_400_000;
+        let days_ago = |days: u64| UnixMillis(now().get() - days * DAY_MILLIS);
+        let (house, stranger) = (TestClusterFiles::new(), TestClusterFiles::new());
+        let server = TlsContext::load(house.material(&house.server), now()).unwrap();
+        let grant = v1::MachineGrant {
+            accessor_id: "a".repeat(300),
+            ..v1::MachineGrant::default()
+        };
+        for (ca, days, is_renewed) in [
+            (&house.ca, 89, true),
+            (&house.ca, 91, false),
+            (&stranger.ca, 1, false),
+        ] {
+            let named = (&*ca.0, &*ca.1);
+            // The signer has expired, too.
+            let pair = create_signer(
+                PLACE,
+                1,
+                &pki::read_pair(named).unwrap(),
+                named,
+                days_ago(days),
+            )
+            .unwrap();
+            let signer = AgentCertificateSigner::new(pair, named, days_ago(days))
+                .unwrap()
+                .with_grant(Some(&grant));
+            let files = house.agent_since(&signer, days_ago(days));
+            assert!(TlsContext::load(house.material(&files), now()).is_err());
+            let agent = TlsSettings {
+                renews_expired: true,
+                ..house.material(&files)
+            };
+            house
+                .meet(agent.clone(), house.material(&house.server))
+                .await
+                .unwrap_err();
+            let agent = TlsContext::load(agent, now()).unwrap();
+            let (near, far) = tokio::io::duplex(64 << 10);
+            let (_, accepted) = tokio::join!(
+                agent.connect(near, "localhost", LIMIT),
+                server.accept_for_enrolment(far, "agent", LIMIT)
+            );
+            let found = accepted.ok().map(|(_, fields)| fields.unwrap().grant);
+            assert_eq!(
+                found,
+                is_renewed.then(|| prost::Message::encode_to_vec(&grant)),
+                "{days} days"
+            );
+        }
     }
 
     #[test]

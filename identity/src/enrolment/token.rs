@@ -61,7 +61,7 @@ impl JoinToken {
         let ticket = v1::JoinTicket::decode(&bytes[..]).map_err(|_| JoinTokenError::Form)?;
         let ticket = Self(ticket);
         let whole = ticket.0.secret.len() == SECRET_BYTES
-            && !ticket.0.node.is_empty()
+            && ticket.0.node.is_empty() != ticket.0.node_prefix.is_empty()
             && !ticket.0.servers.is_empty()
             && !ticket.0.ca_der.is_empty();
         if !whole {
@@ -111,6 +111,7 @@ mod tests {
             domain: "consul".into(),
             servers: vec!["10.0.0.11:8300".into()],
             ca_der: vec![Bytes::from_static(b"ca")],
+            node_prefix: String::new(),
             expires_millis: 1_800_000_000_000,
         }
     }

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::NoClientAuth;
@@ -40,30 +41,19 @@ pub(super) fn load(material: TlsSettings, now: UnixMillis) -> Result<LoadedTls, 
         .as_ref()
         .and_then(|c| CertificateFields::read(c.cert.first()?));
     check_requirements(&material, roots.is_some())?;
-    let server = match &certified {
-        Some(key) => Some(Arc::new(server_side(
-            &material,
-            &provider,
-            roots.clone(),
-            key,
-        )?)),
-        None => None,
+    let server_with = |verify_incoming, expiry_grace| {
+        let material = TlsSettings {
+            verify_incoming,
+            ..material.clone()
+        };
+        let config = certified.as_ref().map(|key| {
+            server_side(&material, &provider, roots.clone(), key, expiry_grace).map(Arc::new)
+        });
+        config.transpose()
     };
-    let guests = match &certified {
-        Some(key) => {
-            let material = TlsSettings {
-                verify_incoming: false,
-                ..material.clone()
-            };
-            Some(Arc::new(server_side(
-                &material,
-                &provider,
-                roots.clone(),
-                key,
-            )?))
-        }
-        None => None,
-    };
+    let server = server_with(material.verify_incoming, Duration::ZERO)?;
+    let guests = server_with(false, Duration::ZERO)?;
+    let server_for_enrolment = server_with(false, super::RENEWAL_GRACE)?;
     let own_chain = certified
         .as_ref()
         .map(|key| key.cert.clone())
@@ -73,6 +63,7 @@ pub(super) fn load(material: TlsSettings, now: UnixMillis) -> Result<LoadedTls, 
         material,
         server,
         server_without_client_auth: guests,
+        server_for_enrolment,
         client,
         own_certificate: own,
         issuer: issuer_among(&own_chain, &root_certificates, None).cloned(),
@@ -139,12 +130,14 @@ fn server_side(
     provider: &Arc<CryptoProvider>,
     roots: Option<Arc<RootCertStore>>,
     key: &Arc<CertifiedKey>,
+    expiry_grace: Duration,
 ) -> Result<ServerConfig, TlsError> {
     let verifier: Arc<dyn ClientCertVerifier> = match roots {
         None => Arc::new(NoClientAuth),
         Some(roots) => Arc::new(
             TrustedClients::new(roots, provider, material.verify_incoming)
-                .map_err(TlsError::Library)?,
+                .map_err(TlsError::Library)?
+                .with_expiry_grace(expiry_grace),
         ),
     };
     let mut config = ServerConfig::builder_with_provider(Arc::clone(provider))
@@ -338,7 +331,13 @@ fn load_certified_key(
         (Some(cert), Some(key)) => (cert, key),
     };
     let chain = certificates("cert_file", cert_file)?;
-    if let Some(own) = chain.first() {
+    let awaits_renewal = |own| {
+        material.renews_expired
+            && CertificateFields::read(own).is_some_and(|fields| now > fields.not_after)
+    };
+    if let Some(own) = chain.first()
+        && !awaits_renewal(own)
+    {
         check_validity("cert_file", cert_file, own, now)?;
     }
     let content = |problem: &str, remedy| TlsError::Content {
@@ -452,6 +451,7 @@ mod tests {
                 uris: Vec::new(),
                 fingerprint: String::new(),
                 not_before: 0,
+                grant: Vec::new(),
                 not_after: lifetime_days * 86_400,
             };
             expires_soon(&facts, (lifetime_days - left_days) * 86_400)

@@ -57,6 +57,9 @@ impl TlsMinVersion {
     }
 }
 
+/// How long after its expiry the certificate of an agent can still be renewed.
+pub const RENEWAL_GRACE: Duration = Duration::from_hours(90 * 24);
+
 /// The settings of one interface: the `tls {}` defaults merged with its overrides.
 #[derive(Clone, Debug, Default)]
 pub struct TlsSettings {
@@ -70,6 +73,8 @@ pub struct TlsSettings {
     pub retired_roots: Vec<DerCertificate>,
     /// PEM file with this node's certificate, followed by intermediates.
     pub cert_file: Option<PathBuf>,
+    /// `cert_file` may have expired, because this agent renews it. Peers accept it for nothing else.
+    pub renews_expired: bool,
     /// PEM file with the private key of `cert_file`.
     pub key_file: Option<PathBuf>,
     /// Decrypts `key_file`, if it is encrypted: that of an agent that joined with a token is.
@@ -159,6 +164,8 @@ struct LoadedTls {
     server: Option<Arc<ServerConfig>>,
     /// As `server`, but a client certificate is optional.
     server_without_client_auth: Option<Arc<ServerConfig>>,
+    /// As `server_without_client_auth`, but a client certificate may have expired.
+    server_for_enrolment: Option<Arc<ServerConfig>>,
     client: Arc<ClientConfig>,
     own_certificate: Option<CertificateFields>,
     own_chain: Vec<DerCertificate>,
@@ -351,6 +358,20 @@ impl TlsContext {
         S: AsyncRead + AsyncWrite + Unpin,
     {
         let config = self.loaded.load().server_without_client_auth.clone();
+        self.accept_with(config, stream, peer, limit).await
+    }
+
+    /// As [`Self::accept_without_certificate`], but also accepts a certificate that has expired within [`RENEWAL_GRACE`].
+    pub async fn accept_for_enrolment<S>(
+        &self,
+        stream: S,
+        peer: &str,
+        limit: Duration,
+    ) -> Result<(server::TlsStream<S>, Option<CertificateFields>), TlsError>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let config = self.loaded.load().server_for_enrolment.clone();
         self.accept_with(config, stream, peer, limit).await
     }
 

@@ -5,6 +5,7 @@
 //! Never: accepts a certificate unless a trusted key is its own or has signed it; applies to the mesh's certificates.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::client::danger::{ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -91,6 +92,7 @@ pub struct TrustedClients {
     roots: Arc<RootCertStore>,
     algorithms: WebPkiSupportedAlgorithms,
     is_required: bool,
+    expiry_grace: Duration,
 }
 
 impl TrustedClients {
@@ -111,7 +113,27 @@ impl TrustedClients {
             roots,
             algorithms: provider.signature_verification_algorithms,
             is_required,
+            expiry_grace: Duration::ZERO,
         })
+    }
+
+    /// Also accepts a certificate that expired at most this long ago, if its chain was valid until then.
+    pub(super) fn with_expiry_grace(self, expiry_grace: Duration) -> Self {
+        Self {
+            expiry_grace,
+            ..self
+        }
+    }
+
+    /// The last second of a certificate that has expired within the grace period.
+    fn recent_expiry(&self, own: &CertificateDer<'_>, now: UnixTime) -> Option<UnixTime> {
+        if self.expiry_grace.is_zero() {
+            return None;
+        }
+        let (_, certificate) = X509Certificate::from_der(own).ok()?;
+        let end = u64::try_from(certificate.validity().not_after.timestamp()).ok()?;
+        (now.as_secs().checked_sub(end)? <= self.expiry_grace.as_secs())
+            .then(|| UnixTime::since_unix_epoch(Duration::from_secs(end)))
     }
 }
 
@@ -130,6 +152,7 @@ impl ClientCertVerifier for TrustedClients {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
+        let now = self.recent_expiry(end_entity, now).unwrap_or(now);
         self.usual
             .verify_client_cert(end_entity, intermediates, now)
             .or_else(|why| {

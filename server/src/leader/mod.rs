@@ -13,6 +13,7 @@ mod certificate_keys;
 pub(crate) mod failure_grace;
 pub(crate) mod fitness;
 mod health;
+pub(crate) mod machines;
 mod node_proposals;
 mod real_time;
 pub(crate) mod reconcile;
@@ -99,6 +100,7 @@ async fn duties(
         tombstones::run(server),
         abandoned_restores::run(server),
         acl_tokens::run(server),
+        machines::run(server),
         certificate_keys::run(server),
         agreement::run(server),
         autopilot::run(server, health),

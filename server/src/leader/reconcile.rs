@@ -4,7 +4,7 @@
 //! Never: deregisters a node only because gossip does not know it yet, or one that has come back since.
 //! Source: Consul docs, "Consul Architecture", gossip and catalog.
 
-use std::collections::HashSet;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +32,9 @@ const REPLACEMENT_NOTICED_WITHIN: Duration = Duration::from_mins(10);
 /// Time after a change of leader after which nodes missing from the gossip pool become critical.
 pub(crate) const UNSEEN_CRITICAL_AFTER: Duration = Duration::from_secs(30);
 
+/// Time after which a failed node that gossip does not know is removed: the default of `reconnect_timeout`.
+const UNSEEN_REMOVED_AFTER: Duration = Duration::from_hours(72);
+
 const SERF_CHECK_ID: &str = "serfHealth";
 const SERF_CHECK_NAME: &str = "Serf Health Status";
 const ALIVE_OUTPUT: &str = "Agent alive and reachable";
@@ -50,6 +53,7 @@ pub(super) async fn run(server: &ServerCore) {
     super::wait_for_first_tokens(server).await;
     let mut grace = FailureGrace::new(server.config.failure_grace);
     let mut events = gossip.events();
+    let mut unseen = UnseenNodes::default();
     loop {
         let unseen_is_dead =
             server.clock.monotonic().saturating_sub(began) >= UNSEEN_CRITICAL_AFTER;
@@ -60,7 +64,8 @@ pub(super) async fn run(server: &ServerCore) {
         };
         events.skip_waiting();
         let (removed, members) = (gossip.removed_members(), gossip.members());
-        let commands = deregister_removed(&removed, &members, &server.state());
+        let mut commands = deregister_removed(&removed, &members, &server.state());
+        commands.extend(unseen.overdue(server.clock.monotonic(), &members, &server.state()));
         let are_deregistered = propose_all(server, commands).await;
         // Reads the state again: it must not mark nodes critical that have just been removed.
         let mut commands = reconcile_commands(
@@ -308,6 +313,48 @@ pub(crate) fn deregister_removed(
     nodes.map(|node| remove(node)).collect()
 }
 
+/// Failed nodes that gossip does not know. It may have dropped their members before this server started.
+#[derive(Default)]
+struct UnseenNodes {
+    /// Monotonic time since which each is unknown, by name.
+    since: BTreeMap<String, Duration>,
+    next_search: Duration,
+}
+
+impl UnseenNodes {
+    /// Removes those that have been unknown for [`UNSEEN_REMOVED_AFTER`].
+    fn overdue(
+        &mut self,
+        now: Duration,
+        members: &[Arc<GossipMember>],
+        state: &CatalogState,
+    ) -> Vec<Command> {
+        if now < self.next_search {
+            return Vec::new();
+        }
+        self.next_search = now + FULL_COMPARISON_INTERVAL;
+        let names: HashSet<_> = members
+            .iter()
+            .map(|member| member.name.to_ascii_lowercase())
+            .collect();
+        let (earlier, trace) = (std::mem::take(&mut self.since), ReadTrace::off());
+        let mut commands = Vec::new();
+        for node in state.read(&trace).nodes().rows {
+            if names.contains(&node.name.to_ascii_lowercase())
+                || serf_status(state, &node.name).as_deref() != Some("critical")
+            {
+                continue;
+            }
+            let since = earlier.get(&node.name).copied().unwrap_or(now);
+            self.since.insert(node.name.clone(), since);
+            if now >= since + UNSEEN_REMOVED_AFTER {
+                commands.push(remove(node));
+            }
+        }
+        commands
+    }
+}
+
 /// Marks nodes critical that have a gossip check but are unknown to gossip.
 fn mark_unseen_nodes_critical(members: &[Arc<GossipMember>], state: &CatalogState) -> Vec<Command> {
     let trace = ReadTrace::off();
@@ -522,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_the_pool_never_showed_turns_critical_but_is_not_removed() {
+    fn a_node_the_pool_never_showed_turns_critical_and_is_removed_days_later() {
         let mut catalog = Catalog::new();
         settle(
             &mut catalog,
@@ -536,6 +583,13 @@ mod tests {
         assert_eq!(settle(&mut catalog, &only, false), 0);
         settle(&mut catalog, &only, true);
         assert_eq!(serf(&catalog, "s2").as_deref(), Some("critical"));
+        let mut unseen = UnseenNodes::default();
+        let removed = [0, 71, 72].map(|hours| {
+            unseen
+                .overdue(Duration::from_hours(hours), &only, catalog.state())
+                .len()
+        });
+        assert_eq!(removed, [0, 0, 1]);
     }
 
     #[test]

@@ -16,7 +16,7 @@ pub(crate) fn of_state(state: &CatalogState) -> Vec<LimitUsage> {
         CapacityLimit::AclTokens.usage(counts.acl_tokens, ACL_TOKENS_MAX),
         CapacityLimit::AclPolicies.usage(counts.acl_policies, ACL_POLICIES_MAX),
         CapacityLimit::AclRoles.usage(counts.acl_roles, ACL_ROLES_MAX),
-        CapacityLimit::JoinTokens.usage(reader.join_tokens().rows.len(), JOIN_TOKENS_MAX),
+        CapacityLimit::JoinTokens.usage(state.open_join_tokens(), JOIN_TOKENS_MAX),
         CapacityLimit::RevokedMachines.usage(reader.revoked_nodes().rows.len(), REVOKED_NODES_MAX),
         CapacityLimit::ConfigEntries.usage(counts.config_entries, CONFIG_ENTRIES_MAX),
         CapacityLimit::PreparedQueries.usage(counts.prepared_queries, QUERIES_MAX),

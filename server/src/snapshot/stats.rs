@@ -124,6 +124,8 @@ const fn kind(record: &SnapshotRecord) -> &'static str {
         SnapshotRecord::PreparedQuery(_) => "PreparedQuery",
         SnapshotRecord::Coordinate(_) => "CoordinateBatchUpdate",
         SnapshotRecord::JoinToken(_) => "JoinToken",
+        SnapshotRecord::Machine(_) => "Machine",
+        SnapshotRecord::GrantIssuer(_) => "GrantIssuer",
         SnapshotRecord::RevokedNode(_) => "RevokedNode",
         SnapshotRecord::ClusterCa(_) => "ClusterCA",
         SnapshotRecord::Namespace(_) => "Namespace",

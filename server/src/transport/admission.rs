@@ -1,5 +1,5 @@
-//! Which client agents this server serves: none of another cluster, none that was revoked, and none without a certificate
-//! or a token that stands in for it.
+//! Which client agents this server serves: none of another cluster, none that was revoked or replaced, and none without a
+//! certificate or a token that stands in for it.
 //!
 //! Owns: that decision, for new connections and for open ones.
 //! Never: verifies a certificate, or authorizes a request.
@@ -99,6 +99,14 @@ impl AgentAdmission {
                 (None, None)
             }
         };
+        if let Some((node, key_hash)) = named.zip(key_hash)
+            && state.is_replaced(node, key_hash)
+        {
+            let text = format!(
+                "another machine has taken over the name {node:?}; start this one with a new join token (`weft join-token create -node`)"
+            );
+            return Some((REVOKED_REASON, text));
+        }
         // The name in the greeting proves nothing, but certificates of operators may have no other.
         let mut names = named.into_iter().chain([greeting.node_name.as_str()]);
         let node = names.find(|node| state.is_revoked(node, key_hash))?;

@@ -97,6 +97,10 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("weft leave", "ends the agent"),
     ("weft login", "wants a provider"),
     ("weft logout", "wants a login"),
+    (
+        "weft machine",
+        "wants a machine with a join token; tests/e2e/cluster/joining.rs and the guide",
+    ),
     ("weft monitor", "does not end by itself"),
     (
         "weft operator raft remove-peer",

@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use weft_harness::process::{Process, read_log};
-use weft_harness::{Api, World, weft};
+use weft_harness::{Api, World, output_text, weft};
+use weft_proto::clock::{Clock as _, SystemClock};
 
 /// A machine outside the cluster.
 struct Machine {
@@ -185,4 +186,121 @@ fn certificates_are_renewed_before_they_run_out() {
     });
     web.api.kv_put("color", "blue");
     assert_eq!(w.at(3).kv_get("color", "").as_deref(), Some("blue"));
+}
+
+/// Returns the flag with which an agent uses a new token.
+fn create_token(w: &World, flags: &[&str]) -> String {
+    let output = w.cli(1, &[&["join-token", "create"], flags].concat());
+    assert!(output.status.success(), "{}", output_text(&output));
+    format!(
+        "-join-token={}",
+        String::from_utf8_lossy(&output.stdout).trim()
+    )
+}
+
+fn wait_for_instance(w: &World, service: &str) {
+    w.until(&format!("a healthy instance of {service}"), || {
+        w.at(1)
+            .try_json(&format!("/v1/health/service/{service}?passing"))?
+            .get(0)
+            .map(drop)
+    });
+}
+
+const RUNS_WEB: &str = r#"-hcl=service { name = "web" }"#;
+
+#[test]
+fn machines_of_a_group_share_a_token_and_reuse_the_name_of_a_terminated_one() {
+    let mut w = World::servers(1).start();
+    let token = create_token(&w, &["-node-prefix=ip-", "-uses=2", "-service=web"]);
+    let mut first = Machine::new(&mut w, 4, "first");
+    let mut second = Machine::new(&mut w, 5, "second");
+    assert!(
+        first
+            .refused(&w, &[&token, "-node=db-1"])
+            .contains("join_token.node")
+    );
+    first.start(&[&token, "-node=ip-7"]);
+    passing(&w, "ip-7");
+    second.start(&[&token, "-node=ip-7"]);
+    w.until("the name to be refused", || {
+        second
+            .log()
+            .contains("belongs to a running machine")
+            .then_some(())
+    });
+    (second.process, first.process) = (None, None);
+    w.until("the first machine to fail", || {
+        w.at(1)
+            .try_json("/v1/health/state/critical")?
+            .get(0)
+            .map(drop)
+    });
+    second.start(&[&token, "-node=ip-7", RUNS_WEB]);
+    wait_for_instance(&w, "web");
+    let listed = output_text(&w.cli(1, &["join-token", "list"]));
+    assert!(
+        listed.contains("ip-*") && listed.contains("2/2"),
+        "{listed}"
+    );
+    let mut third = Machine::new(&mut w, 6, "third");
+    assert!(
+        third
+            .refused(&w, &[&token, "-node=ip-8"])
+            .contains("join_token.used")
+    );
+    second.process = None;
+    assert!(
+        first
+            .refused(&w, &[&token])
+            .contains("has taken over the name")
+    );
+}
+
+#[test]
+fn a_machine_returns_with_an_expired_certificate_and_without_its_acl_token() {
+    let mut w = World::servers(1)
+        .with(r#"-hcl=join_tokens { certificate_ttl = "10s" }"#)
+        .start();
+    // A restore removes the node and its token, as the cleanup does after ten minutes.
+    let archive = w.path("empty.snap").display().to_string();
+    assert!(w.cli(1, &["snapshot", "save", &archive]).status.success());
+    let token = create_token(&w, &["-node=web-1", "-service=web"]);
+    let mut web = Machine::new(&mut w, 4, "web-1");
+    web.start(&[&token, RUNS_WEB]);
+    wait_for_instance(&w, "web");
+    web.process = None;
+    assert!(
+        w.cli(1, &["snapshot", "restore", &archive])
+            .status
+            .success()
+    );
+    assert!(!output_text(&w.cli(1, &["acl", "token", "list"])).contains("web-1"));
+    let pem = std::fs::read(web.identity().join("agent.pem")).unwrap();
+    let certificate = weft_identity::CertificateFields::read_pem(&pem).unwrap();
+    w.until("the certificate to expire", || {
+        certificate
+            .is_expired(SystemClock::new().wall())
+            .then_some(())
+    });
+    web.start(&[&token, RUNS_WEB]);
+    wait_for_instance(&w, "web");
+}
+
+#[test]
+fn one_command_gives_a_running_machine_its_first_service() {
+    let mut w = World::servers(1).start();
+    let mut web = Machine::new(&mut w, 4, "web-1");
+    web.start(&[&create_token(&w, &["-node=web-1"]), RUNS_WEB]);
+    passing(&w, "web-1");
+    let services =
+        |flags: &[&str]| output_text(&w.cli(1, &[&["machine", "services"], flags].concat()));
+    assert!(
+        services(&["-add=web,db", "-add-gateway=edge", "web-1"])
+            .contains("Services: web, db\nGateways: edge")
+    );
+    wait_for_instance(&w, "web");
+    services(&["-remove=db", "-remove-gateway=edge", "web-1"]);
+    assert!(services(&["web-1"]).contains("Services: web\nGateways: (none)"));
+    assert!(services(&["-add=web", "web-2"]).contains("no machine \"web-2\""));
 }

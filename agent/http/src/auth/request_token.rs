@@ -128,7 +128,7 @@ impl HttpApi {
         headers: &HeaderMap,
         client: Option<IpAddr>,
     ) -> Option<Arc<str>> {
-        if !self.config.local_registration || !REGISTRATION_ROUTES.contains(&path) {
+        if !REGISTRATION_ROUTES.contains(&path) {
             return None;
         }
         // A reverse proxy on this machine brings the requests of others.
@@ -141,7 +141,9 @@ impl HttpApi {
             .deps
             .access
             .token(TokenSlot::ConfigFileServiceRegistration);
-        (is_local && !token.is_empty()).then_some(token)
+        let is_shared =
+            self.config.local_registration || self.deps.access.is_shared_machine_token(&token);
+        (is_local && is_shared && !token.is_empty()).then_some(token)
     }
 
     /// The permissions of a token. `is_default`: the client did not send it.

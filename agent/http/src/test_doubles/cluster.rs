@@ -33,7 +33,8 @@ impl TestCluster {
 
 #[async_trait]
 impl ClusterOperator for TestCluster {
-    fn join_ticket(&self, node: &str, _expires_millis: u64) -> Result<JoinTicket, OperatorError> {
+    fn join_ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
+        let node = wanted.node;
         Ok(JoinTicket {
             text: format!("token-of-{node}"),
             secret_hash: bytes::Bytes::from(vec![node.len() as u8; 32]),

@@ -80,7 +80,8 @@ fn help(table: &LocalTable, sent: &WrittenEntries) -> String {
     let entries = services.iter().filter_map(|id| table.services.get(id));
     match entries.map(|entry| &entry.local.service.name).next() {
         Some(name) => format!(
-            "create a token with `weft acl token create -for-service {name}`, and register the service with it"
+            "create a token with `weft acl token create -for-service {name}`, and register the service with it; or, if the machine has joined with a token, run `weft machine services -add={name} {}`",
+            table.node.name
         ),
         None => {
             let v1::Node {

@@ -26,6 +26,7 @@ pub(super) fn set(
     } else {
         new_token(change, now, wanted)?
     };
+    change.withdraw_grant(&token.accessor_id, Some(&token));
     change.put_acl_token(token);
     Ok(unit())
 }
@@ -50,6 +51,7 @@ pub(super) fn delete(
     for id in ids {
         let token = change.state.acl.tokens.get(&id);
         if token.is_some_and(|token| !command.expired || is_expired(token, now)) {
+            change.withdraw_grant(&id, None);
             change.drop_acl_token(&id);
         }
     }

@@ -267,6 +267,8 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("PUT", "/v1/operator/tls/ca", "", "{}", "operator = \"write\"\nacl = \"write\""),
     deny("POST", "/v1/operator/tls/ca/retire", "", "", "operator = \"write\"\nacl = \"write\""),
     deny("PUT", "/v1/operator/join-token", "", r#"{"Node":"n9"}"#, "operator = \"write\"\nnode \"n9\" { policy = \"write\" }"),
+    deny("GET", "/v1/operator/machine-services/", "none", "", ACL_READ),
+    deny("PUT", "/v1/operator/machine-services/", "none", "{}", ACL_WRITE),
     deny("PUT", "/v1/operator/revoked/", "n8", "", "operator = \"write\"\nacl = \"write\""),
     deny("DELETE", "/v1/operator/revoked/", "none", "", "operator = \"write\"\nacl = \"write\""),
     deny("GET", "/v1/operator/revoked", "", "", OPERATOR_READ),

@@ -6,8 +6,9 @@
 use std::time::Duration;
 
 use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::machine::MACHINE_SERVICES_MAX;
 use weft_catalog::required_cluster_version;
-use weft_catalog::{FINALIZE_HINT, JOIN_TOKEN_TTL_MILLIS_MAX};
+use weft_catalog::{FINALIZE_HINT, GROUP_TOKEN_TTL_MILLIS_MAX, JOIN_TOKEN_TTL_MILLIS_MAX};
 use weft_proto::clock::rfc3339;
 use weft_proto::duration;
 use weft_proto::ids::{self, UnixMillis};
@@ -23,8 +24,8 @@ use crate::request::reply::ApiReply;
 
 /// Default of `TTL`.
 const TTL_DEFAULT: Duration = Duration::from_hours(1);
-
-const SERVICES_MAX: usize = 64;
+/// Default of `TTL` for a group.
+const GROUP_TTL_DEFAULT: Duration = Duration::from_hours(30 * 24);
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     call.guard
@@ -32,28 +33,40 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.optional_json().await?;
     let body = JsonObject::root(&body)?;
     let node = body.text("Node")?;
-    if node.is_empty() {
-        return Err(ApiError::bad_request(
-            "join_token.node",
-            "Missing Node: a join token is valid for one node; set its name",
-        ));
-    }
-    // The new agent gets an ACL token with write access to its node.
-    call.guard
-        .require(AclResource::Node, node.as_bytes(), AclAccess::Write)?;
+    let group = requested_group(&body, &node)?;
+    // The new agent gets an ACL token with write access to its node. The names of a group are not known yet.
+    let (ttl_default, ttl_millis_max) = if group.is_some() {
+        call.guard
+            .require(AclResource::Acl, b"", AclAccess::Write)?;
+        (GROUP_TTL_DEFAULT, GROUP_TOKEN_TTL_MILLIS_MAX)
+    } else {
+        call.guard
+            .require(AclResource::Node, node.as_bytes(), AclAccess::Write)?;
+        (TTL_DEFAULT, JOIN_TOKEN_TTL_MILLIS_MAX)
+    };
     let (services, gateways) = (body.texts("Services")?, body.texts("Gateways")?);
     authorize_services(&call, &services, &gateways)?;
-    let ttl = body.duration("TTL")?.unwrap_or(TTL_DEFAULT);
+    let ttl = body.duration("TTL")?.unwrap_or(ttl_default);
     let ttl_millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-    if !(1_000..=JOIN_TOKEN_TTL_MILLIS_MAX).contains(&ttl_millis) {
+    if !(1_000..=ttl_millis_max).contains(&ttl_millis) {
         return Err(ApiError::bad_request(
             "join_token.ttl",
-            format!("TTL {} is not between 1s and 168h", duration::format(ttl)),
+            format!(
+                "TTL {} is not between 1s and {}h",
+                duration::format(ttl),
+                ttl_millis_max / 3_600_000
+            ),
         ));
     }
     let deps = &call.api.deps;
     let expires = deps.clock.wall().get().saturating_add(ttl_millis);
-    let ticket = deps.operator.join_ticket(&node, expires)?;
+    let ticket = deps.operator.join_ticket(v1::JoinTicket {
+        node: node.clone(),
+        node_prefix: group.clone().unwrap_or_default().node_prefix,
+        servers: body.texts("Servers")?,
+        expires_millis: expires,
+        ..v1::JoinTicket::default()
+    })?;
     let id = ids::new_uuid();
     let create = v1::JoinTokenCreate {
         id: id.clone(),
@@ -62,6 +75,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         ttl_millis,
         services,
         gateways,
+        group: group.clone(),
     };
     let command = Command::JoinToken(v1::JoinTokenCommand {
         op: Some(Op::Create(create)),
@@ -69,7 +83,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if required_cluster_version(&command) > deps.backend.state().cluster_version().max(1) {
         return Err(ApiError::internal(
             "join_token.not_ready",
-            format!("a join token cannot name services yet: {FINALIZE_HINT}"),
+            format!("a join token cannot name services or a group yet: {FINALIZE_HINT}"),
         ));
     }
     call.write(command).await?;
@@ -77,10 +91,61 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         json.object(|json| {
             json.key("ID").string(&id);
             json.key("Node").string(&node);
+            group_fields(json, group.as_ref(), 0);
             json.key("Token").string(&ticket.text);
             json.key("ExpiresAt").string(&rfc3339(UnixMillis(expires)));
         });
     }))
+}
+
+/// `None`: the token is for `node`.
+fn requested_group(body: &JsonObject<'_>, node: &str) -> Result<Option<v1::JoinGroup>, ApiError> {
+    let (node_prefix, uses_max) = (body.text("NodePrefix")?, body.unsigned32("MaxUses")?);
+    let (reason, problem) = match (node, node_prefix.as_str()) {
+        ("", "") => (
+            "join_token.node",
+            "Missing Node: set the name of one node, or NodePrefix and MaxUses for a group",
+        ),
+        (_, "") if uses_max > 1 => (
+            "join_token.uses",
+            "a join token for one node can be used once: set NodePrefix instead of Node",
+        ),
+        (_, "") => return Ok(None),
+        ("", _) if uses_max == 0 => (
+            "join_token.uses",
+            "Missing MaxUses: set how many machines may join with this token",
+        ),
+        ("", _) => {
+            return Ok(Some(v1::JoinGroup {
+                node_prefix,
+                uses_max,
+            }));
+        }
+        _ => ("join_token.node", "set either Node or NodePrefix, not both"),
+    };
+    Err(ApiError::bad_request(reason, problem))
+}
+
+pub(super) fn check_service_names(
+    services: &[String],
+    gateways: &[String],
+) -> Result<(), ApiError> {
+    let invalid = |text| Err(ApiError::bad_request("join_token.service", text));
+    if services.len() + gateways.len() > MACHINE_SERVICES_MAX {
+        return invalid(format!(
+            "a machine runs at most {MACHINE_SERVICES_MAX} services and gateways"
+        ));
+    }
+    match services
+        .iter()
+        .chain(gateways)
+        .find(|name| !is_service_identity_name(name))
+    {
+        Some(name) => invalid(format!(
+            "{name:?} cannot be the name of a service in a token: use lower-case letters, digits, - and _"
+        )),
+        None => Ok(()),
+    }
 }
 
 /// Requires the rights that the machine gets for its services and gateways.
@@ -89,18 +154,8 @@ fn authorize_services(
     services: &[String],
     gateways: &[String],
 ) -> Result<(), ApiError> {
-    let invalid = |text| Err(ApiError::bad_request("join_token.service", text));
-    if services.len() + gateways.len() > SERVICES_MAX {
-        return invalid(format!(
-            "a join token names at most {SERVICES_MAX} services and gateways"
-        ));
-    }
+    check_service_names(services, gateways)?;
     for name in services.iter().chain(gateways) {
-        if !is_service_identity_name(name) {
-            return invalid(format!(
-                "{name:?} cannot be the name of a service in a token: use lower-case letters, digits, - and _"
-            ));
-        }
         call.guard
             .require(AclResource::Service, name.as_bytes(), AclAccess::Write)?;
     }
@@ -139,6 +194,7 @@ fn row(json: &mut JsonWriter, token: &v1::JoinToken, now: u64) {
     json.object(|json| {
         json.key("ID").string(&token.id);
         json.key("Node").string(&token.node);
+        group_fields(json, token.group.as_ref(), token.uses);
         json.key("Status").string(status);
         for (key, names) in [("Services", &token.services), ("Gateways", &token.gateways)] {
             if !names.is_empty() {
@@ -156,6 +212,14 @@ fn row(json: &mut JsonWriter, token: &v1::JoinToken, now: u64) {
         json.key("CreateIndex").number(token.create_index);
         json.key("ModifyIndex").number(token.modify_index);
     });
+}
+
+fn group_fields(json: &mut JsonWriter, group: Option<&v1::JoinGroup>, uses: u32) {
+    if let Some(group) = group {
+        json.key("NodePrefix").string(&group.node_prefix);
+        json.key("Uses").number(u64::from(uses));
+        json.key("MaxUses").number(u64::from(group.uses_max));
+    }
 }
 
 pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {

@@ -8,6 +8,7 @@ pub(crate) mod autopilot;
 pub(crate) mod cluster_ca;
 pub(crate) mod join_token;
 pub(crate) mod keyring;
+pub(crate) mod machine;
 pub(crate) mod migration;
 pub(crate) mod replicated_rows;
 pub(crate) mod revoke;

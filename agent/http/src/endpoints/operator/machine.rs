@@ -1,0 +1,110 @@
+//! `/v1/operator/machine-services/:node`: what a machine that has joined with a token may run. Not in Consul.
+//!
+//! Owns: the JSON of requests and responses.
+
+use weft_catalog::machine::{MACHINES_MIN_VERSION, allowed_services};
+use weft_catalog::{CatalogState, FINALIZE_HINT};
+use weft_proto::json::JsonObject;
+use weft_proto::v1::{self, machine_command::Op, stamped::Command};
+
+use super::join_token::check_service_names;
+use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::call::ApiCall;
+use crate::request::error::ApiError;
+use crate::request::reply::ApiReply;
+
+const FIELDS: [&str; 4] = [
+    "AddServices",
+    "AddGateways",
+    "RemoveServices",
+    "RemoveGateways",
+];
+
+pub(crate) async fn services(call: ApiCall) -> Result<ApiReply, ApiError> {
+    let node = call.required_name("Missing node name")?;
+    read(&call, ReadFeatures::PLAIN, |pass| {
+        // The response changes with the table of tokens.
+        let index = pass.reader.acl_token("").index;
+        let reply = services_reply(&call.api.deps.backend.state(), &node);
+        ReadResult::coarse(index.get(), reply.unwrap_or_else(ApiError::into_reply))
+    })
+    .await
+}
+
+pub(crate) async fn change_services(mut call: ApiCall) -> Result<ApiReply, ApiError> {
+    let node = call.required_name("Missing node name")?;
+    let body = call.optional_json().await?;
+    let body = JsonObject::root(&body)?;
+    // A misspelled removal must not look like a success.
+    if let Some(unknown) = body
+        .map()
+        .keys()
+        .find(|key| !FIELDS.iter().any(|field| field.eq_ignore_ascii_case(key)))
+    {
+        return Err(body
+            .bad_value(unknown, format!("the fields are {}", FIELDS.join(", ")))
+            .into());
+    }
+    let names = |verb: &str| {
+        let (services, gateways) = (
+            body.texts(&format!("{verb}Services"))?,
+            body.texts(&format!("{verb}Gateways"))?,
+        );
+        check_service_names(&services, &gateways)?;
+        Ok::<_, ApiError>(v1::MachineServices { services, gateways })
+    };
+    let (add, remove) = (names("Add")?, names("Remove")?);
+    let mut both = add
+        .services
+        .iter()
+        .filter(|name| remove.services.contains(name))
+        .chain(
+            add.gateways
+                .iter()
+                .filter(|name| remove.gateways.contains(name)),
+        );
+    if let Some(name) = both.next() {
+        return Err(ApiError::bad_request(
+            "join_token.service",
+            format!("{name:?} cannot be both added and removed"),
+        ));
+    }
+    let change = v1::MachineServicesChange {
+        node: node.clone(),
+        add: Some(add),
+        remove: Some(remove),
+    };
+    machine_token(&call.api.deps.backend.state(), &node)?;
+    call.write(Command::Machine(v1::MachineCommand {
+        op: Some(Op::ChangeServices(change)),
+    }))
+    .await?;
+    tracing::info!(node.name = %node, "changed the services that a machine may run");
+    services_reply(&call.api.deps.backend.state(), &node)
+}
+
+fn machine_token<'a>(state: &'a CatalogState, node: &str) -> Result<&'a v1::AclToken, ApiError> {
+    if state.cluster_version() < MACHINES_MIN_VERSION {
+        return Err(ApiError::internal(
+            "upgrade.not_ready",
+            format!("The servers keep no records of machines yet: {FINALIZE_HINT}"),
+        ));
+    }
+    state.machine_token(node).ok_or_else(|| {
+        let text = format!("no machine {node:?} has an ACL token from a join token: check the name with `weft members`; if it has departed, start it first, or lock it out with `weft revoke`");
+        ApiError::not_found("machine.unknown", text)
+    })
+}
+
+fn services_reply(state: &CatalogState, node: &str) -> Result<ApiReply, ApiError> {
+    let token = machine_token(state, node)?;
+    let allowed = allowed_services(token);
+    Ok(ApiReply::json_from(|json| {
+        json.object(|json| {
+            json.key("Node").string(node);
+            json.key("AccessorID").string(&token.accessor_id);
+            json.key("Services").strings(&allowed.services);
+            json.key("Gateways").strings(&allowed.gateways);
+        });
+    }))
+}

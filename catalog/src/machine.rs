@@ -1,0 +1,289 @@
+//! Machines that have joined with a join token (ADR 69).
+//!
+//! The certificate of such a machine contains a *grant*: what the machine may run, and when that was so. The state can
+//! therefore forget a departed machine, and restore its ACL token from the grant when it returns.
+//!
+//! Owns: what a machine's ACL token allows, when a grant is valid, and when a record is cleaned up.
+//! Never: verifies a certificate; the server does, before it proposes a command with a grant.
+
+use std::sync::Arc;
+
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1;
+
+use crate::keys;
+use crate::state::{CatalogState, JoinTokenTable};
+
+/// Lowest cluster version with records of machines, and with join tokens for groups.
+pub const MACHINES_MIN_VERSION: u32 = 6;
+/// Number of records above which those of departed machines are dropped early, the oldest first.
+pub const MACHINE_RECORDS_MAX: usize = 262_144;
+/// Maximum number of services and gateways of one machine.
+pub const MACHINE_SERVICES_MAX: usize = 64;
+/// How long a grant is valid. Agents renew theirs within 30 days, so a machine can be away for 90.
+pub const GRANT_LIFETIME_MILLIS: u64 = 120 * 24 * 3_600_000;
+/// How long a node is missing from the catalog before its machine counts as departed. A restart takes less.
+pub const DEPARTED_AFTER_MILLIS: u64 = 10 * 60_000;
+/// Maximum number of machines, and of join tokens, that one command cleans up.
+pub(crate) const CLEANUP_BATCH_MAX: usize = 1_024;
+
+/// Templated policy that allows to read all nodes, services and prepared queries.
+const DNS_TEMPLATE: &str = "builtin/dns";
+/// Templated policy that allows to register a gateway, and to read its routes and certificates.
+pub const GATEWAY_TEMPLATE: &str = "builtin/api-gateway";
+
+/// What is due for the record of a machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum CleanupStep {
+    MarkAbsent,
+    MarkPresent,
+    RemoveTokens,
+    RemoveRecord,
+}
+
+impl CatalogState {
+    /// The record of the machines with this node name.
+    #[must_use]
+    pub fn machine(&self, node: &str) -> Option<&v1::MachineRecord> {
+        self.machines
+            .get(&*keys::fold(node))
+            .map(|record| &**record)
+    }
+
+    /// Number of records of machines; see [`MACHINE_RECORDS_MAX`].
+    #[must_use]
+    pub fn machine_records(&self) -> usize {
+        self.machines.len()
+    }
+
+    /// Whether another machine has taken over the name from the one with this key.
+    #[must_use]
+    pub fn is_replaced(&self, node: &str, key_hash: &[u8]) -> bool {
+        self.machine(node).is_some_and(|record| {
+            !record.owner_key.is_empty()
+                && record.owner_key != key_hash
+                && record
+                    .identities
+                    .iter()
+                    .all(|identity| identity.key_hash != key_hash)
+        })
+    }
+
+    /// The ACL token of the newest machine with this name, even if it is suspended.
+    #[must_use]
+    pub fn machine_token(&self, node: &str) -> Option<&v1::AclToken> {
+        self.token_of(self.machine(node)?.identities.last()?)
+    }
+
+    /// The grant for the next certificate of a machine.
+    #[must_use]
+    pub fn machine_grant(&self, node: &str, key_hash: &[u8]) -> Option<v1::MachineGrant> {
+        let record = self.machine(node)?;
+        let identity = record
+            .identities
+            .iter()
+            .rfind(|identity| identity.key_hash == key_hash)?;
+        self.grant_of(record, identity)
+    }
+
+    /// The command that cleans up what is due at the cluster time `now`; `None`: nothing is.
+    #[must_use]
+    pub fn machine_cleanup(&self, now: UnixMillis) -> Option<v1::MachineCleanup> {
+        if self.cluster_version() < MACHINES_MIN_VERSION {
+            return None;
+        }
+        let due = self
+            .machines
+            .values()
+            .filter(|record| self.cleanup_step(record, now).is_some());
+        let mut due: Vec<_> = due.take(CLEANUP_BATCH_MAX).collect();
+        let excess = self.machines.len().saturating_sub(MACHINE_RECORDS_MAX);
+        if due.is_empty() && excess > 0 {
+            due.extend(self.machines.values().filter(|record| record.departed));
+            due.sort_by_key(|record| needed_since_millis(record));
+            due.truncate(excess.min(CLEANUP_BATCH_MAX));
+        }
+        let mut old_tokens = self
+            .join_tokens
+            .ended(now, JoinTokenTable::RETENTION_MILLIS);
+        (!due.is_empty() || old_tokens.next().is_some()).then(|| v1::MachineCleanup {
+            nodes: due.iter().map(|record| record.node.clone()).collect(),
+        })
+    }
+
+    pub(crate) fn cleanup_step(
+        &self,
+        record: &v1::MachineRecord,
+        now: UnixMillis,
+    ) -> Option<CleanupStep> {
+        let has_passed = |since: u64, millis| since.saturating_add(millis) <= now.get();
+        let absent_since = record.absent_since_millis;
+        if self.nodes.contains_key(&*keys::fold(&record.node)) {
+            (absent_since != 0).then_some(CleanupStep::MarkPresent)
+        } else if absent_since == 0 {
+            Some(CleanupStep::MarkAbsent)
+        } else if !record.departed {
+            has_passed(absent_since, DEPARTED_AFTER_MILLIS).then_some(CleanupStep::RemoveTokens)
+        } else {
+            let since = needed_since_millis(record);
+            (since == 0 || has_passed(since, GRANT_LIFETIME_MILLIS))
+                .then_some(CleanupStep::RemoveRecord)
+        }
+    }
+
+    pub(crate) fn put_machine(&mut self, record: v1::MachineRecord) {
+        self.machines
+            .insert(keys::name(&record.node), Arc::new(record));
+    }
+
+    pub(crate) fn token_of<'a>(
+        &'a self,
+        identity: &'a v1::MachineIdentity,
+    ) -> Option<&'a v1::AclToken> {
+        let token = self.acl.tokens.get(&*keys::fold(&identity.accessor_id));
+        token
+            .map(|token| &**token)
+            .or(identity.suspended_token.as_ref())
+    }
+
+    /// `None`: the last grant is void, or a grant cannot describe the machine's ACL token.
+    pub(crate) fn grant_of(
+        &self,
+        record: &v1::MachineRecord,
+        identity: &v1::MachineIdentity,
+    ) -> Option<v1::MachineGrant> {
+        let allowed = match self.token_of(identity) {
+            Some(token) if has_only_services(token) => Some(allowed_services(token)),
+            None if identity.accessor_id.is_empty() => None,
+            _ => return None,
+        };
+        let grant = v1::MachineGrant {
+            issuer_id: self.grant_issuer.as_ref()?.id.clone(),
+            granted_millis: identity.granted_millis,
+            accessor_id: identity.accessor_id.clone(),
+            allowed,
+        };
+        self.is_valid_grant(record, &grant).then_some(grant)
+    }
+
+    pub(crate) fn is_valid_grant(
+        &self,
+        record: &v1::MachineRecord,
+        grant: &v1::MachineGrant,
+    ) -> bool {
+        self.grant_issuer.as_ref().is_some_and(|issuer| {
+            issuer.id == grant.issuer_id
+                && grant.granted_millis > issuer.withdrawn_millis.max(record.withdrawn_millis)
+                && grant.granted_millis.saturating_add(GRANT_LIFETIME_MILLIS)
+                    > self.cluster_time().get()
+        })
+    }
+}
+
+/// The last event because of which the record of a departed machine is kept; 0: there is none.
+fn needed_since_millis(record: &v1::MachineRecord) -> u64 {
+    if record.identities.is_empty() {
+        record.withdrawn_millis
+    } else {
+        record.withdrawn_millis.max(record.absent_since_millis)
+    }
+}
+
+/// Makes all grants void that were given for this name so far.
+pub(crate) fn withdraw_grants(record: &mut v1::MachineRecord, now: UnixMillis) {
+    let granted = record
+        .identities
+        .iter()
+        .map(|identity| identity.granted_millis);
+    record.withdrawn_millis = granted.fold(now.get().max(record.withdrawn_millis), u64::max);
+}
+
+/// The ACL token of a machine, without its ids and times. It allows to write the machine's own node, to read what DNS and the
+/// mesh need, and to run these services.
+#[must_use]
+pub fn agent_token(node: &str, datacenter: &str, allowed: &v1::MachineServices) -> v1::AclToken {
+    let mut token = v1::AclToken {
+        description: token_description(node),
+        node_identities: vec![v1::AclNodeIdentity {
+            node_name: node.to_owned(),
+            datacenter: datacenter.to_owned(),
+        }],
+        templated_policies: vec![template(DNS_TEMPLATE, "")],
+        local: true,
+        ..v1::AclToken::default()
+    };
+    add_services(&mut token, allowed);
+    token
+}
+
+pub(crate) fn token_description(node: &str) -> String {
+    format!("Agent token of {node}, created by its join token")
+}
+
+/// The services and gateways that a token names.
+#[must_use]
+pub fn allowed_services(token: &v1::AclToken) -> v1::MachineServices {
+    let gateways = token
+        .templated_policies
+        .iter()
+        .filter(|policy| policy.template_name == GATEWAY_TEMPLATE);
+    v1::MachineServices {
+        services: token
+            .service_identities
+            .iter()
+            .map(|identity| identity.service_name.clone())
+            .collect(),
+        gateways: gateways
+            .map(|policy| policy.variable_name.clone())
+            .collect(),
+    }
+}
+
+pub(crate) fn add_services(token: &mut v1::AclToken, added: &v1::MachineServices) {
+    for name in &added.services {
+        let identity = v1::AclServiceIdentity {
+            service_name: name.clone(),
+            datacenters: Vec::new(),
+        };
+        if !token.service_identities.contains(&identity) {
+            token.service_identities.push(identity);
+        }
+    }
+    for name in &added.gateways {
+        let policy = template(GATEWAY_TEMPLATE, name);
+        if !token.templated_policies.contains(&policy) {
+            token.templated_policies.push(policy);
+        }
+    }
+}
+
+pub(crate) fn remove_services(token: &mut v1::AclToken, removed: &v1::MachineServices) {
+    token
+        .service_identities
+        .retain(|identity| !removed.services.contains(&identity.service_name));
+    token.templated_policies.retain(|policy| {
+        policy.template_name != GATEWAY_TEMPLATE
+            || !removed.gateways.contains(&policy.variable_name)
+    });
+}
+
+/// Whether [`agent_token`] can make a token with the same permissions, from a grant that fits into a certificate.
+fn has_only_services(token: &v1::AclToken) -> bool {
+    let allowed = allowed_services(token);
+    if allowed.services.len() + allowed.gateways.len() > MACHINE_SERVICES_MAX {
+        return false;
+    }
+    let plain = agent_token("", "", &allowed);
+    token.policy_ids.is_empty()
+        && token.role_ids.is_empty()
+        && token.service_identities == plain.service_identities
+        && token.templated_policies == plain.templated_policies
+}
+
+fn template(template: &str, name: &str) -> v1::AclTemplatedPolicy {
+    v1::AclTemplatedPolicy {
+        template_name: template.to_owned(),
+        variable_name: name.to_owned(),
+        datacenters: Vec::new(),
+    }
+}

@@ -1,0 +1,109 @@
+//! `weft machine services`, a weft extension.
+
+use bytes::Bytes;
+use http::{Method, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::client::{AgentHttpClient, ClientArgs};
+use super::failure::{CliExit, CliFailure, CliResult};
+use super::output::{self, OutputFormat};
+
+/// Manage machines that have joined with a join token
+#[derive(clap::Args)]
+#[command(
+    after_help = "Examples:\n  weft machine services web-1\n  weft machine services -add=cache web-1"
+)]
+pub struct MachineArgs {
+    #[command(subcommand)]
+    what: MachineSubcommand,
+}
+
+#[derive(clap::Subcommand)]
+enum MachineSubcommand {
+    /// Show or change the services and gateways that a machine may run
+    #[command(
+        after_help = "Examples:\n  weft machine services web-1\n  weft machine services -add=cache -remove=db -add-gateway=edge web-1"
+    )]
+    Services(MachineServicesArgs),
+}
+
+#[derive(clap::Args)]
+struct MachineServicesArgs {
+    /// Allow a service; may be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    add: Vec<String>,
+    /// No longer allow a service; may be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    remove: Vec<String>,
+    /// Allow a gateway; may be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    add_gateway: Vec<String>,
+    /// No longer allow a gateway; may be repeated
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    remove_gateway: Vec<String>,
+    /// Name of the node
+    node: String,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct AllowedServices {
+    services: Vec<String>,
+    gateways: Vec<String>,
+}
+
+pub fn run(args: MachineArgs) -> CliResult {
+    let MachineSubcommand::Services(args) = args.what;
+    super::with_client(&args.client, |client| services(client, &args))
+}
+
+async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliResult {
+    let path = format!(
+        "/v1/operator/machine-services/{}",
+        super::require_path_segment(&args.node)?
+    );
+    let changes = [
+        &args.add,
+        &args.remove,
+        &args.add_gateway,
+        &args.remove_gateway,
+    ];
+    let (method, body) = if changes.iter().all(|names| names.is_empty()) {
+        (Method::GET, Bytes::new())
+    } else {
+        let body = json!({
+            "AddServices": args.add, "RemoveServices": args.remove,
+            "AddGateways": args.add_gateway, "RemoveGateways": args.remove_gateway,
+        });
+        (Method::PUT, Bytes::from(body.to_string()))
+    };
+    let answer = client.send(method, &path, &[], body).await?;
+    let answer = match answer.status {
+        StatusCode::NOT_FOUND => {
+            return Err(CliFailure::new(
+                CliExit::NotFound,
+                String::from_utf8_lossy(&answer.body).into_owned(),
+            ));
+        }
+        status if !status.is_success() => return Err(answer.failure_of_status()),
+        _ => answer.json()?,
+    };
+    if client.format() == OutputFormat::Json {
+        return output::json(&answer);
+    }
+    let allowed = AllowedServices::deserialize(&answer).map_err(|cause| {
+        CliFailure::new(
+            CliExit::Negative,
+            format!("cannot read the agent's response: {cause}"),
+        )
+    })?;
+    let list = |names: &[String]| match names {
+        [] => "(none)".to_owned(),
+        _ => names.join(", "),
+    };
+    output::line(format!("Services: {}", list(&allowed.services)))?;
+    output::line(format!("Gateways: {}", list(&allowed.gateways)))
+}
