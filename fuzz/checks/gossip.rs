@@ -79,6 +79,8 @@ fn core() -> GossipCore {
         reconnect_timeout: Duration::from_secs(72 * 3_600),
         tombstone_timeout: Duration::from_secs(24 * 3_600),
         members_max: MEMBERS_MAX,
+        departed_max: MEMBERS_MAX / 2,
+        departed_grace: Duration::from_secs(3_600),
         coordinates: true,
         peer_coordinates: true,
     };

@@ -30,7 +30,12 @@ impl GossipCore {
     /// Whether a departed client agent that is known only from another member's state is added to the table.
     pub(super) fn has_room_for_departed(&self, down_for: Duration) -> bool {
         self.swim.iter_membership_state().len() < self.crowded_above()
-            && !(self.departed.is_at_limit && down_for >= self.config.departed_grace)
+            && !self.may_be_removed_early(down_for)
+    }
+
+    /// Whether a member that departed this long ago may be gone from some lists, and not from others.
+    pub(super) fn may_be_removed_early(&self, down_for: Duration) -> bool {
+        self.departed.is_at_limit && down_for >= self.config.departed_grace
     }
 
     /// The rest of the table is kept free for new members.
@@ -69,9 +74,10 @@ impl GossipCore {
         }
     }
 
-    /// No timeout of the table applies to these, but they count towards `members_max`.
+    /// No timeout of the table applies to these, but they count towards `members_max`. If room is short, they go first.
     fn forget_unlisted(&mut self) {
-        if self.effects.now < self.departed.next_search {
+        let is_crowded = self.swim.iter_membership_state().len() > self.crowded_above();
+        if self.effects.now < self.departed.next_search && !is_crowded {
             return;
         }
         self.departed.next_search = self.effects.now + UNLISTED_INTERVAL;
@@ -85,7 +91,7 @@ impl GossipCore {
         );
         for peer in unlisted
             .into_iter()
-            .filter(|peer| earlier.contains(&peer.id))
+            .filter(|peer| is_crowded || earlier.contains(&peer.id))
             .take(REMOVALS_MAX)
         {
             self.forget_swim(peer);

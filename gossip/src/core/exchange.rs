@@ -170,6 +170,12 @@ impl GossipCore {
         let mut sums = vec![0u64; BUCKETS];
         let own = self.swim.identity().id;
         for record in self.table.records() {
+            // Members do not agree on which of these they keep, and each exchange would transfer the whole state.
+            if !record.member.status.is_active()
+                && self.may_be_removed_early(record.down_for(self.effects.now))
+            {
+                continue;
+            }
             let version = if record.peer.id == own {
                 self.tags_version
             } else {
