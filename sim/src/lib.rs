@@ -9,6 +9,7 @@
 pub mod agent;
 pub mod cluster;
 pub mod faults;
+pub mod fleet;
 pub mod scenario;
 pub mod world;
 

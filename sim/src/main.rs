@@ -46,6 +46,15 @@ struct SimArguments {
 enum SimCommand {
     /// Runs clusters of servers with faults, one for each seed, and checks them.
     World(world_command::WorldArguments),
+    /// Replaces all machines of a fleet once a day, and prints the size of the state.
+    Fleet {
+        /// Number of machines.
+        #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(2..=10_000))]
+        machines: u32,
+        /// Number of replacements.
+        #[arg(long, default_value_t = 30)]
+        replacements: u32,
+    },
 }
 
 const COLUMNS: &str = "| row | figures | goal |\n|---|---|---|\n";
@@ -54,6 +63,17 @@ fn main() -> anyhow::Result<()> {
     let args = SimArguments::parse();
     if let Some(SimCommand::World(world)) = &args.command {
         return world_command::run(world);
+    }
+    if let Some(SimCommand::Fleet {
+        machines,
+        replacements,
+    }) = args.command
+    {
+        let mut fleet = weft_sim::fleet::SimulatedFleet::start(args.seed, machines)?;
+        for replacement in 1..=replacements {
+            println!("{replacement}: {:?}", fleet.replace()?);
+        }
+        return Ok(());
     }
     let mut rows = String::new();
     if !args.only_ill {

@@ -3,5 +3,6 @@
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on panics")]
 
 mod clusters;
+mod fleet;
 mod small_pools;
 mod thousand;
