@@ -87,9 +87,11 @@ impl SimulatedFleet {
         };
         let group_token = self.create_token(String::new(), Some(group))?;
         for number in 0..size {
-            let token = match number % 4 {
-                3 => self.create_token(node_name(self.world.hosts.len()), None)?,
-                _ => group_token.clone(),
+            // These are among those that leave. So the size does not depend on which failed machines stay in the list.
+            let token = if number < size / 4 {
+                self.create_token(node_name(self.world.hosts.len()), None)?
+            } else {
+                group_token.clone()
             };
             self.join(token)?;
         }

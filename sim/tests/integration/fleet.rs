@@ -8,7 +8,7 @@ use weft_sim::{SimulatedAgent, World, agent};
 
 #[test]
 fn thirty_replacements_leave_the_state_no_larger_than_three() {
-    let mut fleet = SimulatedFleet::start(1, weft_harness::times(8, 100)).unwrap();
+    let mut fleet = SimulatedFleet::start(1, weft_harness::times(8, 30)).unwrap();
     let sizes: Vec<_> = (0..30).map(|_| fleet.replace().unwrap()).collect();
     let (third, last) = (sizes[2], sizes[29]);
     println!("after 3: {third:?}\nafter 30: {last:?}");
