@@ -169,8 +169,12 @@ fn in_mesh(cluster: &ClusterFacts<'_>, service: &ServicePresence<'_>) -> Explain
     let faults = proxies.filter_map(|proxy| instance_fault::of_proxy(cluster, service, proxy));
     let faults: Vec<_> = faults.collect();
     let used = service.proxies.len() - faults.len();
+    let sample = match service.proxy_count() {
+        all if all > service.proxies.len() => format!(" that were examined; there are {all}"),
+        _ => String::new(),
+    };
     let text = format!(
-        "the mesh calls {used} of {}",
+        "the mesh calls {used} of {}{sample}",
         counted(service.proxies.len(), "proxy")
     );
     match faults.into_iter().next() {

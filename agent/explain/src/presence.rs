@@ -3,6 +3,8 @@
 //! Owns: which proxy belongs to which instance, with the proxy's settings as it uses them.
 //! Never: judges health; [`crate::instance_fault`] does.
 
+use std::collections::BTreeSet;
+
 use weft_catalog::config_entry::Kind;
 use weft_catalog::mesh::CONNECT_PROXY;
 use weft_catalog::mesh::registration::{LocalSocket, ProxyRegistration};
@@ -21,6 +23,8 @@ pub(crate) struct ServicePresence<'a> {
     pub(crate) instances: Vec<InstanceHealth<'a>>,
     /// Sidecars, instances that speak the mesh's TLS themselves, and gateways for clients outside the mesh.
     pub(crate) proxies: Vec<RegisteredProxy<'a>>,
+    /// The other proxies of a large service.
+    unexamined: Vec<InstanceHealth<'a>>,
     /// The service is reached only through terminating gateways that are linked to it.
     pub(crate) is_outside_mesh: bool,
     /// Those that are registered.
@@ -39,8 +43,8 @@ impl<'a> ServicePresence<'a> {
         let instances = reader.health_service(service).rows;
         let rows = reader.connect_instances(service).rows;
         let is_gateway = |row: &InstanceHealth<'_>| row.service.kind == TERMINATING_GATEWAY;
-        let (terminating, rows): (Vec<_>, Vec<_>) = rows.into_iter().partition(is_gateway);
-        let rows: Vec<InstanceHealth<'a>> = rows.into_iter().take(PROXIES_MAX).collect();
+        let (terminating, mut rows): (Vec<_>, Vec<_>) = rows.into_iter().partition(is_gateway);
+        let mut unexamined = keep_sample(&mut rows);
         let mut fetch = |kind: Kind, name: &str| {
             let found = reader.config_entry(kind, name);
             (found.index.get(), found.rows.cloned())
@@ -57,15 +61,18 @@ impl<'a> ServicePresence<'a> {
         });
         let gateways = instances.iter();
         let gateways = gateways.filter(|row| weft_mesh::is_served_gateway(&row.service.kind));
-        let gateways = gateways.take(PROXIES_MAX).map(|row| RegisteredProxy {
+        let mut gateways = gateways.cloned().collect();
+        unexamined.extend(keep_sample(&mut gateways));
+        let gateways = gateways.into_iter().map(|row| RegisteredProxy {
             registration: None,
-            row: row.clone(),
+            row,
         });
         let proxies = proxies.chain(gateways).collect();
         let first = instances.first();
         Self {
             name: first.map_or_else(|| service.to_owned(), |row| row.service.name.clone()),
             proxies,
+            unexamined,
             is_outside_mesh: reader.is_outside_mesh(service).rows,
             gateways: terminating,
             instances,
@@ -88,10 +95,17 @@ impl<'a> ServicePresence<'a> {
             .any(|proxy| weft_mesh::is_served_gateway(&proxy.row.service.kind))
     }
 
+    /// Number of its proxies, also those that are not examined.
+    pub(crate) const fn proxy_count(&self) -> usize {
+        self.proxies.len() + self.unexamined.len()
+    }
+
     /// Instances without a proxy, while others have one.
     pub(crate) fn bare_instances(&self) -> impl Iterator<Item = &InstanceHealth<'a>> {
+        let other_nodes: BTreeSet<_> = self.unexamined.iter().map(|row| &row.node.name).collect();
         self.instances
             .iter()
+            .filter(move |instance| !other_nodes.contains(&instance.node.name))
             .filter(|instance| !self.proxies.iter().any(|proxy| proxy.serves(instance)))
     }
 
@@ -100,6 +114,22 @@ impl<'a> ServicePresence<'a> {
         let mut instances = self.instances.iter();
         instances.find(|instance| proxy.serves(instance))
     }
+}
+
+/// Keeps [`PROXIES_MAX`] rows and returns the others. It takes healthy and critical ones in turn, so that the sample neither
+/// hides a failure nor makes it look total.
+fn keep_sample<'a>(rows: &mut Vec<InstanceHealth<'a>>) -> Vec<InstanceHealth<'a>> {
+    if rows.len() <= PROXIES_MAX {
+        return Vec::new();
+    }
+    let is_critical =
+        |row: &InstanceHealth<'_>| row.checks.iter().any(|check| check.status == "critical");
+    let (critical, healthy): (Vec<_>, Vec<_>) = rows.drain(..).partition(is_critical);
+    let (mut critical, mut healthy) = (critical.into_iter(), healthy.into_iter());
+    while critical.len() + healthy.len() > 0 {
+        rows.extend(critical.next().into_iter().chain(healthy.next()));
+    }
+    rows.split_off(PROXIES_MAX)
 }
 
 impl RegisteredProxy<'_> {
@@ -152,5 +182,44 @@ impl RegisteredProxy<'_> {
         is_here
             && !self.is_worker()
             && (id.is_empty() || id.eq_ignore_ascii_case(&instance.service.id))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_catalog::{Catalog, ReadTrace};
+    use weft_proto::v1::{self, stamped::Command};
+
+    use super::*;
+
+    #[test]
+    fn the_sample_of_a_large_service_has_its_failure_and_misses_no_sidecar() {
+        let mut catalog = Catalog::new();
+        for number in 100..400 {
+            let status = if number == 399 { "critical" } else { "passing" };
+            catalog.apply_accepted(Command::Register(v1::Register {
+                node: Some(v1::Node {
+                    name: format!("n{number}"),
+                    address: "192.0.2.1".into(),
+                    ..Default::default()
+                }),
+                service: Some(v1::Service {
+                    name: "db".into(),
+                    connect_json: r#"{"Native":true}"#.into(),
+                    ..Default::default()
+                }),
+                checks: vec![v1::Check {
+                    id: "up".into(),
+                    status: status.into(),
+                    ..Default::default()
+                }],
+                ..Default::default()
+            }));
+        }
+        let trace = ReadTrace::off();
+        let db = ServicePresence::read(catalog.state().read(&trace), "db");
+        assert_eq!((db.proxies.len(), db.proxy_count()), (PROXIES_MAX, 300));
+        assert_eq!(db.proxies[0].node(), "n399");
+        assert_eq!(db.bare_instances().count(), 0);
     }
 }

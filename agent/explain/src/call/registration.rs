@@ -146,7 +146,7 @@ fn registered(case: &CallCase<'_>, kind: StepKind, service: &ServicePresence<'_>
     }
     kind.ok(format!(
         "{name} is registered with {}",
-        counted(service.proxies.len(), "proxy")
+        counted(service.proxy_count(), "proxy")
     ))
 }
 
