@@ -16,7 +16,8 @@ use weft_proxy::plan::{RoutePlan, TargetPlan};
 use crate::central_config::CentralConfig;
 use crate::chain::cluster_place::{CalledPeer, ClusterGateways, ClusterPlace};
 use crate::chain::entries::ChainEntryReader;
-use crate::chain::locality::{KnownEndpoints, LocatedEndpoint};
+use crate::chain::locality::KnownEndpoints;
+use crate::chain::located_endpoints::LocatedEndpoint;
 use crate::chain::peer::resolve_in_peer;
 use crate::chain::remote_cluster::unreachable_chain;
 use crate::chain::resolver;
@@ -110,10 +111,12 @@ pub(crate) fn known_endpoints(target: &DiscoveryTarget) -> KnownEndpoints {
     if target.place == ClusterPlace::Local {
         return known;
     }
-    for endpoint in &mut known.endpoints {
+    let labelled = endpoints(target).into_iter().map(|mut endpoint| {
         let label = endpoint.plan.address.port().to_string();
         endpoint.plan.instance = Some(label.into());
-    }
+        endpoint
+    });
+    known.endpoints = labelled.collect();
     let gateway = |port: u16| SocketAddr::from(([10, 0, 0, 8], port));
     known.gateways = ClusterGateways {
         default_mode: Default::default(),

@@ -242,6 +242,7 @@ fn leaves(server: &Arc<SigningServer>, clock: &Arc<TestClock>) -> LeafCertificat
     let node = weft_proto::v1::Node::default();
     let local = LocalState::open(weft_local::LocalConfig::in_memory(node), clock.clone());
     LeafCertificatesInner {
+        entry_added: Default::default(),
         entries: Mutex::default(),
         expired: Mutex::default(),
         refusals: LeafRefusals::default(),
