@@ -1,5 +1,7 @@
 //! Starts the components of an agent, each after those that it needs.
 
+mod certificate_tasks;
+
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
@@ -41,7 +43,6 @@ use crate::diagnosis::own_facts::OwnFacts;
 use crate::diagnosis::probes::NodeProber;
 use crate::diagnosis::requested_findings::RequestedFindings;
 use crate::diagnosis::resolver_watch::own_dns_name;
-use crate::enrolment::server_certificate::ServerCertificateRenewal;
 use crate::enrolment::{self, EnrolmentService};
 use crate::hostnames::DnsHostnameResolver;
 use crate::node::{self};
@@ -615,7 +616,7 @@ fn start_role_tasks(
         tokio::spawn(client.clone().run(stop.clone()));
         tokio::spawn(client_role::follow_cluster(gossip.clone(), local.clone()));
     }
-    start_certificate_tasks(base, parts);
+    certificate_tasks::start(base, parts);
     backends
         .views
         .clone()
@@ -628,46 +629,6 @@ fn start_role_tasks(
             };
             tokio::spawn(views.run(Arc::new(streams), stop.clone()))
         })
-}
-
-fn start_certificate_tasks(base: &AgentBase, parts: &ClusterParts) {
-    let Some(context) = base.tls.rpc_context() else {
-        return;
-    };
-    let (role, remote, stop) = (
-        parts.role.clone(),
-        parts.datacenters.remote.clone(),
-        &base.stop,
-    );
-    let pools = parts.datacenters.pool().into_iter().chain([&parts.gossip]);
-    let publishing = enrolment::ca_tag::publish(
-        context.clone(),
-        pools.cloned().collect(),
-        base.clock.clone(),
-        move || {
-            role.reconnect();
-            remote.reconnect();
-        },
-    );
-    tokio::spawn(stop.clone().run_until_cancelled_owned(publishing));
-    if let AgentRole::Server(_, enrolment) = &parts.role {
-        let renewal = ServerCertificateRenewal {
-            ca: enrolment.ca.clone(),
-            gossip: parts.gossip.clone(),
-        };
-        tokio::spawn(stop.clone().run_until_cancelled_owned(renewal.run(context)));
-    }
-    if let Some(renewal) = enrolment::CertificateRenewal::new(
-        &base.config,
-        &base.sealing,
-        &base.tls,
-        (&parts.gossip, &parts.access),
-        base.clock.clone(),
-        base.seed,
-    ) {
-        renewal.register_metrics(&mut base.registry.lock());
-        tokio::spawn(renewal.run(base.local_registration, stop.clone()));
-    }
 }
 
 /// Returns whether the LAN pool was joined, and why joining was given up.
