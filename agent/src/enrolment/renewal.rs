@@ -95,8 +95,24 @@ impl CertificateRenewal {
     pub(crate) async fn run(self, local: LocalRegistration, stop: CancellationToken) {
         tokio::join!(
             self.keep_renewed(&stop),
-            stop.run_until_cancelled(self.token.follow(&self.access, local))
+            stop.run_until_cancelled(self.follow_token(local))
         );
+    }
+
+    /// Lets the agent find a server first, or every start would warn that tokens cannot be resolved.
+    async fn follow_token(&self, local: LocalRegistration) {
+        const PAUSE: Duration = Duration::from_millis(50);
+        const WAIT_MAX: Duration = Duration::from_secs(2);
+        let joined = async {
+            while self.gossip.servers().is_empty() {
+                tokio::time::sleep(PAUSE).await;
+            }
+            // The pool of connections learns of the server from the same event.
+            tokio::time::sleep(PAUSE).await;
+        };
+        // Without servers, the stored permissions apply.
+        let _ = tokio::time::timeout(WAIT_MAX, joined).await;
+        self.token.follow(&self.access, local).await;
     }
 
     /// Waits until the machine's ACL token is gone, and the grant in its certificate may bring it back.

@@ -319,8 +319,11 @@ fn an_agent_that_knows_nothing_yet_changes_nothing() {
     let pid = process(&w, WEB).0;
     let load = Load::on(&w);
     load.goes_on(&w);
-    w.until("the agent to store its tokens", || {
-        w.data_dir(WEB).join("acl-cache").exists().then_some(())
+    w.until("the agent to store its tokens and views", || {
+        ["acl-cache", "views"]
+            .iter()
+            .all(|name| w.data_dir(WEB).join(name).exists())
+            .then_some(())
     });
     // No server is there to ask, and nothing is left of what they said.
     w.kill(DB);
