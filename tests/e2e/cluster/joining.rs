@@ -243,6 +243,8 @@ fn machines_of_a_group_share_a_token_and_reuse_the_name_of_a_terminated_one() {
         listed.contains("ip-*") && listed.contains("2/2"),
         "{listed}"
     );
+    let records = w.at(1).metric(r#"weft_limit_used{limit="machine_records""#);
+    assert_eq!(records, Some(1.0));
     let mut third = Machine::new(&mut w, 6, "third");
     assert!(
         third

@@ -68,6 +68,7 @@ const fn description(limit: CapacityLimit) -> &'static str {
         CapacityLimit::AclRoles => "ACL roles",
         CapacityLimit::JoinTokens => "open join tokens",
         CapacityLimit::RevokedMachines => "revoked machines",
+        CapacityLimit::MachineRecords => "records of machines",
         CapacityLimit::ConfigEntries => "config entries",
         CapacityLimit::PreparedQueries => "prepared queries",
         CapacityLimit::Namespaces => "namespaces",
@@ -102,6 +103,9 @@ const fn remedy(limit: CapacityLimit) -> &'static str {
         }
         CapacityLimit::RevokedMachines => {
             "see weft revoke -list; revoke only machines that are lost or stolen, not those that were shut down"
+        }
+        CapacityLimit::MachineRecords => {
+            "a record stays for 120 days if its name was reused or its token was changed: give machines unique names, and set their services in the join token"
         }
         CapacityLimit::ConfigEntries => {
             "delete the entries of services that no longer exist; move common settings to proxy-defaults"
