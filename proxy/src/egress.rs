@@ -7,18 +7,19 @@
 //! Source: Consul docs, "Mesh config entry", `MeshDestinationsOnly`; "Service defaults", `Destination`.
 
 mod mesh_ports;
+mod open_calls;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use parking_lot::Mutex;
 use rustls::server::Acceptor;
 use weft_catalog::mesh::is_destination_for;
 use weft_proto::service_name::ServiceName;
 
 pub use self::mesh_ports::MeshPorts;
+pub use self::open_calls::OpenOutsideCalls;
 use crate::control::{self, invalid_value};
 use crate::gateway::host_table::normalized_host;
 
@@ -29,8 +30,6 @@ const OBSERVED_PORT_DISTANCE: u16 = 256;
 const HOSTS_MAX: usize = 1_024;
 /// Maximum length of a host name (RFC 1035 §2.3.4).
 const HOST_BYTES_MAX: usize = 253;
-/// Maximum number of open connections to hosts outside the mesh.
-const OPEN_MAX: usize = 16_384;
 /// The first octet of virtual addresses is at least this.
 const FIRST_VIRTUAL_OCTET: u8 = 240;
 
@@ -272,42 +271,6 @@ impl OutsideCalls {
     /// The hosts with their counts.
     pub fn iter(&self) -> impl Iterator<Item = (&OutsideHost, OutsideCallCounts)> {
         self.0.iter().map(|(host, counts)| (host, *counts))
-    }
-}
-
-/// The open connections of all shards to hosts outside the mesh, by their local address. If the packet filter also
-/// redirects the proxy's own connections, they come back with one of these addresses.
-#[derive(Debug, Default)]
-pub struct OpenOutsideCalls(Mutex<HashSet<SocketAddr>>);
-
-/// Removes an address from [`OpenOutsideCalls`] when dropped.
-#[derive(Debug)]
-pub(crate) struct OpenOutsideCall {
-    all: Arc<OpenOutsideCalls>,
-    address: SocketAddr,
-}
-
-impl OpenOutsideCalls {
-    pub(crate) fn contains(&self, address: SocketAddr) -> bool {
-        self.0.lock().contains(&address)
-    }
-
-    pub(crate) fn is_full(&self) -> bool {
-        self.0.lock().len() >= OPEN_MAX
-    }
-
-    pub(crate) fn insert(self: &Arc<Self>, address: SocketAddr) -> OpenOutsideCall {
-        self.0.lock().insert(address);
-        OpenOutsideCall {
-            all: self.clone(),
-            address,
-        }
-    }
-}
-
-impl Drop for OpenOutsideCall {
-    fn drop(&mut self) {
-        self.all.0.lock().remove(&self.address);
     }
 }
 

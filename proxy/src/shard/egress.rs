@@ -96,9 +96,8 @@ impl ProxyShard {
             Some(name) => format!("{to} ({name})"),
             None => to.to_string(),
         };
-        let comes_back = |caller| captured.outside_calls.contains(caller);
         let cause = match destination {
-            _ if caller.is_some_and(comes_back) => {
+            _ if captured.outside_calls.is_loop(caller, to) => {
                 let why = format!(
                     "{shown}: the packet filter redirects the proxy's own connections; run the application as another user"
                 );
@@ -140,7 +139,7 @@ impl ProxyShard {
                     .refused(&service, &outside(&service), &cause, ends);
             }
             None => {
-                self.pass(&service, &captured, local, early, (to, ends))
+                self.pass(&service, &captured, local, early, (caller, to, ends))
                     .await
             }
         }
@@ -153,7 +152,7 @@ impl ProxyShard {
         captured: &CaptureListener,
         local: AppSocket,
         early: Option<TcpStream>,
-        (to, ends): (SocketAddr, ConnectionAddresses<'_>),
+        (caller, to, ends): (Option<SocketAddr>, SocketAddr, ConnectionAddresses<'_>),
     ) {
         let (pair, began) = (outside(service), self.context.clock.monotonic());
         let connected = match early {
@@ -171,7 +170,7 @@ impl ProxyShard {
         };
         let _open = stream
             .local_addr()
-            .map(|address| captured.outside_calls.insert(address));
+            .map(|own| captured.outside_calls.insert(caller, own, to));
         let counter = self.recorder.opened(&pair);
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         // The application and the host decide when an idle connection ends, as without a proxy.

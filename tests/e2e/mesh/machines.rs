@@ -239,6 +239,18 @@ impl Mesh {
             let has_it = suggested.contains(&self.address(14));
             (has_it && suggested.contains("Port = 8443")).then_some(())
         });
+        // With a wrong user for the proxy, its own connections come back to it.
+        let looping = redirect(&[
+            "-proxy-uid=1001",
+            "-only-uid=0",
+            "-egress=observe",
+            "-exclude-outbound-port=8300",
+            "-exclude-outbound-port=8301",
+            "-exclude-outbound-port=21000",
+        ]);
+        assert!(looping.status.success(), "{}", output_text(&looping));
+        assert!(self.on(11, || ask(&place)).is_err());
+        assert!(seen("weft_proxy_refusals_total", "reason=\"egress.loop\"") > 0);
         // Denied, once the mesh says so.
         assert!(!redirect(&[only, "-egress=block"]).status.success());
         let write = |entry: Value| {

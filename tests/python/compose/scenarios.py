@@ -87,6 +87,19 @@ def first_calls(host, report):
                     report.check(f"{caller} starts with {kind} to {name}", responder(project, output), container)
 
 
+def shared_source_ports(host, report):
+    # The kernel uses a source port once for each destination, and the proxy's connections have the container's address.
+    script = f"""
+        for port in 7001 7002; do for _ in {{1..100}}; do
+            exec {{socket}}<>/dev/tcp/{OUTSIDE_ADDRESS}/$port && sockets+=($socket)
+        done; done
+        for socket in ${{sockets[@]:100}}; do timeout 30 head -c 12 <&$socket; done
+        for socket in ${{sockets[@]::100}}; do echo probe >&$socket; timeout 30 head -c 12 <&$socket; done"""
+    with running(host, "few-ports"):
+        output = run("docker", "exec", "app-few-ports-1", "bash", "-c", script, check=False)
+        report.check("answers on 200 open connections to the outside", output.count("container"), 200)
+
+
 def compose_run(host, report):
     with running(host, "db", "web") as project:
         output = project.compose("run", "--rm", "web", "stub", "call", "tcp", "db", "5432", check=False)
@@ -179,7 +192,7 @@ def removal_by_down(host, report):
 SCENARIOS = {
     scenario.__name__: scenario
     for scenario in (
-        waiting_for_a_port, first_calls, compose_run, first_healthcheck, cached_address, unreachable_hosts,
+        waiting_for_a_port, first_calls, shared_source_ports, compose_run, first_healthcheck, cached_address, unreachable_hosts,
         live_restore, userns_remap, removal_by_down,
     )
 }

@@ -10,6 +10,10 @@ services:
     labels: [weft.mesh=true, "weft.allow=web,job,checks-mesh-name"]
   web: {image: stub, labels: [weft.mesh=true]}
   job: {image: stub, labels: [weft.mesh=true]}
+  few-ports:
+    image: stub
+    sysctls: {net.ipv4.ip_local_port_range: 40000 41000}
+    labels: [weft.mesh=true]
   plain: *server
   published:
     <<: *server
