@@ -426,11 +426,12 @@ impl RegistrationLog {
     }
 
     fn zero(&mut self, room: u64) -> io::Result<()> {
-        let zeros = vec![0; CHUNK_BYTES];
+        // Not on the heap: the allocator would reuse the buffer for small objects, which keep all its pages resident.
+        static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
         let (mut at, end) = (self.end, self.end + room);
         while at < end {
-            let len = (end - at).min(CHUNK_BYTES as u64);
-            let part = &zeros[..usize::try_from(len).unwrap_or(CHUNK_BYTES)];
+            let len = (end - at).min(ZEROS.len() as u64);
+            let part = &ZEROS[..usize::try_from(len).unwrap_or(ZEROS.len())];
             self.file.write_all_at(part, at)?;
             at += len;
         }
