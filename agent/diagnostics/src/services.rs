@@ -10,7 +10,9 @@ use weft_proto::service_name::ServiceName;
 
 use self::changes::{CheckTimelines, HealthCheckRow, RESTART_TIME, parse, removals};
 use super::diagnostic_check::DiagnosticCheck;
-use super::facts::{AgentCheck, CRITICAL_CHECKS, CheckFacts, ENTRIES, INSTANCES, OVERVIEW};
+use super::facts::{
+    AgentCheck, CRITICAL_CHECKS, CheckFacts, ENTRIES, INSTANCES, LATER_OVERVIEW, OVERVIEW,
+};
 use super::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked, pass_without};
 
 /// Texts in the output of a check that was too slow, before the timeout.
@@ -59,7 +61,11 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
 pub(crate) fn services_without_instances(
     facts: &CheckFacts,
 ) -> Result<BTreeSet<&str>, CheckVerdict> {
-    let services = facts.response(OVERVIEW)?["Services"].as_array();
+    facts.response(OVERVIEW).map(unhealthy_names)
+}
+
+fn unhealthy_names(overview: &serde_json::Value) -> BTreeSet<&str> {
+    let services = overview["Services"].as_array();
     let down = services.into_iter().flatten().filter(|service| {
         let number = |name: &str| service[name].as_u64().unwrap_or_default();
         number("Total") > 0 && number("Critical") == number("Total")
@@ -71,11 +77,10 @@ pub(crate) fn services_without_instances(
         let service = name.strip_suffix(SIDECAR_SUFFIX);
         service.is_some_and(|service| down.contains(service))
     };
-    Ok(down
-        .iter()
+    down.iter()
         .copied()
         .filter(|name| !is_sidecar(name))
-        .collect())
+        .collect()
 }
 
 /// A service without a healthy instance.
@@ -83,17 +88,21 @@ struct UnhealthyService<'a> {
     name: &'a str,
     /// The critical checks of each instance and its node; empty if they are not known.
     instances: Vec<Vec<HealthCheckRow>>,
+    /// Its last instance was removed after the overview was read.
+    is_removed: bool,
 }
 
 impl<'a> UnhealthyService<'a> {
     fn read_all(facts: &'a CheckFacts) -> Result<Vec<Self>, CheckVerdict> {
         let names = services_without_instances(facts)?.into_iter().enumerate();
         let services = names.map(|(position, name)| {
-            let rows = (position < EXAMINED_MAX).then(|| {
-                facts
-                    .rows(&format!("{INSTANCES}{name}"))
-                    .unwrap_or_default()
-            });
+            let rows = (position < EXAMINED_MAX).then(|| facts.rows(&format!("{INSTANCES}{name}")));
+            let rows = rows.and_then(Result::ok);
+            // The list is also empty if the token may not read the instances.
+            let is_removed = rows.as_ref().is_some_and(Vec::is_empty)
+                && facts
+                    .response(LATER_OVERVIEW)
+                    .is_ok_and(|later| !unhealthy_names(later).contains(name));
             let instances = rows.into_iter().flatten().filter_map(|row| {
                 let mut checks: Vec<HealthCheckRow> = parse(&row["Checks"]).ok()?;
                 checks.retain(|check| check.status == "critical");
@@ -102,14 +111,15 @@ impl<'a> UnhealthyService<'a> {
             Self {
                 name,
                 instances: instances.collect(),
+                is_removed,
             }
         });
         Ok(services.collect())
     }
 
-    /// Whether all instances are starting or draining, or have become healthy since the overview was read.
+    /// Whether all instances are starting or draining, or are healthy or gone since the overview was read.
     fn is_being_deployed(&self, facts: &CheckFacts, timelines: &CheckTimelines) -> bool {
-        !self.instances.is_empty()
+        (self.is_removed || !self.instances.is_empty())
             && self.instances.iter().all(|checks| {
                 checks
                     .iter()

@@ -46,6 +46,8 @@ pub(crate) struct HealthCheckRow {
     pub(crate) service_name: String,
     #[serde(rename = "Type")]
     pub(crate) kind: String,
+    create_index: u64,
+    modify_index: u64,
 }
 
 impl HealthCheckRow {
@@ -131,7 +133,11 @@ pub(crate) fn removals(
 
 /// The changes of each check, newest first.
 #[derive(Default)]
-pub(crate) struct CheckTimelines(BTreeMap<[String; 3], Vec<ListedChange<HealthCheckRow>>>);
+pub(crate) struct CheckTimelines {
+    by_check: BTreeMap<[String; 3], Vec<ListedChange<HealthCheckRow>>>,
+    /// The catalog's index when they were read. Checks come from other requests, and can be newer.
+    index: Option<u64>,
+}
 
 /// A check that has failed and recovered, and still changes.
 pub(crate) struct FlappingCheck<'a> {
@@ -152,19 +158,30 @@ impl FlappingCheck<'_> {
 
 impl CheckTimelines {
     pub(crate) fn read(facts: &CheckFacts) -> Result<Self, CheckVerdict> {
-        let changes: Vec<ListedChange<HealthCheckRow>> =
-            parse(&facts.response(CHECK_CHANGES)?["Changes"])?;
-        let mut timelines = Self::default();
+        let response = facts.response(CHECK_CHANGES)?;
+        let changes: Vec<ListedChange<HealthCheckRow>> = parse(&response["Changes"])?;
+        let mut timelines = Self {
+            by_check: BTreeMap::new(),
+            index: response["Index"].as_u64(),
+        };
         for change in changes {
             if let Some(check) = change.after.as_ref().or(change.before.as_ref()) {
-                timelines.0.entry(check.key()).or_default().push(change);
+                timelines
+                    .by_check
+                    .entry(check.key())
+                    .or_default()
+                    .push(change);
             }
         }
         Ok(timelines)
     }
 
     fn of(&self, check: &HealthCheckRow) -> &[ListedChange<HealthCheckRow>] {
-        self.0.get(&check.key()).map_or(&[], Vec::as_slice)
+        self.by_check.get(&check.key()).map_or(&[], Vec::as_slice)
+    }
+
+    fn ends_before(&self, index: u64) -> bool {
+        self.index.is_some_and(|read_at| read_at < index)
     }
 
     /// Whether a check is new and has not passed yet. The first registration counts, so that a crash loop is reported.
@@ -181,16 +198,18 @@ impl CheckTimelines {
             .map(|change| change.age(facts));
         !check.is_maintenance()
             && !check.service_id.is_empty()
-            && ages.max().is_some_and(|age| age < START_PERIOD)
+            && ages.max().map_or_else(
+                || self.ends_before(check.create_index),
+                |age| age < START_PERIOD,
+            )
     }
 
     /// Whether a check shows that its instance has just begun to drain.
     pub(crate) fn is_draining(&self, facts: &CheckFacts, check: &HealthCheckRow) -> bool {
+        let newest = self.of(check).first();
         check.is_stopping()
-            && self
-                .of(check)
-                .first()
-                .is_some_and(|change| change.age(facts) < START_PERIOD)
+            && (self.ends_before(check.modify_index)
+                || newest.is_some_and(|change| change.age(facts) < START_PERIOD))
     }
 
     /// Starts and stops do not count, and neither does the time before the last registration.
@@ -198,7 +217,7 @@ impl CheckTimelines {
         &'a self,
         facts: &'a CheckFacts,
     ) -> impl Iterator<Item = FlappingCheck<'a>> {
-        self.0.values().filter_map(|changes| {
+        self.by_check.values().filter_map(|changes| {
             let newest = changes.first()?;
             let check = newest.after.as_ref().filter(|check| !check.is_alias())?;
             let recent = changes.iter().take_while(|change| {

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::services::{changed, db_check, db_fails, flaps, removed};
+use super::services::{changed, db_check, db_fails, db_lists_nothing, flaps, removed};
 use super::{at, counted, fails, increased, measured, reporting, well};
 use crate::facts::{self, CheckFacts};
 use crate::local_test::LocalTest;
@@ -29,6 +29,26 @@ const EVENTS: &[HarmlessEvent] = &[
         db_fails(facts, &check);
         changed(facts, &check, 5, ["passing", "critical"]);
         at(facts, facts::CHECKS)["db"] = check;
+    }),
+    ("an instance starts between two requests", |facts| {
+        let mut check = db_check();
+        check["CreateIndex"] = 8.into();
+        db_fails(facts, &check);
+        at(facts, facts::CHECK_CHANGES)["Index"] = 7.into();
+    }),
+    (
+        "an instance begins to drain between two requests",
+        |facts| {
+            let mut check = db_check();
+            check["Output"] = "the container is stopping".into();
+            check["ModifyIndex"] = 8.into();
+            db_fails(facts, &check);
+            at(facts, facts::CHECK_CHANGES)["Index"] = 7.into();
+        },
+    ),
+    ("a job ends between two requests", |facts| {
+        db_lists_nothing(facts);
+        at(facts, facts::LATER_OVERVIEW)["Services"] = json!([]);
     }),
     ("five deployments", |facts| {
         for age in [50, 40, 30, 20, 10] {

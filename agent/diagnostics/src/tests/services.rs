@@ -16,6 +16,8 @@ pub(super) const FAULTS: &[Fault] = &[
         services[0]["Critical"] = 2.into();
         services[2] = json!({"Name": "db-sidecar-proxy", "Total": 2, "Critical": 2});
     }),
+    // The token may not read the instances.
+    (&["services.healthy"], db_lists_nothing),
     (&["services.timeouts"], |facts| {
         *at(facts, facts::CRITICAL_CHECKS) = json!([
             {"Name": "alive", "ServiceName": "db", "Node": "n3", "Output": "Timed out (30s) running check"},
@@ -77,6 +79,16 @@ pub(super) fn db_fails(facts: &mut CheckFacts, check: &Value) {
         format!("{}db", facts::INSTANCES),
         Ok(json!([{"Checks": [check]}])),
     );
+}
+
+/// Makes db unhealthy in both overviews, with an empty list of instances.
+pub(super) fn db_lists_nothing(facts: &mut CheckFacts) {
+    db_fails(facts, &db_check());
+    *at(facts, &format!("{}db", facts::INSTANCES)) = json!([]);
+    let overview = at(facts, facts::OVERVIEW).clone();
+    facts
+        .responses
+        .insert(facts::LATER_OVERVIEW.to_owned(), Ok(overview));
 }
 
 /// Adds the newest change of a check. An empty status: it does not exist.
