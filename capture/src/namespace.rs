@@ -70,8 +70,8 @@ impl NetworkNamespace {
             .await
     }
 
-    /// Connects to the container's own address `to` so that the application sees `caller`, a neighbour in the same subnet. With the rules
-    /// of an earlier helper, it sees its own address.
+    /// Connects to the container's own address `to` so that the application sees `caller`, a neighbour in the same subnet. With an
+    /// earlier helper or its rules, it sees its own address.
     ///
     /// # Errors
     /// As [`Self::connect`].
@@ -79,12 +79,23 @@ impl NetworkNamespace {
         if !self.heartbeat().await {
             return self.connect(to).await;
         }
+        self.connect_swapped(caller, to).await
+    }
+
+    async fn connect_swapped(&self, caller: IpAddr, to: SocketAddr) -> io::Result<TcpStream> {
         let kind = if to.is_ipv4() {
             SocketKind::SwappedTcp4
         } else {
             SocketKind::SwappedTcp6
         };
-        TcpSocket::from_std_stream(self.socket(kind).await?.into())
+        let socket = match self.socket(kind).await {
+            // After a rollback, an earlier helper runs before it has replaced the rules.
+            Err(error) if error.kind() != io::ErrorKind::NotConnected => {
+                return self.connect(to).await;
+            }
+            socket => socket?,
+        };
+        TcpSocket::from_std_stream(socket.into())
             .connect(SocketAddr::new(caller, to.port()))
             .await
     }
@@ -226,5 +237,38 @@ impl HeldCalls {
             })
             .await?
             .packet)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixListener;
+
+    use socket2::{Domain, Type};
+
+    use super::*;
+    use crate::protocol::HelperResponse;
+
+    #[tokio::test]
+    async fn the_application_is_reached_if_the_helper_has_no_swapped_sockets() {
+        let folder = tempfile::tempdir().unwrap();
+        let path = folder.path().join("helper.sock");
+        let helper = UnixListener::bind(&path).unwrap();
+        std::thread::spawn(move || {
+            let (mut stream, _) = helper.accept().unwrap();
+            io::copy(&mut stream, &mut io::sink()).unwrap();
+            let refusal = HelperResponse::Failed("unknown variant `SwappedTcp4`".to_owned());
+            io::Write::write_all(&mut stream, &serde_json::to_vec(&refusal).unwrap()).unwrap();
+        });
+        let mut namespace = NetworkNamespace::new(path, PathBuf::new());
+        let plain = Socket::new(Domain::IPV4, Type::STREAM.nonblocking(), None).unwrap();
+        namespace.spare[SocketKind::Tcp4 as usize]
+            .get_mut()
+            .push(plain.into());
+        let application = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let to = application.local_addr().unwrap();
+
+        let stream = namespace.connect_swapped([127, 0, 0, 2].into(), to).await;
+        assert_eq!(stream.unwrap().peer_addr().unwrap(), to);
     }
 }
