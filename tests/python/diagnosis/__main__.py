@@ -35,7 +35,7 @@ def combination(seed):
     return order[seed % len(order)]
 
 
-def judge(planted, code, answer, is_failing):
+def judge(planted, code, answer, is_failing, outages):
     cause = next((step for step in answer.get("Steps", []) if step["ID"] == answer["Cause"]), None)
     if is_failing and code == 0:
         return WORKS
@@ -44,6 +44,9 @@ def judge(planted, code, answer, is_failing):
     text = f"{answer['Summary']} {answer['Remedy']}"
     if {cause["Kind"], cause["Reason"]} & set(planted.causes) and all(word in text for word in planted.words):
         return RIGHT
+    # True, but about the faults before this one.
+    if not is_failing and outages > 1 and "fail intermittently" in text:
+        return UNKNOWN
     return UNKNOWN if "is not known" in text else WRONG
 
 
@@ -71,7 +74,7 @@ def examine(site, seed):
     code, answer = site.machines[queried].json_of(f"explain {QUESTIONS[path]}")
     failed_part = client.failed_part(since)
     is_failing = failed_part >= FAILING_PART
-    result, notes = judge(planted, code, answer, is_failing), []
+    result, notes = judge(planted, code, answer, is_failing, client.outages(since - 60)), []
     if planted.finding:
         is_seen = last_result(lambda: is_found(site.machines["peer" if place == "peer" else queried], planted.finding), seconds=FOUND_WITHIN - NOTICED_AFTER)
         notes.append(f"weft check {'has' if is_seen else 'LACKS'} {planted.finding}")

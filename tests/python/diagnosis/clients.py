@@ -1,6 +1,7 @@
 """Clients that call all the time, and remember how each call has ended."""
 
 import contextlib
+import itertools
 import socket
 import ssl
 import threading
@@ -43,6 +44,11 @@ class Client:
         until = time.monotonic() - PATIENCE
         results = [is_success for began, is_success in self.results if since <= began <= until]
         return results.count(False) / len(results) if results else None
+
+    def outages(self, since):
+        """The number of series of failed calls, with successes between them."""
+        results = [is_success for began, is_success in sorted(self.results) if began >= since]
+        return sum(not is_success for is_success, _ in itertools.groupby(results))
 
     def is_well(self, seconds=2):
         return self.failed_part(time.monotonic() - PATIENCE - seconds) == 0
