@@ -2,6 +2,7 @@
 
 import subprocess
 
+from ..harness import Program
 from .cluster import PATIENCE, ROOT, workload
 from .journey import Journey
 
@@ -31,8 +32,16 @@ class Upgrade(Journey):
         self.cluster.script("image", "weft:earlier", folder / "earlier", "/weft")
         self.helm("install", "weft", folder / "deploy/helm/weft", "--create-namespace", "--set", "image=weft:earlier")
 
+    def follow_agents(self, name):
+        """Keeps the logs of the pods that are about to be replaced: they have the reasons of failed calls."""
+        for pod in self.cluster.kubectl("weft", "get", "pods", "-o", "name").split():
+            if pod.startswith("pod/weft-agent"):
+                follow = self.cluster.command("control", "kubectl", "-n", "weft", "logs", "--follow", "--tail=0", pod)
+                Program(follow, self.cluster.folder / f"{name}-{pod.removeprefix('pod/')}.log")
+
     def under_calls(self, name, change, has_routing):
         cluster, pod = self.cluster, self.cluster.address("db")
+        self.follow_agents(name)
         with cluster.meanwhile("web", "keep_calling", "db", "db/") as by_service, cluster.meanwhile("web", "keep_calling", pod, f"{pod}:8001/") as by_address:
             change()
             cluster.rolled_out("weft", *PARTS)
