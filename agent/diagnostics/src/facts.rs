@@ -51,7 +51,7 @@ pub(crate) const AUTH_METHOD: &str = "/v1/acl/auth-method/";
 pub(crate) const CONFIRMED_READ: &str = "/v1/session/node/weft-check";
 /// Number of instances by service and status.
 pub(crate) const OVERVIEW: &str = "/v1/internal/ui/catalog-overview";
-/// The same, read after the instances. The part after `?` only makes the key unique.
+/// The overview once more, after the instances were read. The part after `?` only makes the key unique.
 pub(crate) const LATER_OVERVIEW: &str = "/v1/internal/ui/catalog-overview?later";
 pub(crate) const CRITICAL_CHECKS: &str = "/v1/health/state/critical";
 /// Recent changes of the status of checks.
