@@ -44,6 +44,8 @@ spec:
           args: ['-hcl=addresses { metrics = "$(POD_IP)" }']
           ports: [{name: metrics, containerPort: {{ include "weft.metricsPort" . }}}]
           {{- end }}
+          # A rollback stops the first agent at once. It must still learn that proxies of 0.1 are starting, and adapt its own.
+          lifecycle: {preStop: {sleep: {seconds: 3}}}
           # It has an answer only from a server.
           readinessProbe: {httpGet: {host: 127.0.0.1, port: 8500, path: /v1/status/leader}, periodSeconds: 2, timeoutSeconds: 2}
           resources: {{ toJson .Values.agent.resources }}
