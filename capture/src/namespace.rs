@@ -89,8 +89,8 @@ impl NetworkNamespace {
             SocketKind::SwappedTcp6
         };
         let socket = match self.socket(kind).await {
-            // After a rollback, an earlier helper runs before it has replaced the rules.
-            Err(error) if error.kind() != io::ErrorKind::NotConnected => {
+            // After a rollback, an earlier helper runs before it has replaced the rules. Its refusal is only a text.
+            Err(error) if error.to_string().contains("unknown variant") => {
                 return self.connect(to).await;
             }
             socket => socket?,
@@ -249,15 +249,14 @@ mod tests {
     use super::*;
     use crate::protocol::HelperResponse;
 
-    #[tokio::test]
-    async fn the_application_is_reached_if_the_helper_has_no_swapped_sockets() {
+    async fn connect_swapped_with_refusal(refusal: &str, to: SocketAddr) -> io::Result<TcpStream> {
+        let refusal = HelperResponse::Failed(refusal.to_owned());
         let folder = tempfile::tempdir().unwrap();
         let path = folder.path().join("helper.sock");
         let helper = UnixListener::bind(&path).unwrap();
         std::thread::spawn(move || {
             let (mut stream, _) = helper.accept().unwrap();
             io::copy(&mut stream, &mut io::sink()).unwrap();
-            let refusal = HelperResponse::Failed("unknown variant `SwappedTcp4`".to_owned());
             io::Write::write_all(&mut stream, &serde_json::to_vec(&refusal).unwrap()).unwrap();
         });
         let mut namespace = NetworkNamespace::new(path, PathBuf::new());
@@ -265,10 +264,27 @@ mod tests {
         namespace.spare[SocketKind::Tcp4 as usize]
             .get_mut()
             .push(plain.into());
+        namespace.connect_swapped([127, 0, 0, 2].into(), to).await
+    }
+
+    #[tokio::test]
+    async fn the_application_is_reached_if_the_helper_has_no_swapped_sockets() {
         let application = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let to = application.local_addr().unwrap();
 
-        let stream = namespace.connect_swapped([127, 0, 0, 2].into(), to).await;
+        let stream = connect_swapped_with_refusal("unknown variant `SwappedTcp4`", to).await;
         assert_eq!(stream.unwrap().peer_addr().unwrap(), to);
+    }
+
+    #[tokio::test]
+    async fn other_refusals_of_the_helper_do_not_hide_the_caller() {
+        let application = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let to = application.local_addr().unwrap();
+
+        let stream = connect_swapped_with_refusal("Too many open files", to).await;
+        assert_eq!(
+            stream.unwrap_err().to_string(),
+            "weft capture: Too many open files"
+        );
     }
 }
