@@ -5,6 +5,7 @@
 //!
 //! Owns: the instances, which exist only in the catalog. Never: reports a cost of changes that did not arrive.
 
+use std::fs::File;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::time::Duration;
@@ -202,6 +203,10 @@ impl ServiceCluster {
         let mut connection = BenchConnection::open(self.server.cluster.client(0)).await?;
         for number in 0..count {
             let clock = BenchStopwatch::start();
+            if matches!(row.resource, MeasuredResource::Disk) {
+                // The kernel does not count a write to a page that is still dirty from an earlier change.
+                rustix::fs::syncfs(File::open(self.server.cluster.folder())?)?;
+            }
             // A prime step spreads the changes over the whole service.
             let instance = number / 2 * 997 % self.size;
             let body = serde_json::to_string(&(row.change)(instance, number % 2 == 1))?;
