@@ -94,11 +94,10 @@ async def examine_all(mesh):
     """Names of the faults whose cause is found."""
     examiner = Examiner(mesh)
     await mesh.plant()
-    first = mesh.agents.get("c1")
-    if first:
-        first.kill()
+    if "c1" in mesh.agents:
+        await mesh.crash("c1")
     await examiner.examine("")
-    if first:
+    if "c1" in mesh.agents:
         await until_async(lambda: mesh.has_failed("c1"))
         await examiner.examine("c1")
     mesh.server.kill()

@@ -97,6 +97,16 @@ class Mesh:
         is_current = all(proxy["Index"] == proxy["AppliedIndex"] for proxy in proxies)
         return len(nodes) == len(self.agents) and proxies and is_current
 
+    async def crash(self, node):
+        """Kills an agent whose services are in the catalog. The leader may add the node before the agent adds these."""
+        agent = self.agents[node]
+        services = set(await agent.get("/agent/services"))
+        await reach(f"registration of {sorted(services)}", lambda: self.services_in_catalog(node), services)
+        agent.kill()
+
+    async def services_in_catalog(self, node):
+        return set((await self.server.get(f"/catalog/node/{node}"))["Services"])
+
     async def has_failed(self, node):
         checks = await self.server.get(f"/health/node/{node}")
         return checks and checks[0]["Status"] == "critical"
