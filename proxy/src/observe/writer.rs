@@ -15,9 +15,11 @@ use crate::observe::telemetry::ServicePair;
 
 /// Number of failures that a shard records per second, of whichever services.
 const FAILURES_PER_SECOND: u32 = 20;
-/// Number of pairs of services whose first failure in a second is recorded even beyond that. Otherwise a service that
+/// Number of pairs of services whose first failures in a second are recorded even beyond that. Otherwise a service that
 /// fails all the time would hide the failures of all others.
 const FAILED_PAIRS_MAX: usize = 64;
+/// Number of those first failures. `weft explain` needs three to name an instance, which may be ejected within the second.
+const FAILURES_PER_PAIR: u32 = 3;
 /// Maximum length of a path and of a detail. Both may contain what a client has sent.
 const LONG_TEXT_BYTES_MAX: usize = 1_024;
 /// Maximum length of all other texts.
@@ -52,7 +54,7 @@ impl ObservationWriter {
         if self.outbox.is_none() {
             return;
         }
-        let limit = match self.failed_pairs.lock().insert(now, pair) {
+        let limit = match self.failed_pairs.lock().admit(now, pair, FAILURES_PER_PAIR) {
             true => u32::MAX,
             false => FAILURES_PER_SECOND,
         };
@@ -71,7 +73,7 @@ impl ObservationWriter {
         pair: &ServicePair,
         record: impl FnOnce() -> v1::ObservedRequest,
     ) {
-        if self.outbox.is_some() && self.failed_pairs.lock().insert(now, pair) {
+        if self.outbox.is_some() && self.failed_pairs.lock().admit(now, pair, 1) {
             self.write(&record());
         }
     }
@@ -100,21 +102,24 @@ impl ObservationWriter {
 #[derive(Debug, Default)]
 struct FailedPairs {
     second: u64,
-    pairs: Vec<ServicePair>,
+    /// Each with the number of its failures that were admitted.
+    pairs: Vec<(ServicePair, u32)>,
 }
 
 impl FailedPairs {
-    /// Returns whether the pair is new in the second `now`, and there was room for it.
-    fn insert(&mut self, now: u64, pair: &ServicePair) -> bool {
+    /// Returns whether this is one of the pair's first `limit` failures in the second `now`, and there was room for the pair.
+    fn admit(&mut self, now: u64, pair: &ServicePair, limit: u32) -> bool {
         if self.second != now {
             self.second = now;
             self.pairs.clear();
         }
-        let is_added = self.pairs.len() < FAILED_PAIRS_MAX && !self.pairs.contains(pair);
-        if is_added {
-            self.pairs.push(pair.clone());
+        let has_room = self.pairs.len() < FAILED_PAIRS_MAX;
+        match self.pairs.iter_mut().find(|(known, _)| known == pair) {
+            Some((_, count)) if *count < limit => *count += 1,
+            None if has_room => self.pairs.push((pair.clone(), 1)),
+            _ => return false,
         }
-        is_added
+        true
     }
 }
 
@@ -333,10 +338,10 @@ mod tests {
 
     #[test]
     fn a_flood_of_failures_does_not_hide_those_of_other_services() {
-        let second = |now| [(now, 0); 100].into_iter().chain([(now, 1); 3]);
+        let second = |now| [(now, 0); 100].into_iter().chain([(now, 1); 5]);
         let records = written(second(7).chain(second(8)));
         let others = records.iter().filter(|record| record.destination == "1");
-        assert_eq!(others.count(), 2);
+        assert_eq!(others.count(), 6, "three in each second");
     }
 
     #[test]
