@@ -1,7 +1,7 @@
 """Faults that users of service meshes have, and what `weft explain` must say about each."""
 
 from ..harness.applications import answers, closes, expects_tls, speaks_resp
-from .planting import Calls, Fault, Service
+from .planting import ADDRESSES, Calls, Fault, Service
 
 UNUSED = 7_000  # A port at which nothing listens.
 TAKEN = 21_900  # Ports that another program has.
@@ -89,11 +89,10 @@ FAULTS = [
         "call scanner labels",
         "proxy.listen",
         "another local_bind_port for the upstream labels of scanner",
-        (
-            Service("labels"),
-            caller("cashier", upstream("labels", 6_900), node="c3"),
-            caller("scanner", upstream("labels", 6_900), node="c3"),
-        ),
+        (Service("labels"), caller("cashier", upstream("labels", 6_900), node="c3")),
+        # The proxy that is ready first keeps the port.
+        listening=(("c3", 6_900),),
+        requests=(("/agent/service/register", caller("scanner", upstream("labels", 6_900)).define(ADDRESSES["c3"], UNUSED), "c3"),),
     ),
     Fault(
         "the named port does not exist",
@@ -497,6 +496,8 @@ FAULTS = [
         "call.failures",
         "weft maint -enable -service=gallery-2",
         (Service("gallery"), Service("gallery", answers(status=500), definition={"id": "gallery-2"}, upstream=None, sources=())),
+        # The default policy may avoid the instance before it has failed often enough to be named.
+        (entry("service-resolver", "gallery", LoadBalancer={"Policy": "round_robin"}),),
         calls=Calls(count=10),
         repairs=True,
     ),

@@ -1,12 +1,12 @@
 """A mesh on loopback in which faults are planted."""
 
 import asyncio
+import functools
 
 from ..harness import Agent, reach
 from ..harness.applications import accepts, request, send, start
-from .planting import CALLER, SERVER, Service
+from .planting import ADDRESSES, CALLER, SERVER, Service
 
-ADDRESSES = {SERVER: "127.0.92.1", "c1": "127.0.92.2", "c2": "127.0.92.3", "c3": "127.0.92.4"}
 APPLICATIONS_FROM, UPSTREAMS_FROM = 9_000, 5_000
 CALL_SECONDS_MAX = 5
 TOKEN = "5f0c1d52-93c1-4d0e-8c6c-2a4e7a1b9f10"
@@ -86,6 +86,9 @@ class Mesh:
                 await self.server.put("/config", entry)
 
     async def send_requests(self, fault):
+        for node, port in fault.listening:
+            call = functools.partial(send, ADDRESSES[node], port, request("GET /", {}), CALL_SECONDS_MAX)
+            await reach(f"response at port {port} of {node}", call)
         response = {}
         for path, body, node in fault.requests:
             response = await self.agents[node].put(path.format_map(response), body)

@@ -6,6 +6,7 @@ from .. import harness
 from ..harness.applications import answers
 
 SERVER = "s1"
+ADDRESSES = {SERVER: "127.0.92.1", "c1": "127.0.92.2", "c2": "127.0.92.3", "c3": "127.0.92.4"}
 # The service that calls the others. Some faults have callers of their own.
 CALLER = "shop"
 
@@ -51,6 +52,8 @@ class Fault:
     calls: Calls | None = None
     # API requests to the server's agent or another one: path, body, node. `{ID}` is that of the previous response.
     requests: tuple[tuple, ...] = ()
+    # Nodes and ports at which a proxy listens before these are sent.
+    listening: tuple[tuple[str, int], ...] = ()
     # Nodes and ports that another program has.
     taken: tuple[tuple[str, int], ...] = ()
     # The remedy is a command, after which the calls succeed.
