@@ -40,7 +40,7 @@ pub(crate) fn command(
     let before = change.state.revoked_nodes.get(&key).cloned();
     if before.is_none() && change.state.revoked_nodes.len() >= REVOKED_NODES_MAX {
         let text = format!(
-            "{REVOKED_NODES_MAX} machines are revoked; remove those whose certificates have expired with `weft revoke -undo`"
+            "{REVOKED_NODES_MAX} machines are revoked; remove those whose certificates expired more than 90 days ago with `weft revoke -undo`"
         );
         return Err(conflict("revoke.too_many", text));
     }

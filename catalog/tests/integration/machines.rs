@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use weft_catalog::machine::{agent_token, allowed_services};
-use weft_catalog::{Catalog, ReadTrace, snapshot};
+use weft_catalog::{Catalog, REVOKED_NODES_MAX, ReadTrace, snapshot};
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, acl_command, join_token_command, machine_command, stamped::Command};
 
@@ -229,6 +229,25 @@ fn a_group_takes_no_name_that_is_in_use_or_revoked() {
     assert_eq!(fleet.join("ip-1", 3), "join.revoked");
     fleet.now += 2 * MINUTE;
     assert_eq!(fleet.join("ip-joining", 3), "ok");
+}
+
+#[test]
+fn a_full_list_of_revoked_machines_has_room_after_an_undo() {
+    let revoke = |node: String| {
+        Command::RevokeNode(v1::RevokeNode {
+            node,
+            ..Default::default()
+        })
+    };
+    let mut fleet = Fleet::at_version(6);
+    for number in 1..=REVOKED_NODES_MAX {
+        fleet
+            .catalog
+            .apply_next(DAY, revoke(format!("ip-{number}")));
+    }
+    assert_eq!(fleet.apply(revoke("lost".into())), "revoke.too_many");
+    fleet.revoke(true);
+    assert_eq!(fleet.apply(revoke("lost".into())), "ok");
 }
 
 #[test]

@@ -102,7 +102,7 @@ const fn remedy(limit: CapacityLimit) -> &'static str {
             "see weft join-token list, and revoke unused tokens; a group of machines needs only one"
         }
         CapacityLimit::RevokedMachines => {
-            "see weft revoke -list; revoke only machines that are lost or stolen, not those that were shut down"
+            "see weft revoke -list; undo those whose certificates expired more than 90 days ago, and revoke only machines that are lost or stolen"
         }
         CapacityLimit::MachineRecords => {
             "a record stays for 120 days if its name was reused or its token was changed: give machines unique names, and set their services in the join token"
