@@ -128,6 +128,17 @@ impl ClusterClient {
         }
     }
 
+    /// Sets a key. If the server does not reply, the next write goes to another one, as an agent's does.
+    pub(super) async fn set_key_or_change_server(&mut self, entry: KvEntry) -> bool {
+        let tried = self.leader;
+        let result = self.write_key(KvVerb::Set, entry).await;
+        if result == Err(UnansweredWrite::Unknown) {
+            let other = self.network.other_server(tried, &mut self.rng);
+            self.leader = other.unwrap_or(tried);
+        }
+        result.is_ok()
+    }
+
     /// The state of a random server, with every write that completed before this call. `None`: there was no result.
     pub(super) async fn read_state(&mut self) -> Option<Arc<CatalogState>> {
         let link = (self.machine, self.network.random_server(&mut self.rng));

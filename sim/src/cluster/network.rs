@@ -109,6 +109,13 @@ impl SimulatedNetwork {
         state.known.iter().copied().choose(rng).unwrap_or_default()
     }
 
+    /// Another one of the servers that clients know, if there is one.
+    pub(super) fn other_server(&self, number: u64, rng: &mut StdRng) -> Option<u64> {
+        let state = self.state.lock();
+        let others = state.known.iter().filter(|known| **known != number);
+        others.copied().choose(rng)
+    }
+
     /// Releases the servers, which have this network in turn.
     pub(super) fn close(&self) {
         let servers = std::mem::take(&mut self.state.lock().servers);

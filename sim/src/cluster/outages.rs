@@ -173,7 +173,7 @@ impl ClusterRun {
             key: "probe".into(),
             ..KvEntry::default()
         };
-        while client.write_key(KvVerb::Set, entry.clone()).await.is_err() {
+        while !client.set_key_or_change_server(entry.clone()).await {
             if begun.elapsed() > limit {
                 return Err(format!(
                     "a healthy majority has taken no write for {limit:?}"

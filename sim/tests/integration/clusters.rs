@@ -62,3 +62,12 @@ fn living_holders_keep_their_locks_and_a_healthy_majority_takes_writes() {
     }
     assert!(failures.is_empty(), "{}", failures.join("\n"));
 }
+
+#[test]
+fn a_paused_leader_costs_a_client_only_one_timeout() {
+    // With these seeds, a client that chooses at random returns to the paused server twice.
+    for seed in [9, 10, 22, 30, 31] {
+        let took = survive(Outage::LeaderPauses, seed).unwrap();
+        assert!(took < Duration::from_millis(2_500), "seed {seed}: {took:?}");
+    }
+}
