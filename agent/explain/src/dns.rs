@@ -580,8 +580,12 @@ fn resolver(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
         true => RESOLVER.failed(text),
         false => RESOLVER.warning(text),
     };
+    let reason = match finding.id.as_str() {
+        "dns.answers" => "dns.no_answer",
+        _ => "dns.not_forwarded",
+    };
     Some(
-        step.because("dns.not_forwarded")
+        step.because(reason)
             .mended_by(on_node("weft check -only=dns", &node)),
     )
 }

@@ -146,6 +146,14 @@ fn a_machine_that_does_not_forward_is_named() {
 }
 
 #[test]
+fn an_agent_that_does_not_answer_is_not_blamed_on_the_resolver() {
+    let mut world = TestWorld::healthy();
+    world.finding("n1", "dns.answers", "no answer within 3s");
+    let explanation = explained(&world, "db.service.consul", "");
+    assert_eq!(explanation.cause().unwrap().reason, "dns.no_answer");
+}
+
+#[test]
 fn a_resolver_fails_only_if_it_has_worked_before() {
     use weft_proto::v1;
     let mut world = TestWorld::healthy();
