@@ -90,6 +90,8 @@ pub struct MemberDiagnosis {
     pub fails_in: Option<Duration>,
     /// Time since this agent's last probe, and the round-trip time if it responded.
     pub probed: Option<(Duration, Option<Duration>)>,
+    /// Probes in a row to which it did not respond.
+    pub missed_probes: u16,
     /// Addresses of live nodes with the same name, which are excluded from the pool.
     pub same_name_nodes: Vec<SocketAddr>,
     /// Difference between its clock and this agent's, in milliseconds; negative if its clock is behind.

@@ -17,9 +17,10 @@ use super::facts::{
 use super::servers::program_version;
 use super::text::{counted, field_text, listed};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
-use crate::facts::{OWN_FINDINGS, UNRESOLVED};
+use crate::facts::{LATER_CHECKS, LATER_HISTORY, OWN_FINDINGS, UNRESOLVED};
+use crate::metrics::history::AgentHistory;
 use crate::services::SIDECAR_SUFFIX;
-use crate::services::changes::HealthCheckRow;
+use crate::services::changes::{HealthCheckRow, parse};
 use crate::verdict::{CheckProblem, fail_if_marked, pass_without};
 
 /// Minimum share of free memory, disk space or inodes, in percent.
@@ -374,6 +375,7 @@ fn checks(facts: &CheckFacts) -> CheckResult {
     failing.retain(|check| {
         !check.is_passing() && !inactive.contains(&check.service_id) && !is_repetition(check)
     });
+    drop_checks_of_starts(facts, &mut failing);
     if failing.is_empty() {
         return Ok(CheckVerdict::Passed(listed(&inactive)));
     }
@@ -389,6 +391,26 @@ fn checks(facts: &CheckFacts) -> CheckResult {
         }
     });
     pass_without(problems, CheckVerdict::Warning)
+}
+
+/// Checks and history come from concurrent requests, so an instance may have been registered, or have first passed, between
+/// them. A history is accurate for a check that fails both before and after it.
+fn drop_checks_of_starts(facts: &CheckFacts, failing: &mut Vec<HealthCheckRow>) {
+    if failing.is_empty() {
+        return;
+    }
+    let Ok(history) = facts
+        .response(LATER_HISTORY)
+        .and_then(parse::<AgentHistory>)
+    else {
+        return;
+    };
+    failing.retain(|check| !history.starting_instances.contains(&check.service_id));
+    if let Ok(later) = HealthCheckRow::read_all(facts, LATER_CHECKS) {
+        let later = later.iter().filter(|check| !check.is_passing());
+        let ids: BTreeSet<&str> = later.map(|check| check.id.as_str()).collect();
+        failing.retain(|check| ids.contains(check.id.as_str()));
+    }
 }
 
 fn free(facts: &CheckFacts, what: &str, free: &str) -> CheckResult {

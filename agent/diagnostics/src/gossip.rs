@@ -197,7 +197,9 @@ fn suspicion(member: &Value) -> Option<String> {
 fn unanswered_probe(member: &Value) -> Option<String> {
     let is_current = time_in(member, "ProbedAgo") < time_in(member, "Since");
     let is_reachable = member["Status"] == ALIVE && member["Why"]["Suspected"] != true;
-    (is_reachable && is_current && member["Why"]["Answered"] == false)
+    // A short pause costs one probe, and in a large pool the next one is half an hour later. Earlier agents do not count.
+    let is_repeated = member["Why"]["MissedProbes"] != 1;
+    (is_reachable && is_current && is_repeated && member["Why"]["Answered"] == false)
         .then(|| "does not answer probes".to_owned())
 }
 

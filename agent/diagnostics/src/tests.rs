@@ -81,6 +81,12 @@ fn at<'a>(facts: &'a mut CheckFacts, path: &str) -> &'a mut Value {
     facts.responses.get_mut(path).unwrap().as_mut().unwrap()
 }
 
+/// Gives a later request the response that an earlier one has now.
+fn repeat(facts: &mut CheckFacts, earlier: &str, later: &str) {
+    let response = at(facts, earlier).clone();
+    facts.responses.insert(later.to_owned(), Ok(response));
+}
+
 /// Sets a metric.
 fn measured(facts: &mut CheckFacts, name: &str, value: i64) {
     let gauges = at(facts, facts::METRICS)["Gauges"].as_array_mut().unwrap();

@@ -536,6 +536,7 @@ impl PoolMembership for GossipMembership {
             accusers: of.accusers,
             fails_in: of.fails_in,
             probed: of.probed,
+            missed_probes: of.missed_probes,
             same_name_nodes: of.rivals,
             clock_ahead_millis: of.clock_ahead_millis,
             coordinate: of.coordinate,

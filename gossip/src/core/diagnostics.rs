@@ -43,6 +43,8 @@ pub struct GossipMemberReport {
     pub fails_in: Option<Duration>,
     /// Time since this node's last probe of it, and the round-trip time; the latter is `None` without an ack.
     pub probed: Option<(Duration, Option<Duration>)>,
+    /// This node's last probes of it that got no ack, in a row.
+    pub missed_probes: u16,
     /// Addresses of live nodes with the same name, which are hidden from the member list.
     pub rivals: Vec<SocketAddr>,
     /// How far its clock is ahead of ours, in milliseconds; negative if behind. Filled in by the driver.
@@ -80,6 +82,7 @@ impl GossipCore {
                 let has_failed = record.member.status == GossipMemberStatus::Failed;
                 let accusers = self.accusers(&id).filter(|_| suspected || has_failed);
                 let ago = |at: &Duration| now.saturating_sub(*at);
+                let probe = self.failure_detector.probed.get(&id);
                 GossipMemberReport {
                     name: record.member.name.clone(),
                     id: record.member.id.clone(),
@@ -97,11 +100,8 @@ impl GossipCore {
                     fails_in: held
                         .and_then(|held| held.due())
                         .map(|due| due.saturating_sub(now)),
-                    probed: self
-                        .failure_detector
-                        .probed
-                        .get(&id)
-                        .map(|seen| (ago(&seen.at), seen.took)),
+                    probed: probe.map(|seen| (ago(&seen.at), seen.took)),
+                    missed_probes: probe.map_or(0, |seen| seen.missed),
                     rivals: self.table.rivals_of(&record.member.name, now),
                     clock_ahead_millis: None,
                     coordinate: self.peer_coordinates.get(&id).copied(),

@@ -62,6 +62,8 @@ pub(super) struct ProbeResult {
     pub(super) at: Duration,
     /// Round-trip time; `None` if neither a direct nor an indirect ack arrived in time.
     pub(super) took: Option<Duration>,
+    /// Probes in a row without an ack, up to this one.
+    pub(super) missed: u16,
 }
 
 /// State of the failure detector: suspicions, probes and local health. See the module documentation.
@@ -236,9 +238,14 @@ impl GossipCore {
         let without_answer = self.effects.now.saturating_sub(round.sent);
         self.probe_durations
             .observe(round.acked.unwrap_or(without_answer));
+        let before = self.failure_detector.probed.get(&round.peer.id);
         let seen = ProbeResult {
             at: round.sent,
             took: round.acked,
+            missed: match round.acked {
+                Some(_) => 0,
+                None => before.map_or(1, |before| before.missed.saturating_add(1)),
+            },
         };
         self.failure_detector.probed.insert(round.peer.id, seen);
         if round.acked.is_some() {

@@ -32,6 +32,8 @@ pub(super) const FAULTS: &[Fault] = &[
     }),
     (&["agent.checks"], |facts| {
         at(facts, facts::CHECKS)["web"]["Status"] = "critical".into();
+        super::repeat(facts, facts::HISTORY, facts::LATER_HISTORY);
+        super::repeat(facts, facts::CHECKS, facts::LATER_CHECKS);
     }),
     (&["agent.address"], |facts| {
         at(facts, facts::HISTORY)["Addresses"] =

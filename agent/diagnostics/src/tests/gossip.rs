@@ -18,6 +18,7 @@ pub(super) const FAULTS: &[Fault] = &[
     }),
     (&["gossip.answers"], |facts| {
         at(facts, facts::MEMBERS)[1]["Why"]["Answered"] = false.into();
+        at(facts, facts::MEMBERS)[1]["Why"]["MissedProbes"] = 2.into();
     }),
     (&["gossip.names"], |facts| {
         at(facts, facts::MEMBERS)[1]["Why"]["Rivals"] = json!(["10.0.0.9:8301"]);

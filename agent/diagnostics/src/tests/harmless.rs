@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::services::{changed, db_check, db_fails, db_lists_nothing, flaps, removed};
-use super::{at, counted, fails, increased, measured, reporting, well};
+use super::{at, counted, fails, increased, measured, repeat, reporting, well};
 use crate::facts::{self, CheckFacts};
 use crate::local_test::LocalTest;
 
@@ -46,6 +46,18 @@ const EVENTS: &[HarmlessEvent] = &[
             at(facts, facts::CHECK_CHANGES)["Index"] = 7.into();
         },
     ),
+    ("an instance is registered after the history", |facts| {
+        at(facts, facts::CHECKS)["web"]["Status"] = "critical".into();
+        at(facts, facts::CHECKS)["web"]["ServiceID"] = "web".into();
+        repeat(facts, facts::CHECKS, facts::LATER_CHECKS);
+        repeat(facts, facts::HISTORY, facts::LATER_HISTORY);
+        at(facts, facts::LATER_HISTORY)["StartingInstances"] = json!(["web"]);
+    }),
+    ("an instance first passes before the history", |facts| {
+        repeat(facts, facts::CHECKS, facts::LATER_CHECKS);
+        repeat(facts, facts::HISTORY, facts::LATER_HISTORY);
+        at(facts, facts::CHECKS)["web"]["Status"] = "critical".into();
+    }),
     ("a job ends between two requests", |facts| {
         db_lists_nothing(facts);
         at(facts, facts::LATER_OVERVIEW)["Services"] = json!([]);
@@ -90,6 +102,10 @@ const EVENTS: &[HarmlessEvent] = &[
             json!({"Since": "2s", "ProbedAgo": "4s", "Answered": false});
         at(facts, facts::MEMBERS)[1]["Why"] =
             json!({"Since": "1h", "Suspected": true, "Refutations": 0, "Answered": false});
+    }),
+    ("a member has missed one probe", |facts| {
+        at(facts, facts::MEMBERS)[1]["Why"]["Answered"] = false.into();
+        at(facts, facts::MEMBERS)[1]["Why"]["MissedProbes"] = 1.into();
     }),
     ("a failed member has returned", |facts| {
         counted(facts, "weft_gossip_sync_failures_total", json!({}), 3);

@@ -419,3 +419,25 @@ fn two_processes_with_one_node_id_are_reported_and_do_not_storm() {
     assert!(world.all_see_alive(&[1, 2, 3, 4]), "{}", world.shortfalls());
     assert_eq!(world.view(1)["node-2"].0, "10.0.0.2:8301");
 }
+
+#[test]
+fn missed_probes_are_counted_until_one_is_answered() {
+    let mut world = World::seed(63);
+    for n in 1..=2 {
+        let mut config = World::config(n, n);
+        config.timing.suspicion_mult = 100;
+        world.start(n, config, None);
+    }
+    world.join(2, 1).unwrap();
+    world.run(seconds(5));
+    let missed = |w: &World| {
+        let reports = w.nodes[&1].core.member_reports(w.now);
+        let other = reports.iter().find(|report| report.name == "node-2");
+        other.unwrap().missed_probes
+    };
+    assert_eq!(missed(&world), 0);
+    for (side, expected) in [(1, 1), (1, 2), (0, 0)] {
+        world.side.insert(2, side);
+        world.run_until(seconds(20), |w| missed(w) == expected);
+    }
+}

@@ -221,6 +221,8 @@ fn write_insight(json: &mut JsonWriter, insight: &MemberDiagnosis) {
         if let Some((ago, took)) = insight.probed {
             json.key("ProbedAgo").string(&text(ago));
             json.key("Answered").boolean(took.is_some());
+            json.key("MissedProbes")
+                .number(insight.missed_probes.into());
             if let Some(took) = took {
                 json.key("RTT").string(&duration::format(took));
             }
