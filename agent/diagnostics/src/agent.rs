@@ -358,6 +358,15 @@ pub(crate) fn inactive_instances(facts: &CheckFacts) -> Result<BTreeSet<String>,
     Ok(inactive)
 }
 
+/// Ids of the starting instances, from a further request. Call it once an instance looks faulty: it may have been registered
+/// after the first history was read.
+pub(crate) fn later_starting_instances(facts: &CheckFacts) -> Option<BTreeSet<String>> {
+    let history = facts
+        .response(LATER_HISTORY)
+        .and_then(parse::<AgentHistory>);
+    Some(history.ok()?.starting_instances)
+}
+
 fn checks(facts: &CheckFacts) -> CheckResult {
     let (services, inactive) = (facts.rows(SERVICES), inactive_instances(facts));
     let (services, inactive) = (services?, inactive?);
@@ -399,13 +408,10 @@ fn drop_checks_of_starts(facts: &CheckFacts, failing: &mut Vec<HealthCheckRow>) 
     if failing.is_empty() {
         return;
     }
-    let Ok(history) = facts
-        .response(LATER_HISTORY)
-        .and_then(parse::<AgentHistory>)
-    else {
+    let Some(starting) = later_starting_instances(facts) else {
         return;
     };
-    failing.retain(|check| !history.starting_instances.contains(&check.service_id));
+    failing.retain(|check| !starting.contains(&check.service_id));
     if let Ok(later) = HealthCheckRow::read_all(facts, LATER_CHECKS) {
         let later = later.iter().filter(|check| !check.is_passing());
         let ids: BTreeSet<&str> = later.map(|check| check.id.as_str()).collect();

@@ -53,7 +53,7 @@ pub(crate) const CONFIRMED_READ: &str = "/v1/session/node/weft-check";
 pub(crate) const OVERVIEW: &str = "/v1/internal/ui/catalog-overview";
 /// The overview once more, after the instances were read. The part after `?` only makes the key unique.
 pub(crate) const LATER_OVERVIEW: &str = "/v1/internal/ui/catalog-overview?later";
-/// The history and the agent's checks once more, in this order, after a check was found failing.
+/// The history and the agent's checks once more, in this order, after an instance looked faulty.
 pub(crate) const LATER_HISTORY: &str = "/v1/agent/history?later";
 pub(crate) const LATER_CHECKS: &str = "/v1/agent/checks?later";
 pub(crate) const CRITICAL_CHECKS: &str = "/v1/health/state/critical";

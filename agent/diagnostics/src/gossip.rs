@@ -197,7 +197,8 @@ fn suspicion(member: &Value) -> Option<String> {
 fn unanswered_probe(member: &Value) -> Option<String> {
     let is_current = time_in(member, "ProbedAgo") < time_in(member, "Since");
     let is_reachable = member["Status"] == ALIVE && member["Why"]["Suspected"] != true;
-    // A short pause costs one probe, and in a large pool the next one is half an hour later. Earlier agents do not count.
+    // A short pause costs one probe, and in a large pool the next one is half an hour later.
+    // Agents of 0.1 lack the field, so one missed probe is reported for them.
     let is_repeated = member["Why"]["MissedProbes"] != 1;
     (is_reachable && is_current && is_repeated && member["Why"]["Answered"] == false)
         .then(|| "does not answer probes".to_owned())

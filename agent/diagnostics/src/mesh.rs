@@ -14,7 +14,7 @@ use super::local_test::LocalTest;
 use super::settings_without_effect::entries_by_problem;
 use super::text::field_text;
 use super::verdict::{CheckResult, CheckVerdict};
-use crate::agent::inactive_instances;
+use crate::agent::{inactive_instances, later_starting_instances};
 use crate::entries::items;
 use crate::metrics::RecentEvents;
 use crate::services::is_being_deployed;
@@ -354,9 +354,17 @@ fn services(facts: &CheckFacts) -> CheckResult {
             .with_remedy(format!("check that {name} is running and listens at {address}, or register the port that it uses"))
             .about("service", &name)
             .suspecting("service", &name);
-        Some((closed, LocalTest::Connect(address)))
+        let instance = field_text(&service["Proxy"], "DestinationServiceID");
+        Some(((instance, closed), LocalTest::Connect(address)))
     });
-    pass_without(failed_tests(facts, tests)?, CheckVerdict::Warning)
+    let mut failed = failed_tests(facts, tests)?;
+    if !failed.is_empty()
+        && let Some(starting) = later_starting_instances(facts)
+    {
+        failed.retain(|(instance, _)| !starting.contains(instance));
+    }
+    let problems = failed.into_iter().map(|(_, closed)| closed);
+    pass_without(problems, CheckVerdict::Warning)
 }
 
 fn listens(facts: &CheckFacts) -> CheckResult {
@@ -455,10 +463,10 @@ fn sidecars(facts: &CheckFacts) -> CheckResult {
 }
 
 /// Descriptions of the tests that fail.
-fn failed_tests(
+fn failed_tests<T>(
     facts: &CheckFacts,
-    tests: impl Iterator<Item = (CheckProblem, LocalTest)>,
-) -> Result<Vec<CheckProblem>, CheckVerdict> {
+    tests: impl Iterator<Item = (T, LocalTest)>,
+) -> Result<Vec<T>, CheckVerdict> {
     let results = facts.test_all(tests)?.into_iter();
     let failed = results.filter(|(_, result)| result.is_err());
     Ok(failed.map(|(problem, _)| problem).collect())

@@ -47,8 +47,7 @@ const EVENTS: &[HarmlessEvent] = &[
         },
     ),
     ("an instance is registered after the history", |facts| {
-        at(facts, facts::CHECKS)["web"]["Status"] = "critical".into();
-        at(facts, facts::CHECKS)["web"]["ServiceID"] = "web".into();
+        web_is_down(facts);
         repeat(facts, facts::CHECKS, facts::LATER_CHECKS);
         repeat(facts, facts::HISTORY, facts::LATER_HISTORY);
         at(facts, facts::LATER_HISTORY)["StartingInstances"] = json!(["web"]);

@@ -21,6 +21,7 @@ pub(super) const FAULTS: &[Fault] = &[
     (&["mesh.services"], |facts| {
         let application = LocalTest::Connect("127.0.0.1:80".into());
         fails(facts, |test| *test == application);
+        super::repeat(facts, facts::HISTORY, facts::LATER_HISTORY);
     }),
     (&["mesh.applied"], |facts| {
         at(facts, facts::PROXIES)[0]["AppliedIndex"] = 6.into();
