@@ -1,19 +1,13 @@
 //! Measures the CPU time and the disk writes of groups of processes that are almost idle.
 
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
-use weft_harness::process::output_of;
+use nix::time::clock_getcpuclockid;
+use nix::unistd::Pid;
 
 use crate::procfs;
 use crate::stopwatch::BenchStopwatch;
-
-/// Prints the sum of the CPU clocks of some processes, in nanoseconds.
-///
-/// `/proc` has either clock ticks or only the living threads, and rustix cannot read another process's clock. The clock's id
-/// is the one that clock_getcpuclockid(3) returns on Linux.
-const READ_CPU_CLOCKS: &str = "import sys, time; print(sum(time.clock_gettime_ns(~int(pid) << 3 | 2) for pid in sys.argv[1:]))";
 
 /// What a group of processes has used in some time.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -75,15 +69,23 @@ impl UsageMeter {
 }
 
 /// Total CPU time of processes, including threads that have ended.
+///
+/// `/proc` reports either coarse clock ticks or only the running threads, so this reads each process's CPU clock.
 fn cpu_time(pids: &[u32]) -> Result<Duration> {
-    let mut command = Command::new("python3");
-    command.args(["-I", "-S", "-c", READ_CPU_CLOCKS]);
-    let output = output_of(command.args(pids.iter().map(u32::to_string)))?;
-    Ok(Duration::from_nanos(output.trim().parse()?))
+    let mut total = Duration::ZERO;
+    for &pid in pids {
+        let time = clock_getcpuclockid(Pid::from_raw(pid.try_into()?))
+            .and_then(|clock| clock.now())
+            .with_context(|| format!("cannot read the CPU clock of process {pid}"))?;
+        total += Duration::from(time);
+    }
+    Ok(total)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::process::Command;
+
     use rustix::time::{ClockId, clock_gettime};
 
     use super::*;
