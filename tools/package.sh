@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Makes a .deb and an .rpm of a weft that is already built; it compiles nothing of weft.
 #   cargo build --profile dist --bin weft && tools/package.sh target/dist out
-#   VERSION=0.2.0~rc1 tools/package.sh target/dist out      another version than Cargo.toml's
+#   VERSION=0.3.0~rc1 tools/package.sh target/dist out      another version than Cargo.toml's
 #   COMPRESS=no tools/package.sh target/debug out           larger packages, made in seconds instead of minutes: for tests
 #   QUICK=yes tools/package.sh target/debug out             the same, and a .deb alone
 # What is in them: [package.metadata.deb] and [package.metadata.generate-rpm] in Cargo.toml.

@@ -20,7 +20,7 @@ LONG_OTHERS=(years pods findings diagnoses jobs vault chaos clusters away gatewa
 LONG=("${LONG_ALONE[@]}" "${LONG_OTHERS[@]}")
 
 # Whatever `main` held at these commits counts as released.
-LAST_RELEASE=c95b5f21
+LAST_RELEASE=3c287560
 OLDEST_RELEASE=61eeadb
 # Multiplies the faults, seeds and minutes of the long forms.
 SCALE=${WEFT_LONG_SCALE:-1}
