@@ -170,7 +170,7 @@ fn remote_datacenters(deps: &LinkDependencies<'_>) -> RemoteDatacenters {
             node_id: deps.node_id.to_owned(),
             origin: config.datacenter.clone(),
             forwarded: config.server,
-            token: String::new(),
+            ..v1::AgentGreeting::default()
         },
         sends_token: client_role::sends_token(config),
         is_server: config.server,

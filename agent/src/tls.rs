@@ -17,6 +17,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use tokio::net::TcpStream;
 use tokio::sync::oneshot;
+use weft_catalog::revocation::MachineCertificate;
 use weft_config::RuntimeConfig;
 use weft_config::runtime::AutoEncryptRole;
 use weft_config::runtime::{TlsOptions, TlsVersion};
@@ -381,6 +382,20 @@ impl ServerPortTls {
     }
 }
 
+fn agent_credential(facts: &CertificateFields, domain: &str) -> AgentCredential {
+    match facts.agent_node(domain) {
+        Some((node, datacenter)) => AgentCredential::Machine(MachineCertificate::new(
+            node,
+            datacenter,
+            &facts.key_hash,
+            &facts.grant,
+        )),
+        None => AgentCredential::Certificate {
+            key_hash: facts.key_hash.clone(),
+        },
+    }
+}
+
 impl RpcTls for ServerPortTls {
     fn accept(&self, tcp: MovableSocket) -> BoxFuture<'static, io::Result<AcceptedTls>> {
         let (context, limit) = (self.context.clone(), self.limit);
@@ -398,10 +413,7 @@ impl RpcTls for ServerPortTls {
             let (stream, facts) = accepted.map_err(io::Error::other)?;
             let must_show = context.settings().verify_incoming;
             let shown = require_server_certificate("caller", facts.as_ref(), &datacenter, &domain);
-            let credential = facts.as_ref().map(|facts| AgentCredential::Certificate {
-                node: facts.agent_node(&datacenter, &domain).map(str::to_owned),
-                key_hash: facts.key_hash.clone(),
-            });
+            let credential = facts.as_ref().map(|facts| agent_credential(facts, &domain));
             let without = if must_show {
                 AgentCredential::Token
             } else {

@@ -140,6 +140,7 @@ digest_encoded!(
     v1::Coordinate,
     v1::JoinToken,
     v1::RevokedNode,
+    v1::LeafHolder,
     v1::MachineRecord,
     v1::Namespace,
     v1::MeshCa,

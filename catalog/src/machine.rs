@@ -11,6 +11,7 @@ use std::sync::Arc;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
+use crate::acl::identity::NAMESPACE_READ_TEMPLATE;
 use crate::keys;
 use crate::state::{CatalogState, JoinTokenTable};
 
@@ -18,7 +19,7 @@ use crate::state::{CatalogState, JoinTokenTable};
 pub const MACHINES_MIN_VERSION: u32 = 6;
 /// Number of records above which those of departed machines are dropped early, the oldest first.
 pub const MACHINE_RECORDS_MAX: usize = 262_144;
-/// Maximum number of services and gateways of one machine.
+/// Maximum number of services, gateways and further namespaces of one machine.
 pub const MACHINE_SERVICES_MAX: usize = 64;
 /// How long a grant is valid. Agents renew theirs within 30 days, so a machine can be away for 90.
 pub const GRANT_LIFETIME_MILLIS: u64 = 120 * 24 * 3_600_000;
@@ -106,8 +107,11 @@ impl CatalogState {
         let mut old_tokens = self
             .join_tokens
             .ended(now, JoinTokenTable::RETENTION_MILLIS);
-        (!due.is_empty() || old_tokens.next().is_some()).then(|| v1::MachineCleanup {
-            nodes: due.iter().map(|record| record.node.clone()).collect(),
+        let mut old_leaves = self.expired_leaf_holders(now);
+        (!due.is_empty() || old_tokens.next().is_some() || old_leaves.next().is_some()).then(|| {
+            v1::MachineCleanup {
+                nodes: due.iter().map(|record| record.node.clone()).collect(),
+            }
         })
     }
 
@@ -162,6 +166,7 @@ impl CatalogState {
             granted_millis: identity.granted_millis,
             accessor_id: identity.accessor_id.clone(),
             allowed,
+            joined_millis: identity.joined_millis,
         };
         self.is_valid_grant(record, &grant).then_some(grant)
     }
@@ -220,23 +225,42 @@ pub(crate) fn token_description(node: &str) -> String {
     format!("Agent token of {node}, created by its join token")
 }
 
-/// The services and gateways that a token names.
+/// What a join token allows its machines.
+#[must_use]
+pub fn granted_services(token: &v1::JoinToken) -> v1::MachineServices {
+    v1::MachineServices {
+        services: token.services.clone(),
+        gateways: token.gateways.clone(),
+        read_namespaces: token.read_namespaces.clone(),
+    }
+}
+
+/// The services, gateways and further namespaces that an ACL token names.
 #[must_use]
 pub fn allowed_services(token: &v1::AclToken) -> v1::MachineServices {
-    let gateways = token
-        .templated_policies
-        .iter()
-        .filter(|policy| policy.template_name == GATEWAY_TEMPLATE);
+    let variables = |template: &str| {
+        token
+            .templated_policies
+            .iter()
+            .filter(|policy| policy.template_name == template)
+            .map(|policy| policy.variable_name.clone())
+            .collect()
+    };
     v1::MachineServices {
         services: token
             .service_identities
             .iter()
             .map(|identity| identity.service_name.clone())
             .collect(),
-        gateways: gateways
-            .map(|policy| policy.variable_name.clone())
-            .collect(),
+        gateways: variables(GATEWAY_TEMPLATE),
+        read_namespaces: variables(NAMESPACE_READ_TEMPLATE),
     }
+}
+
+/// The number of names that count towards [`MACHINE_SERVICES_MAX`].
+#[must_use]
+pub fn name_count(allowed: &v1::MachineServices) -> usize {
+    allowed.services.len() + allowed.gateways.len() + allowed.read_namespaces.len()
 }
 
 pub(crate) fn add_services(token: &mut v1::AclToken, added: &v1::MachineServices) {
@@ -249,8 +273,7 @@ pub(crate) fn add_services(token: &mut v1::AclToken, added: &v1::MachineServices
             token.service_identities.push(identity);
         }
     }
-    for name in &added.gateways {
-        let policy = template(GATEWAY_TEMPLATE, name);
+    for policy in templates(added) {
         if !token.templated_policies.contains(&policy) {
             token.templated_policies.push(policy);
         }
@@ -262,22 +285,32 @@ pub(crate) fn remove_services(token: &mut v1::AclToken, removed: &v1::MachineSer
         .service_identities
         .retain(|identity| !removed.services.contains(&identity.service_name));
     token.templated_policies.retain(|policy| {
-        policy.template_name != GATEWAY_TEMPLATE
-            || !removed.gateways.contains(&policy.variable_name)
+        templates(removed).all(|gone| {
+            gone.template_name != policy.template_name || gone.variable_name != policy.variable_name
+        })
     });
+}
+
+fn templates(allowed: &v1::MachineServices) -> impl Iterator<Item = v1::AclTemplatedPolicy> {
+    let gateways = allowed.gateways.iter();
+    let namespaces = allowed.read_namespaces.iter();
+    gateways
+        .map(|name| template(GATEWAY_TEMPLATE, name))
+        .chain(namespaces.map(|name| template(NAMESPACE_READ_TEMPLATE, name)))
 }
 
 /// Whether [`agent_token`] can make a token with the same permissions, from a grant that fits into a certificate.
 fn has_only_services(token: &v1::AclToken) -> bool {
     let allowed = allowed_services(token);
-    if allowed.services.len() + allowed.gateways.len() > MACHINE_SERVICES_MAX {
-        return false;
-    }
     let plain = agent_token("", "", &allowed);
-    token.policy_ids.is_empty()
+    // A gateway that is added later follows the namespaces, whereas `plain` has the namespaces last.
+    let mut templates = token.templated_policies.clone();
+    templates.sort_by_key(|policy| policy.template_name == NAMESPACE_READ_TEMPLATE);
+    name_count(&allowed) <= MACHINE_SERVICES_MAX
+        && token.policy_ids.is_empty()
         && token.role_ids.is_empty()
         && token.service_identities == plain.service_identities
-        && token.templated_policies == plain.templated_policies
+        && templates == plain.templated_policies
 }
 
 fn template(template: &str, name: &str) -> v1::AclTemplatedPolicy {

@@ -84,6 +84,12 @@ pub enum SnapshotRecord {
     Machine(v1::MachineRecord),
     #[prost(message, tag = "36")]
     GrantIssuer(v1::GrantIssuer),
+    #[prost(message, tag = "37")]
+    LeafHolder(v1::LeafHolder),
+    /// Present if other records may have fields of this cluster version. Earlier versions would silently drop those fields,
+    /// but they refuse a snapshot with an unknown record.
+    #[prost(message, tag = "38")]
+    RequiredVersion(v1::ClusterVersion),
 }
 
 /// A record of what is imported from a peer.
@@ -102,7 +108,7 @@ pub struct RecordMessage {
     /// `None` for a record type of a newer version.
     #[prost(
         oneof = "SnapshotRecord",
-        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36"
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 11, 12, 13, 14, 15, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38"
     )]
     pub record: Option<SnapshotRecord>,
 }

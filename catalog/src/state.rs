@@ -6,6 +6,7 @@
 mod acl;
 mod join_token;
 mod peering;
+mod revocation;
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use crate::staged_restore::StagedRestore;
 pub(crate) use acl::{AclLink, AclTables};
 pub(crate) use join_token::JoinTokenTable;
 pub(crate) use peering::PeeringTables;
+pub(crate) use revocation::RevocationTable;
 
 /// A service instance with everything that health queries return, prepared in advance.
 #[derive(Clone, Debug)]
@@ -124,12 +126,14 @@ pub struct CatalogState {
     pub(crate) queries: HashedTable<FoldedName, Arc<v1::PreparedQuery>>,
     /// By folded node name.
     pub(crate) coordinates: HashedTable<FoldedName, Arc<v1::Coordinate>>,
-    /// By id. A user's restore does not replace them, because tokens in an archive may have been used since.
+    /// By id. A user's restore keeps them, because tokens in an archive may have been used since.
     pub(crate) join_tokens: JoinTokenTable,
     /// By node name.
     pub(crate) machines: HashedTable<FoldedName, Arc<v1::MachineRecord>>,
     pub(crate) grant_issuer: Option<Arc<v1::GrantIssuer>>,
-    pub(crate) revoked_nodes: HashedTable<FoldedName, Arc<v1::RevokedNode>>,
+    pub(crate) revoked_nodes: RevocationTable,
+    /// By node name.
+    pub(crate) leaf_holders: HashedTable<FoldedName, Arc<v1::LeafHolder>>,
     /// Without `default`.
     pub(crate) namespaces: HashedTable<FoldedName, Arc<v1::Namespace>>,
     /// At most one row, with the key [`MESH_CA_KEY`]. A user's restore only adds it if there is none.
@@ -362,6 +366,9 @@ impl CatalogState {
         }
         if !self.revoked_nodes.is_empty() {
             fold.word(self.revoked_nodes.sum());
+        }
+        if !self.leaf_holders.is_empty() {
+            fold.word(self.leaf_holders.sum());
         }
         if !self.machines.is_empty() {
             fold.word(self.machines.sum());

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::json;
+use weft_proto::service_name::is_default;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
@@ -53,6 +54,9 @@ struct JoinTokenCreateArgs {
     /// A gateway that the machine may run; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     gateway: Vec<String>,
+    /// A further namespace whose services the machine may find and call; may be repeated
+    #[arg(long, value_name = "NAMESPACE", value_delimiter = ',')]
+    read_namespace: Vec<String>,
     /// Validity of the token, 1s to 168h; default: 1h. For a group up to 8760h; default: 720h
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
@@ -94,9 +98,21 @@ async fn create(client: AgentHttpClient, args: &JoinTokenCreateArgs) -> CliResul
     if let Some(ttl) = &args.ttl {
         body["TTL"] = json!(ttl);
     }
+    if !args.read_namespace.is_empty() {
+        body["ReadNamespaces"] = json!(args.read_namespace);
+    }
     let body = Bytes::from(body.to_string());
     let answer = client.put("/v1/operator/join-token", &[], body).await?;
     let answer = answer.json()?;
+    let names_namespace = args.read_namespace.iter().any(|name| !is_default(name));
+    if names_namespace && answer.get("ReadNamespaces").is_none() {
+        let text = format!(
+            "a server of an earlier version has ignored -read-namespace, and has created the token {} without it",
+            field_text(&answer, "ID")
+        );
+        return Err(CliFailure::new(CliExit::Negative, text)
+            .hint("revoke that token with `weft join-token revoke`, and upgrade the servers"));
+    }
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }

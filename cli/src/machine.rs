@@ -21,7 +21,7 @@ pub struct MachineArgs {
 
 #[derive(clap::Subcommand)]
 enum MachineSubcommand {
-    /// Show or change the services and gateways that a machine may run
+    /// Show or change the services and gateways that a machine may run, and the namespaces that it may read
     #[command(
         after_help = "Examples:\n  weft machine services web-1\n  weft machine services -add=cache -remove=db -add-gateway=edge web-1"
     )]
@@ -42,6 +42,12 @@ struct MachineServicesArgs {
     /// No longer allow a gateway; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     remove_gateway: Vec<String>,
+    /// Allow finding and calling the services of a further namespace; may be repeated
+    #[arg(long, value_name = "NAMESPACE", value_delimiter = ',')]
+    add_read_namespace: Vec<String>,
+    /// No longer allow a further namespace; may be repeated
+    #[arg(long, value_name = "NAMESPACE", value_delimiter = ',')]
+    remove_read_namespace: Vec<String>,
     /// Name of the node
     node: String,
     #[command(flatten)]
@@ -53,6 +59,8 @@ struct MachineServicesArgs {
 struct AllowedServices {
     services: Vec<String>,
     gateways: Vec<String>,
+    #[serde(default)]
+    read_namespaces: Vec<String>,
 }
 
 pub fn run(args: MachineArgs) -> CliResult {
@@ -70,14 +78,21 @@ async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliRes
         &args.remove,
         &args.add_gateway,
         &args.remove_gateway,
+        &args.add_read_namespace,
+        &args.remove_read_namespace,
     ];
     let (method, body) = if changes.iter().all(|names| names.is_empty()) {
         (Method::GET, Bytes::new())
     } else {
-        let body = json!({
+        let mut body = json!({
             "AddServices": args.add, "RemoveServices": args.remove,
             "AddGateways": args.add_gateway, "RemoveGateways": args.remove_gateway,
         });
+        // Servers of earlier versions refuse these fields, even if they are empty.
+        if !args.add_read_namespace.is_empty() || !args.remove_read_namespace.is_empty() {
+            body["AddReadNamespaces"] = json!(args.add_read_namespace);
+            body["RemoveReadNamespaces"] = json!(args.remove_read_namespace);
+        }
         (Method::PUT, Bytes::from(body.to_string()))
     };
     let answer = client.send(method, &path, &[], body).await?;
@@ -105,5 +120,12 @@ async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliRes
         _ => names.join(", "),
     };
     output::line(format!("Services: {}", list(&allowed.services)))?;
-    output::line(format!("Gateways: {}", list(&allowed.gateways)))
+    output::line(format!("Gateways: {}", list(&allowed.gateways)))?;
+    if allowed.read_namespaces.is_empty() {
+        return Ok(());
+    }
+    output::line(format!(
+        "Further namespaces: {}",
+        list(&allowed.read_namespaces)
+    ))
 }

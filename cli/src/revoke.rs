@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use http::Method;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 
 use super::client::{AgentHttpClient, ClientArgs};
-use super::failure::CliResult;
+use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, OutputFormat, field_text, row};
 
 /// Lock a lost machine out of the cluster
@@ -33,41 +34,103 @@ pub fn run(args: RevokeArgs) -> CliResult {
     }
 }
 
-fn path(node: &str) -> Result<String, super::failure::CliFailure> {
+fn path(node: &str) -> Result<String, CliFailure> {
     Ok(format!(
         "/v1/operator/revoked/{}",
         super::require_path_segment(node)?
     ))
 }
 
+/// The response to a revocation. Servers of earlier versions send only the tokens and the services.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct RevocationResult {
+    #[serde(default)]
+    datacenter: String,
+    known: Option<bool>,
+    deleted_tokens: Vec<String>,
+    cut_off_services: Vec<String>,
+    remaining: Option<Vec<String>>,
+}
+
+impl RevocationResult {
+    fn lines(&self, node: &str) -> Vec<String> {
+        let mut lines = Vec::new();
+        if self.known == Some(false) {
+            lines.push(format!(
+                "The datacenter {} has no record of {node}. Its servers now refuse certificates for that name; no token was deleted.",
+                self.datacenter
+            ));
+        } else {
+            lines.push(format!(
+                "Revoked {node}: the servers refuse its certificate and do not renew it."
+            ));
+            lines.push(format!(
+                "Deleted agent tokens: {}",
+                self.deleted_tokens.len()
+            ));
+        }
+        if !self.cut_off_services.is_empty() {
+            lines.push(format!(
+                "Leaf certificates cut off: {}",
+                self.cut_off_services.join(", ")
+            ));
+        }
+        lines.push("What remains to be done:".to_owned());
+        match &self.remaining {
+            Some(steps) => lines.extend(steps.iter().map(|step| format!("  - {step}"))),
+            None => lines.push(
+                "  - Replace the gossip key (`weft keyring`) and the tokens of its services (`weft acl token delete`).".to_owned(),
+            ),
+        }
+        lines
+    }
+}
+
 async fn revoke(client: AgentHttpClient, node: &str) -> CliResult {
     let answer = client.put(&path(node)?, &[], "").await?.json()?;
+    let result = RevocationResult::deserialize(&answer).map_err(|cause| {
+        CliFailure::new(
+            CliExit::Negative,
+            format!("cannot read the agent's response: {cause}"),
+        )
+    })?;
     if client.format() == OutputFormat::Json {
-        return output::json(&answer);
+        output::json(&answer)?;
+    } else {
+        result.lines(node).into_iter().try_for_each(output::line)?;
     }
-    let texts = |key: &str| {
-        answer[key]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect::<Vec<_>>()
-    };
-    let (tokens, services) = (texts("DeletedTokens"), texts("CutOffServices"));
-    output::line(format!(
-        "Revoked {node}: the servers refuse its certificate and do not renew it."
-    ))?;
-    output::line(format!("Deleted agent tokens: {}", tokens.len()))?;
-    if !services.is_empty() {
-        output::line(format!(
-            "Leaf certificates cut off: {}",
-            services.join(", ")
-        ))?;
+    if result.known == Some(false)
+        && let Some(other) = other_datacenter_with(&client, node, &result.datacenter).await
+    {
+        let text =
+            format!("{node} is a machine of the datacenter {other}, and is not locked out there");
+        return Err(CliFailure::new(CliExit::NotFound, text)
+            .hint(format!("run `weft revoke -datacenter={other} {node}`")));
     }
-    output::line("Its disk still has secrets that other machines use, too. Replace them:")?;
-    output::line("  the gossip key (`weft keyring`), of which it gets no new one")?;
-    output::line("  the tokens of its services (`weft acl token delete`)")?;
-    output::line("  if it was a server, the CA of the cluster (`weft tls ca replace`)")
+    Ok(())
+}
+
+/// A datacenter other than `own` that knows the machine. Those that do not respond are skipped: the output has already
+/// stated that only `own` has revoked the name.
+async fn other_datacenter_with(client: &AgentHttpClient, node: &str, own: &str) -> Option<String> {
+    let names = client.get("/v1/catalog/datacenters", &[]).await.ok()?;
+    let node = super::require_path_segment(node).ok()?;
+    for datacenter in Vec::<String>::deserialize(names).ok()? {
+        if datacenter == own {
+            continue;
+        }
+        // A machine that has left is not in the catalog, but still has its token for some minutes.
+        for path in ["/v1/catalog/node", "/v1/operator/machine-services"] {
+            let found = client
+                .get(&format!("{path}/{node}"), &[("dc", &datacenter)])
+                .await;
+            if found.is_ok_and(|found| !found.is_null()) {
+                return Some(datacenter);
+            }
+        }
+    }
+    None
 }
 
 async fn undo(client: AgentHttpClient, node: &str) -> CliResult {

@@ -93,13 +93,16 @@ impl CertificateFields {
         i64::try_from(now.get() / 1_000).unwrap_or(i64::MAX) > self.not_after
     }
 
-    /// The node for which a join token has issued the certificate.
+    /// The node and the datacenter for which a join token has issued the certificate, by its DNS name
+    /// `<node>.client.<dc>.<domain>`.
     #[must_use]
-    pub fn agent_node(&self, datacenter: &str, domain: &str) -> Option<&str> {
-        let suffix = format!(".{}", crate::enrolment::client_name(datacenter, domain));
-        self.dns_names
-            .iter()
-            .find_map(|name| name.strip_suffix(&suffix))
+    pub fn agent_node(&self, domain: &str) -> Option<(&str, &str)> {
+        let suffix = format!(".{}", domain.trim_matches('.').to_ascii_lowercase());
+        self.dns_names.iter().find_map(|name| {
+            let (rest, datacenter) = name.strip_suffix(&suffix)?.rsplit_once('.')?;
+            let node = rest.strip_suffix(".client").filter(|node| *node != "*")?;
+            Some((node, datacenter))
+        })
     }
 
     /// Whether the certificate belongs to a server of that datacenter: it has the DNS name `server.<dc>.<domain>`, or

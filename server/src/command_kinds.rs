@@ -20,7 +20,7 @@ pub(crate) fn is_leader_only(command: &Command) -> bool {
         | Command::ServerKey(_)
         | Command::MeshCa(_)
         | Command::Acme(_) => true,
-        Command::Machine(machine) => is_cleanup(machine),
+        Command::Machine(machine) => is_leader_duty(machine),
         Command::Acl(acl) => match &acl.op {
             Some(Op::Initialize(_) | Op::SecretsKey(_)) => true,
             Some(Op::TokensDelete(tokens)) => tokens.expired,
@@ -54,7 +54,8 @@ pub(crate) fn frees_space(command: &Command) -> bool {
             migration.step,
             Some(Step::Resume(_) | Step::ResumeIfOverdue(_))
         ),
-        Command::Machine(machine) => is_cleanup(machine),
+        // Certificates must be renewed and revoked even then.
+        Command::Machine(machine) => is_leader_duty(machine),
         Command::ConfigEntry(entry) => deletes(entry),
         Command::ConfigEntries(batch) => batch.changes.iter().all(deletes),
         Command::Intention(intention) => matches!(
@@ -80,8 +81,12 @@ pub(crate) fn frees_space(command: &Command) -> bool {
     }
 }
 
-fn is_cleanup(command: &v1::MachineCommand) -> bool {
-    matches!(command.op, Some(v1::machine_command::Op::Cleanup(_)))
+fn is_leader_duty(command: &v1::MachineCommand) -> bool {
+    use v1::machine_command::Op;
+    matches!(
+        command.op,
+        Some(Op::Cleanup(_) | Op::LeafIssued(_) | Op::CutOff(_))
+    )
 }
 
 fn deletes(entry: &v1::ConfigEntryCommand) -> bool {

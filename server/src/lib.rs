@@ -83,7 +83,7 @@ pub use snapshot::{
 };
 pub use state_machine::published::PublishedState;
 pub use token_permissions::DefaultPermission;
-pub use transport::{AGENT_TOKEN_REASON, AgentCredential, REVOKED_REASON};
+pub use transport::{AGENT_TOKEN_REASON, AgentCredential, REVOKED_REASON, WRONG_NODE_REASON};
 pub use transport::{
     AcceptedTls, DatacenterServers, MovableSocket, RpcTls, ServerPortConnection, ServerTransport,
 };

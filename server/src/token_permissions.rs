@@ -101,6 +101,12 @@ impl TokenPermissions {
     }
 }
 
+/// A token that a server of the datacenter `origin` has delegated for the connection of one of its machines.
+pub(crate) struct TokenDelegation {
+    pub(crate) origin: String,
+    pub(crate) token: v1::DelegatedToken,
+}
+
 /// A permission that an agent has used, and that `default_policy = "deny"` would take away from its token.
 pub struct DefaultPermission<'a> {
     /// The rules of the token.
@@ -167,6 +173,10 @@ impl TokenPermissionReader {
         let _ = self.default_report.set(Box::new(report));
     }
 
+    pub(crate) fn datacenter(&self) -> &str {
+        &self.datacenter
+    }
+
     pub(crate) const fn is_enabled(&self) -> bool {
         self.defaults.is_some()
     }
@@ -185,6 +195,25 @@ impl TokenPermissionReader {
             Some(defaults) => self.permissions_with(secret, defaults),
             None => TokenPermissions::Unrestricted,
         }
+    }
+
+    /// As [`Self::permissions`], on a connection for which another datacenter may have delegated a token.
+    pub(crate) fn permissions_or_delegated(
+        &self,
+        secret: &str,
+        delegation: Option<&TokenDelegation>,
+    ) -> TokenPermissions {
+        let own = self.permissions(secret);
+        let delegated = || {
+            let TokenDelegation { origin, token } = delegation.filter(|delegation| {
+                own.is_unknown() && delegation.token.secret_hash[..] == secret_hash(secret)
+            })?;
+            let state = self.published.load();
+            let resolved = state.resolve_delegated(token, origin, &self.datacenter)?;
+            let authorizer = TokenAuthorizer::sharing(resolved, self.defaults?, &self.policies);
+            Some(TokenPermissions::Token(Arc::new(authorizer)))
+        };
+        delegated().unwrap_or(own)
     }
 
     /// Reports a permission that only the default policy gives to the token with this secret. Returns whether it did.

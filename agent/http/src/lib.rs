@@ -51,6 +51,7 @@ pub use config::{
 pub use metrics::consul_metrics::ConsulMetricNaming;
 pub use metrics::metric_sample::MetricSample;
 pub use overload::rates::{HttpRateLimits, RateLimit};
+pub use request::primary_revocation::PrimaryRevocation;
 pub use request::query::percent_encode;
 pub use route::{ApiRoute, RequiredPermission};
 pub use transport::serve::{HttpServer, HttpStartError, InProcessApi};

@@ -29,6 +29,7 @@ use crate::request::parameters::{
     ACL_BINDING_RULES, ACL_ROLES, ACL_TOKEN, ACL_TOKENS, CACHED, CONSISTENCY, DISCOVERY, FILTERED,
     INSTANCES, INTENTION_CHECK, INTENTION_EXACT, INTENTION_MATCH, NODE_SERVICES, NONE, READ, ROOTS,
 };
+use crate::transport::client_certificate;
 
 /// Converts an async function to a [`RouteHandler`].
 macro_rules! to {
@@ -553,6 +554,8 @@ pub(super) static TABLE: &[RoutedHandler] = &[
         "Admits the certificates of a revoked machine again.", "weft"),
     route(GET, "/v1/operator/revoked", OPERATOR_READ, READ, to!(revoke::list),
         "Lists the revoked machines.", "weft"),
+    route(GET, "/v1/internal/machine-certificate/", RequiredPermission::Public("agents request it before they serve a client, and it shows only whether a certificate is refused"), &["key", "joined"], to!(client_certificate::status),
+        "Shows whether the certificate of a machine is revoked, for HTTPS ports of other agents.", "weft"),
     route(GET, "/v1/operator/keyring", KEYRING_READ, &["relay-factor", "local-only"], to!(keyring::list),
         "Lists the gossip keys of all members.", "api-docs/operator/keyring#list-gossip-encryption-keys"),
     route(POST, "/v1/operator/keyring", KEYRING_WRITE, &["relay-factor", "local-only"], to!(keyring::install),

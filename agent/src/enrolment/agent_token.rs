@@ -99,10 +99,7 @@ fn agent_token(
     secret: &str,
     now: UnixMillis,
 ) -> v1::AclToken {
-    let allowed = v1::MachineServices {
-        services: used.services.clone(),
-        gateways: used.gateways.clone(),
-    };
+    let allowed = weft_catalog::machine::granted_services(used);
     v1::AclToken {
         accessor_id: used.id.clone(),
         secret_hash: secret_hash(secret).to_vec().into(),

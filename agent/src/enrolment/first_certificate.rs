@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use weft_config::{ConfigSources, MachineFacts, RuntimeConfig};
 use weft_identity::enrolment::JoinToken;
 use weft_identity::enrolment::secret_hash;
-use weft_identity::tls::{RENEWAL_GRACE, TlsSettings};
+use weft_identity::tls::{RENEWAL_GRACE, TlsError, TlsSettings};
 use weft_identity::{CertificateFields, SealingKey, Secret, TlsContext, files, pki};
 use weft_proto::clock::{Clock, SystemClock};
 use weft_proto::ids::UnixMillis;
@@ -20,6 +20,7 @@ use weft_proto::v1::{self, enrol_reply::Answer};
 use weft_server::ServerTransport;
 
 use super::super::settings::sealing::sealing_key;
+use super::copied_identity::{CopiedIdentity, other_configured_name};
 use super::{IdentityFiles, wire};
 
 /// Timeout for one server.
@@ -86,8 +87,16 @@ pub fn enrolled(
         SystemClock::new(),
     );
     let has_identity = is_enrolled && is_valid_within(&files, &clock, RENEWAL_GRACE);
+    let copied = CopiedIdentity::find(&files, request, machine, config)?;
+    let has_identity = has_identity && copied.is_none();
     let token = match token.map(|text| JoinToken::parse(&text, clock.wall())) {
-        Some(Ok(token)) if !has_identity || replaces_identity(&files, &token) => token,
+        Some(Ok(token))
+            if (!has_identity && copied.is_none()) || replaces_identity(&files, &token) =>
+        {
+            token
+        }
+        Some(Ok(token)) if copied.is_some() && !token.ticket().node_prefix.is_empty() => token,
+        _ if let Some(copied) = &copied => bail!("{}", copied.refusal()),
         // The token of the first start is usually still in the configuration.
         _ if has_identity => return saved_settings(&files).map(Some),
         Some(token) => token?,
@@ -111,8 +120,15 @@ pub fn enrolled(
         ticket.node.clone_from(&config.node.name);
     }
     let token = JoinToken::new(ticket);
-    let requested = check_name(request, machine, &token)
-        .and_then(|()| runtime.block_on(request_from_servers(&files, &token, rounds, &clock)));
+    let requested = check_name(request, machine, &token).and_then(|()| {
+        runtime.block_on(request_from_servers(
+            &files,
+            &token,
+            copied.as_ref(),
+            rounds,
+            &clock,
+        ))
+    });
     match requested {
         Err(cause) if has_identity => weft_config::stderr::note!(
             "the join token was not accepted ({cause:#}); this agent keeps the identity that it has"
@@ -173,16 +189,9 @@ fn check_name(
     token: &JoinToken,
 ) -> anyhow::Result<()> {
     let node = &token.ticket().node;
-    let machine = MachineFacts {
-        host_name: node.clone(),
-        ..machine.clone()
-    };
-    let config =
-        weft_config::load(request, &machine).map_err(|problems| anyhow::anyhow!("{problems}"))?;
-    if !config.node.name.eq_ignore_ascii_case(node) {
+    if let Some(configured) = other_configured_name(request, machine, node)? {
         bail!(
-            "this join token is for node {node:?}, but node_name is {:?}: create one for that name, or remove node_name",
-            config.node.name
+            "this join token is for node {node:?}, but node_name is {configured:?}: create one for that name, or remove node_name"
         );
     }
     Ok(())
@@ -191,6 +200,7 @@ fn check_name(
 async fn request_from_servers(
     files: &IdentityFiles,
     token: &JoinToken,
+    copied: Option<&CopiedIdentity>,
     rounds: u32,
     clock: &SystemClock,
 ) -> anyhow::Result<()> {
@@ -222,10 +232,15 @@ async fn request_from_servers(
         secret: ticket.secret.clone(),
         public_key: public_key.into(),
         uses_grants: true,
+        previous_node: copied.map(|copied| copied.node.clone()).unwrap_or_default(),
+        previous_key_hash: copied
+            .map(|copied| copied.key_hash.clone())
+            .unwrap_or_default()
+            .into(),
         build: env!("CARGO_PKG_VERSION").to_owned(),
         ..v1::EnrolRequest::default()
     };
-    let mut last = String::new();
+    let (mut last, mut untrusted_server) = (String::new(), None);
     for round in 0..rounds {
         if round > 0 {
             weft_config::stderr::note!("no certificate yet ({last}); retrying");
@@ -233,7 +248,12 @@ async fn request_from_servers(
         }
         for server in &ticket.servers {
             match request_certificate(server, &context, &request).await {
-                Ok(Answer::Enrolled(enrolled)) => return write_identity(files, ticket, &enrolled),
+                Ok(Answer::Enrolled(enrolled)) => {
+                    if let Some(copied) = copied {
+                        copied.remove_credentials()?;
+                    }
+                    return write_identity(files, ticket, &enrolled);
+                }
                 Ok(Answer::Refused(refused)) if refused.reason == "join.later" => {
                     last = format!("{server}: {}", refused.message);
                 }
@@ -247,9 +267,25 @@ async fn request_from_servers(
                 Ok(Answer::Refused(refused)) => {
                     bail!("{server}: {} ({})", refused.message, refused.reason)
                 }
+                Err(cause)
+                    if cause
+                        .downcast_ref()
+                        .is_some_and(TlsError::is_unknown_issuer) =>
+                {
+                    untrusted_server = Some(server);
+                }
                 Err(cause) => last = format!("{server}: {cause:#}"),
             }
         }
+        // Another attempt helps only if some server has failed for another reason.
+        if last.is_empty() {
+            break;
+        }
+    }
+    if let Some(server) = untrusted_server {
+        bail!(
+            "the certificate of {server} is not signed by the CA in this join token: the cluster's CA was replaced after the token was created, or the token belongs to another cluster. Create a new token with `weft join-token create` (join_token.ca)"
+        );
     }
     bail!(
         "no server issued a certificate: {last}; the token stays valid until it expires: check that this machine can reach {}",

@@ -7,6 +7,7 @@
 mod agent_token;
 pub(crate) mod ca_tag;
 mod cluster_ca;
+mod copied_identity;
 mod first_certificate;
 mod machine_token;
 mod renewal;

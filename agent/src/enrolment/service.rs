@@ -19,6 +19,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
 use weft_catalog::machine::MACHINES_MIN_VERSION;
+use weft_catalog::revocation::{CREDENTIALS_MIN_VERSION, CertificateRefusal};
 use weft_cluster::{JoinTicket, OperatorError};
 use weft_config::RuntimeConfig;
 use weft_gossip::{Gossip, GossipMember, GossipMemberStatus};
@@ -341,17 +342,15 @@ impl EnrolmentService {
             return Err(refused);
         }
         let (state, node) = (self.server.state(), &request.node);
-        if state.is_revoked(node, Some(key_hash)) {
-            return Err(EnrolmentRefusal::new(
-                "join.revoked",
-                format!("the machine {node:?} was revoked"),
-            ));
-        }
-        if state.is_replaced(node, key_hash) {
-            return Err(EnrolmentRefusal::new(
-                "join.revoked",
-                format!("another machine has taken over the name {node:?}"),
-            ));
+        // A renewal has recorded a successor that a restore had lost, so its time of joining no longer matters.
+        if let Some(refusal) = state.certificate_refusal(node, key_hash, 0) {
+            let text = match refusal {
+                CertificateRefusal::Revoked => format!("the machine {node:?} was revoked"),
+                CertificateRefusal::Replaced => {
+                    format!("another machine has taken over the name {node:?}")
+                }
+            };
+            return Err(EnrolmentRefusal::new("join.revoked", text));
         }
         let has_token = self.server.may_write_node(&request.agent_token, node)
             || (request.agent_token.is_empty()
@@ -468,6 +467,7 @@ impl EnrolmentService {
             .join_token(&redeem.secret_hash)
             .is_some_and(|token| token.group.is_some())
         {
+            check_previous_identity(&state, request)?;
             self.check_name_is_free(&request.node)?;
         }
         let secret = if self.acl_enabled {
@@ -550,7 +550,7 @@ impl EnrolmentService {
             node: request.node.clone(),
             key_hash: certificate.key_hash.clone().into(),
             credentials: Some(self.credentials(request, secret)),
-            grant: prost::Message::decode(&certificate.grant[..]).ok(),
+            grant: presented_grant(certificate, self.server.state().cluster_version()),
         }));
         let written = write(&self.server, Command::Machine(v1::MachineCommand { op })).await;
         if !had_token && has_token() {
@@ -599,6 +599,37 @@ impl EnrolmentService {
         };
         self.answers.get_or_create(&label).inc();
     }
+}
+
+/// A revoked machine usually still has its group's token, and must not return merely because its name has changed.
+fn check_previous_identity(
+    state: &weft_catalog::CatalogState,
+    request: &v1::EnrolRequest,
+) -> Result<(), EnrolmentRefusal> {
+    let previous = &request.previous_node;
+    if !state.is_revoked(previous, Some(&request.previous_key_hash)) {
+        return Ok(());
+    }
+    let text = format!(
+        "this data directory belongs to the revoked machine {previous:?}; to admit a machine with it, use a token for that node (`weft join-token create -node={}`)",
+        request.node
+    );
+    Err(EnrolmentRefusal::new("join.revoked", text))
+}
+
+/// The grant in a certificate, without what this cluster cannot store: it may have been restored into an earlier version.
+fn presented_grant(
+    certificate: &CertificateFields,
+    cluster_version: u32,
+) -> Option<v1::MachineGrant> {
+    let mut grant: v1::MachineGrant = prost::Message::decode(&certificate.grant[..]).ok()?;
+    if cluster_version < CREDENTIALS_MIN_VERSION {
+        grant.joined_millis = 0;
+        if let Some(allowed) = &mut grant.allowed {
+            allowed.read_namespaces.clear();
+        }
+    }
+    Some(grant)
 }
 
 fn is_host_and_port(address: &str) -> bool {

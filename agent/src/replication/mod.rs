@@ -19,7 +19,9 @@ use weft_acl::AccessControl;
 use weft_base::Backoff;
 use weft_catalog::{FINALIZE_HINT, ReadTrace, required_cluster_version};
 use weft_config::RuntimeConfig;
+use weft_identity::ca::{SpiffeId, TrustDomain};
 use weft_proto::clock::Clock;
+use weft_proto::ids::UnixMillis;
 use weft_proto::v1::outcome;
 use weft_proto::v1::stamped::Command;
 use weft_proto::v1::{self, AclToken};
@@ -38,6 +40,8 @@ const WRITE_PAUSE: Duration = Duration::from_millis(2);
 const ROUND_PAUSE: Duration = Duration::from_secs(1);
 /// Pauses after failures.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
+/// A cut-off that ends within this time is not sent to the primary datacenter.
+const CUT_OFF_END_MARGIN_MILLIS: u64 = 60_000;
 
 /// Follows the primary datacenter while this server leads.
 pub(crate) struct PrimaryFollower {
@@ -49,6 +53,7 @@ pub(crate) struct PrimaryFollower {
     /// Whether global tokens and auth methods that the primary datacenter lacks are deleted (`acl.enable_token_replication`).
     follows_tokens: bool,
     monitor: ReplicationMonitor,
+    clock: Arc<dyn Clock>,
     /// Held during each write.
     writing: tokio::sync::Mutex<()>,
 }
@@ -66,7 +71,8 @@ impl PrimaryFollower {
             source: PrimarySource { servers, access },
             follows_acl: config.acl.enabled,
             follows_tokens: config.acl.enabled && config.acl.token_replication,
-            monitor: ReplicationMonitor::new(clock),
+            monitor: ReplicationMonitor::new(clock.clone()),
+            clock,
             writing: tokio::sync::Mutex::default(),
         }
     }
@@ -163,16 +169,22 @@ impl PrimaryFollower {
                     );
                 }
                 self.take_over_ca(&row).await?;
+                self.send_cut_offs(&row).await?;
             }
             ReplicationSubject::ConfigEntries => self.take_over_entries(rows, index, next).await?,
             ReplicationSubject::Acl => {
-                let wanted = rows.acl.ok_or("the response has no rows")?;
+                let mut wanted = rows.acl.ok_or("the response has no rows")?;
                 // The built-in policies always exist.
                 if wanted.policies.is_empty() {
                     return Err("its access control is not initialized yet".to_owned());
                 }
+                let revoked = self.take_revoked_tokens(&mut wanted);
                 let changes = self.compare_acl(wanted)?.into_iter();
                 self.write_all(changes.map(Command::Acl).collect()).await?;
+                for token in revoked {
+                    self.source.delete_token(&token.accessor_id).await?;
+                    tracing::warn!(acl.accessor = %token.accessor_id, "deleted the token of a revoked machine in the primary datacenter");
+                }
             }
         }
         Ok(next)
@@ -242,6 +254,42 @@ impl PrimaryFollower {
             return Err(format!(
                 "this datacenter has worked by itself, and would lose its {lost}: write the same in {primary:?} first. To delete it here, or to stay independent, set primary_datacenter = {own:?}"
             ));
+        }
+        Ok(())
+    }
+
+    /// Removes the tokens of this datacenter's revoked machines from the primary's rows, and returns them.
+    fn take_revoked_tokens(&self, primary: &mut v1::AclRows) -> Vec<AclToken> {
+        let state = self.server.state();
+        let is_revoked = |token: &mut AclToken| state.is_revoked_token(token, &self.datacenter);
+        primary.tokens.extract_if(.., is_revoked).collect()
+    }
+
+    /// Sends the cut-offs of this datacenter's revoked machines that the primary one lacks, because it was unreachable or
+    /// has been restored.
+    async fn send_cut_offs(&self, primary: &v1::MeshCa) -> Result<(), String> {
+        let domain = TrustDomain::parse(&primary.trust_domain).map_err(|why| why.to_string())?;
+        let state = self.server.state();
+        // The primary removes a cut-off by its own clock, and must not get it again in the last moments.
+        let soon = UnixMillis(
+            self.clock
+                .wall()
+                .get()
+                .saturating_add(CUT_OFF_END_MARGIN_MILLIS),
+        );
+        for (service, time_millis) in state.revocation_cut_offs(soon) {
+            let Ok(id) = SpiffeId::service(&domain, &self.datacenter, service) else {
+                continue;
+            };
+            let id = id.to_string();
+            let mut known = primary.cut_offs.iter();
+            if !known
+                .any(|known| known.spiffe_id == id && known.not_issued_before_millis >= time_millis)
+            {
+                self.source
+                    .cut_off(&self.datacenter, service, time_millis)
+                    .await?;
+            }
         }
         Ok(())
     }

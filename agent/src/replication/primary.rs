@@ -17,6 +17,7 @@ use weft_cluster::{
     NODE_HEADER, RelayBody, RelayCall, RelayError, RelayTimeout, RelayedBody, RequestRelay,
 };
 use weft_config::RuntimeConfig;
+use weft_http::PrimaryRevocation;
 use weft_proto::v1;
 
 use super::progress::ReplicationSubject;
@@ -103,6 +104,33 @@ impl PrimarySource {
         let response = self.call(Method::PUT, &path, csr, RelayTimeout::Ordinary);
         let signed = v1::CaIntermediate::decode(response.await?.into_body());
         signed.map_err(|why| format!("cannot decode the certificate: {why}"))
+    }
+
+    /// See [`PrimaryRevocation::cut_off`].
+    pub(super) async fn cut_off(
+        &self,
+        datacenter: &str,
+        service: &str,
+        time_millis: u64,
+    ) -> Result<(), String> {
+        let token = self.access.token(TokenSlot::Replication);
+        self.revocation(&token)
+            .cut_off(datacenter, service, time_millis)
+            .await
+    }
+
+    /// See [`PrimaryRevocation::delete_token`].
+    pub(super) async fn delete_token(&self, accessor_id: &str) -> Result<(), String> {
+        let token = self.access.token(TokenSlot::Replication);
+        self.revocation(&token).delete_token(accessor_id).await
+    }
+
+    fn revocation<'a>(&'a self, token: &'a str) -> PrimaryRevocation<'a> {
+        PrimaryRevocation {
+            primary: &self.servers,
+            node: &self.servers.node,
+            token,
+        }
     }
 
     async fn call(

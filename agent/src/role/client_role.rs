@@ -160,7 +160,10 @@ impl ServerDialer for AgentDialer {
             }
             let (stream, _) = dialed.inspect_err(|error| {
                 let text = error.to_string();
-                if text.contains(weft_server::REVOKED_REASON) {
+                if [weft_server::REVOKED_REASON, weft_server::WRONG_NODE_REASON]
+                    .iter()
+                    .any(|reason| text.contains(reason))
+                {
                     revoked.send_replace(Some(text));
                 }
             })?;

@@ -4,7 +4,7 @@
 //! Never: checks whether a name is valid; the HTTP API does before it stores an identity.
 //! Source: Consul docs, "ACL policies", "Service identities", "Node identities", "Templated policies".
 
-use weft_proto::service_name::{ServiceName, WILDCARD};
+use weft_proto::service_name::{ServiceName, WILDCARD, parse_namespace};
 use weft_proto::v1::{AclRule, AclRuleAccess, AclRuleResource};
 
 use super::{AclResource, rule_text};
@@ -30,6 +30,9 @@ const NAME_SCHEMA: &str = r#"{
   "properties": { "name": { "type": "string", "minLength": 1 } },
   "required": ["name"]
 }"#;
+
+/// Templated policy that allows to read the services of a namespace.
+pub const NAMESPACE_READ_TEMPLATE: &str = "builtin/namespace-read";
 
 /// All templated policies.
 pub const TEMPLATES: &[TemplateInfo] = &[
@@ -151,6 +154,19 @@ service "{{.Name}}" {
 	policy = "write"
 }"#,
     },
+    TemplateInfo {
+        name: NAMESPACE_READ_TEMPLATE,
+        id: "00000000-0000-0000-0000-000000000071",
+        needs_name: true,
+        description: "Finds all services in one namespace. Not in Consul.",
+        schema: NAME_SCHEMA,
+        template: r#"
+namespace "{{.Name}}" {
+	service_prefix "" {
+		policy = "read"
+	}
+}"#,
+    },
 ];
 
 /// The rules of a service identity: the service registers itself and its sidecar proxy, and finds all others in its
@@ -266,6 +282,13 @@ pub fn template_rules(template: &str, variable_name: &str) -> Option<Vec<AclRule
         .into_iter()
         .chain(read_siblings(variable_name))
         .collect(),
+        NAMESPACE_READ_TEMPLATE => {
+            let namespace = parse_namespace(variable_name).ok()?;
+            vec![rule_about(
+                ServiceName::new(&namespace, ""),
+                read_all(Resource::Service),
+            )]
+        }
         _ => return None,
     })
 }

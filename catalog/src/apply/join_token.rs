@@ -11,6 +11,7 @@ use super::machine;
 use crate::keys;
 use crate::machine::MACHINES_MIN_VERSION;
 use crate::refusal::{CatalogCommandResult, conflict, invalid, not_found, unit};
+use crate::revocation::CREDENTIALS_MIN_VERSION;
 use crate::rows::StateChange;
 use crate::state::JoinTokenTable;
 use crate::topics::TableTopic;
@@ -86,6 +87,7 @@ fn create_token(
         node: create.node.clone(),
         services: create.services.clone(),
         gateways: create.gateways.clone(),
+        read_namespaces: create.read_namespaces.clone(),
         group: create.group.clone(),
         created_millis: now.get(),
         expires_millis: now.get().saturating_add(create.ttl_millis),
@@ -134,7 +136,7 @@ fn redeem_token(
     if let Some(mut used) = used {
         used.modify_index = change.index;
         change.state.join_tokens.insert(used);
-        super::revoke::admit_successor(change, redeem);
+        super::revoke::admit_successor(change, &redeem.node, &redeem.used_by);
         change.bump_table(TableTopic::Operator);
     }
     Ok(unit())
@@ -194,9 +196,14 @@ fn use_for_group(
         );
         return Err(conflict("join_token.node", text));
     }
-    if change.state.revoked_nodes.contains_key(&*keys::fold(node)) {
+    // A token from before the revocation may be on the disk of the revoked machine.
+    let predates = |revocation: &v1::RevokedNode| {
+        change.state.cluster_version() < CREDENTIALS_MIN_VERSION
+            || token.created_millis <= revocation.revoked_millis
+    };
+    if change.state.revocation(node).is_some_and(predates) {
         let text = format!(
-            "the machine {node:?} was revoked, and a join token for a group cannot admit that name: use `weft join-token create -node={node}`"
+            "the machine {node:?} was revoked, and this join token for a group cannot admit that name: create a new token for the group, or use `weft join-token create -node={node}`"
         );
         return Err(conflict("join.revoked", text));
     }
@@ -280,5 +287,24 @@ fn remove_expired_tokens(change: &mut StateChange<'_>, now: UnixMillis) {
         .collect();
     for key in old {
         change.state.join_tokens.remove(&key);
+    }
+}
+
+/// Takes over the group tokens of an archive that can still be used. Tokens for one node are never restored, because
+/// they may have been used since the archive was saved.
+pub(super) fn restore_group_tokens(
+    tokens: &mut JoinTokenTable,
+    archived: &JoinTokenTable,
+    now: UnixMillis,
+) {
+    for token in archived.values() {
+        let is_usable =
+            token.group.is_some() && token.used_millis == 0 && now.get() < token.expires_millis;
+        if is_usable
+            && tokens.len() < JOIN_TOKENS_MAX
+            && !tokens.contains_key(&*keys::fold(&token.id))
+        {
+            tokens.insert(v1::JoinToken::clone(token));
+        }
     }
 }

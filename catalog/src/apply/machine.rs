@@ -16,6 +16,7 @@ use crate::machine::{
     MACHINES_MIN_VERSION,
 };
 use crate::refusal::{CatalogCommandResult, conflict, invalid, not_found, unit};
+use crate::revocation::{self, CREDENTIALS_MIN_VERSION};
 use crate::rows::StateChange;
 use crate::state::{CatalogState, JoinTokenTable};
 use crate::topics::TableTopic;
@@ -34,6 +35,8 @@ pub(crate) fn command(
         Some(Op::Renew(command)) => renew(change, now, command)?,
         Some(Op::ChangeServices(command)) => change_services(change, now, command)?,
         Some(Op::Cleanup(command)) => clean_up(change, now, command),
+        Some(Op::LeafIssued(command)) => super::revoke::note_leaf(change, command)?,
+        Some(Op::CutOff(command)) => super::revoke::set_cut_off(change, command),
         None => return Err(invalid("join_token.verb", "Nothing to do with a machine")),
     }
     Ok(unit())
@@ -88,6 +91,11 @@ pub(super) fn admit(
         join_token_id: token.id.clone(),
         ..v1::MachineIdentity::default()
     };
+    if change.state.cluster_version() >= CREDENTIALS_MIN_VERSION {
+        let revocation = change.state.revocation(&redeem.node);
+        let revoked_millis = revocation.map_or(0, |row| row.revoked_millis);
+        identity.joined_millis = now.get().max(revoked_millis.saturating_add(1));
+    }
     let repeated = record.identities.iter().position(|known| {
         known.accessor_id == token.id
             || (known.join_token_id == token.id && known.key_hash == redeem.used_by)
@@ -99,10 +107,7 @@ pub(super) fn admit(
             _ if is_group => redeem.accessor_id.clone(),
             _ => token.id.clone(),
         };
-        let allowed = v1::MachineServices {
-            services: token.services.clone(),
-            gateways: token.gateways.clone(),
-        };
+        let allowed = machine::granted_services(token);
         create_token(
             change,
             &redeem.node,
@@ -132,8 +137,11 @@ fn renew(
 ) -> Result<(), v1::Refusal> {
     let (state, node) = (&*change.state, &command.node);
     let credentials = command.credentials.clone().unwrap_or_default();
-    if state.is_revoked(node, Some(&command.key_hash))
-        || state.is_replaced(node, &command.key_hash)
+    let joined_millis = command.grant.as_ref().map_or(0, revocation::joined_millis);
+    let is_successor = state.is_unrecorded_successor(node, joined_millis);
+    if state
+        .certificate_refusal(node, &command.key_hash, joined_millis)
+        .is_some()
         || is_server(state, node)
     {
         return Err(conflict(
@@ -163,6 +171,7 @@ fn renew(
             record.owner_key = command.key_hash.clone();
             v1::MachineIdentity {
                 accessor_id: grant.accessor_id.clone(),
+                joined_millis: grant.joined_millis,
                 ..v1::MachineIdentity::default()
             }
         }
@@ -185,6 +194,9 @@ fn renew(
         create_token(change, node, &identity.accessor_id, &credentials, allowed)?;
     }
     identity.key_hash = command.key_hash.clone();
+    if is_successor {
+        super::revoke::admit_successor(change, node, &command.key_hash);
+    }
     put_with_newest(change, record, identity, &credentials);
     Ok(())
 }
@@ -347,7 +359,7 @@ fn change_services(
     machine::remove_services(&mut newest, &removed);
     machine::add_services(&mut newest, &added);
     let allowed = machine::allowed_services(&newest);
-    if allowed.services.len() + allowed.gateways.len() > MACHINE_SERVICES_MAX
+    if machine::name_count(&allowed) > MACHINE_SERVICES_MAX
         && added != v1::MachineServices::default()
     {
         return Err(invalid(
@@ -398,6 +410,10 @@ fn clean_up(change: &mut StateChange<'_>, now: UnixMillis, command: &v1::Machine
     for id in old.take(CLEANUP_BATCH_MAX).collect::<Vec<_>>() {
         change.state.join_tokens.remove(&id);
         change.bump_table(TableTopic::Operator);
+    }
+    let expired = change.state.expired_leaf_holders(now).map(keys::name);
+    for node in expired.take(CLEANUP_BATCH_MAX).collect::<Vec<_>>() {
+        change.state.leaf_holders.remove(&node);
     }
     for node in &command.nodes {
         let Some(mut record) = change.state.machine(node).cloned() else {

@@ -13,6 +13,7 @@ use super::version::NODE_WITHOUT_ADDRESS_MIN_VERSION;
 use crate::apply::{deregister, namespace, session, version};
 use crate::keys::{self, FoldedName, NamePairRef};
 use crate::refusal::{CatalogCommandResult, internal, invalid, unit};
+use crate::revocation::CREDENTIALS_MIN_VERSION;
 use crate::rows::StateChange;
 use crate::state::CatalogState;
 
@@ -82,6 +83,17 @@ pub(crate) fn is_certain_to_change(state: &CatalogState, command: &v1::Register)
     let known = state.nodes.get(node.as_ref()).map(|known| &**known);
     (is_new_instance || is_new_status)
         && check_command(state, command, wanted, known, false).is_ok()
+}
+
+/// A registration that was in flight, or a bridge from Consul, would otherwise bring a revoked machine back into DNS.
+fn check_not_revoked(state: &CatalogState, node: &str) -> Result<(), v1::Refusal> {
+    if state.cluster_version() < CREDENTIALS_MIN_VERSION || !state.is_revoked(node, None) {
+        return Ok(());
+    }
+    let text = format!(
+        "the machine {node:?} was revoked: admit a new machine with a join token, or run `weft revoke -undo {node}`"
+    );
+    Err(invalid("catalog.node.revoked", text))
 }
 
 fn check_command(
@@ -156,6 +168,7 @@ fn missing_service() -> v1::Refusal {
 /// Refuses a name that belongs to another machine, unless that one has failed. Nodes without a `serfHealth` check are
 /// not protected: they were registered externally, not by gossip.
 fn name_is_free(state: &CatalogState, wanted: &v1::Node) -> Result<(), v1::Refusal> {
+    check_not_revoked(state, &wanted.name)?;
     if wanted.id.is_empty() {
         return Ok(());
     }

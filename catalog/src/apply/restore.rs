@@ -3,6 +3,8 @@
 //! Owns: which chunks are accepted, and how indexes and times of a restored state are adapted to this cluster.
 //! Never: applies a part of a snapshot: a restore takes effect completely at its commit, or not at all.
 
+mod revocations;
+
 use sha2::{Digest as _, Sha256};
 use weft_proto::ids::{LogIndex, UnixMillis};
 use weft_proto::v1;
@@ -10,6 +12,7 @@ use weft_proto::v1;
 use super::version::{CLUSTER_CA_MIN_VERSION, FINALIZE_HINT};
 use crate::apply::{ACL_MIN_VERSION, PEERING_MIN_VERSION, session};
 use crate::refusal::{CatalogCommandResult, applied, conflict, invalid, unit};
+use crate::revocation::CREDENTIALS_MIN_VERSION;
 use crate::rows::StateChange;
 use crate::snapshot;
 use crate::staged_restore::StagedRestore;
@@ -167,7 +170,9 @@ pub(crate) fn commit(
     let uses_namespaces = !restored.namespaces.is_empty()
         || (restored.acl.policies.values())
             .any(|policy| super::version::has_namespace_rules(policy));
-    let required = if restored.cluster_ca.is_some()
+    let required = if restored.has_version_7_records() {
+        CREDENTIALS_MIN_VERSION
+    } else if restored.cluster_ca.is_some()
         || restored.migration.is_some()
         || has_peer_query
         || !restored.machines.is_empty()
@@ -189,7 +194,7 @@ pub(crate) fn commit(
             ),
         ));
     }
-    install(change, log_index, restored, command.takes_ca);
+    install(change, log_index, restored, command);
     Ok(applied(true))
 }
 
@@ -222,15 +227,16 @@ fn verify(staging: &StagedRestore) -> Result<(), v1::Refusal> {
 
 /// Adapts a restored state to this cluster. Indexes continue above those of both states, and sessions get their full
 /// TTL. What belongs to this log stays: server keys, join tokens, peerings, versions, and unless `takes_ca`, the
-/// mesh's CA. Tokens and
-/// policies come from the snapshot if it has any.
+/// mesh's CA. Tokens and policies come from the snapshot if it has any, except those of revoked machines.
 fn install(
     change: &mut StateChange<'_>,
     log_index: LogIndex,
     mut restored: CatalogState,
-    takes_ca: bool,
+    commit: &v1::RestoreCommit,
 ) {
-    let ours = &*change.state;
+    let ours = &change.state.clone();
+    // The commands of earlier cluster versions must have their earlier effect when the log is replayed.
+    let checks_credentials = !commit.datacenter.is_empty();
     let index = ours
         .scalars
         .index
@@ -246,17 +252,25 @@ fn install(
     };
     restored.server_keys = ours.server_keys.clone();
     // Join tokens in the archive may have been used since.
-    restored.join_tokens = ours.join_tokens.clone();
+    let archived_tokens = std::mem::replace(&mut restored.join_tokens, ours.join_tokens.clone());
+    if checks_credentials && ours.is_replacement_of(&restored) {
+        super::join_token::restore_group_tokens(
+            &mut restored.join_tokens,
+            &archived_tokens,
+            ours.cluster_time(),
+        );
+    }
     // The CA belongs to the cluster: an older archive must not undo a rotation.
-    if !ours.mesh_ca.is_empty() && !takes_ca {
+    if !ours.mesh_ca.is_empty() && !commit.takes_ca {
         restored.mesh_ca = ours.mesh_ca.clone();
     }
     restored.cluster_ca = ours.cluster_ca.clone().or(restored.cluster_ca.take());
     // An older archive must not return the data to Consul.
     restored.migration = ours.migration.clone().or(restored.migration.take());
-    // A machine that was locked out since stays so.
-    for (name, row) in ours.revoked_nodes.iter() {
-        restored.revoked_nodes.insert(name.clone(), row.clone());
+    if !checks_credentials {
+        for row in ours.revoked_nodes.values() {
+            restored.revoked_nodes.insert(v1::RevokedNode::clone(row));
+        }
     }
     super::machine::keep_in_restore(ours, &mut restored);
     // A snapshot from before access control was enabled must not remove the protection of this cluster.
@@ -286,6 +300,9 @@ fn install(
     change.touched.touch_everything();
     // An older cluster may have written the snapshot.
     change.assign_gateway_addresses();
+    if checks_credentials {
+        revocations::merge(change, ours, commit);
+    }
     super::machine::adopt_tokens(change);
     let rearmed = session::restart_ttls(change, now, term);
     debug_assert!(rearmed.is_ok(), "re-arming is never refused");

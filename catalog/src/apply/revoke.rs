@@ -1,34 +1,38 @@
-//! Machines that are locked out.
+//! Revokes machines (ADR 70).
 //!
-//! Owns: their records, and what is removed with them.
-//! Never: refuses a connection or a certificate; the servers do, by these records.
+//! One command writes the record and removes the machine's node, join tokens and ACL tokens. The leader then cuts off the
+//! leaf certificates that the record names. The servers check certificates against the record; see [`crate::revocation`].
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bytes::Bytes;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
 use super::deregister;
+use crate::acl::ANONYMOUS_ACCESSOR;
 use crate::refusal::{CatalogCommandResult, conflict, invalid, not_found, unit};
+use crate::revocation::identity_node;
 use crate::rows::StateChange;
+use crate::state::CatalogState;
 use crate::{TableTopic, keys, mesh};
 
 /// Maximum number of revoked machines.
 pub const REVOKED_NODES_MAX: usize = 16_384;
+/// Maximum number of deleted tokens that a record lists. The oldest are dropped first.
+const REVOKED_TOKENS_MAX: usize = 64;
 
 pub(crate) fn command(
     change: &mut StateChange<'_>,
     now: UnixMillis,
     command: &v1::RevokeNode,
 ) -> CatalogCommandResult {
-    if command.node.is_empty() {
+    let node = &command.node;
+    if node.is_empty() {
         return Err(invalid("revoke.node", "Missing node name"));
     }
-    let (node, key) = (&command.node, keys::name(&command.node));
     if command.undo {
-        if change.state.revoked_nodes.remove(&*key).is_none() {
+        if change.state.revoked_nodes.remove(node).is_none() {
             return Err(not_found(
                 "revoke.unknown",
                 format!("node {node:?} is not revoked"),
@@ -37,57 +41,125 @@ pub(crate) fn command(
         change.bump_table(TableTopic::Operator);
         return Ok(unit());
     }
-    let before = change.state.revoked_nodes.get(&key).cloned();
+    let before = change.state.revocation(node).cloned();
     if before.is_none() && change.state.revoked_nodes.len() >= REVOKED_NODES_MAX {
         let text = format!(
             "{REVOKED_NODES_MAX} machines are revoked; remove those whose certificates expired more than 90 days ago with `weft revoke -undo`"
         );
         return Err(conflict("revoke.too_many", text));
     }
-    let mut services: BTreeSet<String> = command.services.iter().cloned().collect();
-    services.extend(before.iter().flat_map(|before| before.services.clone()));
-    services.extend(mesh_identities(change, node));
-    let removal = v1::Deregister {
-        node: node.clone(),
-        ..v1::Deregister::default()
-    };
-    deregister::deregister(change, now, &removal)?;
-    let tokens = change
-        .state
-        .join_tokens
-        .iter()
-        .filter(|(_, token)| token.node.eq_ignore_ascii_case(node));
-    for id in tokens.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-        change.state.join_tokens.remove(&id);
-    }
-    super::machine::note_revocation(change, node);
-    let row = v1::RevokedNode {
+    let before = before.unwrap_or_default();
+    let mut row = v1::RevokedNode {
         node: node.clone(),
         revoked_millis: now.get(),
-        services: services.into_iter().collect(),
         successor_key: Bytes::new(),
+        from_archive: false,
+        ..before.clone()
     };
-    change.state.revoked_nodes.insert(key, Arc::new(row));
+    add_services(&mut row, command.services.clone());
+    add_services(&mut row, mesh_identities(change.state, node));
+    deregister::remove_node(change, now, &keys::name(node));
+    remove_join_tokens(change.state, node);
+    super::machine::note_revocation(change, node);
+    if !command.datacenter.is_empty() {
+        // Each revocation has a time of its own, by which a restore and the leader recognize it.
+        row.revoked_millis = now.get().max(before.revoked_millis.saturating_add(1));
+        remove_credentials(change, &mut row, command);
+    }
+    change.state.revoked_nodes.insert(row);
     change.bump_table(TableTopic::Operator);
     Ok(unit())
 }
 
-/// Admits the key with which a new machine has redeemed a join token for the name of a revoked one.
-pub(super) fn admit_successor(change: &mut StateChange<'_>, redeem: &v1::JoinTokenRedeem) {
-    let key = keys::name(&redeem.node);
-    if let Some(before) = change.state.revoked_nodes.get(&key) {
-        let row = v1::RevokedNode {
-            successor_key: redeem.used_by.clone(),
-            ..v1::RevokedNode::clone(before)
-        };
-        change.state.revoked_nodes.insert(key, Arc::new(row));
+fn remove_join_tokens(state: &mut CatalogState, node: &str) {
+    let tokens = state.join_tokens.values();
+    let ids: Vec<_> = tokens
+        .filter(|token| token.node.eq_ignore_ascii_case(node))
+        .map(|token| token.id.clone())
+        .collect();
+    for id in ids {
+        state.join_tokens.remove(&id);
     }
 }
 
-/// The services whose leaf certificates the proxies and gateways of a node use.
-fn mesh_identities(change: &StateChange<'_>, node: &str) -> Vec<String> {
-    let services = change
+/// Deletes the machine's ACL tokens, and lists them and all its leaf certificates in `row`.
+fn remove_credentials(
+    change: &mut StateChange<'_>,
+    row: &mut v1::RevokedNode,
+    command: &v1::RevokeNode,
+) {
+    let is_of_machine = |token: &v1::AclToken| {
+        command.accessor_ids.contains(&token.accessor_id)
+            || identity_node(token, &command.datacenter)
+                .is_some_and(|named| named.eq_ignore_ascii_case(&command.node))
+    };
+    let tokens = change.state.acl.tokens.values();
+    let tokens: Vec<_> = tokens
+        .filter(|token| token.accessor_id != ANONYMOUS_ACCESSOR && is_of_machine(token))
+        .cloned()
+        .collect();
+    for token in tokens {
+        add_services(
+            row,
+            change.state.written_services(&token, &command.datacenter),
+        );
+        delete_token(change, row, &token);
+    }
+    add_services(row, held_services(change.state, &command.node));
+    change
         .state
+        .leaf_holders
+        .remove(&*keys::fold(&command.node));
+    if let Some(record) = change.state.machine(&command.node) {
+        let record = v1::MachineRecord {
+            identities: Vec::new(),
+            joining_since_millis: 0,
+            ..record.clone()
+        };
+        change.state.put_machine(record);
+    }
+    row.needs_cut_off = !row.services.is_empty() && !change.state.mesh_ca.is_empty();
+}
+
+pub(super) fn delete_token(
+    change: &mut StateChange<'_>,
+    row: &mut v1::RevokedNode,
+    token: &v1::AclToken,
+) {
+    change.drop_acl_token(&keys::name(&token.accessor_id));
+    add_token(
+        row,
+        v1::RevokedToken {
+            accessor_id: token.accessor_id.clone(),
+            secret_hash: token.secret_hash.clone(),
+            local: token.local,
+        },
+    );
+}
+
+pub(super) fn add_token(row: &mut v1::RevokedNode, token: v1::RevokedToken) {
+    if !row.tokens.contains(&token) {
+        row.tokens.push(token);
+    }
+    let excess = row.tokens.len().saturating_sub(REVOKED_TOKENS_MAX);
+    row.tokens.drain(..excess);
+}
+
+/// Returns whether one of the services is new.
+pub(super) fn add_services(row: &mut v1::RevokedNode, added: Vec<String>) -> bool {
+    let count = row.services.len();
+    let services: BTreeSet<String> = row.services.drain(..).chain(added).collect();
+    row.services = services.into_iter().collect();
+    row.services.len() > count
+}
+
+pub(super) fn held_services(state: &CatalogState, node: &str) -> Vec<String> {
+    state.held_leaf_services(node).map(str::to_owned).collect()
+}
+
+/// The services whose leaf certificates the proxies and gateways of a node use.
+pub(super) fn mesh_identities(state: &CatalogState, node: &str) -> Vec<String> {
+    let services = state
         .services
         .range(keys::NamePairRef(&keys::name(node), "")..);
     let services = services.take_while(|(key, _)| key.0.eq_ignore_ascii_case(node));
@@ -98,4 +170,54 @@ fn mesh_identities(change: &StateChange<'_>, node: &str) -> Vec<String> {
             .or_else(|| is_gateway.then(|| service.name.clone()))
     });
     identities.collect()
+}
+
+/// Admits the key of a new machine that has joined under the name of a revoked machine.
+pub(super) fn admit_successor(change: &mut StateChange<'_>, node: &str, key_hash: &Bytes) {
+    if let Some(before) = change.state.revocation(node) {
+        let row = v1::RevokedNode {
+            successor_key: key_hash.clone(),
+            ..before.clone()
+        };
+        change.state.revoked_nodes.insert(row);
+        change.bump_table(TableTopic::Operator);
+    }
+}
+
+/// Records a leaf certificate that the leader has signed, unless its machine is revoked.
+pub(super) fn note_leaf(
+    change: &mut StateChange<'_>,
+    command: &v1::LeafIssued,
+) -> Result<(), v1::Refusal> {
+    let node = &command.node;
+    if change.state.is_revoked(node, None) {
+        return Err(conflict(
+            "join.revoked",
+            format!("the machine {node:?} was revoked"),
+        ));
+    }
+    if command
+        .leaf
+        .iter()
+        .all(|leaf| change.state.add_held_leaf(node, leaf))
+    {
+        return Ok(());
+    }
+    let text =
+        format!("too many leaf certificates are recorded, so `weft revoke {node}` may miss one");
+    Err(conflict("revoke.untracked_leaf", text))
+}
+
+pub(super) fn set_cut_off(change: &mut StateChange<'_>, command: &v1::RevocationCutOff) {
+    let known = change.state.revocation(&command.node);
+    if let Some(before) = known.filter(|row| row.revoked_millis == command.revoked_millis) {
+        let row = v1::RevokedNode {
+            needs_cut_off: false,
+            cut_off_millis: before.cut_off_millis.max(command.cut_off_millis),
+            cut_off_ends_millis: before.cut_off_ends_millis.max(command.ends_millis),
+            ..before.clone()
+        };
+        change.state.revoked_nodes.insert(row);
+        change.bump_table(TableTopic::Operator);
+    }
 }

@@ -7,10 +7,12 @@
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
+use crate::acl::identity::NAMESPACE_READ_TEMPLATE;
 use crate::config_entry::Kind;
 use crate::config_entry::namespaces::STORED_NAMESPACE;
 use crate::machine::MACHINES_MIN_VERSION;
 use crate::refusal::conflict;
+use crate::revocation::CREDENTIALS_MIN_VERSION;
 
 /// Highest cluster version that this build supports.
 ///
@@ -20,12 +22,13 @@ use crate::refusal::conflict;
 /// terminating gateways, and peered clusters. Version 5 adds revoked machines, the recovery key, changes of single
 /// intentions, and Vault as the CA. Version 6 adds the cluster's CA, prepared queries for a peer,
 /// allowed client networks, migrations from Consul, namespaces, virtual addresses that services get back,
-/// join tokens for groups, and records of machines.
+/// join tokens for groups, and records of machines. Version 7 adds the credentials in the record of a revoked machine,
+/// records of leaf certificates, and further namespaces in join tokens.
 /// To add a command: raise this number, and set the command's version in [`required_cluster_version`].
 ///
 /// The same applies to a new field of a command or of a record in it. An older server would drop the field when it
 /// decodes the entry, and its state would differ from the others'.
-pub const CLUSTER_VERSION_MAX: u32 = 6;
+pub const CLUSTER_VERSION_MAX: u32 = 7;
 
 /// The remedy in every refusal of what needs a higher cluster version.
 pub const FINALIZE_HINT: &str = "upgrade all servers, then run `weft operator upgrade finalize`";
@@ -121,12 +124,48 @@ fn names_services(command: &v1::JoinTokenCommand) -> bool {
     matches!(&command.op, Some(v1::join_token_command::Op::Create(create)) if !create.services.is_empty() || !create.gateways.is_empty())
 }
 
+fn has_fields_of_version_7(command: &Command) -> bool {
+    use v1::machine_command::Op;
+    let names_namespaces = |allowed: &Option<v1::MachineServices>| {
+        allowed
+            .as_ref()
+            .is_some_and(|allowed| !allowed.read_namespaces.is_empty())
+    };
+    match command {
+        Command::Acl(v1::AclCommand {
+            op: Some(v1::acl_command::Op::TokenSet(token)),
+            ..
+        }) => token
+            .templated_policies
+            .iter()
+            .any(|policy| policy.template_name == NAMESPACE_READ_TEMPLATE),
+        Command::RevokeNode(revoke) => !revoke.datacenter.is_empty(),
+        Command::RestoreCommit(commit) => !commit.datacenter.is_empty(),
+        Command::JoinToken(v1::JoinTokenCommand {
+            op: Some(v1::join_token_command::Op::Create(create)),
+        }) => !create.read_namespaces.is_empty(),
+        Command::Machine(v1::MachineCommand { op: Some(op) }) => match op {
+            Op::LeafIssued(_) | Op::CutOff(_) => true,
+            Op::ChangeServices(change) => {
+                names_namespaces(&change.add) || names_namespaces(&change.remove)
+            }
+            Op::Renew(renew) => renew
+                .grant
+                .as_ref()
+                .is_some_and(|grant| grant.joined_millis != 0 || names_namespaces(&grant.allowed)),
+            Op::Cleanup(_) => false,
+        },
+        _ => false,
+    }
+}
+
 /// Lowest cluster version in which `command` may be proposed. The match has no catch-all arm, so that a new command
 /// does not compile until its version is set.
 #[must_use]
 pub fn required_cluster_version(command: &Command) -> u32 {
     match command {
         Command::LeaderStart(start) if only_advances_time(start) => 2,
+        _ if has_fields_of_version_7(command) => CREDENTIALS_MIN_VERSION,
         _ if uses_namespaces(command) => 6,
         Command::ConfigEntry(command) if names_client_networks(command) => 6,
         Command::ConfigEntries(batch) if batch.changes.iter().any(names_client_networks) => 6,

@@ -35,8 +35,29 @@ impl CatalogState {
         accessor_id: &str,
         datacenter: &str,
     ) -> Option<AclResolvedToken> {
+        let token = self.acl.tokens.get(keys::fold(accessor_id).as_ref())?;
+        Some(AclResolvedToken {
+            accessor_id: token.accessor_id.clone(),
+            description: token.description.clone(),
+            auth_method: token.auth_method.clone(),
+            expires_millis: token.expires_millis,
+            local: token.local,
+            sources: self.rule_sources(token, datacenter),
+            index: self.acl_index(),
+        })
+    }
+
+    /// All rules that a token has in a datacenter.
+    pub(crate) fn token_rules(&self, token: &v1::AclToken, datacenter: &str) -> Vec<AclRule> {
+        let sources = self.rule_sources(token, datacenter);
+        sources
+            .into_iter()
+            .flat_map(|source| source.rules)
+            .collect()
+    }
+
+    fn rule_sources(&self, token: &v1::AclToken, datacenter: &str) -> Vec<AclRuleSource> {
         let acl = &*self.acl;
-        let token = acl.tokens.get(keys::fold(accessor_id).as_ref())?;
         let own = AclGrants {
             role: "",
             is_from_login: !token.auth_method.is_empty(),
@@ -58,15 +79,7 @@ impl CatalogState {
             };
             sources.extend(grants.sources(acl, datacenter));
         }
-        Some(AclResolvedToken {
-            accessor_id: token.accessor_id.clone(),
-            description: token.description.clone(),
-            auth_method: token.auth_method.clone(),
-            expires_millis: token.expires_millis,
-            local: token.local,
-            sources,
-            index: self.acl_index(),
-        })
+        sources
     }
 }
 

@@ -6,9 +6,9 @@ use bytes::Bytes;
 use weft_proto::v1::JoinToken;
 use weft_proto::v1::RevokedNode;
 
+use crate::CatalogState;
 use crate::read::{IndexedResult, StateReader};
 use crate::topics::TableTopic;
-use crate::{CatalogState, keys};
 
 impl CatalogState {
     /// The join token whose secret has this SHA-256 hash.
@@ -17,20 +17,17 @@ impl CatalogState {
         self.join_tokens.with_secret_hash(secret_hash)
     }
 
+    /// Whether restoring `archive` makes these servers replace those of another cluster. They then know nothing of what has
+    /// happened there since the archive was saved.
+    #[must_use]
+    pub fn is_replacement_of(&self, archive: &Self) -> bool {
+        self.restore_epoch() == 0 && self.cluster_id() != archive.cluster_id()
+    }
+
     /// Number of join tokens that can still be used. Only these count towards the limit.
     #[must_use]
     pub fn open_join_tokens(&self) -> usize {
         self.join_tokens.len() - self.join_tokens.ended(self.cluster_time(), 0).count()
-    }
-
-    /// Whether the machine with this name is locked out. `key_hash`: SHA-256 of the public key in its certificate; `None`
-    /// asks about the name, which is free again once another machine has joined with it.
-    #[must_use]
-    pub fn is_revoked(&self, node: &str, key_hash: Option<&[u8]>) -> bool {
-        let row = self.revoked_nodes.get(keys::fold(node).as_ref());
-        row.is_some_and(|row| {
-            row.successor_key.is_empty() || key_hash.is_some_and(|hash| *hash != *row.successor_key)
-        })
     }
 }
 

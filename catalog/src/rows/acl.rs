@@ -42,6 +42,13 @@ impl StateChange<'_> {
         let Some(before) = self.state.acl.tokens.get(key).cloned() else {
             return;
         };
+        if !self.is_rebuild
+            && let Some((node, leaves)) = self.state.fetchable_leaves(&before)
+        {
+            for leaf in &leaves {
+                self.state.add_held_leaf(&node, leaf);
+            }
+        }
         let index = self.index;
         let acl = self.acl_tables();
         acl.token_hashes.remove(&before.secret_hash);

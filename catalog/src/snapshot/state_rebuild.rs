@@ -98,10 +98,16 @@ impl StateRebuilder {
             SnapshotRecord::JoinToken(row) => self.state.join_tokens.insert(row),
             SnapshotRecord::Machine(row) => self.state.put_machine(row),
             SnapshotRecord::GrantIssuer(row) => self.state.grant_issuer = Some(Arc::new(row)),
-            SnapshotRecord::RevokedNode(row) => {
+            SnapshotRecord::RevokedNode(row) => self.state.revoked_nodes.insert(row),
+            SnapshotRecord::LeafHolder(row) => {
                 self.state
-                    .revoked_nodes
+                    .leaf_holders
                     .insert(keys::name(&row.node), Arc::new(row));
+            }
+            SnapshotRecord::RequiredVersion(required) => {
+                if required.version > crate::CLUSTER_VERSION_MAX {
+                    return Err(wrong("data of a later version: install a newer weft"));
+                }
             }
             SnapshotRecord::Namespace(row) => {
                 self.state

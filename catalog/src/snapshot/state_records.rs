@@ -97,6 +97,17 @@ impl CatalogState {
                     .map(|row| SnapshotRecord::RevokedNode(v1::RevokedNode::clone(row))),
             )
             .chain(
+                self.leaf_holders
+                    .values()
+                    .map(|row| SnapshotRecord::LeafHolder(v1::LeafHolder::clone(row))),
+            )
+            .chain(
+                self.has_version_7_records()
+                    .then_some(SnapshotRecord::RequiredVersion(v1::ClusterVersion {
+                        version: crate::revocation::CREDENTIALS_MIN_VERSION,
+                    })),
+            )
+            .chain(
                 self.mesh_ca
                     .values()
                     .map(|row| SnapshotRecord::MeshCa(v1::MeshCa::clone(row))),
@@ -110,6 +121,16 @@ impl CatalogState {
             .chain(self.peering_records())
             .chain(self.index_records())
             .chain(self.staging_records())
+    }
+
+    /// Whether a table to which cluster version 7 has added fields is in use at that version.
+    #[must_use]
+    pub fn has_version_7_records(&self) -> bool {
+        self.cluster_version() >= crate::revocation::CREDENTIALS_MIN_VERSION
+            && !(self.join_tokens.is_empty()
+                && self.machines.is_empty()
+                && self.revoked_nodes.is_empty()
+                && self.leaf_holders.is_empty())
     }
 
     fn meta(&self) -> StateMetadata {

@@ -111,8 +111,8 @@ impl World {
             data: archive.to_vec().into(),
         }));
         self.run(Command::RestoreCommit(v1::RestoreCommit {
-            takes_ca: false,
             restore_id,
+            ..Default::default()
         }))
     }
 

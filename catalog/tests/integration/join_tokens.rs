@@ -28,6 +28,7 @@ impl World {
 
     fn make(&mut self, id: &str, secret: u8, node: &str) -> String {
         self.apply(Op::Create(v1::JoinTokenCreate {
+            read_namespaces: Vec::new(),
             gateways: Default::default(),
             group: None,
             services: Default::default(),
@@ -118,6 +119,7 @@ fn used_and_expired_tokens_make_room() {
 fn incomplete_commands_change_nothing() {
     let mut world = World::default();
     let whole = v1::JoinTokenCreate {
+        read_namespaces: Vec::new(),
         group: None,
         gateways: Default::default(),
         services: Default::default(),

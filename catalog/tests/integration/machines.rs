@@ -1,5 +1,8 @@
 //! Machines join with a token for their group, depart, and return with the grant in their certificate.
 
+mod delegation;
+mod revocations;
+
 use bytes::Bytes;
 use weft_catalog::machine::{agent_token, allowed_services};
 use weft_catalog::{Catalog, REVOKED_NODES_MAX, ReadTrace, snapshot};
@@ -31,7 +34,7 @@ fn credentials(machine: u8) -> v1::MachineCredentials {
 fn only(service: &str) -> v1::MachineServices {
     v1::MachineServices {
         services: vec![service.into()],
-        gateways: Vec::new(),
+        ..Default::default()
     }
 }
 
@@ -47,9 +50,14 @@ impl Fleet {
 
     fn with_uses(uses_max: u32) -> Self {
         let mut fleet = Self::at_version(6);
+        fleet.create_group_token("group", GROUP_SECRET, uses_max);
+        fleet
+    }
+
+    fn create_group_token(&mut self, id: &str, secret: u8, uses_max: u32) {
         let op = Some(join_token_command::Op::Create(v1::JoinTokenCreate {
-            id: "group".into(),
-            secret_hash: hash(GROUP_SECRET),
+            id: id.into(),
+            secret_hash: hash(secret),
             ttl_millis: 100 * DAY,
             services: vec!["web".into()],
             group: Some(v1::JoinGroup {
@@ -59,10 +67,9 @@ impl Fleet {
             ..Default::default()
         }));
         assert_eq!(
-            fleet.apply(Command::JoinToken(v1::JoinTokenCommand { op })),
+            self.apply(Command::JoinToken(v1::JoinTokenCommand { op })),
             "ok"
         );
-        fleet
     }
 
     /// The reason id of the refusal, or `ok`. The next command is applied to a snapshot of the result.
@@ -98,8 +105,12 @@ impl Fleet {
     }
 
     fn join_with_secret(&mut self, node: &str, machine: u8, secret: u8) -> String {
+        self.redeem(GROUP_SECRET, node, machine, secret)
+    }
+
+    fn redeem(&mut self, join_secret: u8, node: &str, machine: u8, secret: u8) -> String {
         let op = Some(join_token_command::Op::Redeem(v1::JoinTokenRedeem {
-            secret_hash: hash(GROUP_SECRET),
+            secret_hash: hash(join_secret),
             node: node.into(),
             used_by: hash(machine),
             credentials: Some(credentials(secret)),

@@ -550,8 +550,8 @@ fn a_restore_swaps_everything_and_no_index_runs_back() {
     log.catalog = Catalog::read_snapshot(&mut &log.bytes()[..]).unwrap();
     log.catalog.publish();
     let outcome = log.run(Command::RestoreCommit(v1::RestoreCommit {
-        takes_ca: false,
         restore_id,
+        ..Default::default()
     }));
     assert_eq!(outcome, YES);
     let (state, touched) = log.catalog.publish();
@@ -603,8 +603,8 @@ fn a_restore_does_not_take_the_index_to_the_end_of_all_numbers() {
     }));
     assert_eq!(log.catalog.state().staged_restore(), Some(("r", received)));
     let outcome = log.run(Command::RestoreCommit(v1::RestoreCommit {
-        takes_ca: false,
         restore_id,
+        ..Default::default()
     }));
     assert_eq!(refused(outcome).0, "restore.index");
     assert_eq!(log.catalog.state().staged_restore(), None);
@@ -628,8 +628,8 @@ fn a_damaged_restore_changes_nothing() {
     };
     log.run(Command::RestoreChunk(chunk));
     let commit = Command::RestoreCommit(v1::RestoreCommit {
-        takes_ca: false,
         restore_id: "r".into(),
+        ..Default::default()
     });
     assert_eq!(refused(log.run(commit.clone())).0, "restore.checksum");
     assert_eq!(refused(log.run(commit)).0, "restore.unknown");

@@ -469,6 +469,23 @@ impl TlsContext {
     }
 }
 
+impl TlsError {
+    /// Whether a handshake failed because none of the trusted CAs has signed the peer's certificate.
+    #[must_use]
+    pub fn is_unknown_issuer(&self) -> bool {
+        use rustls::CertificateError::{BadSignature, UnknownIssuer};
+        let Self::Handshake { cause, .. } = self else {
+            return false;
+        };
+        matches!(
+            cause.get_ref().and_then(|cause| cause.downcast_ref()),
+            Some(rustls::Error::InvalidCertificate(
+                UnknownIssuer | BadSignature
+            ))
+        )
+    }
+}
+
 fn first_facts(
     chain: Option<&[rustls_pki_types::CertificateDer<'static>]>,
 ) -> Option<CertificateFields> {

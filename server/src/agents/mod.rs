@@ -28,7 +28,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 use weft_catalog::ReadTrace;
 use weft_catalog::acl::{AclAccess, AclResource};
-use weft_cluster::{RelayBody, SHARED_WRITES_METADATA};
+use weft_cluster::{NODE_HEADER, RelayBody, SHARED_WRITES_METADATA};
 use weft_proto::v1;
 use weft_proto::v1::agents_server::AgentsServer;
 use weft_proto::v1::stamped::Command;
@@ -40,6 +40,7 @@ use crate::error::{ReadFailure, WriteFailure, write_failure_reply};
 use crate::observation::ObservationStore;
 use crate::server_core::{LEADER_WAIT_LIMIT, ServerCore};
 use crate::subscribe::Subscriptions;
+use crate::token_permissions::TokenDelegation;
 use crate::transport::PermittedConnection;
 use isolation::IsolationMonitor;
 
@@ -65,6 +66,8 @@ const HEAD_MAX_BYTES: u32 = 1 << 20;
 /// Header: how many milliseconds a call may wait for a leader at this server.
 const HOLD_HEADER: HeaderName = HeaderName::from_static("x-weft-hold");
 const REASON_HEADER: &str = "x-weft-reason";
+/// Prefix of the routes with which agents request certificates.
+const CA_PATHS: &str = "/v1/internal/connect/ca/";
 
 /// The HTTP API, as far as forwarded calls need it.
 pub trait AgentApi: Send + Sync + 'static {
@@ -129,6 +132,18 @@ pub(crate) async fn serve(
     let _serving = endpoint.server.serving.subscribe();
     let mut stopped = endpoint.server.stop.subscribe();
     let stop = async move { drop(stopped.wait_for(|stopped| *stopped).await) };
+    let is_remote =
+        !greeting.origin.is_empty() && greeting.origin != endpoint.server.config.datacenter;
+    let delegation = greeting
+        .delegated_token
+        .filter(|_| is_remote)
+        .map(|token| TokenDelegation {
+            origin: greeting.origin,
+            token,
+        });
+    let own_node = HeaderValue::from_str(&greeting.node_name)
+        .ok()
+        .filter(|_| !is_remote);
     let grpc = AgentsServer::new(AgentRpcService {
         endpoint: endpoint.clone(),
         node: greeting.node_name,
@@ -136,10 +151,17 @@ pub(crate) async fn serve(
     })
     .max_decoding_message_size(MESSAGE_MAX_BYTES)
     .max_encoding_message_size(MESSAGE_MAX_BYTES);
-    let views = ViewsServer::new(views.for_agent(from.ip()));
+    let views = ViewsServer::new(views.for_agent(from.ip(), delegation));
     let service = service_fn(move |mut request: Request<Incoming>| {
         let (grpc, views, endpoint) = (grpc.clone(), views.clone(), endpoint.clone());
         let hold = take_hold_header(request.headers_mut());
+        // The CA records for which machine it signs, so that name must be the one that was admitted.
+        if let Some(node) = own_node
+            .as_ref()
+            .filter(|_| request.uri().path().starts_with(CA_PATHS))
+        {
+            request.headers_mut().insert(NODE_HEADER, node.clone());
+        }
         LEADER_WAIT_LIMIT.scope(hold.unwrap_or(Duration::MAX), async move {
             if request.uri().path().starts_with("/weft.v1.Views/") {
                 endpoint.server.metrics.agent_call("views");

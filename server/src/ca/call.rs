@@ -11,7 +11,7 @@ use weft_catalog::protection::ENFORCES_ALL_VERSION;
 use weft_cluster::member_tags;
 use weft_identity::Secret;
 use weft_identity::ca::{
-    Authority, AuthorityError, SpiffeId, WantedLeaf, cut_off_time, private_key_id, root_facts,
+    Authority, AuthorityError, SpiffeId, WantedLeaf, private_key_id, root_facts,
 };
 use weft_identity::pki::clock_refusal;
 use weft_proto::ids::UnixMillis;
@@ -92,6 +92,7 @@ impl CertificateAuthority {
                 | Op::SignAgent(_)
                 | Op::Import(_)
                 | Op::Report(_)
+                | Op::ApplyRevocations(_)
                 | Op::CertificateKey(_)
         );
         let called = tokio::select! {
@@ -136,7 +137,10 @@ impl CertificateAuthority {
         if self.server.raft.status().role != RaftRole::Leader {
             return not_leader();
         }
-        let needs_clock = !matches!(op, Op::Report(_) | Op::CertificateKey(_) | Op::CutOff(_));
+        let needs_clock = !matches!(
+            op,
+            Op::Report(_) | Op::CertificateKey(_) | Op::CutOff(_) | Op::ApplyRevocations(_)
+        );
         if needs_clock && let Some(refusal) = self.clock_refusal().await {
             return refusal;
         }
@@ -159,6 +163,10 @@ impl CertificateAuthority {
             Op::Configure(configure) => self.configure(&configure).await.map(Reply::Done),
             Op::Rotate(rotate) => self.rotate_root(&rotate).await.map(Reply::Done),
             Op::CutOff(cut_off) => self.revoke_service(&cut_off).await.map(Reply::Done),
+            Op::ApplyRevocations(_) => self
+                .apply_revocations()
+                .await
+                .map(|()| Reply::Done(self.ca_done(String::new()))),
             Op::Retire(retire) => self.retire(&retire.root_id).await.map(Reply::Done),
             Op::SignAgent(sign) => self.sign_agent(&sign).await.map(Reply::Leaf),
             Op::Import(import) => self.import(&import).await.map(Reply::Done),
@@ -166,7 +174,7 @@ impl CertificateAuthority {
                 provider: Some(self.provider_status()),
                 ..match report.without_leaves {
                     true => v1::CaIssuedLeaves::default(),
-                    false => self.issued.report(),
+                    false => self.issued.report(&report.node),
                 }
             })),
             Op::SignPeeringPort(sign) => self.sign_peering_port(&sign).await.map(Reply::Leaf),
@@ -269,6 +277,7 @@ impl CertificateAuthority {
             lifetime: config.leaf_ttl,
         };
         let leaf = signing.sign_leaf(&sign.csr, &wanted, self.now()).await?;
+        self.record_holder(sign, leaf.not_after).await?;
         self.metrics.signed.inc();
         self.issued.record(
             v1::CaIssuedLeaf {
@@ -517,39 +526,6 @@ impl CertificateAuthority {
         let retired = row.roots.len() - at;
         tracing::warn!(ca.root = %root_id, ca.retired = retired, "roots of the mesh were retired by hand");
         Ok(self.ca_done(format!("retired: {retired}")))
-    }
-
-    async fn revoke_service(&self, request: &v1::CaCutOff) -> Result<v1::CaDone, CaError> {
-        let datacenter = match request.datacenter.as_str() {
-            "" => self.server.config.datacenter.as_str(),
-            other => other,
-        };
-        let _changing = self.row_lock.lock().await;
-        let row = self.row().ok_or_else(ca_not_ready)?;
-        let id = SpiffeId::service(&domain_of(&row)?, datacenter, &request.service)
-            .map_err(|why| invalid_request(why.reason(), why.to_string()))?;
-        let mut time = self.now();
-        for issuer in row
-            .roots
-            .iter()
-            .flat_map(|root| &root.published_intermediates)
-        {
-            time = cut_off_time(issuer, time).map_err(|left| {
-                let text = format!("the root in Vault is less than 5 minutes old, so a cut-off would miss its certificates: retry in {} s", left.as_secs() + 1);
-                temporary_error("ca.vault.new_root", text)
-            })?;
-        }
-        let mut wanted = row.clone();
-        wanted
-            .cut_offs
-            .retain(|known| known.spiffe_id != id.to_string());
-        wanted.cut_offs.push(v1::MeshCutOff {
-            spiffe_id: id.to_string(),
-            not_issued_before_millis: time.get(),
-        });
-        replace_row(self, row.modify_index, wanted).await?;
-        tracing::warn!(identity = %id, "leaf certificates issued to this identity until now are no longer accepted");
-        Ok(self.ca_done(id.to_string()))
     }
 
     /// Tests a rotation without changing anything: a leaf certificate of the new root must be valid for a proxy that

@@ -52,10 +52,11 @@ impl IssuedLeaves {
         }
     }
 
-    /// The [`REPORTED_MAX`] leaf certificates that expire first, in that order.
-    pub(super) fn report(&self) -> CaIssuedLeaves {
+    /// The [`REPORTED_MAX`] leaf certificates that expire first, in that order. `node`: only its certificates; empty: all.
+    pub(super) fn report(&self, node: &str) -> CaIssuedLeaves {
         let table = self.0.lock();
         let mut leaves: Vec<_> = table.leaves.values().collect();
+        leaves.retain(|leaf| node.is_empty() || leaf.node.eq_ignore_ascii_case(node));
         leaves.sort_by_key(|leaf| leaf.not_after);
         CaIssuedLeaves {
             leaves: leaves.into_iter().take(REPORTED_MAX).cloned().collect(),
@@ -84,8 +85,9 @@ mod tests {
         for not_after in (1..=50_000).rev() {
             issued.record(leaf(not_after), UnixMillis(0));
         }
-        assert_eq!(issued.report().leaves[0], leaf(1));
+        assert_eq!(issued.report("").leaves[0], leaf(1));
+        assert_eq!(issued.report("N50000").leaves, [leaf(50_000)]);
         issued.record(leaf(300_000), UnixMillis(200_000_000));
-        assert_eq!(issued.report().leaves, [leaf(300_000)]);
+        assert_eq!(issued.report("").leaves, [leaf(300_000)]);
     }
 }

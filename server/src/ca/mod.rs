@@ -10,6 +10,7 @@ mod agent_ports;
 mod call;
 mod certificate_key;
 mod config;
+mod cut_offs;
 #[cfg(test)]
 mod gateway_key_tests;
 mod gateway_keys;
@@ -491,13 +492,18 @@ fn retire_old_roots(row: &mut v1::MeshCa, now: UnixMillis, ttl: Duration) -> usi
 /// Removes cut-offs when all leaf certificates they affect have expired. Uses the wall clock, because that one wrote
 /// them.
 fn remove_expired_cut_offs(row: &mut v1::MeshCa, now: UnixMillis, ttl: Duration) {
-    let lifetimes = row.roots.iter().map(|root| leaf_lifetime(root, ttl));
-    let over = lifetimes
-        .max()
-        .unwrap_or_default()
-        .saturating_add(millis(CLOCK_SKEW_MAX));
+    let over = cut_off_lifetime(row, ttl);
     row.cut_offs
         .retain(|cut| now.get() < cut.not_issued_before_millis.saturating_add(over));
+}
+
+/// How long a cut-off is needed, in milliseconds.
+fn cut_off_lifetime(row: &v1::MeshCa, ttl: Duration) -> u64 {
+    let lifetimes = row.roots.iter().map(|root| leaf_lifetime(root, ttl));
+    lifetimes
+        .max()
+        .unwrap_or_default()
+        .saturating_add(millis(CLOCK_SKEW_MAX))
 }
 
 /// Keeps the newest `count` roots, and only the cross-signed certificates that lead to them.

@@ -199,6 +199,8 @@ impl CertificateAuthority {
         let config = config.with_vault(self.root_secret(root)?.vault());
         config.provider().clone_into(&mut wanted.provider);
         wanted.config_json = config.public_json;
+        // The primary datacenter may not know of this datacenter's revocations yet.
+        self.add_revocation_cut_offs(&mut wanted)?;
         let is_known = |row: &v1::MeshCa| without_indexes(row) == without_indexes(&wanted);
         if row.as_ref().is_some_and(is_known) {
             return Ok(());

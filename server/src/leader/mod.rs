@@ -17,6 +17,7 @@ pub(crate) mod machines;
 mod node_proposals;
 mod real_time;
 pub(crate) mod reconcile;
+mod revocations;
 pub(crate) mod sessions;
 mod tombstones;
 
@@ -101,6 +102,7 @@ async fn duties(
         abandoned_restores::run(server),
         acl_tokens::run(server),
         machines::run(server),
+        revocations::run(server, ca),
         certificate_keys::run(server),
         agreement::run(server),
         autopilot::run(server, health),

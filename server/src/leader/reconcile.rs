@@ -63,6 +63,7 @@ pub(super) async fn run(server: &ServerCore) {
             cluster: server.time.now(server.clock.monotonic(), wall),
         };
         events.skip_waiting();
+        let outdated = super::revocations::until_restored_or_readmitted(server, &server.state());
         let (removed, members) = (gossip.removed_members(), gossip.members());
         let mut commands = deregister_removed(&removed, &members, &server.state());
         commands.extend(unseen.overdue(server.clock.monotonic(), &members, &server.state()));
@@ -95,6 +96,7 @@ pub(super) async fn run(server: &ServerCore) {
         tokio::time::sleep(PAUSE_PER_MEMBER * count).await;
         tokio::select! {
             event = events.next() => if event.is_none() { tokio::time::sleep(pause).await },
+            () = outdated => {}
             () = tokio::time::sleep(pause) => {}
         }
     }

@@ -7,6 +7,7 @@
 mod archive;
 mod gossip_keys;
 mod restore;
+mod restored_machines;
 mod restored_secrets;
 mod save;
 mod stats;

@@ -9,10 +9,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use weft_catalog::revocation::CREDENTIALS_MIN_VERSION;
 use weft_catalog::{CatalogState, FINALIZE_HINT, RECOVERY_KEY_MIN_VERSION, ReadTrace};
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
+use super::restored_machines::RestoredMachines;
 use super::restored_secrets::RestoredSecrets;
 use super::{ArchiveStream, archive, scratch_dir};
 use crate::error::{ServerError, WriteFailure};
@@ -30,7 +32,8 @@ const TOKENS_REPLACED: &str = "The tokens of this cluster no longer work. With a
 /// Verifies an archive as it arrives, stages it through the log and commits it.
 ///
 /// Continues if the caller disconnects: a complete archive is restored, an incomplete one is refused. Returns a sentence
-/// for each secret that could not be restored. `without_keys`: accepts that although a recovery key would prevent it.
+/// for each secret that could not be restored, and for what the operator has to check about machines. `without_keys`:
+/// accepts lost secrets although a recovery key would prevent the loss.
 pub(crate) async fn restore(
     server: Arc<ServerCore>,
     source: ArchiveStream,
@@ -93,14 +96,28 @@ async fn restore_archive(
         );
         return Err(ServerError::Invalid(text));
     }
+    let mut commit = v1::RestoreCommit {
+        restore_id: weft_proto::ids::new_uuid(),
+        takes_ca: secrets.takes_ca,
+        datacenter: String::new(),
+    };
+    if server.reaches_version(CREDENTIALS_MIN_VERSION).await {
+        commit.datacenter.clone_from(&server.config.datacenter);
+    } else if archived.state().has_version_7_records() {
+        let text = format!(
+            "restore.version: the snapshot is of a later version than this cluster; nothing was restored: {FINALIZE_HINT}"
+        );
+        return Err(ServerError::Invalid(text));
+    }
+    let machines = RestoredMachines::of(archived.state(), &server.state());
     let (cluster, agents) = (
         archived.state().cluster_id().to_owned(),
         agent_addresses(archived.state()),
     );
     drop(archived);
-    let restore_id = weft_proto::ids::new_uuid();
-    let staged = stage_restore(server, &restore_id, verified, secrets.takes_ca).await;
+    let staged = stage_restore(server, &commit, verified).await;
     if let Err(cause) = &staged {
+        let restore_id = commit.restore_id;
         tracing::warn!(restore.id = %restore_id, error = %cause, "restore abandoned");
         let _ = server
             .write(Command::RestoreAbort(v1::RestoreAbort { restore_id }))
@@ -126,6 +143,10 @@ async fn restore_archive(
     }
     for warning in &warnings {
         tracing::warn!(reason = "restore.key_lost", "{warning}");
+    }
+    for warning in machines.warnings(&server.state()) {
+        tracing::warn!(reason = "restore.machines", "{warning}");
+        warnings.push(warning);
     }
     Ok(warnings)
 }
@@ -173,11 +194,11 @@ async fn invite_agents(
 
 async fn stage_restore(
     server: &ServerCore,
-    restore_id: &str,
+    commit: &v1::RestoreCommit,
     mut verified: archive::VerifiedArchive,
-    takes_ca: bool,
 ) -> Result<(), ServerError> {
-    let id = || restore_id.to_owned();
+    let restore_id = &commit.restore_id;
+    let id = || restore_id.clone();
     write_restore_step(
         server,
         Command::RestoreBegin(v1::RestoreBegin {
@@ -215,7 +236,7 @@ async fn stage_restore(
         .await?;
         offset += sent;
     }
-    commit_restore(server, restore_id, epoch, takes_ca).await?;
+    commit_restore(server, commit, epoch).await?;
     tracing::info!(restore.id = %restore_id, restore.bytes = offset, "snapshot restored");
     Ok(())
 }
@@ -251,14 +272,10 @@ async fn write_restore_step(server: &ServerCore, step: Command) -> Result<(), Se
 /// restores the data that is still staged, or is refused because the first one was applied.
 async fn commit_restore(
     server: &ServerCore,
-    restore_id: &str,
+    commit: &v1::RestoreCommit,
     epoch: u64,
-    takes_ca: bool,
 ) -> Result<(), ServerError> {
-    let commit = Command::RestoreCommit(v1::RestoreCommit {
-        restore_id: restore_id.to_owned(),
-        takes_ca,
-    });
+    let commit = Command::RestoreCommit(commit.clone());
     let mut open = None;
     for _ in 0..STEP_TRIES {
         let why_not = match server.write(commit.clone()).await {

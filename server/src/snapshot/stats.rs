@@ -127,6 +127,8 @@ const fn kind(record: &SnapshotRecord) -> &'static str {
         SnapshotRecord::Machine(_) => "Machine",
         SnapshotRecord::GrantIssuer(_) => "GrantIssuer",
         SnapshotRecord::RevokedNode(_) => "RevokedNode",
+        SnapshotRecord::LeafHolder(_) => "LeafHolder",
+        SnapshotRecord::RequiredVersion(_) => "RequiredVersion",
         SnapshotRecord::ClusterCa(_) => "ClusterCA",
         SnapshotRecord::Namespace(_) => "Namespace",
         SnapshotRecord::Migration(_) => "Migration",

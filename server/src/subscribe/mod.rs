@@ -39,7 +39,7 @@ use crate::observation::ObservationStore;
 use crate::read_index_rounds::LeaderContactInfo;
 use crate::state_machine::published::PublishedState;
 use crate::time::agent_ticks::AgentTicks;
-use crate::token_permissions::TokenPermissionReader;
+use crate::token_permissions::{TokenDelegation, TokenPermissionReader};
 
 /// Maximum number of replies that wait to be sent on a stream.
 const REPLIES_WAITING_MAX: usize = 4;
@@ -87,6 +87,7 @@ pub struct Subscriptions {
     shared: Arc<SubscriptionsInner>,
     /// Address of the agent whose streams this handle serves, if it is known.
     agent: Option<IpAddr>,
+    delegation: Option<Arc<TokenDelegation>>,
 }
 
 /// This server, as described to the agents.
@@ -155,13 +156,15 @@ impl Subscriptions {
                 stop: server.stop,
             }),
             agent: None,
+            delegation: None,
         }
     }
 
     /// A handle for the connection of the agent at `address`.
-    pub(crate) fn for_agent(self, address: IpAddr) -> Self {
+    pub(crate) fn for_agent(self, address: IpAddr, delegation: Option<TokenDelegation>) -> Self {
         Self {
             agent: Some(address),
+            delegation: delegation.map(Arc::new),
             ..self
         }
     }
@@ -203,7 +206,13 @@ impl v1::views_server::Views for Subscriptions {
         let out: Self::SubscribeStream = match self.shared.admit_stream() {
             Ok(permit) => {
                 let inbox = request.into_inner();
-                let stream = SubscriberStream::new(permit, self.agent, inbox, replies);
+                let stream = SubscriberStream::new(
+                    permit,
+                    self.agent,
+                    self.delegation.clone(),
+                    inbox,
+                    replies,
+                );
                 tokio::spawn(stream.run());
                 Box::pin(ReceiverStream::new(out).map(Ok))
             }

@@ -27,7 +27,7 @@ use super::topic_feed::{NextUpdate, SubscriberPosition, TopicFeed, TopicNotifier
 use super::topic_permission::{missing_permission, permitted_schema};
 use super::{StreamPermit, SubscribeRefusal};
 use crate::state_machine::published::PublishedState;
-use crate::token_permissions::AclVersion;
+use crate::token_permissions::{AclVersion, TokenDelegation, TokenPermissions};
 
 /// Interval at which an agent is sent the index up to which its views are complete.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,6 +54,8 @@ pub(super) struct SubscriberStream {
     out: mpsc::Sender<SubscribeReply>,
     notifier: Arc<TopicNotifier>,
     topics: BTreeMap<u64, SubscribedTopic>,
+    /// Present if the agent is a machine of another datacenter.
+    delegation: Option<Arc<TokenDelegation>>,
     /// Secret of the agent's token.
     token: Secret<String>,
     /// Secrets of the other tokens in whose name the agent reads.
@@ -97,6 +99,7 @@ impl SubscriberStream {
     pub(super) fn new(
         permit: StreamPermit,
         agent: Option<IpAddr>,
+        delegation: Option<Arc<TokenDelegation>>,
         inbox: Streaming<v1::SubscribeRequest>,
         out: mpsc::Sender<SubscribeReply>,
     ) -> Self {
@@ -104,6 +107,7 @@ impl SubscriberStream {
             demands: permit.shared.observations.demand.subscribe(),
             permit,
             agent,
+            delegation,
             inbox,
             out,
             notifier: Arc::default(),
@@ -226,7 +230,7 @@ impl SubscriberStream {
             return Err(Some(refused("subscribe.behind", message, CATCH_UP_TIMEOUT)));
         }
         // A token may be newer than this server's state. If it is really unknown, each topic is refused.
-        if shared.tokens.permissions(&open.token).is_unknown()
+        if self.permissions(&open.token).is_unknown()
             && let Err(why) = shared.freshness.token_barrier().await
         {
             let message = format!("cannot confirm that the agent's token is unknown: {why}");
@@ -238,8 +242,7 @@ impl SubscriberStream {
             && open.cluster_id != state.cluster_id()
             && state.restore_epoch() == 0;
         if is_new_cluster
-            && (shared.identity.awaits_restore
-                || shared.tokens.permissions(&open.token).is_unknown())
+            && (shared.identity.awaits_restore || self.permissions(&open.token).is_unknown())
         {
             let message = "these servers are a new cluster: restore a snapshot, or give this agent a token of theirs".to_owned();
             return Err(Some(refused(
@@ -284,11 +287,16 @@ impl SubscriberStream {
         self.apply_permissions();
     }
 
+    fn permissions(&self, secret: &str) -> TokenPermissions {
+        let tokens = &self.permit.shared.tokens;
+        tokens.permissions_or_delegated(secret, self.delegation.as_deref())
+    }
+
     /// The schema of the view that the agent's tokens allow. Errors: the refusal for its own token.
     fn check_topic(&self, topic: &ViewTopic) -> Result<RecordSchema, String> {
         let shared = &self.permit.shared;
         let secrets = [&self.token].into_iter().chain(&self.further_tokens);
-        let tokens = secrets.map(|secret| shared.tokens.permissions(secret.reveal()));
+        let tokens = secrets.map(|secret| self.permissions(secret.reveal()));
         permitted_schema(tokens, &shared.published.load(), topic, &self.schema)
     }
 

@@ -154,10 +154,15 @@ impl ServerPortAcceptor {
                             ConnectionKind::RemoteServer(greeting) => {
                                 agents(seated, greeting, Box::pin(std::future::pending()));
                             }
-                            ConnectionKind::Datacenter(greeting, credential) => tokio::select! {
-                                () = admission.until_refused(greeting.clone(), credential) => {}
-                                () = datacenters::forward(&transport, seated, greeting) => {}
-                            },
+                            ConnectionKind::Datacenter(mut greeting, credential) => {
+                                greeting.delegated_token = admission.delegated_token(&greeting, &credential);
+                                let outdated = admission.clone().until_delegation_changes(greeting.clone(), credential.clone());
+                                tokio::select! {
+                                    () = admission.until_refused(greeting.clone(), credential) => {}
+                                    () = outdated => {}
+                                    () = datacenters::forward(&transport, seated, greeting) => {}
+                                }
+                            }
                             ConnectionKind::Enrol => enrol(seated),
                             ConnectionKind::Detour { to, is_rpc } => {
                                 detour::forward(&transport, Box::new(seated), &to, is_rpc).await;

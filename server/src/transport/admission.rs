@@ -1,14 +1,15 @@
-//! Which client agents this server serves: none of another cluster, none that was revoked or replaced, and none without a
-//! certificate or a token that stands in for it.
+//! Decides which client agents this server serves, for new connections and for open ones.
 //!
-//! Owns: that decision, for new connections and for open ones.
-//! Never: verifies a certificate, or authorizes a request.
+//! It refuses agents of another cluster, revoked and replaced machines, certificates that were issued for another node or
+//! datacenter, and agents without a certificate or a token that stands in for one. TLS has already verified the certificate,
+//! and each request is authorized separately.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use weft_catalog::acl::{AclAccess, AclResource};
-use weft_catalog::{TableTopic, TopicSet, WatchTopic};
+use weft_catalog::revocation::{CREDENTIALS_MIN_VERSION, CertificateRefusal, MachineCertificate};
+use weft_catalog::{CatalogState, TableTopic, TopicSet, WatchTopic};
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
@@ -18,6 +19,8 @@ use crate::token_permissions::TokenPermissionReader;
 
 /// Reason id with which a revoked machine is refused.
 pub const REVOKED_REASON: &str = "rpc.revoked";
+/// Reason id with which an agent is refused that uses the certificate of another node or datacenter.
+pub const WRONG_NODE_REASON: &str = "rpc.wrong_node";
 /// Reason id with which an agent is refused whose token cannot replace a certificate.
 pub const AGENT_TOKEN_REASON: &str = "rpc.agent_token";
 
@@ -30,10 +33,10 @@ pub enum AgentCredential {
     /// Nothing: the port does not verify its clients.
     #[default]
     NotRequired,
-    /// A verified certificate.
+    /// A verified certificate that a join token has issued for one node.
+    Machine(MachineCertificate),
+    /// A verified certificate without a node name.
     Certificate {
-        /// The node that it was issued for; `None`: it names none.
-        node: Option<String>,
         /// SHA-256 of its public key.
         key_hash: Vec<u8>,
     },
@@ -77,11 +80,12 @@ impl AgentAdmission {
             );
             return Some(("rpc.wrong_cluster", text));
         }
-        let (named, key_hash) = match credential {
-            AgentCredential::NotRequired => (None, None),
-            AgentCredential::Certificate { node, key_hash } => {
-                (node.as_deref(), Some(&key_hash[..]))
+        let key_hash = match credential {
+            AgentCredential::NotRequired => None,
+            AgentCredential::Machine(certificate) => {
+                return self.machine_refusal(&state, &greeting.node_name, certificate);
             }
+            AgentCredential::Certificate { key_hash } => Some(&key_hash[..]),
             AgentCredential::Token => {
                 let (permissions, node) = (
                     self.tokens.permissions(&greeting.token),
@@ -96,24 +100,100 @@ impl AgentAdmission {
                         ),
                     ));
                 }
-                (None, None)
+                None
             }
         };
-        if let Some((node, key_hash)) = named.zip(key_hash)
-            && state.is_replaced(node, key_hash)
-        {
-            let text = format!(
-                "another machine has taken over the name {node:?}; start this one with a new join token (`weft join-token create -node`)"
-            );
-            return Some((REVOKED_REASON, text));
+        // The name in the greeting proves nothing, but this agent has no other.
+        let node = &greeting.node_name;
+        state.is_revoked(node, key_hash).then(|| revoked(node))
+    }
+
+    fn machine_refusal(
+        &self,
+        state: &CatalogState,
+        claimed_node: &str,
+        certificate: &MachineCertificate,
+    ) -> Option<(&'static str, String)> {
+        let (node, key_hash) = (&certificate.node, &certificate.key_hash);
+        let is_from_here = self.is_from_here(certificate);
+        if is_from_here {
+            match state.certificate_refusal(node, key_hash, certificate.joined_millis) {
+                Some(CertificateRefusal::Revoked) => return Some(revoked(node)),
+                Some(CertificateRefusal::Replaced) => {
+                    let text = format!(
+                        "another machine has taken over the name {node:?}; start this one with a new join token (`weft join-token create -node`)"
+                    );
+                    return Some((REVOKED_REASON, text));
+                }
+                None => {}
+            }
         }
-        // The name in the greeting proves nothing, but certificates of operators may have no other.
-        let mut names = named.into_iter().chain([greeting.node_name.as_str()]);
-        let node = names.find(|node| state.is_revoked(node, key_hash))?;
-        let text = format!(
-            "the machine {node:?} was revoked; to admit it again, start it with a new join token (`weft join-token create`)"
-        );
-        Some((REVOKED_REASON, text))
+        let mismatch = self.name_mismatch(claimed_node, certificate)?;
+        if state.is_revoked(claimed_node, Some(key_hash)) {
+            return Some(revoked(claimed_node));
+        }
+        // Earlier versions admitted such agents. They keep running until the upgrade is finalized.
+        (state.cluster_version() >= CREDENTIALS_MIN_VERSION)
+            .then_some((WRONG_NODE_REASON, mismatch))
+    }
+
+    fn is_from_here(&self, certificate: &MachineCertificate) -> bool {
+        certificate
+            .datacenter
+            .eq_ignore_ascii_case(self.tokens.datacenter())
+    }
+
+    /// Only the datacenter and the name in a certificate can revoke or renew it.
+    fn name_mismatch(
+        &self,
+        claimed_node: &str,
+        certificate: &MachineCertificate,
+    ) -> Option<String> {
+        let is_own =
+            self.is_from_here(certificate) && certificate.node.eq_ignore_ascii_case(claimed_node);
+        (!is_own).then(|| {
+            format!(
+                "the agent {claimed_node:?} has the certificate of {:?} in datacenter {:?}; start it with a join token of its own (`weft join-token create -node={claimed_node}`)",
+                certificate.node, certificate.datacenter
+            )
+        })
+    }
+
+    /// What this datacenter delegates to the datacenter in the greeting, for the agent's local token.
+    pub(super) fn delegated_token(
+        &self,
+        greeting: &v1::AgentGreeting,
+        credential: &AgentCredential,
+    ) -> Option<v1::DelegatedToken> {
+        let AgentCredential::Machine(certificate) = credential else {
+            return None;
+        };
+        self.published.load().delegate_token(
+            &certificate.node,
+            &certificate.key_hash,
+            self.tokens.datacenter(),
+            &greeting.datacenter,
+        )
+    }
+
+    /// Resolves when the result of [`Self::delegated_token`] differs from that in the greeting. The agent then has to connect
+    /// again, so that the other datacenter learns of the change.
+    pub(super) async fn until_delegation_changes(
+        self,
+        greeting: v1::AgentGreeting,
+        credential: AgentCredential,
+    ) {
+        let (ticks, mut checked) = (self.ticks.join(), None);
+        loop {
+            let version = Some(self.tokens.version());
+            if version != checked
+                && self.delegated_token(&greeting, &credential) != greeting.delegated_token
+            {
+                return;
+            }
+            checked = version;
+            tokio::time::sleep(ticks.until_next(CHECK_INTERVAL)).await;
+        }
     }
 
     /// Resolves when an agent that was admitted no longer is.
@@ -125,6 +205,11 @@ impl AgentAdmission {
         // A revocation must not wait for the next check: the agent would register again, and replace its leaf certificates.
         let mut revocations = TopicSet::default();
         revocations.add(WatchTopic::Table(TableTopic::Operator));
+        if let AgentCredential::Machine(certificate) = &credential
+            && let Some(error) = self.name_mismatch(&greeting.node_name, certificate)
+        {
+            tracing::warn!(reason = WRONG_NODE_REASON, node.name = %greeting.node_name, error, "this agent will be refused once the upgrade is finalized");
+        }
         let ticks = self.ticks.join();
         loop {
             let changed = self.published.hub().watch(&revocations);
@@ -134,4 +219,11 @@ impl AgentAdmission {
             let _ = tokio::time::timeout(ticks.until_next(CHECK_INTERVAL), changed).await;
         }
     }
+}
+
+fn revoked(node: &str) -> (&'static str, String) {
+    let text = format!(
+        "the machine {node:?} was revoked; to admit it again, start it with a new join token (`weft join-token create`)"
+    );
+    (REVOKED_REASON, text)
 }

@@ -76,11 +76,16 @@ impl ServerTransport {
         greeting: &v1::AgentGreeting,
     ) -> Result<(ServerPortConnection, v1::AgentWelcome), DatacenterRefusal> {
         let name = &greeting.datacenter;
-        let greeting = &v1::AgentGreeting {
+        let mut forwarded = v1::AgentGreeting {
             forwarded: true,
             token: String::new(),
             ..greeting.clone()
         };
+        if !greeting::fits(&forwarded) {
+            tracing::warn!(reason = "dc.token_too_large", node.name = %greeting.node_name, datacenter = %name, "the machine's token has too many rules to find services in another datacenter; give its agent a global token");
+            forwarded.delegated_token = None;
+        }
+        let greeting = &forwarded;
         let servers = self.remote.of(name).ok_or_else(|| DatacenterRefusal {
             reason: "dc.unknown",
             text: format!("No path to datacenter: this server knows no datacenter {name:?}"),

@@ -36,6 +36,11 @@ pub(crate) async fn send_greeting<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
+/// Whether a server accepts a greeting of this size.
+pub(super) fn fits(greeting: &v1::AgentGreeting) -> bool {
+    greeting.encoded_len() <= FRAME_MAX_BYTES as usize
+}
+
 fn connection_closed(cause: io::Error) -> io::Error {
     let closed = [
         io::ErrorKind::UnexpectedEof,

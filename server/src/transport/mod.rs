@@ -27,7 +27,7 @@ use weft_proto::v1;
 use weft_raft::{Peer, RaftDialer, RaftId, RaftStream};
 
 pub(crate) use admission::AgentAdmission;
-pub use admission::{AGENT_TOKEN_REASON, AgentCredential, REVOKED_REASON};
+pub use admission::{AGENT_TOKEN_REASON, AgentCredential, REVOKED_REASON, WRONG_NODE_REASON};
 pub(crate) use connection_limit::{
     AddressPermit, ConnectionsByAddress, MaxConns, PermittedConnection,
 };

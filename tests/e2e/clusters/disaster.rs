@@ -44,6 +44,20 @@ fn root_of(api: &Api) -> (Value, Value) {
     (roots["TrustDomain"].clone(), roots["ActiveRootID"].clone())
 }
 
+/// The only warning is the one about revocations that are newer than the snapshot.
+fn assert_nothing_lost(restored: &std::process::Output) {
+    assert_eq!(
+        String::from_utf8_lossy(&restored.stdout),
+        "Restored snapshot\n"
+    );
+    let warnings = String::from_utf8_lossy(&restored.stderr);
+    assert!(
+        warnings.lines().count() == 1
+            && warnings.contains("run `weft revoke` for each of them again"),
+        "{warnings}"
+    );
+}
+
 #[test]
 fn a_restore_into_new_servers_brings_back_the_mesh_its_gateway_and_its_peer() {
     let east = World::servers(1).clients(1).in_datacenter("east").start();
@@ -123,7 +137,7 @@ fn a_restore_into_new_servers_brings_back_the_mesh_its_gateway_and_its_peer() {
 
     let restored = w.cli(1, &["snapshot", "restore", &backup]);
     let begun = w.now();
-    assert_eq!(output_text(&restored), "Restored snapshot\n");
+    assert_nothing_lost(&restored);
 
     assert_eq!(root_of(&w.at(1)), root);
     // What needs the servers: a registration, a new leaf certificate, and news of the peer.

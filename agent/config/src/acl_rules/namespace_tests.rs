@@ -112,7 +112,9 @@ fn a_limit_on_all_services_also_holds_in_a_new_namespace() {
 #[test]
 fn only_an_identity_in_a_namespace_has_rights_there() {
     assert_eq!(rights(identity::service_rules("shop/db"), false), "rrwr--");
-    for template in identity::TEMPLATES {
+    let names_no_namespace =
+        |template: &&identity::TemplateInfo| template.name != identity::NAMESPACE_READ_TEMPLATE;
+    for template in identity::TEMPLATES.iter().filter(names_no_namespace) {
         let rules = identity::template_rules(template.name, "db").unwrap();
         assert!(rights(rules, false).ends_with("----"), "{}", template.name);
     }

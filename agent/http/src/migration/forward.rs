@@ -3,7 +3,7 @@
 //! A response of Consul is passed on only if a quorum confirms afterwards that the handover has not begun. So the last
 //! comparison of the clusters sees every write that a client knows of, however long a request or this server was delayed.
 //!
-//! Owns: that rule. Never: checks a permission, as Consul does, with the request's token.
+//! Owns: that rule. Consul checks the permissions of the request's token; only tokens of revoked machines are refused here.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -79,6 +79,7 @@ impl MigrationRequest<'_> {
                 text,
             ));
         }
+        self.check_not_revoked()?;
         let limits = self.api.limits();
         let bytes_max = limits
             .max_body_bytes
@@ -117,6 +118,19 @@ impl MigrationRequest<'_> {
         response.headers_mut().remove(CONNECTION);
         response.headers_mut().remove(TRANSFER_ENCODING);
         Ok(ForwardOutcome::Answered(ApiReply::relayed(response)))
+    }
+
+    /// Consul may still know the token of a machine that was revoked here.
+    fn check_not_revoked(&self) -> Result<(), ApiError> {
+        let hash = secret_hash(sent_token(self.query, &self.head.headers).trim());
+        match self.api.deps.backend.state().revocation_of_secret(&hash) {
+            Some(_) => Err(ApiError::new(
+                StatusCode::FORBIDDEN,
+                "acl.token.unknown",
+                "ACL not found",
+            )),
+            None => Ok(()),
+        }
     }
 
     fn is_read(&self) -> bool {
@@ -354,6 +368,39 @@ impl HttpApi {
         }
     }
 
+    /// Deletes a token in Consul, with the permissions of the token `secret`. Errors: a text for the operator.
+    pub(crate) async fn delete_consul_token(
+        &self,
+        accessor_id: &str,
+        secret: &str,
+    ) -> Result<(), String> {
+        let secret = if secret.is_empty() {
+            ANONYMOUS_SECRET
+        } else {
+            secret
+        };
+        let request = Request::delete(format!("/v1/acl/token/{accessor_id}"))
+            .header(TOKEN, secret)
+            .body(Bytes::new())
+            .map_err(|why| why.to_string())?;
+        let consul = self.consul_client();
+        let sent = consul.send(&request, None, RESPONSE_TIMEOUT).await;
+        let mut response = sent.map_err(|why| why.to_string())?;
+        let (status, body) = (
+            response.status(),
+            peek(&mut response).await.unwrap_or_default(),
+        );
+        let text = String::from_utf8_lossy(&body);
+        // Later versions of Consul report a token that is gone.
+        if status.is_success()
+            || status == StatusCode::NOT_FOUND
+            || text.contains("Cannot find token to delete")
+        {
+            return Ok(());
+        }
+        Err(format!("{}: {}", status.as_u16(), text.trim()))
+    }
+
     fn consul_client(&self) -> Arc<ConsulClient> {
         let state = self.deps.backend.state();
         let servers = state
@@ -414,7 +461,7 @@ impl HttpApi {
     }
 
     /// Waits for a condition that depends on one table.
-    async fn until(&self, table: TableTopic, holds: impl Fn(&CatalogState) -> bool) {
+    pub(crate) async fn until(&self, table: TableTopic, holds: impl Fn(&CatalogState) -> bool) {
         let mut topics = TopicSet::default();
         topics.add(WatchTopic::Table(table));
         loop {

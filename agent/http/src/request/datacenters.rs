@@ -84,7 +84,7 @@ impl HttpApi {
         }
     }
 
-    fn datacenter_relay(&self, datacenter: &str) -> Result<ServerClient, ApiError> {
+    pub(crate) fn datacenter_relay(&self, datacenter: &str) -> Result<ServerClient, ApiError> {
         let all = self.deps.datacenters.as_ref();
         let relay = all.and_then(|all| all.client(datacenter));
         relay.ok_or_else(|| {

@@ -11,6 +11,7 @@ pub(crate) mod namespace;
 pub(crate) mod options;
 pub(crate) mod parameters;
 pub(crate) mod primary_datacenter;
+pub(crate) mod primary_revocation;
 pub(crate) mod query;
 pub(crate) mod relay;
 pub(crate) mod reply;

@@ -7,7 +7,7 @@
 use std::net::IpAddr;
 
 use bytes::{Bytes, BytesMut};
-use http::header::{HeaderName, HeaderValue};
+use http::header::HeaderValue;
 use http::request::Parts;
 use http::{HeaderMap, Uri};
 
@@ -20,6 +20,7 @@ use weft_proto::json::{JsonObject, decode};
 
 use super::call::ApiCall;
 use super::error::ApiError;
+use super::primary_revocation::ORIGIN_DATACENTER;
 use super::query::{QueryString, percent_decode};
 use super::relay::{add_default_token, forwarded_head};
 use super::reply::ApiReply;
@@ -28,9 +29,6 @@ use crate::auth::request_token::sent_token;
 use crate::endpoints::config::proxy_wait::requested_wait;
 use crate::route::ApiRoute;
 use crate::transport::body_timeout::PacedBody;
-
-/// Datacenter whose server has forwarded a change to the primary one.
-const ORIGIN_DATACENTER: HeaderName = HeaderName::from_static("x-weft-origin-datacenter");
 
 /// Paths whose changes all belong to the primary datacenter.
 const SHARED: [&str; 19] = [

@@ -19,6 +19,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use weft_catalog::revocation::MachineCertificate;
 
 use super::head_timeout::{ClientTimeouts, RequestProgress, TimeoutStream};
 use super::listener::HttpListener;
@@ -416,7 +417,13 @@ impl ConnectionAcceptor {
             match tokio::time::timeout(acceptor.api.limits().handshake_timeout, handshake).await {
                 Ok(Ok(stream)) => {
                     let h2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
-                    acceptor.serve(permit, stream, h2);
+                    let chain = stream.get_ref().1.peer_certificates();
+                    match chain.and_then(|chain| acceptor.api.machine_certificate(chain.first()?)) {
+                        Some(certificate) => {
+                            serve_machine(permit, Box::new(stream), h2, &certificate).await
+                        }
+                        None => acceptor.serve(permit, stream, h2),
+                    }
                 }
                 Ok(Err(error)) => {
                     tracing::debug!(peer.addr = %peer, error = %error, "TLS handshake failed")
@@ -438,6 +445,31 @@ impl ConnectionAcceptor {
             self.tasks.spawn(serve_h1(permit, stream));
         }
     }
+}
+
+/// Serves a client that has the certificate of a machine, until that machine is revoked.
+async fn serve_machine(
+    permit: ConnectionPermit,
+    stream: Box<tokio_rustls::server::TlsStream<TcpStream>>,
+    h2: bool,
+    certificate: &MachineCertificate,
+) {
+    let (api, client) = (Arc::clone(&permit.acceptor.api), permit.source.client);
+    if !api.is_locked_out(certificate).await {
+        let served = async {
+            if h2 {
+                serve_h2(permit, stream).await;
+            } else {
+                serve_h1(permit, *stream).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = api.until_locked_out(certificate) => {}
+            () = served => return,
+        }
+    }
+    tracing::warn!(reason = "rpc.revoked", node.name = %certificate.node, peer.addr = ?client, "closed an HTTPS connection with the certificate of a revoked machine");
 }
 
 /// hyper's limit for request heads. It is twice the configured one, so that [`HttpApi`] can refuse most oversized heads

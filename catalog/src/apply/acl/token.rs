@@ -81,6 +81,13 @@ pub(super) fn new_token(
     if acl.token_hashes.contains_key(&wanted.secret_hash) {
         return refuse("acl.token.exists", "SecretID is already in use");
     }
+    if let Some(revocation) = change.state.revocation_of_secret(&wanted.secret_hash) {
+        let text = format!(
+            "SecretID belongs to the revoked machine {:?}; use another one, or delete the token where it is copied from",
+            revocation.node
+        );
+        return refuse("acl.token.revoked", &text);
+    }
     if wanted.accessor_id.starts_with(RESERVED_ID_PREFIX) {
         let text = format!("UUIDs with the prefix {RESERVED_ID_PREFIX:?} are reserved");
         return refuse("acl.token.reserved", &text);

@@ -272,6 +272,7 @@ pub(crate) const SAMPLES: &[Sample] = &[
     deny("PUT", "/v1/operator/revoked/", "n8", "", "operator = \"write\"\nacl = \"write\""),
     deny("DELETE", "/v1/operator/revoked/", "none", "", "operator = \"write\"\nacl = \"write\""),
     deny("GET", "/v1/operator/revoked", "", "", OPERATOR_READ),
+    Sample { tail: "n1?key=00&joined=0", ..open("GET", "/v1/internal/machine-certificate/", "") },
     deny("GET", "/v1/operator/join-tokens", "", "", OPERATOR_READ),
     deny("DELETE", "/v1/operator/join-token/", "none", "", OPERATOR_WRITE),
     deny("GET", "/v1/operator/keyring", "", "", KEYRING_READ),

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use http::StatusCode;
 use serde_json::Value;
+use weft_acl::TokenError;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::view::ViewTopic;
 use weft_identity::ca::{RootKeyKind, root_facts};
@@ -22,6 +23,7 @@ use weft_proto::v1::ca_request::Op;
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::primary_revocation::CUT_OFF_TIME;
 use crate::request::reply::ApiReply;
 
 /// Content type of concatenated PEM certificates (RFC 8555 §9.1).
@@ -216,9 +218,17 @@ pub(crate) async fn rotate(call: ApiCall) -> Result<ApiReply, ApiError> {
 pub(crate) async fn cut_off(call: ApiCall) -> Result<ApiReply, ApiError> {
     let service = call.required_name("Missing service name")?;
     let datacenter = call.origin_datacenter().unwrap_or_default().to_owned();
+    // A secondary datacenter names the time at which it has revoked a machine.
+    let time = call
+        .head
+        .headers
+        .get(CUT_OFF_TIME)
+        .filter(|_| !datacenter.is_empty());
+    let time_millis = time.and_then(|millis| millis.to_str().ok()?.parse().ok());
     let op = Op::CutOff(v1::CaCutOff {
         service,
         datacenter,
+        time_millis: time_millis.unwrap_or_default(),
     });
     action_reply(call_ca(&call, op).await?)
 }
@@ -270,7 +280,15 @@ pub(crate) async fn provider(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 async fn report(call: &ApiCall, without_leaves: bool) -> Result<v1::CaIssuedLeaves, ApiError> {
-    match call_ca(call, Op::Report(v1::CaReport { without_leaves })).await? {
+    match call_ca(
+        call,
+        Op::Report(v1::CaReport {
+            without_leaves,
+            node: String::new(),
+        }),
+    )
+    .await?
+    {
         CaResult::Issued(issued) => Ok(issued),
         _ => Err(ApiError::internal(
             "ca.reply",
@@ -438,6 +456,7 @@ pub(crate) async fn leaf(call: ApiCall) -> Result<ApiReply, ApiError> {
     if options.index != 0 {
         call.renew_permissions().await?;
     }
+    require_current_token(&call).await?;
     let index = leaf.index;
     tracing::info!(service.name = %service, ca.serial = %leaf.serial, "returned a leaf certificate and its private key");
     let reply = ApiReply::json_from(|json| {
@@ -458,6 +477,22 @@ pub(crate) async fn leaf(call: ApiCall) -> Result<ApiReply, ApiError> {
         });
     });
     Ok(reply.indexed(index, was_known))
+}
+
+/// A client agent caches the permissions of tokens. The token of a machine that was just revoked would otherwise get the
+/// certificate that replaces those which were cut off. Without servers, the cache decides.
+async fn require_current_token(call: &ApiCall) -> Result<(), ApiError> {
+    let deps = &call.api.deps;
+    if deps.relay.is_some()
+        && let Err(TokenError::Unknown) = deps.access.current_authorizer(call.token()).await
+    {
+        return Err(ApiError::new(
+            StatusCode::FORBIDDEN,
+            "acl.token.unknown",
+            "ACL not found",
+        ));
+    }
+    Ok(())
 }
 
 fn leaf_failed(why: &LeafError) -> ApiError {

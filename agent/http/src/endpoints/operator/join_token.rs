@@ -5,14 +5,17 @@
 
 use std::time::Duration;
 
+use http::StatusCode;
 use weft_catalog::acl::{AclAccess, AclResource};
-use weft_catalog::machine::MACHINE_SERVICES_MAX;
+use weft_catalog::machine::{MACHINE_SERVICES_MAX, name_count};
 use weft_catalog::required_cluster_version;
 use weft_catalog::{FINALIZE_HINT, GROUP_TOKEN_TTL_MILLIS_MAX, JOIN_TOKEN_TTL_MILLIS_MAX};
+use weft_cluster::{ReadConsistency, permission_denied_text};
 use weft_proto::clock::rfc3339;
 use weft_proto::duration;
 use weft_proto::ids::{self, UnixMillis};
 use weft_proto::json::{JsonObject, JsonWriter};
+use weft_proto::service_name::{is_default, parse_namespace};
 use weft_proto::v1::join_token_command::Op;
 use weft_proto::v1::{self, stamped::Command};
 
@@ -32,6 +35,11 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         .require(AclResource::Operator, b"", AclAccess::Write)?;
     let body = call.optional_json().await?;
     let body = JsonObject::root(&body)?;
+    // The machines would get the services of `default` instead of those that the caller meant.
+    if !is_default(&body.text("Namespace")?) {
+        let text = "Namespace is not supported here: write NAMESPACE/NAME in Services and Gateways, or use ReadNamespaces";
+        return Err(ApiError::bad_request("namespace.invalid", text));
+    }
     let node = body.text("Node")?;
     let group = requested_group(&body, &node)?;
     // The new agent gets an ACL token with write access to its node. The names of a group are not known yet.
@@ -44,8 +52,9 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             .require(AclResource::Node, node.as_bytes(), AclAccess::Write)?;
         (TTL_DEFAULT, JOIN_TOKEN_TTL_MILLIS_MAX)
     };
-    let (services, gateways) = (body.texts("Services")?, body.texts("Gateways")?);
-    authorize_services(&call, &services, &gateways)?;
+    let allowed = requested_services(&body, "")?;
+    authorize_services(&call, &allowed.services, &allowed.gateways)?;
+    authorize_namespaces(&call, &allowed.read_namespaces).await?;
     let ttl = body.duration("TTL")?.unwrap_or(ttl_default);
     let ttl_millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
     if !(1_000..=ttl_millis_max).contains(&ttl_millis) {
@@ -73,8 +82,9 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         secret_hash: ticket.secret_hash,
         node: node.clone(),
         ttl_millis,
-        services,
-        gateways,
+        services: allowed.services,
+        gateways: allowed.gateways,
+        read_namespaces: allowed.read_namespaces.clone(),
         group: group.clone(),
     };
     let command = Command::JoinToken(v1::JoinTokenCommand {
@@ -83,7 +93,9 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if required_cluster_version(&command) > deps.backend.state().cluster_version().max(1) {
         return Err(ApiError::internal(
             "join_token.not_ready",
-            format!("a join token cannot name services or a group yet: {FINALIZE_HINT}"),
+            format!(
+                "a join token cannot name services, namespaces or a group yet: {FINALIZE_HINT}"
+            ),
         ));
     }
     call.write(command).await?;
@@ -92,6 +104,9 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             json.key("ID").string(&id);
             json.key("Node").string(&node);
             group_fields(json, group.as_ref(), 0);
+            if !allowed.read_namespaces.is_empty() {
+                json.key("ReadNamespaces").strings(&allowed.read_namespaces);
+            }
             json.key("Token").string(&ticket.text);
             json.key("ExpiresAt").string(&rfc3339(UnixMillis(expires)));
         });
@@ -126,26 +141,78 @@ fn requested_group(body: &JsonObject<'_>, node: &str) -> Result<Option<v1::JoinG
     Err(ApiError::bad_request(reason, problem))
 }
 
-pub(super) fn check_service_names(
-    services: &[String],
-    gateways: &[String],
-) -> Result<(), ApiError> {
+/// Reads and checks the fields `Services`, `Gateways` and `ReadNamespaces`, each with this prefix.
+pub(super) fn requested_services(
+    body: &JsonObject<'_>,
+    prefix: &str,
+) -> Result<v1::MachineServices, ApiError> {
+    let mut allowed = v1::MachineServices {
+        services: body.texts(&format!("{prefix}Services"))?,
+        gateways: body.texts(&format!("{prefix}Gateways"))?,
+        read_namespaces: Vec::new(),
+    };
+    let field = format!("{prefix}ReadNamespaces");
+    for text in body.texts(&field)? {
+        let namespace = parse_namespace(&text)
+            .map_err(|why| ApiError::bad_request("namespace.invalid", format!("{field}: {why}")))?;
+        // Every machine may read `default`.
+        if !namespace.is_empty() && !allowed.read_namespaces.contains(&namespace) {
+            allowed.read_namespaces.push(namespace);
+        }
+    }
     let invalid = |text| Err(ApiError::bad_request("join_token.service", text));
-    if services.len() + gateways.len() > MACHINE_SERVICES_MAX {
+    if name_count(&allowed) > MACHINE_SERVICES_MAX {
         return invalid(format!(
-            "a machine runs at most {MACHINE_SERVICES_MAX} services and gateways"
+            "a machine runs at most {MACHINE_SERVICES_MAX} services and gateways, including its further namespaces"
         ));
     }
-    match services
-        .iter()
-        .chain(gateways)
-        .find(|name| !is_service_identity_name(name))
-    {
+    let mut names = allowed.services.iter().chain(&allowed.gateways);
+    match names.find(|name| !is_service_identity_name(name)) {
         Some(name) => invalid(format!(
             "{name:?} cannot be the name of a service in a token: use lower-case letters, digits, - and _"
         )),
-        None => Ok(()),
+        None => Ok(allowed),
     }
+}
+
+/// Requires the permission that the machine gets for further namespaces.
+async fn authorize_namespaces(call: &ApiCall, namespaces: &[String]) -> Result<(), ApiError> {
+    let authorizer = call.guard.authorizer();
+    let is_unreadable = |namespace: &&String| {
+        !authorizer.allows_all_in(namespace, AclResource::Service, AclAccess::Read)
+    };
+    if let Some(namespace) = namespaces.iter().find(is_unreadable) {
+        let name = format!("{namespace}/*");
+        let text = permission_denied_text(
+            call.guard.accessor(),
+            AclResource::Service,
+            &name,
+            AclAccess::Read,
+        );
+        return Err(ApiError::new(StatusCode::FORBIDDEN, "acl.denied", text));
+    }
+    require_namespaces(call, namespaces).await
+}
+
+/// A misspelled namespace would otherwise be noticed only when a machine's calls fail.
+pub(super) async fn require_namespaces(
+    call: &ApiCall,
+    namespaces: &[String],
+) -> Result<(), ApiError> {
+    if namespaces.is_empty() {
+        return Ok(());
+    }
+    call.barrier(ReadConsistency::Default).await?;
+    let state = call.api.deps.backend.state();
+    for namespace in namespaces {
+        state.require_namespace(namespace).map_err(|refusal| {
+            ApiError::bad_request(
+                "namespace.unknown",
+                format!("ReadNamespaces: {}", refusal.message),
+            )
+        })?;
+    }
+    Ok(())
 }
 
 /// Requires the rights that the machine gets for its services and gateways.
@@ -154,7 +221,6 @@ fn authorize_services(
     services: &[String],
     gateways: &[String],
 ) -> Result<(), ApiError> {
-    check_service_names(services, gateways)?;
     for name in services.iter().chain(gateways) {
         call.guard
             .require(AclResource::Service, name.as_bytes(), AclAccess::Write)?;
@@ -196,7 +262,11 @@ fn row(json: &mut JsonWriter, token: &v1::JoinToken, now: u64) {
         json.key("Node").string(&token.node);
         group_fields(json, token.group.as_ref(), token.uses);
         json.key("Status").string(status);
-        for (key, names) in [("Services", &token.services), ("Gateways", &token.gateways)] {
+        for (key, names) in [
+            ("Services", &token.services),
+            ("Gateways", &token.gateways),
+            ("ReadNamespaces", &token.read_namespaces),
+        ] {
             if !names.is_empty() {
                 json.key(key).strings(names);
             }

@@ -7,17 +7,19 @@ use weft_catalog::{CatalogState, FINALIZE_HINT};
 use weft_proto::json::JsonObject;
 use weft_proto::v1::{self, machine_command::Op, stamped::Command};
 
-use super::join_token::check_service_names;
+use super::join_token::{requested_services, require_namespaces};
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
-const FIELDS: [&str; 4] = [
+const FIELDS: [&str; 6] = [
     "AddServices",
     "AddGateways",
+    "AddReadNamespaces",
     "RemoveServices",
     "RemoveGateways",
+    "RemoveReadNamespaces",
 ];
 
 pub(crate) async fn services(call: ApiCall) -> Result<ApiReply, ApiError> {
@@ -45,25 +47,18 @@ pub(crate) async fn change_services(mut call: ApiCall) -> Result<ApiReply, ApiEr
             .bad_value(unknown, format!("the fields are {}", FIELDS.join(", ")))
             .into());
     }
-    let names = |verb: &str| {
-        let (services, gateways) = (
-            body.texts(&format!("{verb}Services"))?,
-            body.texts(&format!("{verb}Gateways"))?,
-        );
-        check_service_names(&services, &gateways)?;
-        Ok::<_, ApiError>(v1::MachineServices { services, gateways })
-    };
-    let (add, remove) = (names("Add")?, names("Remove")?);
-    let mut both = add
-        .services
-        .iter()
-        .filter(|name| remove.services.contains(name))
-        .chain(
-            add.gateways
-                .iter()
-                .filter(|name| remove.gateways.contains(name)),
-        );
-    if let Some(name) = both.next() {
+    let add = requested_services(&body, "Add")?;
+    let remove = requested_services(&body, "Remove")?;
+    require_namespaces(&call, &add.read_namespaces).await?;
+    let lists = [
+        (&add.services, &remove.services),
+        (&add.gateways, &remove.gateways),
+        (&add.read_namespaces, &remove.read_namespaces),
+    ];
+    let in_both = lists
+        .into_iter()
+        .find_map(|(added, removed)| added.iter().find(|name| removed.contains(name)));
+    if let Some(name) = in_both {
         return Err(ApiError::bad_request(
             "join_token.service",
             format!("{name:?} cannot be both added and removed"),
@@ -105,6 +100,9 @@ fn services_reply(state: &CatalogState, node: &str) -> Result<ApiReply, ApiError
             json.key("AccessorID").string(&token.accessor_id);
             json.key("Services").strings(&allowed.services);
             json.key("Gateways").strings(&allowed.gateways);
+            if !allowed.read_namespaces.is_empty() {
+                json.key("ReadNamespaces").strings(&allowed.read_namespaces);
+            }
         });
     }))
 }

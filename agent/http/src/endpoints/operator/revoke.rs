@@ -1,10 +1,16 @@
 //! `/v1/operator/revoked*`: machines that are locked out. Not in Consul.
 //!
-//! Owns: the order of the steps. Each can be repeated, so an interrupted request is sent again.
-//! Never: refuses a connection or a renewal; the servers do, by the record that the first step writes.
+//! A revocation first writes the record that the servers check credentials against. It then extends the revocation to the
+//! mesh's CA, the primary datacenter and, during a migration, Consul. Each step can be repeated. The request fails if a step
+//! did not take effect, and its response lists what weft cannot revoke.
 
+mod remaining;
+
+use weft_acl::TokenSlot;
 use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::revocation::{CREDENTIALS_MIN_VERSION, identity_node};
 use weft_catalog::{CatalogState, FINALIZE_HINT, REVOCATION_MIN_VERSION, ReadTrace};
+use weft_cluster::ReadConsistency;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
@@ -12,54 +18,80 @@ use weft_proto::v1::ca_reply::Result as CaResult;
 use weft_proto::v1::ca_request::Op;
 use weft_proto::v1::stamped::Command;
 
+use crate::PrimaryRevocation;
 use crate::endpoints::connect::connect_ca::call_ca;
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
+use remaining::RevokedMachine;
 
 pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {
     let node = requested_node(&call)?;
-    let state = call.api.deps.backend.state();
-    check_is_client_agent(&call, &state, &node)?;
-    let has_mesh = state.read(&ReadTrace::off()).mesh_ca().rows.is_some();
-    let services = if has_mesh {
-        leaves_of(&call, &node).await?
-    } else {
-        Vec::new()
-    };
-    let command = v1::RevokeNode {
+    call.barrier(ReadConsistency::Default).await?;
+    let deps = &call.api.deps;
+    let before = deps.backend.state();
+    check_is_client_agent(&call, &before, &node)?;
+    let has_other_datacenters = deps.primary.is_some()
+        || deps
+            .datacenters
+            .as_ref()
+            .is_some_and(|others| !others.names().is_empty());
+    let machine =
+        RevokedMachine::find(&before, &node, &deps.info.datacenter, has_other_datacenters);
+    let has_mesh = before.read(&ReadTrace::off()).mesh_ca().rows.is_some();
+    let mut command = v1::RevokeNode {
         node: node.clone(),
-        services,
-        undo: false,
+        ..v1::RevokeNode::default()
     };
-    call.write(Command::RevokeNode(command.clone())).await?;
-    let tokens = delete_tokens(&call, &node).await?;
-    // A registration that was in flight may have created the node again.
-    call.write(Command::RevokeNode(command)).await?;
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
-    let rows = state.read(&trace).revoked_nodes().rows;
-    let row = rows.iter().find(|row| row.node.eq_ignore_ascii_case(&node));
-    let services = row
-        .filter(|_| has_mesh)
-        .map(|row| row.services.clone())
-        .unwrap_or_default();
-    for service in services.iter().cloned() {
-        call_ca(
-            &call,
-            Op::CutOff(v1::CaCutOff {
-                service,
-                datacenter: String::new(),
-            }),
-        )
-        .await?;
+    if has_mesh {
+        command.services = leaves_of(&call, &node).await?;
     }
-    tracing::warn!(node.name = %node, tokens = tokens.len(), services = services.len(), "revoked a machine");
+    let records_credentials = before.cluster_version() >= CREDENTIALS_MIN_VERSION;
+    if records_credentials {
+        command.datacenter.clone_from(&deps.info.datacenter);
+        command.accessor_ids = machine.accessor_ids();
+        call.write(Command::RevokeNode(command)).await?;
+    } else {
+        revoke_in_steps(&call, command, &machine).await?;
+    }
+
+    let mut failures = Vec::new();
+    if has_mesh && let Err(failure) = cut_off_here(&call, &node, records_credentials).await {
+        failures.push(format!(
+            "its leaf certificates may still be accepted: {}",
+            failure.text
+        ));
+    }
+    let state = deps.backend.state();
+    let mut row = state.revocation(&node).cloned().unwrap_or_default();
+    if !has_mesh {
+        row.services.clear();
+    }
+    if !records_credentials {
+        row.tokens = machine.revoked_tokens();
+    }
+    failures.extend(extend_to_primary(&call, &row).await.err());
+    failures.extend(extend_to_consul(&call, &state, &row).await.err());
+    let remaining = machine.remaining_steps(&before, &row, deps.access.is_enabled());
+    tracing::warn!(node.name = %node, tokens = machine.tokens.len(), services = row.services.len(), failures = failures.len(), "revoked a machine");
+    if !failures.is_empty() {
+        let text = format!(
+            "{node} is revoked in {}, but {}. Repeat the command when the cause is removed; it then lists the remaining steps",
+            deps.info.datacenter,
+            failures.join("; and ")
+        );
+        return Err(ApiError::internal("revoke.incomplete", text));
+    }
     Ok(ApiReply::json_from(|json| {
         json.object(|json| {
             json.key("Node").string(&node);
-            json.key("DeletedTokens").strings(&tokens);
-            json.key("CutOffServices").strings(&services);
+            json.key("Datacenter").string(&deps.info.datacenter);
+            json.key("Known")
+                .boolean(machine.is_known || !row.services.is_empty() || !row.tokens.is_empty());
+            json.key("DeletedTokens").strings(&machine.accessor_ids());
+            json.key("CutOffServices").strings(&row.services);
+            json.key("Remaining").strings(&remaining);
         });
     }))
 }
@@ -67,8 +99,8 @@ pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {
 pub(crate) async fn undo(call: ApiCall) -> Result<ApiReply, ApiError> {
     let command = v1::RevokeNode {
         node: requested_node(&call)?,
-        services: Vec::new(),
         undo: true,
+        ..v1::RevokeNode::default()
     };
     call.write(Command::RevokeNode(command)).await?;
     Ok(ApiReply::json_bool(true))
@@ -123,11 +155,17 @@ fn check_is_client_agent(call: &ApiCall, state: &CatalogState, node: &str) -> Re
     Ok(())
 }
 
-/// The services for which the leader has signed leaf certificates of this node.
+/// The services for which the leader has signed leaf certificates of this node. The replicated state lacks those from before
+/// cluster version 7.
 async fn leaves_of(call: &ApiCall, node: &str) -> Result<Vec<String>, ApiError> {
-    let CaResult::Issued(issued) = call_ca(call, Op::Report(v1::CaReport::default())).await? else {
+    let report = v1::CaReport {
+        without_leaves: false,
+        node: node.to_owned(),
+    };
+    let CaResult::Issued(issued) = call_ca(call, Op::Report(report)).await? else {
         return Ok(Vec::new());
     };
+    // A leader of an earlier version reports all nodes.
     let leaves = issued
         .leaves
         .into_iter()
@@ -135,31 +173,128 @@ async fn leaves_of(call: &ApiCall, node: &str) -> Result<Vec<String>, ApiError> 
     Ok(leaves.map(|leaf| leaf.service).collect())
 }
 
-/// Deletes the tokens that have this node's identity and no other one's. Returns their accessor ids.
-async fn delete_tokens(call: &ApiCall, node: &str) -> Result<Vec<String>, ApiError> {
-    let (deps, trace) = (&call.api.deps, ReadTrace::off());
-    let is_node = |identity: &v1::AclNodeIdentity| {
-        identity.node_name.eq_ignore_ascii_case(node) && identity.datacenter == deps.info.datacenter
-    };
-    let state = deps.backend.state();
-    let tokens = state.read(&trace).acl_tokens().rows.into_iter();
-    // In a secondary datacenter, global tokens are copies.
-    let tokens = tokens.filter(|token| token.local || deps.primary.is_none());
-    let tokens = tokens.filter(|token| {
-        !token.node_identities.is_empty() && token.node_identities.iter().all(is_node)
-    });
-    let accessor_ids: Vec<_> = tokens.map(|token| token.accessor_id.clone()).collect();
+/// Below cluster version 7, the command neither deletes tokens nor finds their services.
+async fn revoke_in_steps(
+    call: &ApiCall,
+    mut command: v1::RevokeNode,
+    machine: &RevokedMachine<'_>,
+) -> Result<(), ApiError> {
+    command.services.extend(machine.services.iter().cloned());
+    call.write(Command::RevokeNode(command.clone())).await?;
+    // The machine may have got a token back before the record was written.
+    let state = call.api.deps.backend.state();
+    let datacenter = &call.api.deps.info.datacenter;
+    let mut accessor_ids = machine.accessor_ids();
+    accessor_ids.extend(
+        state
+            .agent_tokens(&command.node, datacenter)
+            .into_iter()
+            .filter(|token| identity_node(token, datacenter).is_some())
+            .map(|token| token.accessor_id.clone()),
+    );
     if !accessor_ids.is_empty() {
         let delete = v1::AclTokensDelete {
-            accessor_ids: accessor_ids.clone(),
+            accessor_ids,
             expired: false,
         };
         call.write(Command::Acl(v1::AclCommand {
-            secret: String::new(),
             op: Some(v1::acl_command::Op::TokensDelete(delete)),
-            update: false,
+            ..v1::AclCommand::default()
         }))
         .await?;
     }
-    Ok(accessor_ids)
+    // A registration that was in flight may have created the node again.
+    call.write(Command::RevokeNode(command)).await?;
+    Ok(())
+}
+
+/// Cuts off the machine's leaf certificates in this datacenter.
+async fn cut_off_here(
+    call: &ApiCall,
+    node: &str,
+    records_credentials: bool,
+) -> Result<(), ApiError> {
+    if records_credentials {
+        call_ca(call, Op::ApplyRevocations(v1::CaApplyRevocations {})).await?;
+        // The next steps need the time that the leader has set.
+        return call.barrier(ReadConsistency::Default).await.map(drop);
+    }
+    // A secondary datacenter then gets its cut-offs only from the primary one.
+    if call.api.deps.primary.is_some() {
+        return Ok(());
+    }
+    let state = call.api.deps.backend.state();
+    for service in state
+        .revocation(node)
+        .into_iter()
+        .flat_map(|row| &row.services)
+    {
+        let cut_off = v1::CaCutOff {
+            service: service.clone(),
+            ..v1::CaCutOff::default()
+        };
+        call_ca(call, Op::CutOff(cut_off)).await?;
+    }
+    Ok(())
+}
+
+/// Errors: what has not taken effect, for the operator.
+async fn extend_to_primary(call: &ApiCall, row: &v1::RevokedNode) -> Result<(), String> {
+    let deps = &call.api.deps;
+    let Some(primary) = deps.primary.as_deref() else {
+        return Ok(());
+    };
+    // The caller's token may exist only here. The leader uses the replication token for the same requests.
+    let replication = deps.access.token(TokenSlot::Replication);
+    let primary = PrimaryRevocation {
+        primary,
+        node: &deps.info.node_name,
+        token: if replication.is_empty() {
+            call.token()
+        } else {
+            &replication
+        },
+    };
+    let failed = |what: &str, why: String| {
+        format!(
+            "other datacenters still accept {what}, because the primary datacenter {} did not take the change ({why})",
+            deps.info.primary_datacenter
+        )
+    };
+    // First, because such a token could request new certificates there.
+    for token in row.tokens.iter().filter(|token| !token.local) {
+        let deleted = primary.delete_token(&token.accessor_id).await;
+        deleted.map_err(|why| failed("its tokens and leaf certificates", why))?;
+    }
+    for service in &row.services {
+        let sent = primary
+            .cut_off(&deps.info.datacenter, service, row.cut_off_millis)
+            .await;
+        sent.map_err(|why| failed("its leaf certificates", why))?;
+    }
+    Ok(())
+}
+
+/// Errors: what has not taken effect, for the operator.
+async fn extend_to_consul(
+    call: &ApiCall,
+    state: &CatalogState,
+    row: &v1::RevokedNode,
+) -> Result<(), String> {
+    let consul = state
+        .migration()
+        .and_then(|migration| migration.consul.as_ref());
+    if !state.migration_phase().is_owned_by_consul()
+        || !consul.is_some_and(|consul| consul.has_acls)
+    {
+        return Ok(());
+    }
+    for token in &row.tokens {
+        let id = &token.accessor_id;
+        let deleted = call.api.delete_consul_token(id, call.token()).await;
+        deleted.map_err(|why| {
+            format!("Consul may still accept its token {id} ({why}): use a management token of Consul, or run `consul acl token delete -id={id}`")
+        })?;
+    }
+    Ok(())
 }

@@ -1,0 +1,154 @@
+//! What the servers know of a machine before it is revoked, and what the operator has to do afterwards.
+
+use weft_catalog::revocation::{CREDENTIALS_MIN_VERSION, identity_node};
+use weft_catalog::{CatalogState, ReadTrace};
+use weft_proto::v1;
+
+/// A machine that is about to be revoked.
+pub(super) struct RevokedMachine<'a> {
+    node: &'a str,
+    datacenter: &'a str,
+    /// The state has a node, a machine record or a token with this name.
+    pub(super) is_known: bool,
+    /// The tokens that are deleted.
+    pub(super) tokens: Vec<&'a v1::AclToken>,
+    /// Global tokens for this node name that a machine of another datacenter may be using.
+    ambiguous_tokens: Vec<&'a v1::AclToken>,
+    /// The services for which `tokens` may request leaf certificates.
+    pub(super) services: Vec<String>,
+}
+
+impl<'a> RevokedMachine<'a> {
+    pub(super) fn find(
+        state: &'a CatalogState,
+        node: &'a str,
+        datacenter: &'a str,
+        has_other_datacenters: bool,
+    ) -> Self {
+        // Unlike a node identity, a policy does not say in which datacenter its node is.
+        let (tokens, ambiguous_tokens): (Vec<_>, Vec<_>) = state
+            .agent_tokens(node, datacenter)
+            .into_iter()
+            .partition(|token| {
+                token.local || !has_other_datacenters || identity_node(token, datacenter).is_some()
+            });
+        // A revocation alone leaves a record without identities.
+        let has_joined = state
+            .machine(node)
+            .is_some_and(|record| !record.identities.is_empty() || !record.owner_key.is_empty());
+        let is_node = state.read(&ReadTrace::off()).node(node).rows.is_some();
+        Self {
+            node,
+            datacenter,
+            is_known: is_node || has_joined || !tokens.is_empty(),
+            services: tokens
+                .iter()
+                .flat_map(|token| state.written_services(token, datacenter))
+                .collect(),
+            tokens,
+            ambiguous_tokens,
+        }
+    }
+
+    pub(super) fn accessor_ids(&self) -> Vec<String> {
+        self.tokens
+            .iter()
+            .map(|token| token.accessor_id.clone())
+            .collect()
+    }
+
+    pub(super) fn revoked_tokens(&self) -> Vec<v1::RevokedToken> {
+        let revoked = self.tokens.iter().map(|token| v1::RevokedToken {
+            accessor_id: token.accessor_id.clone(),
+            secret_hash: token.secret_hash.clone(),
+            local: token.local,
+        });
+        revoked.collect()
+    }
+
+    /// A sentence for each credential that the revocation does not reach. `state`: before the revocation; `row`: its result.
+    pub(super) fn remaining_steps(
+        &self,
+        state: &CatalogState,
+        row: &v1::RevokedNode,
+        has_acls: bool,
+    ) -> Vec<String> {
+        let mut steps = vec![
+            "Replace the gossip key, which all machines share (`weft keyring`). The revoked machine does not get the new key.".to_owned(),
+        ];
+        steps.extend(self.join_token_step(state));
+        if has_acls {
+            steps.extend(self.acl_token_steps(state, row));
+        }
+        let has_named_certificate = state
+            .machine(self.node)
+            .is_some_and(|record| !record.identities.is_empty());
+        if !has_named_certificate {
+            steps.push(format!(
+                "If its certificate is not from a join token, the certificate has no node name, and is refused only under the name {}: replace the CA (`weft tls ca replace`).",
+                self.node
+            ));
+        }
+        let has_mesh = state.read(&ReadTrace::off()).mesh_ca().rows.is_some();
+        if has_mesh && row.services.is_empty() {
+            steps.push("The servers know of no leaf certificate of this machine. If it ran mesh services, cut them off (`weft ca cut-off SERVICE`).".to_owned());
+        }
+        if state.migration_phase().is_owned_by_consul() {
+            steps.push("Until the migration is finished, hosts that run Consul accept its certificates, and Consul can sign new ones for tokens of its services: deny these services with intentions, or finish the migration.".to_owned());
+            if !row.services.is_empty() {
+                steps.push("Instances of the cut-off services that run Consul keep their certificates, which weft's proxies now refuse: move these hosts, or restart their Consul agents.".to_owned());
+            }
+        }
+        if state.cluster_version() < CREDENTIALS_MIN_VERSION {
+            steps.push("Run this command again after `weft operator upgrade finalize`. Until then, a restore or a bridge from Consul can bring its tokens back.".to_owned());
+        }
+        steps
+    }
+
+    /// The servers do not know which join tokens are on the disk, but any token for the name may be.
+    fn join_token_step(&self, state: &CatalogState) -> Option<String> {
+        let (trace, node) = (ReadTrace::off(), self.node.to_ascii_lowercase());
+        let admits_node = |token: &v1::JoinToken| {
+            let group = token.group.as_ref();
+            token.used_millis == 0
+                && state.cluster_time().get() < token.expires_millis
+                && group
+                    .is_some_and(|group| node.starts_with(&group.node_prefix.to_ascii_lowercase()))
+        };
+        let tokens = state.read(&trace).join_tokens().rows.into_iter();
+        let ids: Vec<_> = tokens
+            .filter(|token| admits_node(token))
+            .map(|token| token.id.as_str())
+            .collect();
+        (!ids.is_empty()).then(|| {
+            format!(
+                "Replace the join token of its group, which still admits machines under other names (`weft join-token revoke`): {}.",
+                ids.join(", ")
+            )
+        })
+    }
+
+    fn acl_token_steps(&self, state: &CatalogState, row: &v1::RevokedNode) -> Vec<String> {
+        let mut steps = vec![
+            "Delete any other ACL tokens that were on the machine, such as those of its services (`weft acl token delete`), then run this command again.".to_owned(),
+        ];
+        for token in &self.ambiguous_tokens {
+            steps.push(format!(
+                "The global token {0} may write this node, but a machine of another datacenter may have the same name. If the token was on this machine, run `weft acl token delete -id={0}`.",
+                token.accessor_id
+            ));
+        }
+        if self.is_known
+            && row.tokens.is_empty()
+            && self.ambiguous_tokens.is_empty()
+            && state.machine(self.node).is_none()
+        {
+            steps.push("No token belongs to this node alone. If its agent shared a token with other machines, replace that token.".to_owned());
+        }
+        let mut tokens = self.tokens.iter();
+        if tokens.any(|token| state.writes_unnamed_services(token, self.datacenter)) {
+            steps.push("Its token could request certificates for all services with a prefix. Only those that were signed for this node are cut off: to end the others, run `weft ca rotate`, then `weft ca retire`.".to_owned());
+        }
+        steps
+    }
+}

@@ -1,0 +1,88 @@
+//! The requests with which a secondary datacenter extends the revocation of one of its machines to the primary datacenter,
+//! from which all others copy cut-offs and global tokens. Both requests can be repeated.
+
+use bytes::Bytes;
+use http::request::Builder;
+use http::{HeaderName, Request, StatusCode};
+use weft_cluster::{NODE_HEADER, RelayBody, RelayCall, RelayTimeout, RequestRelay};
+
+use super::query::percent_encode;
+use crate::auth::request_token::TOKEN;
+
+/// Datacenter whose server has sent a change to the primary one.
+pub(super) const ORIGIN_DATACENTER: HeaderName =
+    HeaderName::from_static("x-weft-origin-datacenter");
+/// The time of a cut-off in Unix milliseconds. A primary datacenter of an earlier version ignores it, and uses its own clock.
+pub(crate) const CUT_OFF_TIME: HeaderName = HeaderName::from_static("x-weft-cut-off-time");
+/// Maximum size of an error text from the primary datacenter.
+const ERROR_BYTES_MAX: usize = 4_096;
+
+/// Sends the requests. Errors are texts for the operator.
+pub struct PrimaryRevocation<'a> {
+    pub primary: &'a dyn RequestRelay,
+    /// The node of this server.
+    pub node: &'a str,
+    /// Secret of a token with `operator:write` and `acl:write` in the primary datacenter.
+    pub token: &'a str,
+}
+
+impl PrimaryRevocation<'_> {
+    /// Cuts off the leaf certificates that `service` of `datacenter` got until `time_millis`; 0: until now.
+    ///
+    /// # Errors
+    /// The primary datacenter is unreachable, or refuses.
+    pub async fn cut_off(
+        &self,
+        datacenter: &str,
+        service: &str,
+        time_millis: u64,
+    ) -> Result<(), String> {
+        let path = format!("/v1/operator/ca/cut-off/{}", percent_encode(service, true));
+        let request = Request::put(path)
+            .header(ORIGIN_DATACENTER, datacenter)
+            .header(CUT_OFF_TIME, time_millis);
+        self.send(request, &[StatusCode::OK]).await
+    }
+
+    /// Deletes a global token.
+    ///
+    /// # Errors
+    /// The primary datacenter is unreachable, or refuses.
+    pub async fn delete_token(&self, accessor_id: &str) -> Result<(), String> {
+        let request = Request::delete(format!("/v1/acl/token/{accessor_id}"));
+        self.send(request, &[StatusCode::OK, StatusCode::NOT_FOUND])
+            .await
+    }
+
+    async fn send(&self, mut request: Builder, accepted: &[StatusCode]) -> Result<(), String> {
+        if !self.token.is_empty() {
+            request = request.header(TOKEN, self.token);
+        }
+        let (head, ()) = request
+            .header(NODE_HEADER, self.node)
+            .body(())
+            .map_err(|why| why.to_string())?
+            .into_parts();
+        let call = RelayCall {
+            head,
+            body: RelayBody::Whole(Bytes::new()),
+            limit: RelayTimeout::Ordinary,
+        };
+        let response = self
+            .primary
+            .relay(call)
+            .await
+            .map_err(|why| why.to_string())?;
+        let status = response.status();
+        if accepted.contains(&status) {
+            return Ok(());
+        }
+        let body = weft_outbound::read_body(response.into_body(), ERROR_BYTES_MAX).await;
+        let body = body.unwrap_or_default();
+        Err(format!(
+            "{}: {}",
+            status.as_u16(),
+            String::from_utf8_lossy(&body).trim()
+        ))
+    }
+}

@@ -1,0 +1,88 @@
+//! Detects a data directory whose identity belongs to another node, as in a machine that was cloned from an image.
+//!
+//! Such an agent could neither renew the certificate nor be revoked under its own name, so it must join again or not start.
+
+use std::io::ErrorKind;
+use std::path::PathBuf;
+
+use anyhow::Context as _;
+use weft_config::{ConfigSources, MachineFacts, RuntimeConfig};
+
+use super::IdentityFiles;
+use super::first_certificate::read_certificate_facts;
+
+/// The identity of another node in this agent's data directory.
+pub(super) struct CopiedIdentity {
+    /// The node that the certificate names.
+    pub(super) node: String,
+    pub(super) key_hash: Vec<u8>,
+    configured_node: String,
+    data_dir: PathBuf,
+}
+
+impl CopiedIdentity {
+    /// `config`: the operator's settings, without those that came with the identity.
+    pub(super) fn find(
+        files: &IdentityFiles,
+        request: &ConfigSources,
+        machine: &MachineFacts,
+        config: &RuntimeConfig,
+    ) -> anyhow::Result<Option<Self>> {
+        let own_certificate = config.tls.internal_rpc.cert_file.as_ref();
+        let is_in_use = own_certificate.is_none_or(|file| *file == files.certificate);
+        let certificate = read_certificate_facts(&files.certificate).filter(|_| is_in_use);
+        let (Some(certificate), Some(data_dir)) = (certificate, &config.data_dir) else {
+            return Ok(None);
+        };
+        // The domain is among the settings that came with the identity.
+        let mut names = certificate.dns_names.iter();
+        let Some((node, _)) = names.find_map(|name| name.rsplit_once(".client.")) else {
+            return Ok(None);
+        };
+        let configured = other_configured_name(request, machine, node)?;
+        Ok(configured.map(|configured_node| Self {
+            node: node.to_owned(),
+            key_hash: certificate.key_hash.clone(),
+            configured_node,
+            data_dir: data_dir.clone(),
+        }))
+    }
+
+    /// Why the agent does not start without a usable join token.
+    pub(super) fn refusal(&self) -> String {
+        format!(
+            "{} has the identity of the node {:?}, but node_name is {:?}. Start the agent with a join token of its own (`weft join-token create -node={}`), or restore the earlier node_name (join.copied_identity)",
+            self.data_dir.display(),
+            self.node,
+            self.configured_node,
+            self.configured_node
+        )
+    }
+
+    /// Removes the leaf certificates that were signed for the other node. A revocation of this node would miss them.
+    pub(super) fn remove_credentials(&self) -> anyhow::Result<()> {
+        let leaves = self.data_dir.join("leaves");
+        match std::fs::remove_dir_all(&leaves) {
+            Err(cause) if cause.kind() != ErrorKind::NotFound => {
+                Err(cause).with_context(|| format!("cannot remove {}", leaves.display()))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// The `node_name` that the operator has configured, if it is not `node`.
+pub(super) fn other_configured_name(
+    request: &ConfigSources,
+    machine: &MachineFacts,
+    node: &str,
+) -> anyhow::Result<Option<String>> {
+    // Without the setting, the node name is the host name.
+    let machine = MachineFacts {
+        host_name: node.to_owned(),
+        ..machine.clone()
+    };
+    let config =
+        weft_config::load(request, &machine).map_err(|problems| anyhow::anyhow!("{problems}"))?;
+    Ok(Some(config.node.name).filter(|name| !name.eq_ignore_ascii_case(node)))
+}

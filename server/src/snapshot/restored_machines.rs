@@ -1,0 +1,127 @@
+//! Reports what a restore has done with join tokens and revocations, and what is left to the operator.
+
+use std::sync::Arc;
+
+use weft_catalog::{CatalogState, ReadTrace};
+use weft_proto::clock::rfc3339;
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1;
+
+/// Maximum number of tokens or machines that one sentence names.
+const NAMED_MAX: usize = 20;
+
+/// How the machines of an archive differ from those of this cluster, before the restore.
+pub(super) struct RestoredMachines {
+    /// These servers replace those of a cluster with client agents. The time is that of the archive.
+    replaces_cluster_as_of: Option<UnixMillis>,
+    /// The archive's join tokens that were open, and that this cluster does not have.
+    missing_tokens: Vec<Arc<v1::JoinToken>>,
+    /// Machines that the archive revokes and this cluster does not.
+    revoked_by_archive: Vec<String>,
+    /// Machines that this cluster has revoked and that are nodes in the archive.
+    revoked_since: Vec<String>,
+}
+
+impl RestoredMachines {
+    pub(super) fn of(archive: &CatalogState, ours: &CatalogState) -> Self {
+        let trace = ReadTrace::off();
+        let archived = archive.read(&trace);
+        let is_replacement = ours.is_replacement_of(archive);
+        let is_missing = |token: &&Arc<v1::JoinToken>| {
+            token.used_millis == 0
+                && ours.cluster_time().get() < token.expires_millis
+                && ours.join_token(&token.secret_hash).is_none()
+        };
+        // In its own cluster, a missing token was revoked or used up.
+        let is_foreign = archive.cluster_id() != ours.cluster_id();
+        let tokens = archived.join_tokens().rows.into_iter();
+        let revoked = archived.revoked_nodes().rows.into_iter();
+        let nodes = archived.nodes().rows;
+        let has_client_agents = nodes.len() > archived.service_instances("consul").rows.len()
+            || archive.machine_records() > 0;
+        Self {
+            replaces_cluster_as_of: (is_replacement && has_client_agents)
+                .then(|| archive.cluster_time()),
+            missing_tokens: tokens
+                .filter(|token| is_foreign && is_missing(token))
+                .cloned()
+                .collect(),
+            revoked_by_archive: revoked
+                .filter(|row| !is_replacement && ours.revocation(&row.node).is_none())
+                .map(|row| row.node.clone())
+                .collect(),
+            revoked_since: nodes
+                .iter()
+                .filter(|node| ours.is_revoked(&node.name, None))
+                .map(|node| node.name.clone())
+                .collect(),
+        }
+    }
+
+    /// A sentence for each fact that the operator should know, given the state after the restore.
+    pub(super) fn warnings(&self, restored: &CatalogState) -> Vec<String> {
+        let mut warnings = Vec::new();
+        if let Some(saved) = self.replaces_cluster_as_of {
+            warnings.push(format!(
+                "Machines that were revoked after the snapshot ({}) are not revoked here: run `weft revoke` for each of them again.",
+                rfc3339(saved)
+            ));
+        }
+        let (back, lost): (Vec<_>, Vec<_>) = self
+            .missing_tokens
+            .iter()
+            .partition(|token| restored.join_token(&token.secret_hash).is_some());
+        let described = |tokens: &[&Arc<v1::JoinToken>]| {
+            listed(
+                &tokens
+                    .iter()
+                    .map(|token| describe(token))
+                    .collect::<Vec<_>>(),
+            )
+        };
+        if !back.is_empty() {
+            warnings.push(format!(
+                "These join tokens for groups are valid again, with the uses that they had in the snapshot: {}. If you revoked one after the snapshot, run `weft join-token revoke` again.",
+                described(&back)
+            ));
+        }
+        if !lost.is_empty() {
+            warnings.push(format!(
+                "These join tokens were not restored, because they may have been used or revoked after the snapshot: {}. If you still need one, run `weft join-token create`.",
+                described(&lost)
+            ));
+        }
+        if !self.revoked_since.is_empty() {
+            warnings.push(format!(
+                "These machines of the snapshot were revoked later, and stay revoked: {}. Other tokens that you deleted after the snapshot work again, such as those of their services: delete them again.",
+                listed(&self.revoked_since)
+            ));
+        }
+        if !self.revoked_by_archive.is_empty() {
+            warnings.push(format!(
+                "The snapshot revokes these machines, which were not revoked here: {}. `weft revoke -undo` admits one again.",
+                listed(&self.revoked_by_archive)
+            ));
+        }
+        warnings
+    }
+}
+
+fn describe(token: &v1::JoinToken) -> String {
+    match &token.group {
+        Some(group) => format!(
+            "{} ({}*, {} of {} uses)",
+            token.id, group.node_prefix, token.uses, group.uses_max
+        ),
+        None => format!("{} ({})", token.id, token.node),
+    }
+}
+
+fn listed(names: &[String]) -> String {
+    match names.split_at_checked(NAMED_MAX) {
+        Some((first, rest)) if !rest.is_empty() => {
+            format!("{} and {} more", first.join(", "), rest.len())
+        }
+        _ => names.join(", "),
+    }
+}
