@@ -79,6 +79,73 @@ fn one_command_locks_a_machine_out_and_its_name_can_be_used_again() {
 }
 
 #[test]
+fn revocation_reaches_a_machine_that_has_left_and_survives_a_restore() {
+    let mut w = World::servers(1).clients(2).start();
+    let (operator, node) = (w.at(1), w.node(11));
+    let run = |w: &World, arguments: &[&str]| {
+        let output = w.cli(1, arguments);
+        assert!(output.status.success(), "{}", output_text(&output));
+        output_text(&output)
+    };
+    // The service has a token of its own, so only the signed certificate links it to the machine.
+    w.at(11)
+        .as_service("db")
+        .get("/v1/agent/connect/ca/leaf/db")
+        .unwrap()
+        .ok();
+    run(&w, &["machine", "services", "-add=web", &node]);
+    let path = format!("/v1/operator/machine-services/{node}");
+    let accessor = operator.try_json(&path).unwrap()["AccessorID"]
+        .as_str()
+        .unwrap()
+        .to_owned();
+    let archive = w.path("night.snap").display().to_string();
+    run(&w, &["snapshot", "save", &archive]);
+    assert!(w.cli(11, &["leave"]).status.success());
+    w.wait_exit(11);
+    // A new leader has no memory of what it has signed.
+    w.kill(1);
+    w.restart(1);
+    w.settle();
+
+    let revoked = run(&w, &["revoke", &node]);
+    assert!(
+        revoked.contains("cut off: db, web, web-sidecar-proxy"),
+        "{revoked}"
+    );
+    let restored = run(&w, &["snapshot", "restore", &archive]);
+    assert!(
+        restored.contains(&format!("stay revoked: {node}")),
+        "{restored}"
+    );
+    assert!(!run(&w, &["acl", "token", "list"]).contains(&accessor));
+    let roots = operator.try_json("/v1/connect/ca/roots").unwrap();
+    assert_eq!(roots["CutOffs"].as_array().unwrap().len(), 3, "{roots}");
+    let unknown = run(&w, &["revoke", "never-seen"]);
+    assert!(unknown.contains("has no record of never-seen"), "{unknown}");
+}
+
+#[test]
+fn cached_token_gets_no_private_key_after_its_revocation() {
+    let w = World::servers(1).clients(2).start();
+    let node = w.node(11);
+    let body = serde_json::json!({
+        "NodeIdentities": [{"NodeName": node, "Datacenter": "dc1"}], "ServiceIdentities": [{"ServiceName": "web"}],
+    });
+    let secret = weft_harness::acl::create(&w.at(1), &body).secret;
+    let at_other_agent = w.at(12).with_token(&secret);
+    let leaf = || {
+        at_other_agent
+            .get("/v1/agent/connect/ca/leaf/web")
+            .unwrap()
+            .status
+    };
+    assert_eq!(leaf(), 200);
+    assert!(w.cli(1, &["revoke", &node]).status.success());
+    assert_eq!(leaf(), 403);
+}
+
+#[test]
 fn a_machine_whose_token_is_deleted_gets_no_new_certificate_until_it_joins_again() {
     let mut w = World::servers(1).clients(1);
     w.argument(1, r#"-hcl=join_tokens { certificate_ttl = "24s" }"#);

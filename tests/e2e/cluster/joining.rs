@@ -306,3 +306,190 @@ fn one_command_gives_a_running_machine_its_first_service() {
     assert!(services(&["web-1"]).contains("Services: web\nGateways: (none)"));
     assert!(services(&["-add=web", "web-2"]).contains("no machine \"web-2\""));
 }
+
+fn run(w: &World, arguments: &[&str]) -> String {
+    let output = w.cli(1, arguments);
+    assert!(output.status.success(), "{}", output_text(&output));
+    output_text(&output)
+}
+
+fn copy_data(from: &Machine, to: &Machine) {
+    let copied = Command::new("cp")
+        .arg("-a")
+        .arg(from.dir.join("data"))
+        .arg(&to.dir)
+        .status();
+    assert!(copied.unwrap().success());
+    std::fs::remove_file(to.dir.join("data/node-id")).unwrap();
+}
+
+#[test]
+fn clone_joins_with_its_own_identity_or_does_not_start() {
+    let mut w = World::servers(1).start();
+    let token = create_token(&w, &["-node-prefix=web-", "-uses=9", "-service=web"]);
+    let mut image = Machine::new(&mut w, 4, "image");
+    image.start(&[&token, "-node=web-image"]);
+    passing(&w, "web-image");
+    image.process = None;
+    let [mut clone, mut late] =
+        [(5, "clone"), (6, "late")].map(|(n, name)| Machine::new(&mut w, n, name));
+    copy_data(&image, &clone);
+    copy_data(&image, &late);
+
+    let printed = clone.refused(&w, &["-node=web-2"]);
+    assert!(printed.contains("join.copied_identity"), "{printed}");
+    clone.start(&[&token, "-node=web-2", RUNS_WEB]);
+    wait_for_instance(&w, "web");
+    let pem = std::fs::read(clone.identity().join("agent.pem")).unwrap();
+    let certificate = weft_identity::CertificateFields::read_pem(&pem).unwrap();
+    assert_eq!(certificate.agent_node("consul"), Some(("web-2", "dc1")));
+
+    let revoked = run(&w, &["revoke", "web-image"]);
+    assert!(
+        revoked.contains("Replace the join token of its group"),
+        "{revoked}"
+    );
+    let printed = late.refused(&w, &[&token, "-node=web-3"]);
+    assert!(
+        printed.contains("belongs to the revoked machine"),
+        "{printed}"
+    );
+}
+
+#[test]
+fn certificate_is_refused_under_another_node_name() {
+    let mut w = World::servers(1).start();
+    let mut web = Machine::new(&mut w, 4, "web-1");
+    web.start(&[&create_token(&w, &["-node=web-1"])]);
+    passing(&w, "web-1");
+    // As configuration files, the identity is not checked at the start of the agent.
+    let mut other = Machine::new(&mut w, 5, "other");
+    let settings = format!(
+        "-config-file={}",
+        web.identity().join("enrolled.json").display()
+    );
+    let printed = other.refused(&w, &[&settings, "-node=web-2"]);
+    assert!(printed.contains("rpc.wrong_node"), "{printed}");
+}
+
+#[test]
+fn group_token_works_after_all_servers_are_lost_until_the_ca_is_replaced() {
+    let mut w = World::servers(1).start();
+    let group = create_token(&w, &["-node-prefix=web-", "-uses=9"]);
+    let single = create_token(&w, &["-node=db-1"]);
+    let archive = w.path("night.snap").display().to_string();
+    run(&w, &["snapshot", "save", &archive]);
+    w.kill(1);
+    std::fs::remove_dir_all(w.data_dir(1)).unwrap();
+    w.restart(1);
+    w.until("a write", || {
+        w.cli(1, &["kv", "put", "started", "yes"])
+            .status
+            .success()
+            .then_some(())
+    });
+
+    let restored = run(&w, &["snapshot", "restore", &archive]);
+    assert!(
+        restored.contains("(web-*, 0 of 9 uses)") && restored.contains("(db-1)"),
+        "{restored}"
+    );
+    let mut machine = Machine::new(&mut w, 4, "machine");
+    assert!(
+        machine
+            .refused(&w, &[&single])
+            .contains("join_token.unknown")
+    );
+    machine.start(&[&group, "-node=web-1"]);
+    passing(&w, "web-1");
+
+    let folder = w.path("new-ca");
+    std::fs::create_dir(&folder).unwrap();
+    for step in ["create", "replace"] {
+        let mut command = w.cli_command(1, w.token(), &["tls", "ca", step]);
+        let output = command.current_dir(&folder).output().unwrap();
+        assert!(output.status.success(), "{}", output_text(&output));
+    }
+    let printed = Machine::new(&mut w, 5, "late").refused(&w, &[&group, "-node=web-2"]);
+    assert!(
+        printed.contains("the cluster's CA was replaced"),
+        "{printed}"
+    );
+}
+
+#[test]
+fn only_a_token_that_names_a_namespace_lets_its_machines_read_it() {
+    let mut w = World::servers(1).start();
+    let misspelled = w.cli(
+        1,
+        &[
+            "join-token",
+            "create",
+            "-node=web-1",
+            "-read-namespace=data",
+        ],
+    );
+    assert!(
+        output_text(&misspelled).contains("ReadNamespaces"),
+        "{}",
+        output_text(&misspelled)
+    );
+    run(&w, &["namespace", "create", "-name=data"]);
+    let narrow = w
+        .at(1)
+        .with_rules("operator = \"write\"\nnode \"web-1\" { policy = \"write\" }");
+    let body = json!({"Node": "web-1", "ReadNamespaces": ["data"]}).to_string();
+    assert_eq!(
+        narrow.put("/v1/operator/join-token", body).unwrap().status,
+        403
+    );
+    assert_eq!(
+        w.at(1).try_json("/v1/operator/join-tokens"),
+        Some(json!([]))
+    );
+    run(&w, &["services", "register", "-namespace=data", "-name=db"]);
+
+    let mut machines = Vec::new();
+    for (n, node, flag) in [
+        (4, "web-1", "-read-namespace=data"),
+        (5, "web-2", "-ttl=1h"),
+    ] {
+        let mut machine = Machine::new(&mut w, n, node);
+        machine.start(&[&create_token(&w, &[&format!("-node={node}"), flag])]);
+        passing(&w, node);
+        machines.push(machine);
+    }
+    let finds_db = |machine: &Machine| {
+        let settings: Value = serde_json::from_slice(
+            &std::fs::read(machine.identity().join("enrolled.json")).unwrap(),
+        )
+        .unwrap();
+        let own = w
+            .at(1)
+            .with_token(&text(&settings["acl"]["tokens"], "agent"));
+        own.try_json("/v1/catalog/service/db?ns=data")
+            .is_some_and(|rows| rows != json!([]))
+    };
+    assert_eq!(
+        [finds_db(&machines[0]), finds_db(&machines[1])],
+        [true, false]
+    );
+    let changed = run(
+        &w,
+        &["machine", "services", "-add-read-namespace=data", "web-2"],
+    );
+    assert!(changed.contains("Further namespaces: data"), "{changed}");
+    run(
+        &w,
+        &[
+            "machine",
+            "services",
+            "-remove-read-namespace=data",
+            "web-1",
+        ],
+    );
+    assert_eq!(
+        [finds_db(&machines[0]), finds_db(&machines[1])],
+        [false, true]
+    );
+}

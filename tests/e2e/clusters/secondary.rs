@@ -143,3 +143,52 @@ fn a_local_token_is_anonymous_in_another_datacenter() {
         assert_eq!(reply.unwrap().ok().json(), json!({}));
     }
 }
+
+#[test]
+fn revocation_in_a_secondary_datacenter_reaches_the_primary_one_after_an_outage() {
+    let mut first = acl::denying(1).start();
+    let second = secondary(&first, true);
+    let (dc1, dc2) = (first.at(1), second.at(1));
+    let token = acl::create(
+        &dc1,
+        &json!({
+            "NodeIdentities": [{"NodeName": "web-1", "Datacenter": "dc2"}], "ServiceIdentities": [{"ServiceName": "web"}],
+        }),
+    );
+    second.until("a leaf certificate", || {
+        leaf_chain(&dc2.with_token(&token.secret), "web")
+    });
+    dc2.put(
+        "/v1/catalog/register",
+        json!({"Node": "web-1", "Address": "10.2.0.1"}).to_string(),
+    )
+    .unwrap()
+    .ok();
+    let is_locked_out = |api: &Api| {
+        let roots = api.try_json("/v1/connect/ca/roots").unwrap_or_default();
+        let own = api.with_token(&token.secret).get("/v1/acl/token/self");
+        roots["CutOffs"].to_string().contains("/dc/dc2/svc/web\"")
+            && own.is_ok_and(|reply| reply.status == 403)
+    };
+
+    let elsewhere = first.cli(1, &["revoke", "web-1"]);
+    let printed = weft_harness::output_text(&elsewhere);
+    assert!(
+        !elsewhere.status.success() && printed.contains("-datacenter=dc2 web-1"),
+        "{printed}"
+    );
+    assert!(!is_locked_out(&dc1));
+
+    first.kill(1);
+    let incomplete = dc2.put("/v1/operator/revoked/web-1", "").unwrap();
+    assert!(
+        incomplete.status == 500 && incomplete.text().contains("other datacenters still accept"),
+        "{}",
+        incomplete.text()
+    );
+    assert!(is_locked_out(&dc2));
+    first.restart(1);
+    first.until("the revocation", || is_locked_out(&dc1).then_some(()));
+    assert!(is_locked_out(&dc2));
+    assert!(second.cli(1, &["revoke", "web-1"]).status.success());
+}

@@ -33,6 +33,7 @@ def run(site):
         "Consul knows no member whose node it would remove", sorted(member["Name"] for member in c1.api.get("/agent/members")), ["c1", "h2"]
     )
     records(site, c1, h1)
+    revocation(site, c1, w1)
     set_tags(w1, ["fenced"])
     h1.api.put("/agent/service/deregister/retired")
     site.expect("h1 goes back", h1.move("-undo"), 0, r"runs Consul again.\n$")
@@ -104,6 +105,20 @@ def records(site, c1, moved):
     moved.api.put("/catalog/register", {"Node": "hosted", "Address": "10.77.0.98", "Service": {"Service": "mail"}})
     site.check("and so are nodes without an agent", len(c1.api.get("/catalog/service/mail")), 1)
     site.soon("which weft then resolves", lambda: len(moved.api.get("/catalog/service/mail")), 1)
+
+
+def revocation(site, c1, w1):
+    def statuses(secret):
+        return [request(cluster.address, secret, "GET", "/kv/app/color").status for cluster in (c1, w1)]
+
+    def agent_token(node):
+        secret = new_token(w1, node, f'node "{node}" {{ policy = "write" }} key_prefix "app/" {{ policy = "read" }}')
+        site.check(f"the token of {node} reads keys in both clusters", statuses(secret), [200, 200])
+        return secret
+
+    secret = agent_token("lost")
+    site.expect("a machine is revoked", w1.run(site.weft, "revoke", "lost"), 0, "hosts that run Consul accept")
+    site.check("and its token ends in both clusters", statuses(secret), [403, 403])
 
 
 def undo_without_weft(site, w1, host):
