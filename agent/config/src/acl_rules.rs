@@ -9,7 +9,7 @@ mod namespace_tests;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use weft_base::{likely_edits, nearest_name};
 use weft_proto::service_name::{DEFAULT_NAMESPACE, InvalidNamespace, parse_namespace};
@@ -111,8 +111,18 @@ struct RulesParser {
     rules: Vec<AclRule>,
     /// Positions in `rules`, by namespace, resource and label.
     seen: BTreeMap<(Option<RuleLabel>, i32, RuleLabel), usize>,
+    /// Positions in `rules` of those that stand for `policy` in a namespace's block.
+    implied: BTreeSet<usize>,
     /// The head of the block `namespace` or `namespace_prefix` that is being read.
     namespace: Option<RuleLabel>,
+}
+
+/// How a rule got into a policy. A written rule takes precedence over an implied one with the same label.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RuleOrigin {
+    Written,
+    /// By `policy` in a namespace's block.
+    Implied,
 }
 
 /// The text in quotes after a key.
@@ -152,7 +162,7 @@ impl RulesParser {
                         prefix,
                         ..rule_body(&key, resource, span, body)?
                     };
-                    self.add(rule, &key, span)?;
+                    self.add(rule, RuleOrigin::Written, &key, span)?;
                 }
             }
         }
@@ -215,7 +225,7 @@ impl RulesParser {
             intentions: access.into(),
             ..AclRule::default()
         };
-        self.add(rule, "service_prefix", &entry.span)
+        self.add(rule, RuleOrigin::Implied, "service_prefix", &entry.span)
     }
 
     /// Applies the block that is being read to a rule in it.
@@ -264,10 +274,16 @@ impl RulesParser {
             access: access.into(),
             ..AclRule::default()
         };
-        self.add(rule, key, &entry.span)
+        self.add(rule, RuleOrigin::Written, key, &entry.span)
     }
 
-    fn add(&mut self, rule: AclRule, key: &str, span: &SourceSpan) -> Result<(), AclRulesError> {
+    fn add(
+        &mut self,
+        rule: AclRule,
+        origin: RuleOrigin,
+        key: &str,
+        span: &SourceSpan,
+    ) -> Result<(), AclRulesError> {
         let rule = self.in_namespace(rule, key, span)?;
         let is_namespaced = rule.resource() == AclRuleResource::NamespacedService;
         let label = RuleLabel {
@@ -280,6 +296,15 @@ impl RulesParser {
             label,
         );
         if let Some(&at) = self.seen.get(&identity) {
+            match (origin, self.implied.contains(&at)) {
+                (RuleOrigin::Implied, false) => return Ok(()),
+                (RuleOrigin::Written, true) => {
+                    self.implied.remove(&at);
+                    self.rules[at] = rule;
+                    return Ok(());
+                }
+                _ => {}
+            }
             // Policies that are put together from parts repeat rules.
             if self.rules[at] == rule {
                 return Ok(());
@@ -289,6 +314,9 @@ impl RulesParser {
                 rule.label
             );
             return Err(AclRulesError::at(span, message));
+        }
+        if origin == RuleOrigin::Implied {
+            self.implied.insert(self.rules.len());
         }
         self.seen.insert(identity, self.rules.len());
         self.rules.push(rule);

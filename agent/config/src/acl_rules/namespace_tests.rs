@@ -71,6 +71,23 @@ fn the_most_specific_block_with_a_rule_decides() {
         ),
         (r#"namespace "shop" { policy = "write" }"#, "--ww--"),
         (
+            r#"namespace "shop" { policy = "write" service_prefix "" { policy = "read" } }"#,
+            "--rr--",
+        ),
+        (
+            r#"namespace "shop" { service_prefix "" { policy = "deny" } policy = "write" }"#,
+            "------",
+        ),
+        (
+            r#"namespace "shop" { policy = "read" }
+               namespace "shop" { service_prefix "" { policy = "write" } }"#,
+            "--ww--",
+        ),
+        (
+            r#"namespace "default" { policy = "write" } service_prefix "" { policy = "read" }"#,
+            "rr----",
+        ),
+        (
             r#"namespace_prefix "shop" { service_prefix "" { policy = "read" } }"#,
             "--rrr-",
         ),
@@ -169,6 +186,12 @@ fn what_exists_only_in_default_is_refused_in_other_blocks() {
         (
             r#"namespace "shop" { acl = "write" }"#.to_owned(),
             "only services are in namespaces",
+        ),
+        (
+            r#"namespace "shop" { policy = "read" service_prefix "" { policy = "read" } }
+               namespace "shop" { service_prefix "" { policy = "write" } }"#
+                .to_owned(),
+            "two rules",
         ),
         (
             r#"namespace "*" { policy = "read" }"#.to_owned(),
