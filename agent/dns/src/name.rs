@@ -14,7 +14,12 @@ const KINDS: [&str; 7] = [
     "service", "node", "addr", "query", "connect", "ingress", "virtual",
 ];
 
-/// What a queried name refers to. All text is in lower case. With `<namespace>.ns`, the name of a service is its key.
+/// The kinds of names that are about a service, and so can have a namespace.
+const SERVICE_KINDS: [&str; 4] = ["service", "connect", "ingress", "virtual"];
+/// The labels that say what the label before them names.
+const SCOPES: [&str; 4] = ["ns", "ap", "dc", "peer"];
+
+/// What a queried name refers to. All text is in lower case. With a namespace, the name of a service is its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueriedName {
     /// The domain itself.
@@ -196,11 +201,32 @@ pub(crate) fn normalize_domains<'d>(domains: impl Iterator<Item = &'d String>) -
 
 fn parse_labels(rest: &str) -> QueriedName {
     let labels: Vec<&str> = rest.split('.').collect();
-    let Some(at) = namespace_position(&labels) else {
+    let labelled = namespace_position(&labels).map(|at| (at, 2));
+    let short = || short_namespace_position(&labels).map(|at| (at, 1));
+    let Some((at, length)) = labelled.or_else(short) else {
         return parse_in_default(&labels);
     };
-    let without = [&labels[..at], &labels[at + 2..]].concat();
+    let without = [&labels[..at], &labels[at + length..]].concat();
     parse_in_default(&without).in_namespace(labels[at])
+}
+
+/// Where a name has the namespace of Consul's short form, `<kind>.<namespace>.<dc>`. A single label after the kind is always
+/// a datacenter, and the last kind in a name counts, so the form changes the meaning of no other name.
+fn short_namespace_position(labels: &[&str]) -> Option<usize> {
+    let [before @ .., namespace, datacenter] = labels else {
+        return None;
+    };
+    let follows_kind = match before {
+        [name, proto] if is_rfc2782(name, proto) => true,
+        _ => SERVICE_KINDS.contains(before.last()?),
+    };
+    let is_short_form = follows_kind
+        && !KINDS.contains(namespace)
+        && !KINDS.contains(datacenter)
+        && !SCOPES.contains(datacenter)
+        && !namespace.is_empty()
+        && parse_namespace(namespace).is_ok();
+    is_short_form.then_some(before.len())
 }
 
 /// Where a name has `<namespace>.ns`, other than `default.ns`. It follows the kind, before or after the datacenter.
@@ -466,6 +492,44 @@ mod tests {
         }
     }
 
+    #[test]
+    fn a_namespace_before_a_datacenter_needs_no_label() {
+        let parse = |name: &str| parse(&format!("{name}.consul"), &["consul".to_owned()]);
+        for front in [
+            "db.service",
+            "v1.db.service",
+            "admin.port.db.service",
+            "_db._tcp.service",
+            "_db._v1.service",
+            "_db._tcp",
+            "db.connect",
+            "db.ingress",
+            "db.virtual",
+            "service",
+        ] {
+            for namespace in ["shop", "default"] {
+                let short = parse(&format!("{front}.{namespace}.dc2"));
+                assert_eq!(short.datacenter(), Some("dc2"), "{front}");
+                assert_eq!(short, parse(&format!("{front}.{namespace}.ns.dc2.dc")));
+            }
+        }
+        for (name, expected) in [
+            ("db.service.shop.dc1", svc("shop/db", None, Some("dc1"))),
+            ("db.service.shop", svc("db", None, Some("shop"))),
+            ("db.service.shop.dc", svc("db", None, Some("shop"))),
+            ("db.service.default.ap", svc("db", None, None)),
+            ("db.service.node.dc1", node("db.service", Some("dc1"))),
+            ("db.service.shop.node", node("db.service.shop", None)),
+            ("db.service.shop.ap", QueriedName::Invalid),
+            ("db.service.my_shop.dc1", QueriedName::Invalid),
+            ("db.service.shop.ns.mail.dc1", QueriedName::Invalid),
+            ("n1.node.shop.dc1", QueriedName::Invalid),
+            ("geo.query.shop.dc1", QueriedName::Invalid),
+        ] {
+            assert_eq!(parse(name), expected, "{name}");
+        }
+    }
+
     fn svc(name: &str, tag: Option<&str>, dc: Option<&str>) -> QueriedName {
         QueriedName::Service {
             name: name.into(),
@@ -573,7 +637,7 @@ mod tests {
             "web.ingress.dc1.dc.weft.",
             &mesh(MeshLookup::Ingress, Some("dc1")),
         );
-        for none in ["v1.web.connect", "web.ingress.a.b"] {
+        for none in ["v1.web.connect", "web.ingress.a.b.c"] {
             check(&format!("{none}.consul."), &QueriedName::Invalid);
         }
     }

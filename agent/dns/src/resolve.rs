@@ -324,7 +324,10 @@ impl DnsResolver {
     /// Containers look a name up in their project's namespace first. If the token may not read it, the servers would
     /// refuse its view.
     fn is_in_hidden_namespace(&self, target: &QueriedName) -> bool {
-        let (QueriedName::Service { name, .. } | QueriedName::Virtual { name, .. }) = target else {
+        let (QueriedName::Service { name, .. }
+        | QueriedName::Mesh { name, .. }
+        | QueriedName::Virtual { name, .. }) = target
+        else {
             return false;
         };
         if !self.access.is_enabled() || ServiceName::parse(name).is_in_default() {

@@ -17,6 +17,8 @@ use crate::plan::ProjectPlan;
 const NO_PROJECT: &str = "-";
 const KINDS_OF_SERVICES: [&str; 4] = ["service", "connect", "ingress", "virtual"];
 const OTHER_KINDS: [&str; 3] = ["node", "addr", "query"];
+/// Labels that say what the label before them names, besides `ns`.
+const SCOPES: [&str; 3] = ["ap", "dc", "peer"];
 
 /// A DNS name that is about a service, without the agent's domain.
 #[derive(Debug, PartialEq, Eq)]
@@ -64,6 +66,10 @@ impl ServiceQuery {
         for pair in after.chunks(2) {
             match pair {
                 [name, "ns"] => namespace = Some((*name).to_owned()),
+                // The short form `<namespace>.<datacenter>`.
+                [name, datacenter] if after.len() == 2 && !SCOPES.contains(datacenter) => {
+                    (namespace, cluster) = (Some((*name).to_owned()), format!(".{datacenter}"));
+                }
                 [name, kind] => cluster = format!("{cluster}.{name}.{kind}"),
                 _ => cluster = format!("{cluster}.{}", pair.concat()),
             }
@@ -210,6 +216,7 @@ mod tests {
         for (name, expected) in [
             ("db.virtual", "db.virtual.shop.ns"),
             ("a.b.db.service.mail.ns", "a.b.db.service.shop.ns"),
+            ("db.service.mail.dc2", "db.service.shop.ns.dc2.dc"),
             ("db.service.dc2", "db.service.shop.ns.dc2.dc"),
             ("db.connect.dc2.dc", "db.connect.shop.ns.dc2.dc"),
             ("db.virtual.eu.peer", "db.virtual.shop.ns.eu.peer"),
