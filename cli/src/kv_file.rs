@@ -14,6 +14,7 @@ use http::{Method, StatusCode};
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use weft_proto::service_name::is_default;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
@@ -188,6 +189,11 @@ fn entry(item: &str, number: usize) -> Result<KvFileEntry, CliFailure> {
             "key" => &mut key,
             "flags" => &mut flags,
             "value" => &mut value,
+            "namespace" | "partition" if !field.as_str().is_none_or(is_default) => {
+                return Err(refused(format!(
+                    "entry {number} has the {name} {field}, but keys exist only in default: remove the field, and use -prefix"
+                )));
+            }
             "createindex" | "modifyindex" | "lockindex" | "session" | "namespace" | "partition" => {
                 continue;
             }
@@ -312,6 +318,10 @@ mod tests {
             ("{}", "not a list"),
             ("```json\n[]", "```json"),
             ("[{}]", "entry 1 has no key"),
+            (
+                r#"[{"key":"a","value":"","namespace":"shop"}]"#,
+                r#"has the namespace "shop""#,
+            ),
             (r#"["a/b"]"#, "instead of ?keys"),
             (r#"[{"key":5,"value":""}]"#, "is 5, not text"),
             (r#"[{"key":"a","value":"%"}]"#, "not base64"),

@@ -16,7 +16,8 @@ use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat, field_text, row};
 
-/// Members that mean the same in both clusters. Ids, indexes and hashes are new.
+/// Members that mean the same in both clusters. Ids, indexes and hashes are new. Those about namespaces and partitions go
+/// along so that the target refuses the record, which would grant more without them.
 const MEMBERS: &[&str] = &[
     "AccessorID",
     "AuthMethod",
@@ -31,13 +32,17 @@ const MEMBERS: &[&str] = &[
     "Local",
     "MaxTokenTTL",
     "Name",
+    "Namespace",
+    "NamespaceRules",
     "NodeIdentities",
+    "Partition",
     "Rules",
     "SecretID",
     "Selector",
     "ServiceIdentities",
     "TemplatedPolicies",
     "TokenLocality",
+    "TokenNameFormat",
     "Type",
 ];
 /// Links to other records, which have other ids in the target.
@@ -238,6 +243,14 @@ mod tests {
         assert_eq!(identity(&theirs), identity(&json!({"AccessorID": "a1"})));
         let hidden = portable(&json!({"SecretID": "<hidden>"})).unwrap_err();
         assert!(hidden.to_string().contains("does not show"), "{hidden}");
+    }
+
+    #[test]
+    fn a_record_keeps_what_limits_it_to_a_namespace() {
+        let method = json!({
+            "Name": "jobs", "Namespace": "staging", "Partition": "eu", "NamespaceRules": [{"BindNamespace": "${value.ns}"}],
+        });
+        assert_eq!(portable(&method).unwrap(), method);
     }
 
     #[test]

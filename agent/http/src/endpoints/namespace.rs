@@ -195,7 +195,7 @@ async fn written(call: &mut ApiCall, in_path: &str) -> Result<v1::Namespace, Api
         && !(acls.objects("PolicyDefaults")?.is_empty() && acls.objects("RoleDefaults")?.is_empty())
     {
         return Err(invalid(
-            &"a namespace has no tokens, and so no default policies or roles: link them to the tokens",
+            &"ACLs.PolicyDefaults and ACLs.RoleDefaults cannot be set, because a namespace has no tokens: link the policies and roles to the tokens",
         ));
     }
     Ok(v1::Namespace {

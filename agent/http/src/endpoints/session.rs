@@ -15,6 +15,7 @@ use weft_proto::{duration, ids};
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::narrowing_fields::{refuse_field, refuse_partition};
 use crate::request::reply::ApiReply;
 
 /// Maximum TTL, as in Consul.
@@ -22,11 +23,14 @@ const TTL_MAX: Duration = Duration::from_secs(86_400);
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.optional_json().await?;
-    let session = input::session(
-        &JsonObject::root(&body)?,
-        ids::new_uuid(),
-        call.agent_node(),
-    );
+    let object = JsonObject::root(&body)?;
+    refuse_partition(&object)?;
+    refuse_field(
+        &object,
+        "Namespace",
+        "sessions exist only in the namespace default; remove the field",
+    )?;
+    let session = input::session(&object, ids::new_uuid(), call.agent_node());
     let session = session.map_err(decode_failed)?;
     call.guard.require(
         AclResource::Session,

@@ -17,6 +17,7 @@ use weft_proto::v1::{self, KvVerb, stamped::Command, txn_op::Op, txn_result};
 use crate::request::blocking::{KNOWN_LEADER, LAST_CONTACT, millis};
 use crate::request::call::ApiCall;
 use crate::request::error::{ApiError, WEFT_REASON};
+use crate::request::narrowing_fields::{refuse_field, refuse_partition};
 use crate::request::reply::ApiReply;
 
 /// Maximum number of `get-tree` operations whose prefixes contain the same key. They need no permission, because the result
@@ -28,7 +29,7 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     // As in Consul: a value that `/v1/kv/` accepts is accepted here too.
     let max = limits.txn_max_bytes.max(limits.kv_max_value_bytes);
     let body = call.body(max, "limits.txn_max_req_len").await?;
-    let mut ops = match txn::ops(&decode::parse(&body)?) {
+    let mut ops = match decode_ops(&body)? {
         Err(DecodeError::Value { field, why }) if field.ends_with(".Verb") => {
             return Ok(unknown_verb(&call, &field, why));
         }
@@ -67,6 +68,29 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             "The transaction returned no result",
         )),
     }
+}
+
+/// The outer error: the body is no JSON, or names a namespace or partition that would be ignored.
+fn decode_ops(body: &[u8]) -> Result<Result<Vec<v1::TxnOp>, DecodeError>, ApiError> {
+    let body = decode::parse(body)?;
+    for op in decode::rows(&body)? {
+        for kind in ["KV", "Node", "Service", "Check", "Session"] {
+            let Some(outer) = op.object(kind)? else {
+                continue;
+            };
+            refuse_partition(&outer)?;
+            let advice =
+                "only services and checks have a namespace, which is a field of the record itself";
+            refuse_field(&outer, "Namespace", advice)?;
+            if let Some(record) = outer.object(kind).ok().flatten() {
+                refuse_partition(&record)?;
+                if kind == "Session" {
+                    refuse_field(&record, "Namespace", advice)?;
+                }
+            }
+        }
+    }
+    Ok(txn::ops(&body))
 }
 
 /// Response to an operation with an unknown verb: 409 as in Consul, which detects it only while it executes the

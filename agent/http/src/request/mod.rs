@@ -8,6 +8,7 @@ pub(crate) mod clean_path;
 pub(crate) mod datacenters;
 pub(crate) mod error;
 pub(crate) mod namespace;
+pub(crate) mod narrowing_fields;
 pub(crate) mod options;
 pub(crate) mod parameters;
 pub(crate) mod primary_datacenter;

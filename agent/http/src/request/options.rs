@@ -132,8 +132,10 @@ pub(crate) fn check_scope(query: &QueryString) -> Result<(), ApiError> {
 /// Refuses requests whose headers name a partition.
 pub(crate) fn check_scope_headers(headers: &HeaderMap) -> Result<(), ApiError> {
     let name = "X-Consul-Partition";
-    let sent = headers.get(name).and_then(|value| value.to_str().ok());
-    refuse_enterprise_scope(sent, ("header", name), "Partitions are")
+    headers.get_all(name).iter().try_for_each(|value| {
+        let sent = String::from_utf8_lossy(value.as_bytes());
+        refuse_enterprise_scope(Some(&sent), ("header", name), "Partitions are")
+    })
 }
 
 pub(crate) fn refuse_enterprise_scope(

@@ -13,6 +13,7 @@ use weft_proto::ids::UnixMillis;
 use weft_proto::json::{DecodeError, JsonObject, JsonWriter, decode};
 
 use super::endpoint::{decode_body, require_enabled};
+use super::request_body::AclRequestBody;
 use crate::api::HttpApi;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -37,7 +38,7 @@ pub(crate) async fn set(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let node = call.api.deps.info.node_name.as_bytes();
     call.guard
         .require(AclResource::Agent, node, AclAccess::Write)?;
-    let token = decode_body(&mut call, "Request decode failed", secret).await?;
+    let token = decode_body(&mut call, AclRequestBody::AgentToken, secret).await?;
     let name = call.path_name()?;
     let slot = TokenSlot::from_path(&name).ok_or_else(|| {
         ApiError::not_found(

@@ -22,6 +22,7 @@ use super::expiry::{TOKEN_TTL_MAX, TOKEN_TTL_MIN};
 use super::json::write_auth_method;
 use super::masked_config::{hide_secrets, restore_secrets};
 use super::names::is_auth_method_name;
+use super::request_body::AclRequestBody;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -125,7 +126,7 @@ async fn put(mut call: ApiCall, name: String) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
     let mut request = decode_body(
         &mut call,
-        "AuthMethod decoding failed",
+        AclRequestBody::AuthMethod,
         RequestedMethod::parse,
     )
     .await?;

@@ -12,6 +12,7 @@ use super::endpoint::{decode_failed, require_enabled};
 use super::right::parse_right;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::narrowing_fields::refuse_partition;
 use crate::request::reply::ApiReply;
 
 /// Maximum number of rights in a request, as in Consul.
@@ -44,8 +45,11 @@ pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         let (resource, access, segment) = (text("Resource")?, text("Access")?, text("Segment")?);
         let (kind, level) = parse_right(&resource, &access)
             .map_err(|why| ApiError::bad_request("acl.right.invalid", why))?;
+        refuse_partition(row)?;
+        let namespace = Some(text("Namespace")?).filter(|written| !written.is_empty());
+        let namespace = namespace.as_deref().unwrap_or(call.namespace());
         let name = match kind.has_namespaces() {
-            true => ServiceName::new(&text("Namespace")?, &segment).to_string(),
+            true => ServiceName::new(namespace, &segment).to_string(),
             false => segment.clone(),
         };
         let mut allowed = authorizer.allows(kind, name.as_bytes(), level).allowed;

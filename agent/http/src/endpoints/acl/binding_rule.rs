@@ -20,6 +20,7 @@ use super::endpoint::{
 };
 use super::json::{BIND_VARIABLE, write_binding_rule};
 use super::names::is_uuid;
+use super::request_body::AclRequestBody;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -53,7 +54,7 @@ pub(crate) async fn update(call: ApiCall) -> Result<ApiReply, ApiError> {
 /// Creates a rule, or changes the one with this id if it is not empty.
 async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
-    let rule = decode_body(&mut call, "BindingRule decoding failed", parse).await?;
+    let rule = decode_body(&mut call, AclRequestBody::BindingRule, parse).await?;
     if !rule.id.is_empty() && !rule.id.eq_ignore_ascii_case(&id) {
         let text = "BindingRule ID in URL and payload do not match";
         return Err(ApiError::bad_request("acl.id.mismatch", text));

@@ -10,14 +10,14 @@ use http::StatusCode;
 use weft_catalog::acl::{MANAGEMENT_POLICY, secret_hash};
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_identity::Secret;
-use weft_proto::json::JsonObject;
 use weft_proto::v1::{self, acl_command::Op};
 
 use super::endpoint::{
-    current_state, decode_failed, lost_after_write, require_writable, write_with_secret,
+    current_state, decode_value, lost_after_write, require_writable, write_with_secret,
 };
 use super::json::token_members;
 use super::names::is_uuid;
+use super::request_body::AclRequestBody;
 use super::token_change::NewToken;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -26,9 +26,9 @@ use crate::request::reply::ApiReply;
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
     let body = call.optional_json().await?;
-    let body = JsonObject::root(&body);
-    let secret = body.and_then(|body| body.text("BootstrapSecret"));
-    let secret = secret.map_err(|error| decode_failed("Request decoding failed", &error))?;
+    let secret = decode_value(&body, AclRequestBody::Bootstrap, |body| {
+        body.text("BootstrapSecret")
+    })?;
     let state = current_state(&call).await?;
     let now = call.api.deps.clock.wall();
     let mut new = if secret.is_empty() {

@@ -13,6 +13,7 @@ use weft_proto::json::{DecodeError, JsonObject, JsonWriter};
 use weft_proto::v1::acl_command::Op;
 use weft_proto::v1::{self, stamped::Command};
 
+use super::request_body::AclRequestBody;
 use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -79,16 +80,29 @@ fn servers_to_upgrade(members: &[PoolMember], own_build: Option<&String>) -> Vec
     servers.filter_map(problem).collect()
 }
 
-/// Decodes the body of a request. `failed` begins the error text, which differs between Consul's endpoints.
+/// Decodes the body of a request, and refuses the fields in it that would narrow a permission but have no effect.
 pub(super) async fn decode_body<T>(
     call: &mut ApiCall,
-    failed: &'static str,
+    kind: AclRequestBody,
     decode: fn(&JsonObject<'_>) -> Result<T, DecodeError>,
 ) -> Result<T, ApiError> {
+    let failed = kind.decode_failed();
     let body = call.json().await;
     let body = body.map_err(|failure| reworded(failure, failed))?;
-    let decoded = JsonObject::root(&body).and_then(|object| decode(&object));
-    decoded.map_err(|error| decode_failed(failed, &error))
+    decode_value(&body, kind, decode)
+}
+
+/// As [`decode_body`], for a body that is parsed already.
+pub(super) fn decode_value<T>(
+    body: &serde_json::Value,
+    kind: AclRequestBody,
+    decode: fn(&JsonObject<'_>) -> Result<T, DecodeError>,
+) -> Result<T, ApiError> {
+    let failed = |error| decode_failed(kind.decode_failed(), &error);
+    let object = JsonObject::root(body).map_err(failed)?;
+    let decoded = decode(&object).map_err(failed)?;
+    kind.refuse_ignored_fields(&object)?;
+    Ok(decoded)
 }
 
 /// 400 for a body that cannot be decoded.

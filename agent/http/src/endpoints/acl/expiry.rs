@@ -72,6 +72,14 @@ impl RequestedExpiry {
         Ok(expires)
     }
 
+    /// The field of the request that has the expiry.
+    pub(super) const fn field(&self) -> &'static str {
+        match self.ttl_nanos {
+            0 => "ExpirationTime",
+            _ => "ExpirationTTL",
+        }
+    }
+
     /// Whether an update leaves the expiry of an existing token as it is.
     pub(super) fn is_that_of(&self, token: &v1::AclToken) -> bool {
         self.ttl_nanos == 0

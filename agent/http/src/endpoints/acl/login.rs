@@ -19,13 +19,12 @@ use weft_proto::v1;
 use super::auth_method;
 use super::endpoint::{current_state, decode_body, require_writable, write};
 use super::grants::{GrantOwner, GrantedIdentities};
+use super::request_body::AclRequestBody;
 use super::token;
 use super::token_change::NewToken;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
-
-const DECODE_FAILED: &str = "Failed to decode request body";
 
 /// The body of a login, of each kind.
 struct LoginRequest {
@@ -99,7 +98,7 @@ pub(crate) async fn oidc_callback(mut call: ApiCall) -> Result<ApiReply, ApiErro
 /// Decodes a login, and finds its auth method.
 async fn begin(call: &mut ApiCall) -> Result<(LoginRequest, Arc<v1::AclAuthMethod>), ApiError> {
     require_writable(call)?;
-    let request = decode_body(call, DECODE_FAILED, LoginRequest::parse).await?;
+    let request = decode_body(call, AclRequestBody::Login, LoginRequest::parse).await?;
     let state = current_state(call).await?;
     let method = auth_method::find(&state, &request.auth_method).ok_or_else(|| {
         let name = &request.auth_method;

@@ -21,6 +21,7 @@ mod masked_config;
 pub(crate) mod names;
 pub(crate) mod policy;
 pub(crate) mod replication;
+mod request_body;
 mod right;
 pub(crate) mod role;
 pub(crate) mod templated_policy;

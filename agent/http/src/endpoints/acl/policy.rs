@@ -18,11 +18,10 @@ use super::endpoint::{
 };
 use super::json::{write_policy, write_policy_stub};
 use super::names::{is_policy_name, is_uuid};
+use super::request_body::AclRequestBody;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
-
-const DECODE_FAILED: &str = "Policy decoding failed";
 
 fn parse(object: &JsonObject<'_>) -> Result<v1::AclPolicy, DecodeError> {
     Ok(v1::AclPolicy {
@@ -37,7 +36,7 @@ fn parse(object: &JsonObject<'_>) -> Result<v1::AclPolicy, DecodeError> {
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
-    let policy = decode_body(&mut call, DECODE_FAILED, parse).await?;
+    let policy = decode_body(&mut call, AclRequestBody::Policy, parse).await?;
     if !policy.id.is_empty() {
         let text = "Cannot specify the ID when creating a new policy";
         return Err(ApiError::bad_request("acl.id.given", text));
@@ -48,7 +47,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
     let id = call.path_name()?;
-    let policy = decode_body(&mut call, DECODE_FAILED, parse).await?;
+    let policy = decode_body(&mut call, AclRequestBody::Policy, parse).await?;
     if !policy.id.is_empty() && !policy.id.eq_ignore_ascii_case(&id) {
         let text = "Policy ID in URL and payload do not match";
         return Err(ApiError::bad_request("acl.id.mismatch", text));

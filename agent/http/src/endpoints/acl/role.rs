@@ -16,6 +16,7 @@ use super::endpoint::{
 use super::grants::{GrantOwner, RequestedGrants};
 use super::json::write_role;
 use super::names::{is_role_name, is_uuid};
+use super::request_body::AclRequestBody;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -51,7 +52,7 @@ pub(crate) async fn update(call: ApiCall) -> Result<ApiReply, ApiError> {
 /// Creates a role, or changes the one with this id if it is not empty.
 async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
-    let request = decode_body(&mut call, "Role decoding failed", RequestedRole::parse).await?;
+    let request = decode_body(&mut call, AclRequestBody::Role, RequestedRole::parse).await?;
     if !request.id.is_empty() && !request.id.eq_ignore_ascii_case(&id) {
         let text = "Role ID in URL and payload do not match";
         return Err(ApiError::bad_request("acl.id.mismatch", text));

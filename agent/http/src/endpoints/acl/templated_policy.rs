@@ -9,6 +9,7 @@ use super::endpoint::{decode_body, require_enabled};
 use super::expanded_token::synthetic_policy;
 use super::grants::check_variable;
 use super::json::write_policy;
+use super::request_body::AclRequestBody;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -60,7 +61,8 @@ pub(crate) async fn preview(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         let text = format!("templated policy {name:?} does not exist");
         ApiError::bad_request(REASON, text)
     })?;
-    let variable = decode_body(&mut call, "Failed to decode request body", parse_variable).await?;
+    let variable =
+        decode_body(&mut call, AclRequestBody::TemplateVariables, parse_variable).await?;
     let rules = check_variable(info, &variable).and_then(|()| {
         template_rules(info.name, &variable).ok_or_else(|| "it has no rules".to_owned())
     });

@@ -22,17 +22,16 @@ use super::expanded_token::{ResolverFacts, write_expanded_token};
 use super::expiry::is_expired;
 use super::json::{HIDDEN, write_token};
 use super::names::is_uuid;
+use super::request_body::AclRequestBody;
 use super::token_change::{NewToken, RequestedToken, changed_token};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::query::QueryString;
 use crate::request::reply::ApiReply;
 
-const DECODE_FAILED: &str = "Token decoding failed";
-
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
-    let request = decode_body(&mut call, DECODE_FAILED, RequestedToken::parse).await?;
+    let request = decode_body(&mut call, AclRequestBody::Token, RequestedToken::parse).await?;
     insert_requested(&call, request).await
 }
 
@@ -40,7 +39,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
     let name = call.path_name()?;
-    let request = decode_body(&mut call, DECODE_FAILED, RequestedToken::parse).await?;
+    let request = decode_body(&mut call, AclRequestBody::Token, RequestedToken::parse).await?;
     if let Some(accessor) = name.strip_suffix("/clone") {
         return copy(&call, accessor, request).await;
     }
@@ -83,7 +82,7 @@ async fn copy(
     let original = find(&state, accessor)
         .filter(|token| !is_expired(token, now))
         .ok_or_else(unknown)?;
-    insert(call, NewToken::copy(&original, request.description, now)?).await
+    insert(call, NewToken::copy(&state, &original, request, now)?).await
 }
 
 /// Writes a new token, and responds with it and its secret.

@@ -16,6 +16,7 @@ use super::grants::{GrantOwner, RequestedGrants, ResolvedGrants};
 use super::json::HIDDEN;
 use super::names::is_uuid;
 use crate::request::error::ApiError;
+use crate::request::narrowing_fields::unsupported;
 
 /// Ids with this beginning belong to built-in records.
 const RESERVED_ID_PREFIX: &str = "00000000-0000-0000-0000-0000000000";
@@ -101,7 +102,8 @@ impl NewToken {
             new.token.accessor_id = request.accessor_id;
         }
         new.token.expires_millis = match request.expiry.time.filter(|_| is_import) {
-            Some(time) => time.get(),
+            // 0 would mean that the token never expires.
+            Some(time) => time.get().max(1),
             None => request.expiry.for_new_token(now)?,
         };
         new.token.auth_method = request.auth_method;
@@ -114,10 +116,11 @@ impl NewToken {
         Ok(new)
     }
 
-    /// A copy of a token with ids of its own. `description` replaces the original's unless it is empty.
+    /// A copy of a token with ids of its own. The request can change only the description.
     pub(super) fn copy(
+        state: &CatalogState,
         original: &v1::AclToken,
-        description: String,
+        request: RequestedToken,
         now: UnixMillis,
     ) -> Result<Self, ApiError> {
         if !original.auth_method.is_empty() {
@@ -127,6 +130,8 @@ impl NewToken {
         if original.expires_millis != 0 {
             check_lifetime(now, original.expires_millis)?;
         }
+        let description = request.description.clone();
+        check_same_rights(state, original, request)?;
         let Self { token: ids, secret } = Self::random(now);
         let mut token = v1::AclToken {
             accessor_id: ids.accessor_id,
@@ -181,6 +186,51 @@ fn grant(token: &mut v1::AclToken, grants: ResolvedGrants) {
     token.service_identities = grants.identities.services;
     token.node_identities = grants.identities.nodes;
     token.templated_policies = grants.identities.templated;
+}
+
+/// Refuses a request for a copy that asks for other rights than those of the original, which the copy would have anyway.
+fn check_same_rights(
+    state: &CatalogState,
+    original: &v1::AclToken,
+    request: RequestedToken,
+) -> Result<(), ApiError> {
+    fn differs<T: PartialEq>(requested: &[T], own: &[T]) -> bool {
+        !requested.is_empty()
+            && (requested.len() != own.len() || requested.iter().any(|one| !own.contains(one)))
+    }
+    let trace = ReadTrace::off();
+    let owner = GrantOwner::Token {
+        local: original.local,
+    };
+    let grants = request.grants.resolve(state.read(&trace), owner)?;
+    let identities = &grants.identities;
+    let fields = [
+        ("Local", request.local && !original.local),
+        (request.expiry.field(), !request.expiry.is_that_of(original)),
+        (
+            "Policies",
+            differs(&grants.policy_ids, &original.policy_ids),
+        ),
+        ("Roles", differs(&grants.role_ids, &original.role_ids)),
+        (
+            "ServiceIdentities",
+            differs(&identities.services, &original.service_identities),
+        ),
+        (
+            "NodeIdentities",
+            differs(&identities.nodes, &original.node_identities),
+        ),
+        (
+            "TemplatedPolicies",
+            differs(&identities.templated, &original.templated_policies),
+        ),
+    ];
+    let advice =
+        "a clone has the rights and the lifetime of the original; create a new token instead";
+    match fields.into_iter().find(|(_, is_different)| *is_different) {
+        Some((field, _)) => Err(unsupported(field, advice)),
+        None => Ok(()),
+    }
 }
 
 /// Refuses to change a field that is fixed when a token is created.

@@ -2,10 +2,12 @@
 
 use serde_json::{Map, Value, json};
 use weft_catalog::intention::ANY_SERVICE;
+use weft_proto::json::JsonObject;
 use weft_proto::service_name::ServiceName;
 
 use super::service_name::checked_key;
 use crate::request::error::ApiError;
+use crate::request::narrowing_fields::{refuse_conflicting, refuse_field, refuse_partition};
 
 /// The member `name` of a body, in any case and with underscores.
 pub(super) fn field<'v>(body: &'v Value, name: &str) -> Option<&'v Value> {
@@ -51,19 +53,35 @@ pub(super) fn read_source(body: &Value) -> Result<Map<String, Value>, ApiError> 
             source.insert(ours.to_owned(), value.clone());
         }
     }
-    let scope = ["SourcePartition", "DestinationPartition"];
-    let unsupported = scope.iter().find(|name| {
-        field(body, name)
-            .and_then(Value::as_str)
-            .is_some_and(|text| !matches!(text, "" | "default"))
-    });
-    match unsupported {
-        Some(name) => Err(ApiError::bad_request(
-            "scope.unsupported",
-            format!("{name}: only the default partition exists"),
-        )),
-        None => Ok(source),
+    refuse_ignored_fields(&JsonObject::root(body)?)?;
+    Ok(source)
+}
+
+/// Refuses the fields that would narrow the intention, but are not taken over into the entry.
+fn refuse_ignored_fields(body: &JsonObject<'_>) -> Result<(), ApiError> {
+    const PARTITIONS: &str = "only the default partition exists";
+    const GROUPS: &str =
+        "weft has no sameness groups; write an intention with SourcePeer for each peer";
+    refuse_partition(body)?;
+    for (name, advice) in [
+        ("SourcePartition", PARTITIONS),
+        ("DestinationPartition", PARTITIONS),
+        ("SourceSamenessGroup", GROUPS),
+        ("SamenessGroup", GROUPS),
+        (
+            "JWT",
+            "set it in the service-intentions entry of the destination, or in Permissions",
+        ),
+        ("Namespace", "write SourceNS and DestinationNS"),
+        ("Peer", "write SourcePeer"),
+    ] {
+        refuse_field(body, name, advice)?;
     }
+    for name in ["SourceNS", "DestinationNS", "SourcePeer"] {
+        body.text(name)?;
+        refuse_conflicting(body, name)?;
+    }
+    refuse_conflicting(body, "Permissions")
 }
 
 /// Converts the body of an intention in the legacy API, which contains the names. Returns the source and the key of

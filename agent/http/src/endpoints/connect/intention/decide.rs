@@ -9,12 +9,14 @@ use weft_catalog::view::ViewTopic;
 use weft_catalog::{ReadTrace, StateReader};
 use weft_cluster::ReadConsistency;
 use weft_identity::ca::SpiffeId;
+use weft_proto::json::JsonObject;
 use weft_proto::service_name::ServiceName;
 
 use super::service_name::{checked_key, service_name, with_namespace};
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::{ApiError, WEFT_INDEX, WEFT_REASON};
+use crate::request::narrowing_fields::refuse_partition;
 use crate::request::reply::ApiReply;
 
 /// Policy that applies where no intention matches.
@@ -82,6 +84,7 @@ pub(crate) async fn authorize(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if target.is_empty() {
         return Err(bad("Bad request: Target service must be specified"));
     }
+    refuse_partition(&JsonObject::root(&body)?)?;
     let namespace = Some(text("Namespace")).filter(|namespace| !namespace.is_empty());
     let namespace = namespace.as_deref().unwrap_or(call.namespace());
     let target = checked_key("Target", ServiceName::parse_in(namespace, &target))?;

@@ -1,0 +1,157 @@
+//! The kinds of request bodies of the ACL endpoints, and which of the fields that narrow a permission each of them applies.
+//!
+//! Such a field is refused at every other place of a body. "Fields that narrow a permission" in the guide lists them all.
+
+use serde_json::Value;
+use weft_proto::json::JsonObject;
+
+use crate::request::error::ApiError;
+use crate::request::narrowing_fields::{
+    is_field, refuse_conflicting, refuse_field, refuse_partition,
+};
+
+/// The fields that narrow a permission somewhere in Consul's ACL API, with the advice for a place where they do not.
+/// Namespaces and partitions have their own.
+const NARROWING_FIELDS: [(&str, &str); 14] = [
+    ("BindVars", "set it in a binding rule"),
+    ("BoundAudiences", "set it in the Config of an auth method"),
+    ("BoundIssuer", "set it in the Config of an auth method"),
+    ("Datacenter", DATACENTERS),
+    ("Datacenters", DATACENTERS),
+    ("ExpirationTTL", LIFETIME),
+    ("ExpirationTime", LIFETIME),
+    ("Local", LOCALITY),
+    ("MaxTokenTTL", LIFETIME),
+    ("Rules", "put the rules into a policy, and link that policy"),
+    ("Selector", "set it in a binding rule"),
+    (
+        "Syntax",
+        "rewrite legacy rules with key_prefix, service_prefix and so on",
+    ),
+    ("TokenLocality", LOCALITY),
+    ("Type", "legacy tokens do not exist; link a policy instead"),
+];
+const DATACENTERS: &str = "set Datacenters in a policy, service identity or templated policy, or Datacenter in a node identity";
+const LIFETIME: &str =
+    "set ExpirationTTL or ExpirationTime in a new token, or MaxTokenTTL in an auth method";
+const LOCALITY: &str = "set Local in a new token, or TokenLocality in an auth method";
+
+/// More than an auth method has. Each setting is compared with all others.
+const COMPARED_SETTINGS_MAX: usize = 64;
+
+/// The objects within a body, by the field that contains them, with the narrowing fields that they apply.
+const NESTED: [(&str, &[&str]); 8] = [
+    ("BindVars", &[]),
+    ("EnterpriseMeta", &[]),
+    ("NodeIdentities", &["Datacenter"]),
+    ("Policies", &[]),
+    ("Roles", &[]),
+    ("ServiceIdentities", &["Datacenters", "Namespace"]),
+    ("TemplateVariables", &[]),
+    ("TemplatedPolicies", &["Datacenters"]),
+];
+
+/// What the body of a request describes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum AclRequestBody {
+    Token,
+    Policy,
+    Role,
+    AuthMethod,
+    BindingRule,
+    Login,
+    Bootstrap,
+    AgentToken,
+    TemplateVariables,
+}
+
+impl AclRequestBody {
+    /// The beginning of the error text for a body that cannot be decoded, as in Consul.
+    pub(super) const fn decode_failed(self) -> &'static str {
+        match self {
+            Self::Token => "Token decoding failed",
+            Self::Policy => "Policy decoding failed",
+            Self::Role => "Role decoding failed",
+            Self::AuthMethod => "AuthMethod decoding failed",
+            Self::BindingRule => "BindingRule decoding failed",
+            Self::Login | Self::TemplateVariables => "Failed to decode request body",
+            Self::Bootstrap => "Request decoding failed",
+            Self::AgentToken => "Request decode failed",
+        }
+    }
+
+    /// Refuses the fields that would narrow a permission, but have no effect in this body.
+    pub(super) fn refuse_ignored_fields(self, body: &JsonObject<'_>) -> Result<(), ApiError> {
+        let applied: &[&str] = match self {
+            Self::Token => &["ExpirationTTL", "ExpirationTime", "Local"],
+            Self::Policy => &["Datacenters", "Rules"],
+            Self::AuthMethod => &["MaxTokenTTL", "TokenLocality", "Type"],
+            Self::BindingRule => &["BindVars", "Selector"],
+            Self::Role
+            | Self::Login
+            | Self::Bootstrap
+            | Self::AgentToken
+            | Self::TemplateVariables => &[],
+        };
+        self.check_object(body, applied)?;
+        let (Self::AuthMethod, Ok(Some(config))) = (self, body.object("Config")) else {
+            return Ok(());
+        };
+        // The verifier of logins refuses the settings that it does not know.
+        let mut settings = config.map().keys().take(COMPARED_SETTINGS_MAX);
+        refuse_conflicting(body, "Config")?;
+        settings.try_for_each(|name| refuse_conflicting(&config, name))
+    }
+
+    fn check_object(self, object: &JsonObject<'_>, applied: &[&str]) -> Result<(), ApiError> {
+        refuse_partition(object)?;
+        let of_namespaces = ["Namespace", "AuthMethodNamespace", "BindNamespace"]
+            .map(|name| (name, self.namespace_advice()));
+        for (name, advice) in of_namespaces.into_iter().chain(NARROWING_FIELDS) {
+            match applied.contains(&name) {
+                true => refuse_conflicting(object, name)?,
+                false => refuse_field(object, name, advice)?,
+            }
+        }
+        self.check_namespace_rules(object)?;
+        for (name, applied) in NESTED {
+            refuse_conflicting(object, name)?;
+            // A value of another type is refused when it is decoded.
+            let inner = match object.get(name) {
+                Some(Value::Array(_)) => object.objects(name).unwrap_or_default(),
+                _ => Vec::from_iter(object.object(name).ok().flatten()),
+            };
+            (inner.iter()).try_for_each(|inner| self.check_object(inner, applied))?;
+        }
+        Ok(())
+    }
+
+    /// Accepts `NamespaceRules` only if they all bind to `default`, where every token is.
+    fn check_namespace_rules(self, object: &JsonObject<'_>) -> Result<(), ApiError> {
+        let keys = object.map().keys();
+        for key in keys.filter(|key| is_field(key, "NamespaceRules")) {
+            for rule in object.objects(key)? {
+                refuse_field(&rule, "BindNamespace", self.namespace_advice())?;
+            }
+        }
+        Ok(())
+    }
+
+    const fn namespace_advice(self) -> &'static str {
+        match self {
+            Self::Token | Self::Role | Self::Bootstrap | Self::AgentToken => {
+                "tokens and roles exist only in the namespace default. For rights in another namespace, use a service identity \
+                 such as \"shop/web\", or a policy with a block namespace \"shop\" { … }"
+            }
+            Self::Policy => {
+                "policies exist only in the namespace default. Put the rules for another namespace into a block \
+                 namespace \"shop\" { … }"
+            }
+            Self::AuthMethod | Self::BindingRule | Self::Login => {
+                "auth methods, binding rules and the tokens of logins exist only in the namespace default. For rights in another \
+                 namespace, use a binding rule of the type service with a BindName such as \"${value.ns}/${value.service}\""
+            }
+            Self::TemplateVariables => "write the namespace in Name, as in \"shop/web\"",
+        }
+    }
+}
