@@ -35,6 +35,7 @@ use crate::request::cached_reads::AnswerSource;
 use crate::request::call::ApiCall;
 use crate::request::clean_path;
 use crate::request::error::ApiError;
+use crate::request::namespace::RequestedNamespace;
 use crate::request::primary_datacenter::ForwardOutcome;
 use crate::request::query::QueryString;
 use crate::request::relay::take_origin;
@@ -276,6 +277,16 @@ struct RequestFacts {
     trail: Option<Arc<AuditTrail>>,
 }
 
+impl RequestFacts {
+    /// Gives the audit log the name in the path. This precedes the checks, whose refusals are recorded with that name.
+    fn note_path_name(&self, route: &ApiRoute, path: &str, namespace: Option<&RequestedNamespace>) {
+        if let Some(trail) = &self.trail {
+            let unnamed = RequestedNamespace::default();
+            trail.set_path_name(namespace.unwrap_or(&unnamed).audited_name(route, path));
+        }
+    }
+}
+
 /// Responds to a request. `routes`: those of its path; `None` if the path is unknown.
 async fn respond(
     api: &Arc<HttpApi>,
@@ -368,13 +379,15 @@ async fn dispatch(
     facts.route = Some(index);
     let (route, is_forwarded) = (&routed.route, source.forwarded_by.is_some());
     let client = source.connection.client;
+    let parsed = api.parse_query(route, &head, summary);
+    facts.note_path_name(route, path, parsed.as_ref().ok().map(|(_, named)| named));
     if !is_forwarded {
         api.check_web_page(&head, summary, source.connection)?;
         api.may_write(&head, client)?;
         api.check_not_blocked(path)?;
     }
     api.enforce_rate_limits(&head, client, is_forwarded)?;
-    let (query, namespace) = api.parse_query(route, &head, summary)?;
+    let (query, namespace) = parsed?;
     facts.pretty |= query.has("pretty");
     if let Some(datacenter) = api.other_datacenter(path, &query) {
         let request = (head, source.body);

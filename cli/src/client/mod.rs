@@ -449,9 +449,9 @@ fn remedy(status: StatusCode, text: &str, sent_token: bool) -> Option<&'static s
         Some("enable ACLs in the configuration of all agents: acl { enabled = true }")
     } else if text.contains("must be bootstrapped") {
         Some("create the first token with weft acl bootstrap")
-    } else if text.contains("\"ns\" - Namespaces are") {
+    } else if text.contains("parameter: \"ns\" - ") {
         Some(
-            "nodes, keys, sessions and tokens are in no namespace, and older agents have none: unset CONSUL_NAMESPACE, or use -namespace=default",
+            "keys, sessions and tokens are in no namespace, and older agents have none: unset CONSUL_NAMESPACE, or use -namespace=default",
         )
     } else if text.starts_with(UNKNOWN_PATH) {
         Some(

@@ -10,15 +10,15 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use http::request::Parts;
-use http::{Method, StatusCode, Uri};
+use http::{Method, StatusCode};
 use parking_lot::Mutex;
 use weft_catalog::acl::{AclAccess, Authorizer};
 use weft_cluster::AuditEvent;
+use weft_proto::service_name::ServiceName;
 
 use super::permission_check::PermissionCheck;
 use crate::api::HttpApi;
 use crate::request::error::{ApiError, WEFT_REASON};
-use crate::request::query::percent_decode;
 use crate::request::reply::ApiReply;
 use crate::route::ApiRoute;
 
@@ -37,12 +37,14 @@ const DISCLOSURES: [&str; 2] = ["/v1/agent/connect/ca/leaf/", "/v1/snapshot"];
 /// Facts about a request, collected while it is handled.
 pub(crate) struct AuditTrail {
     method: Method,
-    uri: Uri,
     client: Option<IpAddr>,
     /// Node of the agent that forwarded the request, if any.
     node: Option<String>,
     caller: OnceLock<Arc<dyn Authorizer>>,
+    path_name: OnceLock<String>,
     checks: Mutex<Vec<TracedCheck>>,
+    /// Qualified names of the services that the request is about without needing a permission on them.
+    services: Mutex<Vec<String>>,
     /// Catalog index of the last change.
     index: AtomicU64,
 }
@@ -56,11 +58,12 @@ impl AuditTrail {
     pub(crate) fn new(head: &Parts, client: Option<IpAddr>, node: Option<&str>) -> Arc<Self> {
         Arc::new(Self {
             method: head.method.clone(),
-            uri: head.uri.clone(),
             client,
             node: node.map(str::to_owned),
             caller: OnceLock::new(),
+            path_name: OnceLock::new(),
             checks: Mutex::default(),
+            services: Mutex::default(),
             index: AtomicU64::new(0),
         })
     }
@@ -69,6 +72,17 @@ impl AuditTrail {
     pub(crate) fn set_caller(&self, authorizer: &Arc<dyn Authorizer>) {
         // Each request has one caller, so the cell is still empty.
         let _ = self.caller.set(Arc::clone(authorizer));
+    }
+
+    /// Sets the name in the path, with the namespace that the request names for it.
+    pub(crate) fn set_path_name(&self, name: String) {
+        // A request is parsed once, so the cell is still empty.
+        let _ = self.path_name.set(name);
+    }
+
+    /// Notes a service that the request is about, although it needs no permission on that service.
+    pub(crate) fn note_service(&self, qualified_name: &str) {
+        self.services.lock().push(qualified_name.to_owned());
     }
 
     /// Notes a permission that the request required.
@@ -114,7 +128,7 @@ impl AuditTrail {
             node: self.node.clone().unwrap_or_default(),
             verb: self.method.as_str().to_owned(),
             route: route.path,
-            resource: api.without_secrets(&self.resource(route, &checks)),
+            resource: api.without_secrets(&self.resource(&checks)),
             allowed,
             status: reply.status.as_u16(),
             reason: reason.unwrap_or_default().to_owned(),
@@ -124,15 +138,35 @@ impl AuditTrail {
         });
     }
 
-    /// The name in the path, or else the names whose permissions were checked.
-    fn resource(&self, route: &ApiRoute, checks: &[TracedCheck]) -> String {
-        let name = route.raw_name(self.uri.path()).as_bytes();
-        let name = percent_decode(name).unwrap_or_else(|| name.into());
-        if !name.is_empty() {
-            return String::from_utf8_lossy(&name).into_owned();
+    /// The name in the path, or else the names whose permissions were checked. If that leaves out a namespace that the
+    /// request is about, as the id of an intention does, a service of that namespace follows.
+    fn resource(&self, checks: &[TracedCheck]) -> String {
+        let mut text = self.path_name.get().cloned().unwrap_or_default();
+        if text.is_empty() {
+            text = names(checks.iter().map(|traced| &traced.check));
         }
-        names(checks.iter().map(|traced| &traced.check))
+        let checked = checks.iter().filter(|traced| {
+            traced.check.resource.has_namespaces()
+                && (!traced.allowed || traced.check.access == AclAccess::Write)
+        });
+        let checked = checked.filter_map(|traced| str::from_utf8(&traced.check.name).ok());
+        let noted = self.services.lock();
+        for service in checked.chain(noted.iter().map(String::as_str)) {
+            let name = ServiceName::parse(service);
+            let has_room = text.len() + service.len() <= NAMES_BYTES_MAX;
+            if !name.is_in_default() && has_room && !names_namespace(&text, name.namespace()) {
+                let separator = if text.is_empty() { "" } else { ", " };
+                text.push_str(&format!("{separator}service {service}"));
+            }
+        }
+        text
     }
+}
+
+/// Whether one of the names in `text` has this namespace before a slash.
+fn names_namespace(text: &str, namespace: &str) -> bool {
+    let mut prefixes = text.split(' ').flat_map(|name| name.rsplit('/').skip(1));
+    prefixes.any(|prefix| prefix.eq_ignore_ascii_case(namespace))
 }
 
 /// The names to which the request needed write access, each once; with their resources if there are several.

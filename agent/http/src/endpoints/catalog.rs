@@ -28,6 +28,7 @@ use crate::overload::write_queue::WriteTurn;
 use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::narrowing_fields::refuse_partition;
 use crate::request::reply::{ApiReply, X_CACHE};
 use crate::request::rows::RowSelection;
 
@@ -40,6 +41,14 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let object = JsonObject::root(&body)?;
     check_datacenter(&call, &object)?;
     let mut register = input::register(&object, call.namespace())?;
+    refuse_partition(&object)?;
+    let records = object
+        .object("Service")?
+        .into_iter()
+        .chain(object.object("Check")?);
+    for record in records.chain(object.objects("Checks")?) {
+        refuse_partition(&record)?;
+    }
     let node = register.node.get_or_insert_default();
     if node.name.is_empty() || (node.address.is_empty() && !register.skip_node_update) {
         return Err(ApiError::bad_request(
@@ -87,6 +96,10 @@ pub(crate) async fn deregister(mut call: ApiCall) -> Result<ApiReply, ApiError> 
     let object = JsonObject::root(&body)?;
     check_datacenter(&call, &object)?;
     let deregister = input::deregister(&object, call.namespace())?;
+    refuse_partition(&object)?;
+    for id in [&deregister.service_id, &deregister.check_id] {
+        call.note_service(&call.qualified_name(id));
+    }
     if deregister.node.is_empty() {
         return Err(ApiError::bad_request(
             "catalog.node.missing",

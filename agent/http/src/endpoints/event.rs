@@ -9,10 +9,12 @@ use rand::RngExt as _;
 use weft_catalog::acl::AclResource;
 use weft_local::events::{AgentUserEvent, EventAudience, encode};
 use weft_proto::json::JsonWriter;
+use weft_proto::service_name::is_default;
 use weft_proto::v1;
 
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::namespace;
 use crate::request::reply::{ApiReply, INDEX};
 
 /// Version of the event format that Consul's agents understand.
@@ -29,6 +31,13 @@ pub(crate) async fn fire(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         ..Default::default()
     };
     EventAudience::of(&content)?;
+    // The agents that receive the event compare the filter with the services of all namespaces.
+    if !content.service_filter.is_empty() && !is_default(call.namespace()) {
+        return Err(namespace::invalid(&format!(
+            "the parameter service applies to all namespaces: remove ns, and write the namespace in the filter, as in ^{}/db$",
+            call.namespace()
+        )));
+    }
     let max = call.api.limits().max_body_bytes;
     content.payload = call.body(max, "limits.http_max_request_body_size").await?;
     let random: [u8; 16] = call.api.rng.lock().random();

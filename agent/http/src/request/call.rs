@@ -209,6 +209,13 @@ impl ApiCall {
         Ok(self.api.deps.backend.state())
     }
 
+    /// Tells the audit log about a service that the request concerns, although it needs no permission on that service.
+    pub(crate) fn note_service(&self, qualified_name: &str) {
+        if let Some(trail) = &self.trail {
+            trail.note_service(qualified_name);
+        }
+    }
+
     /// Node of the agent that forwarded the request, if any.
     pub(crate) fn forwarding_node(&self) -> Option<&str> {
         self.node.as_deref()

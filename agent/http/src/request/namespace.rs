@@ -8,14 +8,14 @@ use std::borrow::Cow;
 
 use http::{HeaderMap, Method};
 use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::config_entry::Kind;
 use weft_proto::service_name::{
     DEFAULT_NAMESPACE, ServiceName, WILDCARD, is_default, key_in, parse_namespace, qualified,
 };
 
 use super::call::ApiCall;
 use super::error::ApiError;
-use super::options::refuse_enterprise_scope;
-use super::query::QueryString;
+use super::query::{QueryString, percent_decode};
 use crate::route::ApiRoute;
 
 const PARAMETER: &str = "ns";
@@ -32,30 +32,52 @@ enum NamespaceUse {
     Content,
     /// It selects rows, and may be `*`.
     List,
-    /// The route is about the whole cluster or agent. A client that is set up for a namespace sends it with every request.
+    /// The route is about what all namespaces share, such as nodes or the whole cluster. A client that is set up for a namespace sends it with every request.
     Ignored,
 }
 
 /// Beginnings of the paths that ignore the namespace.
-const ABOUT_ALL_NAMESPACES: [&str; 23] = [
+const ABOUT_ALL_NAMESPACES: &[&str] = &[
+    "/v1/acl/logout",
+    "/v1/acl/replication",
+    "/v1/acl/templated-policies",
+    "/v1/acl/templated-policy/name/",
+    "/v1/acl/token/self",
+    "/v1/agent/acl/report",
     "/v1/agent/connect/ca/roots",
+    "/v1/agent/containers",
     "/v1/agent/explain/dns/",
     "/v1/agent/explain/request/",
     "/v1/agent/findings",
+    "/v1/agent/force-leave/",
+    "/v1/agent/history",
     "/v1/agent/host",
+    "/v1/agent/join/",
+    "/v1/agent/leave",
+    "/v1/agent/maintenance",
     "/v1/agent/members",
     "/v1/agent/metrics",
     "/v1/agent/monitor",
+    "/v1/agent/own-tokens",
     "/v1/agent/reload",
     "/v1/agent/self",
+    "/v1/agent/token/",
     "/v1/agent/version",
+    "/v1/agent/views",
     "/v1/catalog/datacenters",
+    "/v1/catalog/nodes",
     "/v1/connect/ca/",
+    "/v1/coordinate/",
+    "/v1/event/list",
     "/v1/namespace",
+    "/v1/openapi.json",
     "/v1/operator/autopilot/",
     "/v1/operator/ca/",
+    "/v1/operator/join-token/",
+    "/v1/operator/join-tokens",
     "/v1/operator/keyring",
     "/v1/operator/raft/",
+    "/v1/operator/revoked",
     "/v1/operator/tls/",
     "/v1/operator/upgrade",
     "/v1/operator/usage",
@@ -64,7 +86,7 @@ const ABOUT_ALL_NAMESPACES: [&str; 23] = [
 ];
 
 impl NamespaceUse {
-    /// `None`: the route is about what exists only in `default`, such as nodes, keys, sessions and tokens.
+    /// `None`: the route is about what exists only in `default`, such as keys, sessions and tokens.
     fn of(route: &ApiRoute) -> Option<Self> {
         Some(match route.path {
             "/v1/agent/check/deregister/"
@@ -101,13 +123,17 @@ impl NamespaceUse {
             | "/v1/operator/ca/cut-off/" => Self::MeshName,
             path if path.starts_with("/v1/canary/") => Self::MeshName,
             "/v1/connect/intentions" if route.method != Method::GET => Self::Content,
-            "/v1/agent/check/register"
+            "/v1/query" | "/v1/query/" if route.method != Method::GET => Self::Content,
+            "/v1/acl/why"
+            | "/v1/agent/check/register"
             | "/v1/agent/connect/authorize"
             | "/v1/agent/explain/call"
             | "/v1/agent/service/register"
             | "/v1/catalog/deregister"
             | "/v1/catalog/register"
             | "/v1/config"
+            | "/v1/event/fire/"
+            | "/v1/internal/acl/authorize"
             | "/v1/txn/config" => Self::Content,
             path if path.starts_with("/v1/connect/intentions/") => Self::Content,
             "/v1/acme/certificates"
@@ -124,10 +150,14 @@ impl NamespaceUse {
             | "/v1/exported-services"
             | "/v1/health/node/"
             | "/v1/health/state/"
-            | "/v1/imported-services" => Self::List,
+            | "/v1/imported-services"
+            // All namespaces share the names of queries, and a query names the namespace of its service.
+            | "/v1/query"
+            | "/v1/query/" => Self::List,
             path if path.starts_with("/v1/internal/ui/") => Self::List,
-            // Not a restore: it would replace all namespaces, although the request names one.
-            "/v1/snapshot" if route.method == Method::GET => Self::Ignored,
+            // Not the changes: a restore, for example, would replace all namespaces, although the request names one.
+            "/v1/snapshot" | "/v1/internal/migration" | "/v1/operator/machine-services/"
+                if route.method == Method::GET => Self::Ignored,
             path if (ABOUT_ALL_NAMESPACES.iter()).any(|start| path.starts_with(start)) => {
                 Self::Ignored
             }
@@ -158,13 +188,20 @@ impl RequestedNamespace {
         };
         match NamespaceUse::of(route) {
             None => {
-                let what = "Namespaces are";
-                refuse_enterprise_scope(header.as_deref(), ("header", HEADER), what)?;
-                refuse_enterprise_scope(parameter, ("query parameter", PARAMETER), what)?;
+                let mut in_headers = headers.into_iter().flat_map(|all| all.get_all(HEADER));
+                if in_headers.any(|value| !value.to_str().is_ok_and(is_default)) {
+                    return Err(only_in_default(route, "header", HEADER));
+                }
+                if !query.all(PARAMETER).all(is_default) {
+                    return Err(only_in_default(route, "query parameter", PARAMETER));
+                }
             }
             Some(NamespaceUse::List | NamespaceUse::Ignored) if text == WILDCARD => {}
             Some(_) if text == WILDCARD => return Err(only_in_lists()),
             Some(_) => _ = parse_namespace(text).map_err(|error| invalid(&error))?,
+        }
+        if NamespaceUse::of(route) == Some(NamespaceUse::Ignored) {
+            return Ok(Self(None));
         }
         Ok(Self(Some(text.to_ascii_lowercase().into())))
     }
@@ -188,6 +225,43 @@ impl RequestedNamespace {
             });
         key.map_or(name, |key| Cow::Owned(key.into_bytes()))
     }
+
+    /// The name at the end of a request's path as the audit log has it: a service, check or config entry by its key.
+    pub(crate) fn audited_name(&self, route: &ApiRoute, path: &str) -> String {
+        let raw = route.raw_name(path).as_bytes();
+        let name = self.path_key(route, percent_decode(raw).unwrap_or_else(|| raw.into()));
+        let name = String::from_utf8_lossy(&name);
+        let entry = name.split_once('/').filter(|(kind, _)| {
+            route.path == "/v1/config/" && Kind::parse(kind).ok().is_none_or(Kind::has_namespaces)
+        });
+        match entry {
+            Some((kind, entry)) => format!("{kind}/{}", key_in(self.as_str(), entry)),
+            None => name.to_string(),
+        }
+    }
+}
+
+/// The refusal of a namespace for a route that would otherwise read or change what belongs to `default`.
+fn only_in_default(route: &ApiRoute, place: &str, name: &str) -> ApiError {
+    let advice = match route.path {
+        "/v1/kv/" | "/v1/agent/explain/lock/" => {
+            "keys exist only in the namespace default: remove the namespace, and separate projects by a prefix of the key"
+        }
+        "/v1/txn" => {
+            "keys and sessions exist only in the namespace default: remove the namespace, and set Namespace in each service and check"
+        }
+        path if path.starts_with("/v1/session/") => {
+            "sessions exist only in the namespace default: remove the namespace"
+        }
+        path if path.starts_with("/v1/acl/") => {
+            "tokens, policies, roles and auth methods exist only in the namespace default: remove the namespace, and grant rights in it by a service identity such as \"shop/web\" or a block namespace \"shop\" { … } in a policy"
+        }
+        _ => "this request cannot be limited to a namespace: remove the namespace",
+    };
+    ApiError::bad_request(
+        "scope.enterprise",
+        format!("Invalid {place}: {name:?} - {advice}"),
+    )
 }
 
 /// Whether the caller may know of what is in the namespace of `name`.

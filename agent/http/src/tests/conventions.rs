@@ -54,7 +54,7 @@ async fn wrong_paths_and_methods_get_consuls_error_texts() {
             ("OPTIONS /v1/nothing", "", 404, "Invalid URL path: not a recognized HTTP API endpoint\n"),
             ("GET /v1/catalog/nodes?dc=mars", "", 500, "No path to datacenter"),
             ("GET /v1/agent/services?dc=mars", "", 200, "{}"),
-            ("GET /v1/catalog/nodes?ns=team", "", 400, "Invalid query parameter: \"ns\" - Namespaces are a Consul Enterprise feature"),
+            ("GET /v1/session/list?ns=team", "", 400, "Invalid query parameter: \"ns\" - sessions exist only in the namespace default: remove the namespace"),
             ("GET /v1/catalog/nodes?partition=a", "", 400, "Invalid query parameter: \"partition\" - Partitions are a Consul Enterprise feature"),
             ("GET /v1/catalog/nodes?ns=default&partition=", "", 200, "[]"),
             ("GET /v1/catalog/nodes?stale&consistent", "", 400, "Cannot specify ?stale with ?consistent, conflicting semantics."),
@@ -76,7 +76,7 @@ async fn wrong_paths_and_methods_get_consuls_error_texts() {
         "http.path.unknown"
     );
     let header = world
-        .send("GET /v1/catalog/nodes", b"", "X-Consul-Namespace: team\r\n")
+        .send("GET /v1/session/list", b"", "X-Consul-Namespace: team\r\n")
         .await;
     assert_eq!(header.status, 400);
     world.stop().await;

@@ -10,7 +10,7 @@ use super::world::World;
 const NAMESPACES: [&str; 3] = ["default", "shop", "staging"];
 const SERVICES: [&str; 2] = ["web", "db"];
 
-async fn with_namespaces(world: World, token: &str) -> World {
+pub(super) async fn with_namespaces(world: World, token: &str) -> World {
     let version = weft_catalog::CLUSTER_VERSION_MAX;
     world
         .backend
@@ -23,7 +23,7 @@ async fn with_namespaces(world: World, token: &str) -> World {
     world
 }
 
-fn instance(name: &str, port: u16) -> String {
+pub(super) fn instance(name: &str, port: u16) -> String {
     let check = json!({"CheckID": name, "ServiceID": name, "Status": "passing"});
     json!({"Node": "n2", "Address": "10.0.0.2", "Service": {"Service": name, "Port": port}, "Check": check}).to_string()
 }
@@ -192,6 +192,58 @@ async fn a_name_with_a_slash_stays_in_default_and_never_reaches_a_namespace() {
             .json()[0]["Namespace"],
         "shop"
     );
+}
+
+#[tokio::test]
+async fn a_client_that_always_sends_a_namespace_reads_what_all_share() {
+    let world = with_namespaces(World::start().await, "").await;
+    world
+        .ask("PUT /v1/catalog/register", &instance("db", 1))
+        .await;
+    check(
+        &world,
+        &[("PUT /v1/event/fire/deploy?ns=shop", "", 200, "")],
+    )
+    .await;
+    for path in [
+        "catalog/nodes",
+        "catalog/datacenters",
+        "coordinate/nodes",
+        "coordinate/datacenters",
+        "event/list",
+        "query",
+    ] {
+        let plain = world.get(&format!("/v1/{path}")).await;
+        for namespace in ["shop", "unknown", "*"] {
+            let answer = world.get(&format!("/v1/{path}?ns={namespace}")).await;
+            assert_eq!(
+                (answer.status, answer.text()),
+                (200, plain.text()),
+                "{path}"
+            );
+        }
+    }
+    #[rustfmt::skip]
+    check(&world, &[
+        ("PUT /v1/event/fire/deploy?ns=shop&service=db", "", 400, "namespace.invalid"),
+        ("GET /v1/kv/a?ns=default&ns=shop", "", 400, "scope.enterprise"),
+    ]).await;
+    for request in [
+        "GET /v1/kv/a",
+        "PUT /v1/session/create",
+        "PUT /v1/txn",
+        "PUT /v1/acl/token",
+        "POST /v1/acl/login",
+    ] {
+        let answer = world
+            .send(request, b"", "X-Consul-Namespace: shop\r\n")
+            .await;
+        let text = answer.text();
+        assert!(
+            answer.status == 400 && text.contains("only in the namespace default"),
+            "{request}: {text}"
+        );
+    }
 }
 
 /// A request and its body, without a namespace.

@@ -17,6 +17,7 @@ use weft_catalog::acl::{
 };
 use weft_proto::ids::UnixMillis;
 use weft_proto::json::JsonWriter;
+use weft_proto::service_name::{ServiceName, is_default};
 use weft_proto::v1;
 
 use super::endpoint::{current_state, require_enabled};
@@ -109,7 +110,10 @@ struct AccessExplanation {
 
 pub(crate) async fn explain(call: ApiCall) -> Result<ApiReply, ApiError> {
     require_enabled(&call)?;
-    let right = AskedRight::parse(&call.query)?;
+    let mut right = AskedRight::parse(&call.query)?;
+    if right.resource.has_namespaces() && !is_default(call.namespace()) {
+        right.name = ServiceName::parse_in(call.namespace(), &right.name).to_string();
+    }
     let state = current_state(&call).await?;
     let (token, origin) = find_token(&call, &state)?;
     let datacenter = &call.api.deps.info.datacenter;

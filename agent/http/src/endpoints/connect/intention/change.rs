@@ -28,6 +28,13 @@ pub(super) async fn write(
     destination: &str,
     change: IntentionChange,
 ) -> Result<(), ApiError> {
+    call.note_service(match &change {
+        IntentionChange::Put(source) => source
+            .get("Name")
+            .and_then(Value::as_str)
+            .unwrap_or_default(),
+        IntentionChange::Remove { source } => source,
+    });
     call.guard.require(
         AclResource::Intention,
         destination.as_bytes(),
