@@ -6,6 +6,7 @@
 
 mod template;
 
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1::PreparedQuery;
 
 use crate::read::StateReader;
@@ -72,17 +73,34 @@ pub fn check(query: &PreparedQuery) -> Result<(), PreparedQueryError> {
 /// Shown instead of a token that the reader may not see.
 pub const REDACTED: &str = "<hidden>";
 
+/// The key of the service that a rendered query selects.
+#[must_use]
+pub fn service_key(query: &PreparedQuery) -> &str {
+    let name = ServiceName::parse(&query.service);
+    match name.is_in_default() {
+        true => name.name(),
+        false => &query.service,
+    }
+}
+
 /// The instances of `reader` that a rendered query selects, in the catalog's order. With `Connect`, these are the instances
 /// through which the mesh reaches the service.
 #[must_use]
 pub fn select<'a>(reader: &StateReader<'a>, query: &PreparedQuery) -> Vec<InstanceHealth<'a>> {
-    let answer = match query.connect {
-        true => reader.connect_instances(&query.service),
-        false => reader.health_service(&query.service),
+    let key = service_key(query);
+    // `default/shop/db` has the same key as `db` in the namespace `shop`, which it must not select.
+    let is_only_in_default = key.contains('/') && key != query.service;
+    let mut rows = match query.connect {
+        // In the mesh, a slash always follows a namespace.
+        true if is_only_in_default => Vec::new(),
+        true => reader.connect_instances(key).rows,
+        false => reader.health_service(key).rows,
     };
-    let mut rows = answer.rows;
     rows.retain(|row| {
-        matches_health(row, query) && matches_tags(row, query) && matches_metadata(row, query)
+        (!is_only_in_default || row.service.namespace.is_empty())
+            && matches_health(row, query)
+            && matches_tags(row, query)
+            && matches_metadata(row, query)
     });
     rows
 }

@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use weft_catalog::prepared_query::service_key;
 use weft_catalog::view::ViewTopic;
 use weft_proto::v1::PreparedQuery;
 
@@ -59,8 +60,8 @@ pub fn failover_places(query: &PreparedQuery, known: &[String]) -> Vec<QueryPlac
 #[must_use]
 pub fn instances_topic(query: &PreparedQuery) -> ViewTopic {
     match query.connect {
-        true => ViewTopic::connect(&query.service),
-        false => ViewTopic::service(&query.service),
+        true => ViewTopic::connect(service_key(query)),
+        false => ViewTopic::service(service_key(query)),
     }
 }
 

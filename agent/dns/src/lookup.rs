@@ -337,7 +337,7 @@ fn execute_prepared_query<'a>(
     };
     let mut rows = select(read, &query);
     let count = rows.len();
-    rows.retain(|row| rules.query_reader.shows_instance(row.node, row.service));
+    rows.retain(|row| rules.query_reader.shows_selected(&query, row));
     if rows.is_empty() && count > 0 {
         return LookupResult::NoName(EmptyResponseCause::Denied);
     }

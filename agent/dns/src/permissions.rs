@@ -9,8 +9,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use weft_acl::AccessControl;
+use weft_catalog::InstanceHealth;
 use weft_catalog::acl::{AclAccess, AclResource, Authorizer};
-use weft_proto::v1::{Node, Service};
+use weft_proto::v1::{Node, PreparedQuery, Service};
 
 /// Permissions for one query.
 #[derive(Clone)]
@@ -69,6 +70,14 @@ impl<'a> DnsPermissions<'a> {
     /// Whether a response may contain an instance, which has the addresses of its node and its service.
     pub(crate) fn shows_instance(&self, node: &Node, service: &Service) -> bool {
         self.shows_service(&service.qualified_name()) && self.shows_node(&node.name)
+    }
+
+    /// Whether a response may contain an instance that a rendered query selects. A terminating gateway in `default` can lead to
+    /// a service in a namespace, which has to be readable too.
+    pub(crate) fn shows_selected(&self, query: &PreparedQuery, row: &InstanceHealth<'_>) -> bool {
+        let is_indirect = query.connect && query.service.contains('/');
+        self.shows_instance(row.node, row.service)
+            && (!is_indirect || self.shows_service(&query.service))
     }
 
     fn may_read(&self, resource: AclResource, name: &str) -> bool {

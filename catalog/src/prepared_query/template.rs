@@ -8,6 +8,7 @@ use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use regex::Regex;
+use weft_proto::service_name::ServiceName;
 use weft_proto::v1::{PreparedQuery, QueryTemplate};
 
 use super::{PreparedQueryError, QUERY_BYTES_MAX, error, is_template};
@@ -121,6 +122,9 @@ fn template_of(query: &PreparedQuery) -> Result<Option<&QueryTemplate>, Prepared
 
 /// The query to execute for `name`: a template with its variables replaced, any other query unchanged.
 ///
+/// Only the template can name a namespace. The client chooses `name`, and could otherwise use a slash in it to read other
+/// namespaces with the template's token. The service of a rendered template is therefore a qualified name.
+///
 /// Errors: [`PreparedQueryError`] if the template is invalid.
 pub fn render(
     query: &PreparedQuery,
@@ -144,6 +148,10 @@ pub fn render(
         *text = evaluate(text, &values)?;
         Ok(())
     })?;
+    let written = ServiceName::parse(&query.service);
+    let namespace = evaluate(written.namespace(), &values)?;
+    let service = evaluate(written.name(), &values)?;
+    rendered.service = ServiceName::new(&namespace, &service).to_string();
     if template.remove_empty_tags {
         rendered.tags.retain(|tag| !tag.is_empty());
     }
@@ -296,6 +304,9 @@ mod tests {
         check("$${name.full}", "geo-a-b", "${name.full}");
         check("${match(1)}", "geo-${name.full}-x", "${name.full}");
         check("plain", "geo-a-b", "plain");
+        check("${match(1)}", "geo-shop/db-v1", "default/shop/db");
+        check("mail/${match(1)}", "geo-shop/db-v1", "mail/shop/db");
+        check("${match(2)}/${match(1)}", "geo-db-default", "db");
     }
 
     #[test]

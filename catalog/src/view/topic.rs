@@ -11,7 +11,7 @@ use weft_proto::v1::ViewTopicKind as Wire;
 
 use crate::config_entry::Kind;
 use crate::keys::{self, FoldedName};
-use crate::prepared_query::{TemplateRegexCache, render};
+use crate::prepared_query::{TemplateRegexCache, render, service_key};
 use crate::state::CatalogState;
 use crate::topics::{ReadTrace, TableTopic, TopicSet, WatchTopic};
 
@@ -239,8 +239,10 @@ impl ViewTopic {
                 // A query that cannot be rendered on the server cannot be rendered on the agent either.
                 let query = query.and_then(|query| render(query, name, expressions).ok());
                 match query {
-                    Some(query) if query.connect => drop(read.connect_instance_set(&query.service)),
-                    Some(query) => _ = read.service_index(&query.service),
+                    Some(query) if query.connect => {
+                        drop(read.connect_instance_set(service_key(&query)))
+                    }
+                    Some(query) => _ = read.service_index(service_key(&query)),
                     None => {}
                 }
             }

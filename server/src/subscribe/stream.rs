@@ -24,7 +24,7 @@ use weft_proto::v1::subscribe_request::Request;
 use weft_proto::v1::{self, SubscribeReply};
 
 use super::topic_feed::{NextUpdate, SubscriberPosition, TopicFeed, TopicNotifier};
-use super::topic_permission::{missing_permission, permitted_schema};
+use super::topic_permission::{missing_permission, namespace_of_query, permitted_schema};
 use super::{StreamPermit, SubscribeRefusal};
 use crate::state_machine::published::PublishedState;
 use crate::token_permissions::{AclVersion, TokenDelegation, TokenPermissions};
@@ -271,7 +271,7 @@ impl SubscriberStream {
         Ok(())
     }
 
-    /// Checks the topics again if the ACL tables or the namespaces have changed.
+    /// Checks the topics again if the ACL tables, the namespaces or a prepared query have changed.
     fn check_permissions(&mut self) {
         let shared = &self.permit.shared;
         let now = shared.clock.monotonic();
@@ -280,7 +280,9 @@ impl SubscriberStream {
             shared.published.load().namespaces_digest(),
         );
         let (checked, checked_version) = self.permissions_checked;
-        if version == checked_version || now < checked + PERMISSION_CHECK_INTERVAL {
+        if now < checked + PERMISSION_CHECK_INTERVAL
+            || (version == checked_version && !self.has_outdated_query())
+        {
             return;
         }
         self.permissions_checked = (now, version);
@@ -297,7 +299,21 @@ impl SubscriberStream {
         let shared = &self.permit.shared;
         let secrets = [&self.token].into_iter().chain(&self.further_tokens);
         let tokens = secrets.map(|secret| self.permissions(secret.reveal()));
-        permitted_schema(tokens, &shared.published.load(), topic, &self.schema)
+        let state = shared.published.load();
+        let of_query = namespace_of_query(topic, &state, &shared.expressions, |secret| {
+            shared.tokens.permissions(secret)
+        });
+        permitted_schema(tokens, &state, topic, &self.schema, of_query.as_deref())
+    }
+
+    /// Whether the view of a prepared query needs other namespaces now, because the query's service or token has changed.
+    fn has_outdated_query(&self) -> bool {
+        let feeds = self.topics.values().map(|seat| &seat.feed);
+        let mut queries = feeds.filter(|feed| matches!(feed.topic, ViewTopic::Query(_)));
+        queries.any(|feed| {
+            let schema = self.check_topic(&feed.topic);
+            schema.is_ok_and(|schema| schema != feed.schema)
+        })
     }
 
     /// Ends the topics that the agent's tokens no longer allow, and tells it if they allow others now.

@@ -11,6 +11,7 @@ use std::collections::BTreeSet;
 
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
+use weft_catalog::prepared_query::{TemplateRegexCache, render};
 use weft_catalog::view::ViewTopic;
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_proto::schema::RecordSchema;
@@ -18,12 +19,15 @@ use weft_proto::service_name::{ServiceName, WILDCARD};
 
 use crate::token_permissions::TokenPermissions;
 
-/// The schema of the view that an agent with these tokens gets of a topic. Errors: the refusal for the first token.
+/// The schema of the view that an agent with these tokens gets of a topic. `of_query`: see [`namespace_of_query`].
+///
+/// Errors: the refusal for the first token.
 pub(super) fn permitted_schema(
     tokens: impl Iterator<Item = TokenPermissions> + Clone,
     state: &CatalogState,
     topic: &ViewTopic,
     known: &RecordSchema,
+    of_query: Option<&str>,
 ) -> Result<RecordSchema, String> {
     let check = |topic: &ViewTopic| {
         let mut results = tokens.clone().map(|token| check_topic(&token, topic));
@@ -61,7 +65,29 @@ pub(super) fn permitted_schema(
         .map(|row| row.name.as_str())
         .filter(|name| reads(name));
     // The intentions for all namespaces apply to every service.
-    Ok(known.only_namespaces(readable.chain([WILDCARD]).map(str::to_owned).collect()))
+    let readable = readable.chain([WILDCARD]).chain(of_query);
+    Ok(known.only_namespaces(readable.map(str::to_owned).collect()))
+}
+
+/// The namespace of the service that the topic's prepared query selects, if the query's own token reads that service.
+/// Anybody may execute such a query, so the agent needs no right in the namespace to answer it by DNS.
+pub(super) fn namespace_of_query(
+    topic: &ViewTopic,
+    state: &CatalogState,
+    expressions: &TemplateRegexCache,
+    permissions: impl FnOnce(&str) -> TokenPermissions,
+) -> Option<String> {
+    let ViewTopic::Query(name) = topic else {
+        return None;
+    };
+    let trace = ReadTrace::off();
+    let query = state.read(&trace).find_prepared_query(name);
+    let query = query.filter(|query| !query.token.is_empty() && query.service.contains('/'))?;
+    let query = render(query, name, expressions).ok()?;
+    let service = ServiceName::parse(&query.service);
+    let is_readable = !service.is_in_default()
+        && permissions(&query.token).allows(AclResource::Service, &query.service, AclAccess::Read);
+    is_readable.then(|| service.namespace().to_ascii_lowercase())
 }
 
 /// A topic about a name such as `team/api`, with the qualified name that it has if there is no such namespace.
@@ -228,7 +254,7 @@ mod tests {
         );
         let namespaces = |rules: &[&Vec<v1::AclRule>], topic: ViewTopic, known: RecordSchema| {
             let tokens = rules.iter().map(|rules| holder_of((*rules).clone()));
-            let schema = permitted_schema(tokens, catalog.state(), &topic, &known).ok()?;
+            let schema = permitted_schema(tokens, catalog.state(), &topic, &known, None).ok()?;
             Some(["shop", "mail"].map(|name| schema.has_namespace(name)))
         };
         let (current, older) = (RecordSchema::default, || {

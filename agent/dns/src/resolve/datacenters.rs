@@ -237,6 +237,5 @@ impl DnsResolver {
 fn has_instances(state: &CatalogState, query: &PreparedQuery, reader: &DnsPermissions<'_>) -> bool {
     let trace = ReadTrace::off();
     let rows = select(&state.read(&trace), query);
-    rows.iter()
-        .any(|row| reader.shows_instance(row.node, row.service))
+    rows.iter().any(|row| reader.shows_selected(query, row))
 }

@@ -6,6 +6,7 @@
 //! Source: Consul HTTP API, "Prepared queries".
 
 mod failover;
+mod service_name;
 
 use std::sync::Arc;
 
@@ -16,15 +17,14 @@ use weft_catalog::prepared_query::{self, QUERY_RENAMED_REASON, REDACTED, render,
 use weft_catalog::{CatalogState, InstanceHealth, ReadTrace, StateReader};
 use weft_cluster::ReadConsistency;
 use weft_cluster::distance::nearest_first;
-use weft_proto::json::input;
 use weft_proto::json::{JsonObject, JsonWriter, records};
-use weft_proto::service_name::key_in;
 use weft_proto::v1::{self, PreparedQuery, PreparedQueryVerb as Verb, stamped::Command};
 use weft_proto::{duration, ids};
 
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::{ApiError, WEFT_REASON};
+use crate::request::narrowing_fields::{refuse_conflicting, refuse_field};
 use crate::request::reply::ApiReply;
 
 /// Length of a UUID as text.
@@ -36,7 +36,8 @@ const TOKEN_CHANGES_MAX: usize = 3;
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.json().await?;
-    let mut query = parse(&JsonObject::root(&body)?)?;
+    let body = JsonObject::root(&body)?;
+    let mut query = parse(&call, &body)?;
     if query.id.is_empty() {
         query.id = ids::new_uuid();
     } else if call.query.has("import") && query.id.len() == ID_BYTES {
@@ -50,6 +51,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = query.id.clone();
     may_write(&call, &query)?;
     valid(&query)?;
+    service_name::require_namespace(&call, &body, &query).await?;
     write(&call, Verb::Create, query, None).await?;
     Ok(ApiReply::json_from(|json| {
         json.object(|json| json.key("ID").string(&id))
@@ -59,12 +61,14 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = id(&call)?;
     let body = call.json().await?;
+    let body = JsonObject::root(&body)?;
     let query = PreparedQuery {
         id,
-        ..parse(&JsonObject::root(&body)?)?
+        ..parse(&call, &body)?
     };
     may_write(&call, &query)?;
     valid(&query)?;
+    service_name::require_namespace(&call, &body, &query).await?;
     change(&call, Verb::Update, query).await
 }
 
@@ -83,6 +87,7 @@ fn has_permissions(query: &PreparedQuery) -> bool {
 }
 
 fn may_write(call: &ApiCall, query: &PreparedQuery) -> Result<(), ApiError> {
+    call.note_service(&service_name::split(query, &call.api.deps.backend.state()).to_string());
     if !has_permissions(query) {
         return Ok(());
     }
@@ -155,7 +160,9 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         let shown = answer.rows.into_iter();
         let shown = shown.filter(|query| secrets || may_list(&call, query));
         let mut json = JsonWriter::default();
-        json.list(shown, |json, query| write_query(json, query, secrets));
+        json.list(shown, |json, query| {
+            write_query(json, &call, query, secrets)
+        });
         ReadResult::exact(answer.index.get(), ApiReply::json(json.into_bytes()))
     })
     .await
@@ -179,7 +186,7 @@ async fn one(call: &ApiCall) -> Result<ApiReply, ApiError> {
             return Some(Err(denied));
         }
         let mut json = JsonWriter::default();
-        json.array(|json| write_query(json, query, may_see_tokens(call)));
+        json.array(|json| write_query(json, call, query, may_see_tokens(call)));
         Some(Ok(ApiReply::json(json.into_bytes())))
     })
     .await
@@ -194,7 +201,7 @@ async fn explain(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
         Some(rendered(call, query, name).map(|query| {
             ApiReply::json_from(|json| {
                 let secrets = may_see_tokens(call);
-                json.object(|json| write_query(json.key("Query"), &query, secrets))
+                json.object(|json| write_query(json.key("Query"), call, &query, secrets))
             })
         }))
     })
@@ -231,7 +238,7 @@ async fn execute(call: &ApiCall, name: &str) -> Result<ApiReply, ApiError> {
                 );
                 rows.truncate(limit);
                 let here = (call.api.deps.info.datacenter.as_str(), 0);
-                let reply = executed(&query, &rows, here);
+                let reply = executed(call, &query, &rows, here);
                 if rows.is_empty() && query.failover.is_some() {
                     *without_instances.lock() = Some(query);
                 }
@@ -282,14 +289,20 @@ impl QueryToken {
             }
             return is_visible;
         }
-        let service = row.service.qualified_name();
-        let (service, node) = (service.as_bytes(), row.node.name.as_bytes());
-        let Some(authorizer) = &self.authorizer else {
-            return call.guard.may_read(AclResource::Service, service)
-                && call.guard.may_read(AclResource::Node, node);
+        let reads = |resource, name: &str| match &self.authorizer {
+            Some(own) => {
+                own.allows(resource, name.as_bytes(), AclAccess::Read)
+                    .allowed
+            }
+            None => call
+                .guard
+                .allows(resource, name.as_bytes(), AclAccess::Read),
         };
-        let reads = |resource, name| authorizer.allows(resource, name, AclAccess::Read).allowed;
-        let is_visible = reads(AclResource::Service, service) && reads(AclResource::Node, node);
+        // A terminating gateway in `default` can lead to a service in a namespace, which has to be readable too.
+        let is_indirect = query.connect && query.service.contains('/');
+        let is_visible = reads(AclResource::Service, &row.service.qualified_name())
+            && reads(AclResource::Node, &row.node.name)
+            && (!is_indirect || reads(AclResource::Service, &query.service));
         if !is_visible {
             call.guard.count_hidden();
         }
@@ -373,13 +386,14 @@ fn order(
 
 /// `datacenter` and `failovers`: where the instances are, and how many other datacenters were tried.
 fn executed(
+    call: &ApiCall,
     query: &PreparedQuery,
     rows: &[InstanceHealth<'_>],
     (datacenter, failovers): (&str, u64),
 ) -> ApiReply {
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {
-            json.key("Service").string(&query.service);
+            service_name::write(json, call, query);
             json.key("Nodes").list(rows, |json, row| {
                 json.object(|json| {
                     records::node_of(json.key("Node"), row.node, &query.peer);
@@ -436,7 +450,7 @@ fn may_see_tokens(call: &ApiCall) -> bool {
     call.guard.allows(AclResource::Acl, b"", AclAccess::Write)
 }
 
-fn write_query(json: &mut JsonWriter, query: &PreparedQuery, secrets: bool) {
+fn write_query(json: &mut JsonWriter, call: &ApiCall, query: &PreparedQuery, secrets: bool) {
     let template = query.template.clone().unwrap_or_default();
     json.object(|json| {
         json.key("ID").string(&query.id);
@@ -452,7 +466,7 @@ fn write_query(json: &mut JsonWriter, query: &PreparedQuery, secrets: bool) {
                 .boolean(template.remove_empty_tags);
         });
         json.key("Service")
-            .object(|json| write_service(json, query));
+            .object(|json| write_service(json, call, query));
         json.key("DNS")
             .object(|json| json.key("TTL").string(&query.dns_ttl));
         json.key("CreateIndex").number(query.create_index);
@@ -460,9 +474,9 @@ fn write_query(json: &mut JsonWriter, query: &PreparedQuery, secrets: bool) {
     });
 }
 
-fn write_service(json: &mut JsonWriter, query: &PreparedQuery) {
+fn write_service(json: &mut JsonWriter, call: &ApiCall, query: &PreparedQuery) {
     let failover = query.failover.clone().unwrap_or_default();
-    json.key("Service").string(&query.service);
+    service_name::write(json, call, query);
     json.key("Failover").object(|json| {
         json.key("NearestN").number(failover.nearest_n);
         texts(json.key("Datacenters"), &failover.datacenters);
@@ -502,7 +516,7 @@ fn texts(json: &mut JsonWriter, texts: &[String]) {
     }
 }
 
-fn parse(body: &JsonObject<'_>) -> Result<PreparedQuery, ApiError> {
+fn parse(call: &ApiCall, body: &JsonObject<'_>) -> Result<PreparedQuery, ApiError> {
     refuse_unknown_fields(
         body,
         &[
@@ -548,21 +562,22 @@ fn parse(body: &JsonObject<'_>) -> Result<PreparedQuery, ApiError> {
         regexp: template.text("Regexp")?,
         remove_empty_tags: template.flag("RemoveEmptyTags")?,
     };
-    if !service.text("SamenessGroup")?.is_empty() {
-        let text = "Invalid prepared query: weft has no sameness groups; name the peers in Failover.Targets";
-        return Err(ApiError::internal("query.failover", text));
-    }
+    let advice = "weft has no sameness groups; name the peers in Failover.Targets";
+    refuse_field(&service, "SamenessGroup", advice)
+        .map_err(|error| error.with_reason("query.failover"))?;
+    refuse_conflicting(body, "Token")?;
+    let key = service_name::parse(call, &service, !template.r#type.is_empty())?;
     Ok(PreparedQuery {
         id: body.text("ID")?,
         name: body.text("Name")?,
         session: body.text("Session")?,
         token: body.text("Token")?,
         template: (template != v1::QueryTemplate::default()).then_some(template),
-        service: key_in(&input::namespace(&service, "")?, &service.text("Service")?),
         failover: service
             .object("Failover")?
-            .map(|at| failover(&at))
+            .map(|at| failover(&at, &key))
             .transpose()?,
+        service: key,
         only_passing: service.flag("OnlyPassing")?,
         ignore_check_ids: service.texts("IgnoreCheckIDs")?,
         near: service.text("Near")?,
@@ -577,7 +592,8 @@ fn parse(body: &JsonObject<'_>) -> Result<PreparedQuery, ApiError> {
     })
 }
 
-fn failover(object: &JsonObject<'_>) -> Result<v1::QueryFailover, ApiError> {
+/// `key`: that of the query's service.
+fn failover(object: &JsonObject<'_>, key: &str) -> Result<v1::QueryFailover, ApiError> {
     refuse_unknown_fields(object, &["NearestN", "Datacenters", "Targets"])?;
     let nearest = object.signed("NearestN")?;
     let nearest_n = u64::try_from(nearest).map_err(|_| {
@@ -585,6 +601,7 @@ fn failover(object: &JsonObject<'_>) -> Result<v1::QueryFailover, ApiError> {
         ApiError::internal("query.failover", text)
     })?;
     let target = |target: &JsonObject<'_>| {
+        service_name::check_target(target, key)?;
         Ok::<_, ApiError>(v1::QueryTarget {
             peer: target.text("Peer")?,
             datacenter: target.text("Datacenter")?,

@@ -1,10 +1,13 @@
-//! `/v1/query`: permissions of a change, and sorting by distance.
+//! `/v1/query`: permissions, namespaces, and sorting by distance.
 
 use std::sync::atomic::Ordering;
 
+use serde_json::{Value, json};
 use weft_proto::v1::{self, PreparedQuery, PreparedQueryVerb as Verb, stamped::Command};
 
 use super::kv::ONLY_MINE;
+use super::namespaces::{instance, with_namespaces};
+use super::permissions::{DENY, ROOT};
 use super::world::World;
 
 const ID: &str = "0f0c0000-0000-4000-8000-00000000000a";
@@ -86,5 +89,198 @@ async fn near_ip_is_the_client_or_the_forwarded_address() {
         known.iter().any(|order| order[1] != known[0][1]),
         "those equally far have no order"
     );
+    world.stop().await;
+}
+
+/// `db` has the port 1 in `default` and 2 in `shop`, and `team/api` in `default` has 3. The tokens `default` and `shop` read
+/// the services of that namespace.
+async fn with_two_dbs() -> World {
+    let world = World::with_acls(DENY).await;
+    let nodes = r#"node_prefix "" { policy = "read" }"#;
+    for (token, rules) in [
+        (
+            "root",
+            format!(r#"{ROOT} namespace_prefix "" {{ policy = "write" }}"#),
+        ),
+        (
+            "default",
+            format!(r#"{nodes} service_prefix "" {{ policy = "read" }}"#),
+        ),
+        (
+            "shop",
+            format!(r#"{nodes} namespace "shop" {{ policy = "read" }}"#),
+        ),
+    ] {
+        world.tokens.grant(token, &rules);
+    }
+    let world = with_namespaces(world, "root").await;
+    for (namespace, name, port) in [
+        ("default", "db", 1),
+        ("shop", "db", 2),
+        ("default", "team/api", 3),
+    ] {
+        let request = format!("PUT /v1/catalog/register?ns={namespace}");
+        assert_eq!(
+            world
+                .ask_as("root", &request, &instance(name, port))
+                .await
+                .status,
+            200
+        );
+    }
+    world
+}
+
+async fn create(world: &World, parameters: &str, query: Value) {
+    let request = format!("POST /v1/query{parameters}");
+    let answer = world.ask_as("root", &request, &query.to_string()).await;
+    assert_eq!(answer.status, 200, "{query}: {}", answer.text());
+}
+
+#[tokio::test]
+async fn a_query_has_the_name_and_the_namespace_of_its_service_in_two_fields() {
+    let world = with_two_dbs().await;
+    let template = json!({"Type": "name_prefix_match", "Regexp": "^in-(.*)-(.*)$"});
+    let variables = json!({"Namespace": "${match(1)}", "Service": "${match(2)}"});
+    for (parameters, query) in [
+        (
+            "",
+            json!({"Name": "field", "Service": {"Service": "db", "Namespace": "Shop"}}),
+        ),
+        (
+            "?ns=shop",
+            json!({"Name": "parameter", "Service": {"Service": "db"}}),
+        ),
+        (
+            "?ns=shop",
+            json!({"Name": "plain", "Service": {"Service": "db", "Namespace": "default"}}),
+        ),
+        (
+            "",
+            json!({"Name": "slash", "Service": {"Service": "team/api"}}),
+        ),
+        (
+            "",
+            json!({"Name": "in-", "Template": template, "Service": variables}),
+        ),
+    ] {
+        create(&world, parameters, query).await;
+    }
+    for (name, parameters, expected) in [
+        ("field", "", json!(["db", "shop", 2])),
+        ("parameter", "?ns=staging", json!(["db", "shop", 2])),
+        ("plain", "", json!(["db", null, 1])),
+        ("plain", "?ns=shop", json!(["db", "default", 1])),
+        ("slash", "", json!(["team/api", null, 3])),
+        ("in-shop-db", "", json!(["db", "shop", 2])),
+        ("in-default-db", "", json!(["db", null, 1])),
+    ] {
+        let get = async |verb: &str| {
+            let request = format!("GET /v1/query/{name}/{verb}{parameters}");
+            world.ask_as("root", &request, "").await.json()
+        };
+        let (result, explained) = (get("execute").await, get("explain").await);
+        let port = &result["Nodes"][0]["Service"]["Port"];
+        for service in [&result, &explained["Query"]["Service"]] {
+            assert_eq!(
+                json!([service["Service"], service["Namespace"], port]),
+                expected,
+                "{name}"
+            );
+        }
+    }
+    for (service, reason) in [
+        (
+            json!({"Service": "db", "Namespace": "mail"}),
+            "namespace.unknown",
+        ),
+        (
+            json!({"Service": "shop/db", "Namespace": "staging"}),
+            "namespace.invalid",
+        ),
+        (
+            json!({"Service": "shop/db", "Namespace": "default"}),
+            "namespace.invalid",
+        ),
+        (
+            json!({"Service": "db", "Namespace": "${match(1)}"}),
+            "http.body.decode",
+        ),
+    ] {
+        let body = json!({"Name": "wrong", "Service": service}).to_string();
+        let answer = world.ask_as("root", "POST /v1/query", &body).await;
+        assert_eq!(
+            (answer.status, answer.header("X-Weft-Reason")),
+            (400, reason),
+            "{body}"
+        );
+    }
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn a_query_finds_only_what_its_token_reads_in_the_namespace_of_its_service() {
+    let world = with_two_dbs().await;
+    let ports = async |token: &str, name: &str| {
+        let request = format!("GET /v1/query/{name}/execute");
+        let result = world.ask_as(token, &request, "").await.json();
+        let rows = result["Nodes"].as_array().unwrap().iter();
+        rows.map(|row| row["Service"]["Port"].as_u64().unwrap())
+            .collect::<Vec<_>>()
+    };
+    for (namespace, port) in [("default", 1), ("shop", 2)] {
+        let service = json!({"Service": "db", "Namespace": namespace});
+        create(&world, "", json!({"Name": namespace, "Service": service})).await;
+        for token in ["default", "shop"] {
+            let name = format!("{namespace}-as-{token}");
+            create(
+                &world,
+                "",
+                json!({"Name": name, "Token": token, "Service": service}),
+            )
+            .await;
+            let expected = Vec::from_iter((token == namespace).then_some(port));
+            assert_eq!(ports(token, namespace).await, expected, "{name}");
+            assert_eq!(ports("root", &name).await, expected, "{name}");
+        }
+    }
+
+    let template = json!({"Type": "name_prefix_match"});
+    let service = json!({"Service": "${name.suffix}"});
+    create(
+        &world,
+        "",
+        json!({"Name": "any-", "Token": "root", "Template": template, "Service": service}),
+    )
+    .await;
+    assert_eq!(ports("", "any-team/api").await, [3]);
+    assert!(
+        ports("", "any-shop/db").await.is_empty(),
+        "a client cannot choose the namespace"
+    );
+
+    let gateway = json!({"Kind": "terminating-gateway", "Service": "edge", "Port": 4});
+    let linked = json!([{"Name": "db", "Namespace": "shop"}]);
+    for (request, body) in [
+        (
+            "PUT /v1/catalog/register",
+            json!({"Node": "n2", "Address": "10.0.0.2", "Service": gateway}),
+        ),
+        (
+            "PUT /v1/config",
+            json!({"Kind": "terminating-gateway", "Name": "edge", "Services": linked}),
+        ),
+    ] {
+        let answer = world.ask_as("root", request, &body.to_string()).await;
+        assert_eq!(answer.status, 200, "{}", answer.text());
+    }
+    create(
+        &world,
+        "?ns=shop",
+        json!({"Name": "mesh", "Service": {"Service": "db", "Connect": true}}),
+    )
+    .await;
+    assert_eq!(ports("root", "mesh").await, [4]);
+    assert!(ports("default", "mesh").await.is_empty());
     world.stop().await;
 }

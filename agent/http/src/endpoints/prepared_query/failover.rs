@@ -102,5 +102,5 @@ fn execute_there(
     rows.retain(|row| token.may_see(call, query, row));
     rows.shuffle(&mut *call.api.rng.lock());
     rows.truncate(limit);
-    (executed(query, &rows, origin), rows.is_empty())
+    (executed(call, query, &rows, origin), rows.is_empty())
 }
