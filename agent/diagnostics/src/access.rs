@@ -1,5 +1,7 @@
 //! Checks of access control: tokens, permissions, and the audit log.
 
+pub(crate) mod namespaces;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 

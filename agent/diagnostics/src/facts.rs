@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use futures::StreamExt as _;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -20,6 +21,8 @@ use super::source::FactSource;
 use super::text::field_text;
 use super::verdict::CheckVerdict;
 
+/// A check may read each of thousands of policies, and the agent limits the connections of a client.
+const CONCURRENT_REQUESTS_MAX: usize = 64;
 /// Timeout of a request to the agent.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 
@@ -47,6 +50,11 @@ pub(crate) const CA_PROVIDER: &str = "/v1/operator/ca/provider";
 pub(crate) const AUTH_METHODS: &str = "/v1/acl/auth-methods";
 /// One auth method; its name follows.
 pub(crate) const AUTH_METHOD: &str = "/v1/acl/auth-method/";
+pub(crate) const BINDING_RULES: &str = "/v1/acl/binding-rules";
+pub(crate) const POLICIES: &str = "/v1/acl/policies";
+/// One policy with its rules; its id follows.
+pub(crate) const POLICY: &str = "/v1/acl/policy/";
+pub(crate) const NAMESPACES: &str = "/v1/namespaces";
 /// A small read that the leader must confirm; there is no such node.
 pub(crate) const CONFIRMED_READ: &str = "/v1/session/node/weft-check";
 /// Number of instances by service and status.
@@ -229,7 +237,12 @@ impl CheckFacts {
                 (path, response)
             }
         });
-        self.responses.extend(join_all(responses).await);
+        let responses = futures::stream::iter(Vec::from_iter(responses));
+        let responses: Vec<_> = responses
+            .buffer_unordered(CONCURRENT_REQUESTS_MAX)
+            .collect()
+            .await;
+        self.responses.extend(responses);
         self.is_remote = !source.is_local() || self.silence().is_some();
         if !self.is_remote {
             let results = missing.tests.into_iter().map(|test| async move {

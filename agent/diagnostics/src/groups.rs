@@ -52,6 +52,7 @@ pub(crate) static GROUPS: &[CheckGroup] = &[
     ),
     group(CERTIFICATES, CheckScope::Agent, certificates::CHECKS),
     group(ACCESS, CheckScope::Cluster, access::CLUSTER_CHECKS),
+    group(ACCESS, CheckScope::Command, access::namespaces::CHECKS),
     group(ACCESS, CheckScope::Agent, access::CHECKS),
     group(ACCESS, CheckScope::Agent, crate::own_tokens::CHECKS),
     group(DNS, CheckScope::Agent, dns::CHECKS),

@@ -21,7 +21,7 @@ fn of<'a>(found: &'a [(String, String)], status: &str) -> Vec<&'a str> {
 }
 
 /// Checks without anything to examine on a client agent in a cluster on one machine, without ACLs and encryption.
-const SKIPPED_ON_CLIENTS: [&str; 28] = [
+const SKIPPED_ON_CLIENTS: [&str; 30] = [
     "agent.loopback_services",
     "servers.disk",
     "servers.same_state",
@@ -43,6 +43,8 @@ const SKIPPED_ON_CLIENTS: [&str; 28] = [
     "acl.anonymous",
     "acl.expiring_tokens",
     "acl.login_keys",
+    "acl.login_namespace",
+    "acl.namespace_rules",
     "acl.unknown_tokens",
     "acl.denied",
     "acl.audit_log",

@@ -35,6 +35,12 @@ pub(super) const FAULTS: &[Fault] = &[
         at(facts, "/v1/acl/auth-method/nomad")["Config"]["JWKSURL"] =
             "http://10.0.0.5:4646/keys".into();
     }),
+    (&["acl.login_namespace"], |facts| {
+        at(facts, facts::BINDING_RULES)[0]["BindName"] = "${value.ns_service}".into();
+    }),
+    (&["acl.namespace_rules"], |facts| {
+        at(facts, "/v1/acl/policy/p1")["Rules"] = r#"service "shop/db" { policy = "deny" }"#.into();
+    }),
     (&["acl.open_api"], |facts| {
         at(facts, facts::SELF)["DebugConfig"]["ACLsEnabled"] = false.into();
     }),

@@ -231,7 +231,20 @@ fn of_catalog() -> Vec<(&'static str, Value)> {
         ),
         (
             "/v1/acl/auth-method/nomad",
-            json!({"Name": "nomad", "Config": {"JWKSURL": "https://10.0.0.5:4646/keys"}}),
+            json!({"Name": "nomad", "Config": {"JWKSURL": "https://10.0.0.5:4646/keys", "ClaimMappings": {"consul_namespace": "ns"}}}),
+        ),
+        (
+            facts::BINDING_RULES,
+            json!([{"AuthMethod": "nomad", "BindName": "${value.ns}/${value.service}"}]),
+        ),
+        (
+            facts::NAMESPACES,
+            json!([{"Name": "default"}, {"Name": "shop"}]),
+        ),
+        (facts::POLICIES, json!([{"ID": "p1"}])),
+        (
+            "/v1/acl/policy/p1",
+            json!({"Name": "ci", "Rules": r#"service "team/api" { policy = "deny" }"#}),
         ),
         (
             "/v1/internal/ui/chain/db",

@@ -1,0 +1,112 @@
+//! Checks for ACL records that were meant to limit access by namespace, but do not.
+
+use serde_json::Value;
+use weft_config::acl_rules;
+use weft_proto::service_name::ServiceName;
+use weft_proto::v1::{AclRuleAccess, AclRuleResource};
+
+use super::require_acls;
+use crate::diagnostic_check::DiagnosticCheck;
+use crate::facts::{
+    AUTH_METHOD, AUTH_METHODS, AgentCheck, BINDING_RULES, CheckFacts, NAMESPACES, POLICIES, POLICY,
+};
+use crate::text::field_text;
+use crate::verdict::{CheckResult, CheckVerdict, pass_if_empty};
+
+/// Usual names of the variable from which Consul's `NamespaceRules` take a namespace. Nomad's setup uses the first.
+const NAMESPACE_VARIABLES: [&str; 3] = ["consul_namespace", "namespace", "ns"];
+
+/// They read every auth method and policy, so only `weft check` runs them.
+pub(crate) const CHECKS: &[AgentCheck] = &[
+    DiagnosticCheck {
+        id: "acl.login_namespace",
+        condition: "the binding rules of an auth method use the namespace that it reads from a claim",
+        hint: "put the variable into BindName, as in ${value.ns}/${value.service}, or into Selector; if it is not needed, remove it from ClaimMappings",
+        evaluate: login_namespace,
+    },
+    DiagnosticCheck {
+        id: "acl.namespace_rules",
+        condition: "rules that limit access to a service in a namespace are in the block of that namespace",
+        hint: "write namespace \"shop\" { service \"db\" { … } } instead of service \"shop/db\" { … }",
+        evaluate: namespace_rules,
+    },
+];
+
+/// An auth method that was written with `NamespaceRules` is stored without them, but still has their claim mapping.
+fn login_namespace(facts: &CheckFacts) -> CheckResult {
+    require_acls(facts)?;
+    let rules = facts.rows(BINDING_RULES);
+    let methods = facts.rows(AUTH_METHODS)?.into_iter();
+    // All are requested at once.
+    let methods: Vec<_> = methods
+        .map(|method| facts.response(&format!("{AUTH_METHOD}{}", field_text(method, "Name"))))
+        .collect();
+    let (rules, mut problems) = (rules?, Vec::new());
+    for method in methods {
+        let method = method?;
+        let name = field_text(method, "Name");
+        let own: Vec<_> = (rules.iter().copied())
+            .filter(|rule| field_text(rule, "AuthMethod").eq_ignore_ascii_case(&name))
+            .collect();
+        let mappings = method["Config"]["ClaimMappings"].as_object();
+        let variables = mappings.into_iter().flat_map(|all| all.values());
+        let unused = variables.filter_map(Value::as_str).filter(|variable| {
+            NAMESPACE_VARIABLES.contains(variable)
+                && !own.is_empty()
+                && !own.iter().any(|rule| uses_variable(rule, variable))
+        });
+        problems.extend(unused.map(|variable| {
+            format!("no binding rule of {name} uses value.{variable}, so logins from all namespaces get the same rights")
+        }));
+    }
+    pass_if_empty(problems, CheckVerdict::Warning)
+}
+
+fn uses_variable(rule: &Value, variable: &str) -> bool {
+    let texts = [
+        &rule["Selector"],
+        &rule["BindName"],
+        &rule["BindVars"]["Name"],
+    ];
+    let mut words = texts
+        .into_iter()
+        .filter_map(Value::as_str)
+        .flat_map(|text| text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.'));
+    words.any(|word| word.strip_prefix("value.") == Some(variable))
+}
+
+/// Outside a block, `service "shop/db"` is about a name in `default`, which cannot exist beside the namespace `shop`.
+fn namespace_rules(facts: &CheckFacts) -> CheckResult {
+    require_acls(facts)?;
+    let namespaces = facts.rows(NAMESPACES)?;
+    if namespaces.len() < 2 {
+        return Ok(CheckVerdict::passed());
+    }
+    let is_in_namespace = |label: &str| {
+        let name = ServiceName::parse(label);
+        let mut names = namespaces.iter().map(|row| field_text(row, "Name"));
+        !name.is_in_default() && names.any(|namespace| name.is_in(&namespace))
+    };
+    let policies = facts.rows(POLICIES)?.into_iter();
+    let policies: Vec<_> = policies
+        .map(|policy| facts.response(&format!("{POLICY}{}", field_text(policy, "ID"))))
+        .collect();
+    let mut problems = Vec::new();
+    for policy in policies {
+        let policy = policy?;
+        let rules = acl_rules::parse(&field_text(policy, "Rules")).unwrap_or_default();
+        let without_effect = rules.iter().filter(|rule| {
+            rule.resource() == AclRuleResource::Service
+                && rule.access() != AclRuleAccess::Write
+                && is_in_namespace(&rule.label)
+        });
+        problems.extend(without_effect.map(|rule| {
+            let name = field_text(policy, "Name");
+            format!(
+                "the rule for {:?} in the policy {name} has no effect",
+                rule.label
+            )
+        }));
+    }
+    pass_if_empty(problems, CheckVerdict::Warning)
+}
