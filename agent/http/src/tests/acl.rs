@@ -1,5 +1,7 @@
 //! `/v1/acl/*` with tokens, policies and roles in a real catalog.
 
+mod narrowing_fields;
+
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
