@@ -34,7 +34,7 @@ pub use public::{PublicCertificate, PublicTls, PublicTlsSettings};
 pub(crate) use records::READ_BYTES_MIN;
 pub(crate) use stream::DirectTlsStream;
 
-use crate::wire::{ALPN, ALPN_PORTS};
+use crate::wire::{ALPN, ALPN_PINNING_HTTP, ALPN_PINS, ALPN_PORTS};
 
 /// TLS state that all handshakes of a node's proxies share: the crypto provider and the trusted roots.
 #[derive(Clone)]
@@ -54,6 +54,15 @@ pub struct ServiceIdentity {
     pub tunnel_server: Arc<ServerConfig>,
     /// TLS settings for all other peers, such as Envoy.
     pub plain_server: Arc<ServerConfig>,
+}
+
+impl ServiceIdentity {
+    /// TLS settings for peers that offer [`ALPN_PINNING_HTTP`] to a proxy that accepts no tunnels.
+    pub(crate) fn pinning_http_server(&self) -> Arc<ServerConfig> {
+        let mut config = ServerConfig::clone(&self.plain_server);
+        config.alpn_protocols = vec![ALPN_PINNING_HTTP.to_vec()];
+        Arc::new(config)
+    }
 }
 
 /// A leaf certificate with its private key, ready to sign.
@@ -125,7 +134,7 @@ impl ProxyTls {
         Ok(ServiceIdentity {
             spiffe: leaf.spiffe.clone(),
             generation,
-            tunnel_server: server(vec![ALPN_PORTS.to_vec(), ALPN.to_vec()])?,
+            tunnel_server: server([ALPN_PINS, ALPN_PORTS, ALPN].map(<[u8]>::to_vec).into())?,
             // Without a list rustls accepts any protocols that the client offers.
             plain_server: server(Vec::new())?,
         })
@@ -163,7 +172,9 @@ impl ProxyTls {
             .with_client_cert_resolver(Arc::new(SingleCertAndKey::from(leaf.key.clone())));
         config.resumption = Resumption::in_memory_sessions(16);
         config.enable_secret_extraction = true;
-        config.alpn_protocols = vec![ALPN_PORTS.to_vec(), ALPN.to_vec()];
+        config.alpn_protocols = [ALPN_PINS, ALPN_PORTS, ALPN, ALPN_PINNING_HTTP]
+            .map(<[u8]>::to_vec)
+            .into();
         Ok(Arc::new(config))
     }
 }

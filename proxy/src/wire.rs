@@ -16,6 +16,11 @@ pub const ALPN: &[u8] = b"weft/1";
 /// ALPN name of a tunnel in which OPEN may name a port of the application. Peers that only know [`ALPN`] would ignore
 /// the name and connect the stream to the default port.
 pub const ALPN_PORTS: &[u8] = b"weft/1.1";
+/// ALPN name of a tunnel like [`ALPN_PORTS`] whose ends both pin logins: a stream that has carried a login serves no other
+/// client, and neither does the connection to the application behind it.
+pub const ALPN_PINS: &[u8] = b"weft/1.2";
+/// ALPN name of a connection without a tunnel whose ends both pin logins. A mesh gateway that routes requests accepts it.
+pub const ALPN_PINNING_HTTP: &[u8] = b"weft-http/1";
 /// Size of a frame's header.
 pub const HEADER_BYTES: usize = 8;
 /// Maximum payload of a DATA frame: with its header it fills four TLS records.
@@ -31,6 +36,30 @@ const SKIPPABLE: u8 = 0x80;
 pub(crate) const PROBE_PORT: &str = "?probe:";
 /// Begins the probed port if the probe only looks for a listener.
 pub(crate) const LISTENER_QUERY: &str = "?listener:";
+
+/// The version of a tunnel. Each has the features of the earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum TunnelVersion {
+    /// [`ALPN`].
+    First,
+    /// [`ALPN_PORTS`].
+    Ports,
+    /// [`ALPN_PINS`].
+    Pins,
+}
+
+impl TunnelVersion {
+    /// The version with this ALPN name; `None`: it is not that of a tunnel.
+    #[must_use]
+    pub fn of(name: &[u8]) -> Option<Self> {
+        match name {
+            ALPN => Some(Self::First),
+            ALPN_PORTS => Some(Self::Ports),
+            ALPN_PINS => Some(Self::Pins),
+            _ => None,
+        }
+    }
+}
 
 /// The port that a probe is about, which is `None` for the default one; `None`: the stream is no probe.
 pub(crate) fn probed_port(name: &str) -> Option<Option<&str>> {

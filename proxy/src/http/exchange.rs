@@ -295,6 +295,7 @@ where
         response: None,
         interim: 0,
         request_sent: false,
+        response_sent: false,
         write_error: None,
         read_error: None,
     };
@@ -360,6 +361,7 @@ struct HttpExchange<'a, A, B, F> {
     response: Option<MessageTransfer>,
     interim: u32,
     request_sent: bool,
+    response_sent: bool,
     /// Error of writing the request. The upstream may have responded before it closed the connection.
     write_error: Option<io::Error>,
     /// Error of reading the response. What has arrived before it is forwarded first.
@@ -373,6 +375,9 @@ where
     F: FnMut(ReceivedResponse<'_>, &mut ForwardedResponse) -> bool,
 {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<ExchangeOutcome, ExchangeError>> {
+        if self.response_sent {
+            return self.poll_rest_of_request(cx).map(Ok);
+        }
         // Read first: an early response may refuse the request, so that the rest of the body belongs to a retry.
         if !self.request_sent
             && self.response.is_none()
@@ -388,9 +393,27 @@ where
                 ready!(self.poll_response_head(cx))?;
             }
             if ready!(self.forward_response(cx))? {
-                return Poll::Ready(Ok(self.done()));
+                self.response_sent = true;
+                return self.poll_rest_of_request(cx).map(Ok);
             }
         }
+    }
+
+    /// Ends the exchange after the response. The client has its response, so a failure only prevents reuse.
+    fn poll_rest_of_request(&mut self, cx: &mut Context<'_>) -> Poll<ExchangeOutcome> {
+        if self.continues_request() && self.forward_request(cx).is_ok() && self.continues_request()
+        {
+            return Poll::Pending;
+        }
+        Poll::Ready(self.done())
+    }
+
+    /// Whether the request has more to forward, even if its final response has ended.
+    const fn continues_request(&self) -> bool {
+        self.request.outlasts_response
+            && !self.request_sent
+            && self.write_error.is_none()
+            && self.head.keeps_alive
     }
 
     /// Bytes of the request's body and of the response's body that were forwarded.
@@ -401,7 +424,8 @@ where
 
     /// Whether the upstream is expected to act: to respond, or to accept more of the request.
     fn awaits_upstream(&self) -> bool {
-        self.response.is_none() && (self.request_sent || self.request.waiting() > 0)
+        (self.response.is_none() || self.response_sent)
+            && (self.request_sent || self.request.waiting() > 0)
     }
 
     fn late(&mut self, in_beginning: bool) -> ExchangeError {
@@ -512,6 +536,7 @@ where
             self.head.keeps_alive &= received_length != BodyLength::UntilClose;
             self.head.length = BodyLength::Chunked;
         }
+        let is_request_cut = !self.request_sent && !self.continues_request();
         let head = &self.head;
         let is_final = head.status >= 200 || head.status == 101;
         let has_body = is_final && head.status != 101;
@@ -523,7 +548,7 @@ where
             head,
             bytes: &self.upstream.input[..length],
             // The rest of the request will not be read, so the connection cannot be reused.
-            closes: has_body && (!self.request_sent || head.length == BodyLength::UntilClose),
+            closes: has_body && (is_request_cut || head.length == BodyLength::UntilClose),
             can_go_again: self.request.can_restart(),
             is_compressed: encoder.is_some(),
         };

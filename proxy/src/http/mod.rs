@@ -11,6 +11,7 @@
 
 pub mod body;
 pub mod client_cert;
+pub mod connection_login;
 pub mod connection_timer;
 pub mod deadline;
 pub mod exchange;

@@ -24,6 +24,9 @@ pub trait ParsedHeads {
 
     /// Ends a response that cannot be completed: with `status` for a gRPC client, and with a reset for others.
     fn break_off(&mut self, status: GrpcStatus);
+
+    /// Resets the stream so that the client repeats the request with HTTP/1.1 (RFC 9113 §7).
+    fn require_http1(&mut self);
 }
 
 /// The head of a forwarded response, in the form that the downstream connection needs.

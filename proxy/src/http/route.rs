@@ -186,6 +186,12 @@ impl RequestRoute {
         self.splits.get(at).map(|(_, split)| split)
     }
 
+    /// The splits that get requests.
+    pub fn active_splits(&self) -> impl Iterator<Item = &TrafficSplit> {
+        let splits = self.splits.iter().map(|(_, split)| split);
+        splits.filter(|split| split.weight > 0)
+    }
+
     /// The rewritten path and query; `None`: unchanged.
     #[must_use]
     pub fn rewritten(&self, target: &str) -> Option<String> {

@@ -2,9 +2,11 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::BytesMut;
+use rustls::ServerConfig;
 use rustls_pki_types::CertificateDer;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
@@ -76,29 +78,30 @@ impl CallerHandshakes {
         &self,
         service: &MeshService,
         stream: TcpStream,
-        hello: (BytesMut, bool),
+        (received, knows_tunnel): (BytesMut, bool),
     ) -> Result<AuthenticatedConnection, RefusalCause> {
         let inbound = service.inbound.as_ref();
         let is_admitted = |peer: Option<&str>| {
             peer.is_none_or(|peer| inbound.is_some_and(|inbound| inbound.is_exported_to(peer)))
         };
-        self.handshake_with(service, stream, hello, &is_admitted)
-            .await
-    }
-
-    /// Like [`Self::complete_handshake`]. `is_admitted`: whether services of a peer, or with `None` of this cluster, may call.
-    pub(super) async fn handshake_with(
-        &self,
-        service: &MeshService,
-        stream: TcpStream,
-        (received, knows_tunnel): (BytesMut, bool),
-        is_admitted: &dyn Fn(Option<&str>) -> bool,
-    ) -> Result<AuthenticatedConnection, RefusalCause> {
         let config = match knows_tunnel {
             true => &service.identity.tunnel_server,
             false => &service.identity.plain_server,
         };
-        let handshake = handshake::accept(config.clone(), stream, received).await;
+        self.handshake_with(service, stream, (received, config.clone()), &is_admitted)
+            .await
+    }
+
+    /// Like [`Self::complete_handshake`], with the given TLS settings. `is_admitted`: whether services of a peer, or with
+    /// `None` of this cluster, may call.
+    pub(super) async fn handshake_with(
+        &self,
+        service: &MeshService,
+        stream: TcpStream,
+        (received, config): (BytesMut, Arc<ServerConfig>),
+        is_admitted: &dyn Fn(Option<&str>) -> bool,
+    ) -> Result<AuthenticatedConnection, RefusalCause> {
+        let handshake = handshake::accept(config, stream, received).await;
         let (stream, chain) = handshake.map_err(|error| RefusalCause::of_tls(&error))?;
         let proven = self.context.clock.wall();
         let peer = self
@@ -120,6 +123,7 @@ impl CallerHandshakes {
             address: None,
             is_routed: false,
             at_pod: None,
+            pins_logins: stream.peer_pins_logins(),
         };
         Ok((caller, stream))
     }

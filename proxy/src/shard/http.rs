@@ -17,6 +17,9 @@ mod gateway_tests;
 mod inbound;
 mod inbound_admission;
 mod injected_fault;
+mod login;
+#[cfg(test)]
+mod login_tests;
 #[cfg(test)]
 mod mirror_tests;
 mod outbound;

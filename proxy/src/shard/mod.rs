@@ -61,6 +61,7 @@ use self::listen::ShardListeners;
 use self::open_connections::{DRAIN_SECONDS, IncomingHandle, OpenConnections};
 use self::picker::EndpointPicker;
 use self::pools::ConnectionPools;
+use self::pools::pinned::DownstreamKind;
 pub(crate) use self::ports::SharedPorts;
 use self::recorder::ShardRecorder;
 use crate::config::MeshService;
@@ -200,6 +201,8 @@ struct AuthenticatedCaller {
     is_routed: bool,
     /// `None`: it does not call a pod.
     at_pod: Option<pod_ports::PodCall>,
+    /// Whether its proxy keeps a connection that has carried a login to one client.
+    pins_logins: bool,
 }
 
 impl AuthenticatedCaller {
@@ -214,6 +217,15 @@ impl AuthenticatedCaller {
             address: None,
             is_routed: false,
             at_pod: None,
+            pins_logins: true,
+        }
+    }
+
+    /// Whether the caller's HTTP/1 connections can be shared between clients.
+    const fn downstream_kind(&self) -> DownstreamKind {
+        match self.pins_logins {
+            true => DownstreamKind::Exclusive,
+            false => DownstreamKind::SharedByProxy,
         }
     }
 

@@ -178,8 +178,8 @@ async fn route_requests(
     shard: &Rc<ProxyShard>,
     gateway: &PassthroughGateway,
     route: &PassthroughRoute,
-    stream: TcpStream,
-    received: BytesMut,
+    mut stream: TcpStream,
+    mut received: BytesMut,
 ) -> Result<(), RefusalCause> {
     let service = shard.context.config().service(&gateway.id).cloned();
     let found = service
@@ -201,10 +201,18 @@ async fn route_requests(
     };
     let _ = stream.set_nodelay(true);
     let is_admitted = |name: Option<&str>| name.is_some_and(|name| name.eq_ignore_ascii_case(peer));
-    let handshake =
+    let handshake = async {
+        let offers = handshake::offers_pinning_http;
+        let pins = handshake::inspect_client_hello(&mut stream, &mut received, offers).await;
+        let config = match pins.map_err(|error| RefusalCause::of_client_hello(&error))? {
+            true => service.identity.pinning_http_server(),
+            false => service.identity.plain_server.clone(),
+        };
         shard
             .handshakes
-            .handshake_with(&service, stream, (received, false), &is_admitted);
+            .handshake_with(&service, stream, (received, config), &is_admitted)
+            .await
+    };
     let (caller, stream) = shard.handshakes.in_time(HELLO_TIMEOUT, handshake).await?;
     let AuthenticatedStream::Plain(stream) = stream else {
         return Err(RefusalCause::new("tls.handshake"));

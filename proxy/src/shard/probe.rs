@@ -25,7 +25,7 @@ use crate::http::exchange::ExchangeProgress;
 use crate::observe::telemetry::static_reason;
 use crate::tls::handshake::{self, AuthenticatedStream};
 use crate::tunnel::{StreamPipe, Tunnel, TunnelSide};
-use crate::wire::{LISTENER_QUERY, PROBE_PORT};
+use crate::wire::{LISTENER_QUERY, PROBE_PORT, TunnelVersion};
 
 /// Connections that are opened at once. If some are not accepted although others are, the network loses packets.
 const CONNECTIONS: usize = 20;
@@ -76,7 +76,7 @@ impl ProbedEndpoint {
         .await;
         let connected = connecting.map_err(|_| RefusalCause::new("probe.proxy_silent"))?;
         // Other proxies, and earlier versions, do not answer a probe.
-        let AuthenticatedStream::Tunnel(records, true) =
+        let AuthenticatedStream::Tunnel(records, TunnelVersion::Ports | TunnelVersion::Pins) =
             connected.map_err(|error| RefusalCause::of_tls(&error))?
         else {
             return Ok(());

@@ -145,7 +145,7 @@ fn a_named_port_is_reached_or_the_call_is_refused() {
         let mesh = TestMesh::new(CLUSTER);
         for is_older in [false, true] {
             let (mut near, mut far) = (Node::new(&mesh), Node::new(&mesh));
-            far.is_older = is_older;
+            far.protocols = is_older.then_some(&[crate::wire::ALPN]);
             let admin = TcpOrUnixAddress::Tcp(application("admin:").await);
             far.ports = [("admin".to_owned(), admin)].into();
             let db = far

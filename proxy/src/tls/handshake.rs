@@ -19,7 +19,7 @@ use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use super::outside_stream::OutsideTlsStream;
 use super::records::{RecordLayer, SEALED_BYTES, TrafficKeys};
 use super::stream::DirectTlsStream;
-use crate::wire::{ALPN, ALPN_PORTS};
+use crate::wire::{ALPN, ALPN_PINNING_HTTP, TunnelVersion};
 
 /// Size of a record's header, and maximum size of its body (RFC 8446, section 5.2).
 const HEAD_BYTES: usize = 5;
@@ -34,10 +34,20 @@ const _: () = assert!(
 
 /// A connection between peers that have authenticated each other.
 pub(crate) enum AuthenticatedStream<Io> {
-    /// The peer supports tunnels. The second value: whether it supports named ports ([`ALPN_PORTS`]).
-    Tunnel(Box<RecordLayer<Io>>, bool),
+    /// The peer supports tunnels.
+    Tunnel(Box<RecordLayer<Io>>, TunnelVersion),
     /// The peer does not support tunnels.
     Plain(Box<DirectTlsStream<Io>>),
+}
+
+impl<Io> AuthenticatedStream<Io> {
+    /// Whether the peer keeps a connection that has carried a login to one client.
+    pub(crate) fn peer_pins_logins(&self) -> bool {
+        match self {
+            Self::Tunnel(_, version) => *version >= TunnelVersion::Pins,
+            Self::Plain(stream) => stream.peer_pins_logins(),
+        }
+    }
 }
 
 /// Performs a handshake as the client.
@@ -75,6 +85,12 @@ pub(crate) async fn read_client_hello<Io: AsyncRead + AsyncWrite + Unpin>(
 pub(crate) fn offers_tunnel(hello: &ClientHello<'_>) -> bool {
     let mut offers = hello.alpn().into_iter().flatten();
     offers.any(|name| name == ALPN)
+}
+
+/// Whether the client pins logins on connections without a tunnel.
+pub(crate) fn offers_pinning_http(hello: &ClientHello<'_>) -> bool {
+    let mut offers = hello.alpn().into_iter().flatten();
+    offers.any(|name| name == ALPN_PINNING_HTTP)
 }
 
 /// Receives a ClientHello and returns what `inspect` finds in it. `received` may contain its beginning, and contains all
@@ -200,7 +216,7 @@ pub(super) struct TlsOutput {
 }
 
 impl RustlsConnection {
-    fn common(&self) -> &CommonState {
+    pub(super) fn common(&self) -> &CommonState {
         match self {
             Self::Client(connection) => connection,
             Self::Server(connection) => connection,
@@ -256,17 +272,16 @@ impl RustlsConnection {
 
     fn into_stream<Io>(self, io: Io, received: BytesMut) -> io::Result<AuthenticatedStream<Io>> {
         let common = self.common();
-        let knows_ports = common.alpn_protocol() == Some(ALPN_PORTS);
-        if !knows_ports && common.alpn_protocol() != Some(ALPN) {
+        let Some(version) = common.alpn_protocol().and_then(TunnelVersion::of) else {
             return Ok(AuthenticatedStream::Plain(Box::new(DirectTlsStream::new(
                 io, self, received,
             ))));
-        }
+        };
         if common.protocol_version() != Some(ProtocolVersion::TLSv1_3) {
             return Err(invalid(Error::General("a tunnel needs TLS 1.3".to_owned())));
         }
         let records = self.into_records(io, received)?;
-        Ok(AuthenticatedStream::Tunnel(Box::new(records), knows_ports))
+        Ok(AuthenticatedStream::Tunnel(Box::new(records), version))
     }
 
     /// Continues a connection with TLS 1.3 without rustls.

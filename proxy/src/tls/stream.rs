@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::io::poll_read_buf;
 
 use super::handshake::{HandshakeStep, PendingWrite, RustlsConnection, TlsOutput, invalid};
+use crate::wire::ALPN_PINNING_HTTP;
 
 /// Maximum number of bytes read or written at once: four records.
 const BATCH_BYTES: usize = 64 * 1024;
@@ -53,6 +54,11 @@ impl<Io> DirectTlsStream<Io> {
     /// The connection below.
     pub(crate) const fn io(&self) -> &Io {
         &self.io
+    }
+
+    /// Whether the peer keeps a connection that has carried a login to one client.
+    pub(crate) fn peer_pins_logins(&self) -> bool {
+        self.connection.common().alpn_protocol() == Some(ALPN_PINNING_HTTP)
     }
 
     /// Decrypts the received bytes, and encrypts `say`.

@@ -35,7 +35,7 @@ use crate::app_socket::AppSocket;
 use crate::byte_counter::ByteCounter;
 use crate::receive_window::{ORDINARY_BYTES, ReceiveWindow, RoundTripProbe, WindowFit};
 use crate::scratch::BATCH_BYTES;
-use crate::wire::{self, DATA_BYTES_MAX, HEADER_BYTES, ResetReason, TunnelFrame};
+use crate::wire::{self, DATA_BYTES_MAX, HEADER_BYTES, ResetReason, TunnelFrame, TunnelVersion};
 
 /// Initial window of a stream: bytes that may be sent before the receiver grants more.
 const WINDOW: u32 = 64 * 1024;
@@ -94,8 +94,8 @@ struct TunnelState {
     next_stream: u32,
     /// Named port of the application for streams opened here; `None`: the default port.
     port: Option<Arc<str>>,
-    /// Whether the peer supports ports in OPEN frames.
-    peer_knows_ports: bool,
+    /// The negotiated version. Only the side that opens streams sets it.
+    version: TunnelVersion,
     /// Highest stream id that the peer has opened.
     last_opened: u32,
     opens: bool,
@@ -234,7 +234,7 @@ impl Tunnel {
             last_sender: 0,
             driver: None,
             next_stream: 1,
-            peer_knows_ports: false,
+            version: TunnelVersion::First,
             port: None,
             last_opened: 0,
             opens,
@@ -271,12 +271,12 @@ impl Tunnel {
         opened
     }
 
-    pub(crate) fn set_peer_knows_ports(&self, knows_ports: bool) {
-        self.state.borrow_mut().peer_knows_ports = knows_ports;
+    pub(crate) fn set_version(&self, version: TunnelVersion) {
+        self.state.borrow_mut().version = version;
     }
 
     pub(crate) fn peer_knows_ports(&self) -> bool {
-        self.state.borrow().peer_knows_ports
+        self.state.borrow().version >= TunnelVersion::Ports
     }
 
     /// Sets the longest outage of the network that established streams survive; 0: the default.

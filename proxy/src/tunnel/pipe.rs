@@ -9,7 +9,7 @@ use bytes::{Buf as _, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::{StreamState, Tunnel, TunnelState, WINDOW};
-use crate::wire::{self, DATA_BYTES_MAX, HEADER_BYTES, ResetReason, TunnelFrame};
+use crate::wire::{self, DATA_BYTES_MAX, HEADER_BYTES, ResetReason, TunnelFrame, TunnelVersion};
 
 /// Larger writes belong to a bulk transfer.
 const SMALL_BYTES_MAX: usize = 8 * 1024;
@@ -71,6 +71,11 @@ impl StreamPipe {
     pub fn may_go_on(&self) -> bool {
         let state = self.tunnel.state.borrow();
         state.ended.is_none() && !state.draining && !state.is_unresponsive()
+    }
+
+    /// Whether the peer keeps a connection that has carried a login to this stream.
+    pub(crate) fn peer_pins_logins(&self) -> bool {
+        self.tunnel.state.borrow().version >= TunnelVersion::Pins
     }
 
     /// Marks the beginning of a request, which is given up soon if the peer falls silent before the response.

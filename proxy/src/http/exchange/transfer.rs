@@ -50,6 +50,8 @@ pub struct MessageTransfer {
     /// Copy of the body, for a mirrored request.
     copy: Option<BodyCopy>,
     pub(super) encoder: Option<Box<BodyEncoder>>,
+    /// For a request: whether the rest of its body is forwarded after an early response, so that both connections stay open.
+    pub outlasts_response: bool,
     /// For a request: how far its last exchange got.
     pub progress: ExchangeProgress,
     /// For a request: what its last exchange has forwarded of the response.
@@ -108,6 +110,7 @@ impl MessageTransfer {
             body_bytes: 0,
             keeps: false,
             has_lost_some: false,
+            outlasts_response: false,
             progress: ExchangeProgress::default(),
             response: ResponseSummary::default(),
             counter: ByteCounter::default(),

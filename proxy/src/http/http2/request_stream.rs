@@ -145,6 +145,12 @@ impl ParsedHeads for Http2RequestStream {
             response.answer.send_reset(Reason::INTERNAL_ERROR);
         }
     }
+
+    fn require_http1(&mut self) {
+        if let Some(mut response) = self.response.take() {
+            response.answer.send_reset(Reason::HTTP_1_1_REQUIRED);
+        }
+    }
 }
 
 impl AsyncRead for Http2RequestStream {

@@ -9,6 +9,7 @@ use tokio::time::timeout;
 
 use super::HttpTransport;
 use super::inbound::dropped;
+use super::login::{ForwardedLogin, RequestPins};
 use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
 use super::{ErrorReasons, ErrorResponse, ExchangeFailure, ParsedRequest, REASON};
 use crate::app_socket::AppSocket;
@@ -26,6 +27,7 @@ use crate::http::route::hash_request;
 use crate::relay::RelayStream;
 use crate::shard::external::tls_key;
 use crate::shard::inbound::dial_from;
+use crate::shard::pools::pinned::{PinKey, PinQuota, PinnedConnections};
 use crate::shard::pools::tunnels::TunnelKey;
 use crate::shard::pools::{PoolKey, PooledConnection};
 use crate::shard::{AuthenticatedCaller, ProxyShard, RefusalCause};
@@ -66,6 +68,7 @@ impl ProxyShard {
         inbound: &InboundListener,
         address: &TcpOrUnixAddress,
         (request, caller): (&ParsedRequest, &AuthenticatedCaller),
+        pins: RequestPins<'_>,
         needs_new: bool,
     ) -> Result<(PooledConnection, Option<CalledInstance>), RefusalCause> {
         let (limit, uses_http2) = (
@@ -73,6 +76,9 @@ impl ProxyShard {
             inbound.http.is_some_and(|http| http.uses_http2),
         );
         let Some(external) = &inbound.external else {
+            if let Some(pinned) = pins.take(Some(address)) {
+                return Ok((pinned, None));
+            }
             let uses_http2 = match address {
                 TcpOrUnixAddress::Tcp(at) => service
                     .protocol_at(at.port())
@@ -93,6 +99,9 @@ impl ProxyShard {
                 None,
             ));
         };
+        if let Some((pinned, instance)) = pinned_instance(pins, external) {
+            return Ok((pinned, Some(instance)));
+        }
         let called = (&service.name, external);
         let hash = request.with_view(|seen| {
             let (source, rng) = (
@@ -131,11 +140,29 @@ impl ProxyShard {
     }
 }
 
+/// The connection on which the client has logged in, if its instance and TLS settings are still those of the service.
+fn pinned_instance(
+    pins: RequestPins<'_>,
+    external: &ExternalService,
+) -> Option<(PooledConnection, CalledInstance)> {
+    let instance_of = |key: &PinKey| match key.application {
+        Some(TcpOrUnixAddress::Tcp(at)) if key.tls == tls_key(external, at) => {
+            external.balancer.find(&at.into())
+        }
+        _ => None,
+    };
+    let pinned = pins.take_if(|key| instance_of(key).is_some())?;
+    let found = instance_of(&pinned.pin.as_ref()?.key)?;
+    let instance = CalledInstance::new(external, found.address, found.state.begin());
+    Some((pinned, instance))
+}
+
 /// Sends a request to a port of this machine that is not the application's own, and its response to `downstream`.
 pub(super) async fn forward_to_port<A: RelayStream>(
     shard: &ProxyShard,
     (address, uses_http2): (SocketAddr, bool),
     (request, is_repeatable): (&ParsedRequest, bool),
+    pins: &PinnedConnections,
     downstream: &mut HttpConnection<A>,
     flow: &mut MessageTransfer,
     limit: Duration,
@@ -155,28 +182,45 @@ pub(super) async fn forward_to_port<A: RelayStream>(
         removed: dropped(None),
         ..HeaderOverrides::default()
     };
+    let head = || forward::request(&request.head, &request.bytes, request.target(), headers);
+    let not_pinned = |refused: Box<ErrorResponse>| {
+        let failure = refused.pin_failure();
+        ExchangeFailure::Refused(*refused, failure)
+    };
+    let login = ForwardedLogin::of(request, [], head);
+    let pins = RequestPins::new(pins, None)
+        .with_login(login)
+        .map_err(not_pinned)?;
+    let pool = PoolKey::Application(&address);
+    let quota = PinQuota {
+        proxy: "",
+        destination: &name,
+        max: u32::MAX,
+    };
     loop {
-        let mut open = connect_local(
-            shard,
-            None,
-            None,
-            &address,
-            limit,
-            (uses_http2, attempts.needs_new),
-        )
-        .await
-        .map_err(|cause| {
-            ExchangeFailure::Refused(
-                ErrorResponse::new(503, cause.reason, cause.detail),
-                AttemptFailure::Connect,
+        let open = match pins.take(Some(&address)) {
+            Some(pinned) => pinned,
+            None => connect_local(
+                shard,
+                None,
+                None,
+                &address,
+                limit,
+                (uses_http2, attempts.needs_new),
             )
-        })?;
-        flow.restart(forward::request(
-            &request.head,
-            &request.bytes,
-            request.target(),
-            headers,
-        ));
+            .await
+            .map_err(|cause| {
+                ExchangeFailure::Refused(
+                    ErrorResponse::new(503, cause.reason, cause.detail),
+                    AttemptFailure::Connect,
+                )
+            })?,
+        };
+        let mut open = pins
+            .pin((&shard.pools, pool), open, Some(&address), quota)
+            .map_err(not_pinned)?;
+        flow.prepare_for(&open, request);
+        flow.restart(head());
         flow.keep(true);
         let answer = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
             let headers = HeaderOverrides {
@@ -203,9 +247,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
         {
             Ok(done) => {
                 if done.upstream_reusable && !done.upgraded {
-                    shard
-                        .pools
-                        .keep(PoolKey::Application(&address), open.connection);
+                    shard.pools.keep(pool, open);
                 }
                 return Ok(done);
             }

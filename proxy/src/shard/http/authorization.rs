@@ -40,6 +40,7 @@ use crate::observe::outcome::{ClientOutcome, RequestEnd, ResponseSummary};
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::observe::trace::{SpanKind, TraceContext};
 use crate::relay::RelayStream;
+use crate::shard::pools::pinned::PinnedConnections;
 use crate::shard::recorder::records::{FinishedRequest, OpenSpans, RequestNotes};
 
 /// Maximum number of a shard's open questions. It also ends services that ask each other in a circle.
@@ -324,6 +325,7 @@ fn ask(
                 &shard,
                 to,
                 (&request, true),
+                &PinnedConnections::for_own_request(),
                 &mut downstream,
                 &mut flow,
                 limit,
@@ -373,7 +375,15 @@ async fn ask_service(
         DownstreamClient::local(service, outbound),
         shard.context.clock.monotonic(),
     );
-    let mut call = route(shard, (service, outbound), http, &client, request, began);
+    let pins = PinnedConnections::for_own_request();
+    let mut call = route(
+        shard,
+        (service, outbound),
+        http,
+        (&client, &pins),
+        request,
+        began,
+    );
     // The question has its span already.
     call.spans = OpenSpans::default();
     let outcome = shard.try_endpoints(&call, downstream).await;

@@ -24,6 +24,7 @@ use crate::http::http2::PeerDistance;
 use crate::observe::outcome::RequestEnd;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::RelayStream;
+use crate::shard::pools::pinned::{DownstreamKind, PinnedConnections};
 use crate::task::spawn_boxed;
 
 /// Idle connections are closed after this time. It is longer than the usual interval of Prometheus.
@@ -84,6 +85,7 @@ async fn serve_in_turn<A: RelayStream>(
     mut downstream: HttpConnection<A>,
 ) {
     let mut request = ParsedRequest::default();
+    let pins = PinnedConnections::of(&mut downstream, DownstreamKind::Exclusive);
     loop {
         let after = match request
             .read(&mut downstream, HttpSettings::default(), IDLE_TIMEOUT)
@@ -94,7 +96,7 @@ async fn serve_in_turn<A: RelayStream>(
                 request.head.keeps_alive &= !shard.connections.is_draining();
                 // Another protocol could request any path.
                 request.head.upgrades = false;
-                serve_request(shard, port, &mut downstream, &request).await
+                serve_request(shard, port, &mut downstream, &request, &pins).await
             }
             Err(refusal) => refuse(&mut downstream, &refusal.into(), None).await,
         };
@@ -112,6 +114,7 @@ async fn serve_request<A: RelayStream>(
     (id, bind): &ExposedPort,
     downstream: &mut HttpConnection<A>,
     request: &ParsedRequest,
+    pins: &PinnedConnections,
 ) -> ConnectionReuse {
     let Some(service) = shard.context.config().service(id).cloned() else {
         return ConnectionReuse::Abort;
@@ -139,7 +142,16 @@ async fn serve_request<A: RelayStream>(
                 (exposed.application, exposed.uses_http2),
                 (request, request.is_idempotent()),
             );
-            forward_to_port(shard, to, request, downstream, &mut flow, RESPONSE_TIMEOUT).await
+            forward_to_port(
+                shard,
+                to,
+                request,
+                pins,
+                downstream,
+                &mut flow,
+                RESPONSE_TIMEOUT,
+            )
+            .await
         }
         None => Err(ExchangeFailure::Refused(
             ErrorResponse::new(404, "proxy.not_exposed", "this path is not exposed"),

@@ -32,6 +32,7 @@ use crate::observe::outcome::ResponseSummary;
 use crate::observe::trace::SpanKind;
 use crate::relay::{RelayHandle, RelayStream};
 use crate::shard::open_connections::OutgoingHandle;
+use crate::shard::pools::pinned::{DownstreamKind, PinnedConnections};
 use crate::shard::recorder::ShardRecorder;
 use crate::shard::recorder::records::{FinishedRequest, OpenSpans};
 use crate::task::spawn_boxed;
@@ -163,6 +164,10 @@ impl ProxyShard {
     ) {
         let mut last = connection.first.clone();
         let mut request = ParsedRequest::default();
+        let mut pins = PinnedConnections::of(&mut downstream, DownstreamKind::Exclusive);
+        if let DownstreamKind::Http2 { can_fall_back } = &mut pins.downstream {
+            *can_fall_back = last.1.listeners.use_tls;
+        }
         loop {
             let http = last.1.http.unwrap_or_default();
             let read = request.read(&mut downstream, http, IDLE_TIMEOUT).await;
@@ -192,8 +197,12 @@ impl ProxyShard {
                 refuse(&mut downstream, &refused, None).await;
                 break;
             }
-            let serving =
-                self.serve_request((service, port), connection, &mut downstream, &mut request);
+            let serving = self.serve_request(
+                (service, port),
+                (connection, &pins),
+                &mut downstream,
+                &mut request,
+            );
             match serving.await {
                 ConnectionReuse::Next if request.head.keeps_alive => {}
                 ConnectionReuse::Next | ConnectionReuse::End => break,
@@ -206,7 +215,7 @@ impl ProxyShard {
     async fn serve_request<A: RelayStream>(
         &self,
         (service, port): (&Arc<MeshService>, &GatewayPort),
-        connection: &OutsideConnection,
+        (connection, pins): (&OutsideConnection, &PinnedConnections),
         downstream: &mut HttpConnection<A>,
         request: &mut ParsedRequest,
     ) -> ConnectionReuse {
@@ -219,6 +228,7 @@ impl ProxyShard {
                 .any(|tap| tap.is_marked_by(value))
         };
         let address = request.set_forwarded_headers(peer, uses_tls, &port.trusted, is_tap_id);
+        pins.set_client(address);
         let behind_proxy;
         let client = match address == peer {
             true => &connection.client,
@@ -233,8 +243,14 @@ impl ProxyShard {
         match choose_upstream(service, port, &connection.server_name, request) {
             Ok(upstream) => {
                 let http = upstream.http.or(port.http).unwrap_or_default();
-                self.call_request((service, upstream), http, client, downstream, request)
-                    .await
+                self.call_request(
+                    (service, upstream),
+                    http,
+                    (client, pins),
+                    downstream,
+                    request,
+                )
+                .await
             }
             Err(refused) => {
                 record_unrouted(

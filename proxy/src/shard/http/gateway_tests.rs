@@ -3,6 +3,7 @@
 mod acme;
 mod client_certificates;
 mod limits_and_errors;
+mod logins;
 mod tokens;
 
 use std::net::SocketAddr;

@@ -17,12 +17,15 @@ use super::super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause
 use super::application::CalledInstance;
 use super::authorization::distrust_claims;
 use super::inbound_admission::{InboundCall, protocol, routed_caller};
+use super::login::{ForwardedLogin, RequestPins};
 use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
 use super::{
     ConnectionReuse, DRAINED, ErrorReasons, ErrorResponse, ExchangeFailure, HttpTransport,
     ParsedRequest, REASON, finish, is_http2, refuse,
 };
-use crate::config::{AUDITED, HttpSettings, InboundListener, MeshService, RunningConfig};
+use crate::config::{
+    AUDITED, HttpSettings, InboundListener, MeshService, RunningConfig, TcpOrUnixAddress,
+};
 use crate::filter::retry::AttemptFailure;
 use crate::http::deadline;
 use crate::http::exchange::{
@@ -39,6 +42,7 @@ use crate::observe::outcome::{ClientOutcome, RequestEnd, ResponseSummary};
 use crate::observe::telemetry::ServicePair;
 use crate::observe::trace::{SpanKind, TRACESTATE, TraceContext};
 use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
+use crate::shard::pools::pinned::{PinQuota, PinnedConnections};
 use crate::shard::pools::{PoolKey, PooledConnection};
 use crate::shard::recorder::ConnectionAddresses;
 use crate::shard::recorder::ShardRecorder;
@@ -76,6 +80,7 @@ pub(super) struct InboundRequest<'a> {
     pub(super) request: &'a ParsedRequest,
     /// Named port of the application; `None`: the default port.
     pub(super) port: Option<&'a str>,
+    pub(super) pins: RequestPins<'a>,
     /// Timeouts of the caller. The one for the beginning of the response is taken from the request's headers.
     pub(super) timeouts: ResponseTimeouts,
     /// The request with its body, for the upstream connection.
@@ -143,6 +148,7 @@ impl InboundRequest<'_> {
             &request.bytes,
             &*tokens.target(request.target()),
         );
+        self.flow.prepare_for(application, request);
         let transport = &mut application.connection.io;
         self.flow.restart(match transport {
             HttpTransport::Http2(requests) => {
@@ -206,6 +212,11 @@ impl ApplicationOutcome {
             429 => AttemptFailure::RateLimited,
             status => AttemptFailure::Status(status, None),
         };
+        Self::Refused(refused, failure)
+    }
+
+    fn not_pinned(refused: ErrorResponse) -> Self {
+        let failure = refused.pin_failure();
         Self::Refused(refused, failure)
     }
 
@@ -295,6 +306,7 @@ impl ProxyShard {
         };
         let mut last = (service.clone(), http);
         let mut request = ParsedRequest::default();
+        let pins = PinnedConnections::of(&mut downstream, caller.downstream_kind());
         loop {
             refresh(&self.context.config(), &mut last);
             let pair = pair(&last.0, caller);
@@ -324,6 +336,7 @@ impl ProxyShard {
             let passing = InboundRequest {
                 request: &request,
                 port,
+                pins: RequestPins::new(&pins, None),
                 timeouts: ResponseTimeouts::default(),
                 flow: &mut MessageTransfer::new(BytesMut::new(), request.head.length),
                 may_go_again: false,
@@ -488,13 +501,51 @@ impl ProxyShard {
         }
         let (context, time_left) = call.context_headers(request, self.context.clock.monotonic());
         passing.timeouts.beginning = response_head_timeout(inbound, request, time_left);
+        let tokens = &*tokens;
         let (set, removed) = call.header_changes(inbound, &context, tokens);
+        let headers = HeaderOverrides {
+            set: &set,
+            removed: &removed,
+            ..HeaderOverrides::default()
+        };
+        let login = ForwardedLogin::of(request, &tokens.set, || {
+            forward::request(&request.head, &request.bytes, request.target(), headers)
+        });
+        passing.pins = match passing.pins.with_login(login) {
+            Ok(pins) => pins,
+            Err(refused) => return ApplicationOutcome::not_pinned(*refused),
+        };
+        self.send_to_application(
+            call,
+            (inbound, address),
+            downstream,
+            passing,
+            (headers, tokens),
+        )
+        .await
+    }
+
+    /// Sends an admitted request, on another connection if the application has not received it on the first.
+    async fn send_to_application<A: RelayStream>(
+        &self,
+        call: &InboundCall<'_>,
+        (inbound, address): (&InboundListener, &TcpOrUnixAddress),
+        downstream: &mut HttpConnection<A>,
+        passing: &mut InboundRequest<'_>,
+        (headers, tokens): (HeaderOverrides<'_>, &VerifiedTokens),
+    ) -> ApplicationOutcome {
+        let (service, request, pins) = (call.service, passing.request, passing.pins);
+        let quota = PinQuota {
+            proxy: &service.id,
+            destination: &service.name,
+            max: inbound.gate.max,
+        };
         let mut attempts = ConnectionAttempts::default();
         loop {
             let from = (request, &**call.caller);
             let connecting =
-                self.connect_application(service, inbound, address, from, attempts.needs_new);
-            let (mut application, instance) = match connecting.await {
+                self.connect_application(service, inbound, address, from, pins, attempts.needs_new);
+            let (application, instance) = match connecting.await {
                 Ok(found) => found,
                 Err(cause) => return ApplicationOutcome::not_connected(&service.name, &cause),
             };
@@ -508,12 +559,16 @@ impl ProxyShard {
             let host = instance
                 .as_ref()
                 .and_then(|instance| instance.host.as_deref());
-            let headers = HeaderOverrides {
-                set: &set,
-                removed: &removed,
-                host,
-                ..HeaderOverrides::default()
-            };
+            let headers = HeaderOverrides { host, ..headers };
+            let pool = instance.as_ref().map_or(
+                PoolKey::of_application(address, call.caller.source_in_pod()),
+                CalledInstance::pool_key,
+            );
+            let mut application =
+                match pins.pin((&self.pools, pool), application, Some(address), quota) {
+                    Ok(application) => application,
+                    Err(refused) => return ApplicationOutcome::not_pinned(*refused),
+                };
             let is_http2 = matches!(application.connection.io, HttpTransport::Http2(_));
             let sent_at =
                 (!application.was_idle && !is_http2).then(|| self.context.clock.monotonic());
@@ -535,11 +590,7 @@ impl ProxyShard {
                         self.relay_upgraded(call, downstream, application.connection)
                             .await;
                     } else if done.upstream_reusable {
-                        let key = instance.as_ref().map_or(
-                            PoolKey::of_application(address, call.caller.source_in_pod()),
-                            CalledInstance::pool_key,
-                        );
-                        self.pools.keep(key, application.connection);
+                        self.pools.keep(pool, application);
                     }
                     return ApplicationOutcome::Done(done, response_began);
                 }

@@ -23,6 +23,7 @@ use crate::relay::{RelayHandle, RelayStream};
 use crate::shard::container_call::ContainerCall;
 use crate::shard::open_connections::OutgoingHandle;
 use crate::shard::outbound::outbound_pair;
+use crate::shard::pools::pinned::{DownstreamKind, PinnedConnections};
 use crate::task::spawn_boxed;
 
 /// The client of a connection.
@@ -145,6 +146,11 @@ impl ProxyShard {
         mut downstream: HttpConnection<A>,
     ) {
         let mut request = ParsedRequest::default();
+        let kind = client.peer_caller.as_deref().map_or(
+            DownstreamKind::Exclusive,
+            AuthenticatedCaller::downstream_kind,
+        );
+        let pins = PinnedConnections::of(&mut downstream, kind);
         loop {
             let read = request
                 .read(&mut downstream, http, outbound.idle_timeout)
@@ -184,7 +190,13 @@ impl ProxyShard {
             request.head.keeps_alive &= now.is_some() && !self.connections.is_draining();
             let (service, outbound) = now.unwrap_or_else(|| (service.clone(), outbound.clone()));
             let destination = (&service, &*outbound);
-            let calling = self.call_request(destination, http, client, &mut downstream, &request);
+            let calling = self.call_request(
+                destination,
+                http,
+                (client, &pins),
+                &mut downstream,
+                &request,
+            );
             match calling.await {
                 ConnectionReuse::Next if request.head.keeps_alive => {}
                 ConnectionReuse::Next | ConnectionReuse::End => break,

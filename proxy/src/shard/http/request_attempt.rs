@@ -13,12 +13,14 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::time::timeout;
 use weft_catalog::exported_routes::PEER_CALLER;
+use weft_proto::clock::Clock;
 
 use super::super::inbound::pair;
 use super::super::{AuthenticatedCaller, IncomingHandle, ProxyShard, RefusalCause};
 use super::application::start_http2;
 use super::authorization::DENIED;
 use super::inbound::{InboundOutcome, InboundRequest, dropped};
+use super::login::{ForwardedLogin, RequestPins};
 use super::request_retries::{AttemptOutcome, RequestOutcome, RoutedRequest};
 use super::resend::{ConnectionAttempts, ExchangeVerdict, FailedExchange};
 use super::{
@@ -29,12 +31,14 @@ use crate::balance::Endpoint;
 use crate::byte_counter::ByteCounter;
 use crate::config::{MeshService, TcpOrUnixAddress, UpstreamTarget};
 use crate::filter::retry::AttemptFailure;
+use crate::http::connection_login::{LOGIN_NEEDS_TCP, refusal_detail};
 use crate::http::exchange::{
     ExchangeError, HttpConnection, MessageTransfer, ReceivedResponse, exchange,
 };
 use crate::http::forward::{self, HeaderOverrides};
 use crate::http::grpc::GrpcStatus;
 use crate::http::grpc::refusal_code;
+use crate::http::head::BodyLength;
 use crate::http::http2::{self, Http2Connection, PeerDistance};
 use crate::http::parsed_heads::ForwardedResponse;
 use crate::http::spoken_protocol::WRONG_PROTOCOL;
@@ -43,6 +47,7 @@ use crate::observe::telemetry::static_reason;
 use crate::relay::{RelayHandle, RelayStream};
 use crate::shard::container_call::port_at;
 use crate::shard::pools::UpstreamConnection;
+use crate::shard::pools::pinned::PinQuota;
 use crate::shard::pools::tunnels::TunnelKey;
 use crate::shard::pools::{PoolKey, PooledConnection};
 
@@ -60,12 +65,19 @@ impl ProxyShard {
     ) -> AttemptOutcome {
         call.notes.remote_reason.set(None);
         let permit = Cell::new(None);
+        let key = TunnelKey::new(target, endpoint);
+        let login = call.login(&*self.context.clock);
+        let pins = match RequestPins::new(call.pins, Some(&key)).with_login(login) {
+            Ok(pins) => pins,
+            Err(refused) => return AttemptOutcome::Final(RequestOutcome::Refused(*refused)),
+        };
+        let is_logged_in = pins.is_logged_in();
 
         // Whether to reject this response and to retry the request.
         let declines = |answered: &ReceivedResponse<'_>, word: Option<&str>| {
             call.response_began
                 .set(Some(self.context.clock.monotonic()));
-            if call.route.retries.most == 0 {
+            if call.route.retries.most == 0 || is_logged_in {
                 return false;
             }
 
@@ -85,15 +97,15 @@ impl ProxyShard {
             Some(here) => {
                 let port = port_at(call.container_call, target, endpoint);
                 let at = (&here, port.as_deref());
-                let asking = self.request_local_service(call, at, downstream, flow, declines);
+                let asking = self.request_local_service(call, at, pins, downstream, flow, declines);
                 // Boxed: otherwise the task of every request would have room for the called side, too.
                 let result = Box::pin(asking).await;
                 flow.counter.set_inbound(ByteCounter::default());
                 result
             }
             None => {
-                let at = (target, endpoint);
-                self.request_endpoint(call, at, downstream, flow, declines)
+                let at = (target, endpoint, &key);
+                self.request_endpoint(call, at, pins, downstream, flow, declines)
                     .await
             }
         };
@@ -108,6 +120,7 @@ impl ProxyShard {
         &self,
         call: &RoutedRequest<'_>,
         (to, port): (&Arc<MeshService>, Option<&str>),
+        pins: RequestPins<'_>,
         downstream: &mut HttpConnection<A>,
         flow: &mut MessageTransfer,
         mut declines: impl FnMut(&ReceivedResponse<'_>, Option<&str>) -> bool,
@@ -141,6 +154,7 @@ impl ProxyShard {
         let passing = InboundRequest {
             request: &request,
             port,
+            pins,
             timeouts: call.timeouts(self.context.clock.monotonic()),
             flow,
             back: HeaderOverrides {
@@ -180,23 +194,22 @@ impl ProxyShard {
     async fn request_endpoint<A: RelayStream>(
         &self,
         call: &RoutedRequest<'_>,
-        (target, endpoint): (&UpstreamTarget, &Endpoint),
+        (target, endpoint, key): (&UpstreamTarget, &Endpoint, &TunnelKey),
+        pins: RequestPins<'_>,
         downstream: &mut HttpConnection<A>,
         flow: &mut MessageTransfer,
         mut declines: impl FnMut(&ReceivedResponse<'_>, Option<&str>) -> bool,
     ) -> AttemptOutcome {
-        let (key, name) = (TunnelKey::new(target, endpoint), &call.pair.destination);
+        let (pool, name) = (PoolKey::Upstream(key), &call.pair.destination);
         let is_idempotent = call.request.is_idempotent();
+        let keeps_login = pins.is_logged_in() && call.request.has_no_more();
         let mut attempts = ConnectionAttempts::default();
         loop {
-            let mut upstream = match self
-                .connect_upstream(call, (target, endpoint), &key, attempts.needs_new)
-                .await
-            {
+            let at = (target, endpoint, key);
+            let connecting = self.connection_for(call, at, pins, attempts.needs_new);
+            let mut upstream = match connecting.await {
                 Ok(upstream) => upstream,
-                Err(cause) => {
-                    return call.unreachable(target, cause, self.context.clock.monotonic());
-                }
+                Err(outcome) => return *outcome,
             };
             // Other connections lead directly to an application, whose headers have no meaning here.
             let is_proxy = matches!(upstream.connection.io, HttpTransport::Pipe(_));
@@ -204,6 +217,7 @@ impl ProxyShard {
             if let HttpTransport::Pipe(pipe) = &upstream.connection.io {
                 pipe.expect_response();
             }
+            flow.prepare_for(&upstream, call.request);
             flow.restart(call.forwarded_head(self.context.clock.monotonic(), is_proxy));
             // weft's tunnels and HTTP/2 report that a request was not processed, so that it can be sent again.
             flow.keep(
@@ -214,7 +228,7 @@ impl ProxyShard {
             );
             let summary = call.request.summary();
             // What follows from a response of the other proxy that is not forwarded.
-            let mut withheld = None;
+            let (mut withheld, mut refusal_bytes) = (None, None);
             let forward_response = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
                 let reason = is_proxy.then(|| proxy_reason(&response)).flatten();
                 let unprocessed = UNPROCESSED_REASONS
@@ -233,18 +247,10 @@ impl ProxyShard {
                         && response.head.status >= 400
                 });
                 if is_declined || hidden.is_some() {
-                    withheld = match (unprocessed, hidden) {
-                        (Some(reason), _) => Some(AttemptOutcome::Unprocessed(
-                            ErrorResponse::unprocessed(reason, name),
-                        )),
-                        (None, hidden) => hidden.map(|reason| {
-                            AttemptOutcome::Failed(
-                                proxy_error(&response, reason),
-                                AttemptFailure::Status(response.head.status, None),
-                            )
-                        }),
+                    withheld = withheld_outcome(&response, unprocessed, hidden, name).map(Box::new);
+                    if keeps_login && matches!(unprocessed, None | Some("proxy.limit")) {
+                        refusal_bytes = skippable_bytes(&response);
                     }
-                    .map(Box::new);
                     return false;
                 }
                 call.forward_response(response, is_proxy, reason.is_some(), summary.chunks, out);
@@ -266,14 +272,22 @@ impl ProxyShard {
                 }
                 (Ok(done), _) => {
                     if done.upstream_reusable {
-                        self.pools
-                            .keep(PoolKey::Upstream(&key), upstream.connection);
+                        self.pools.keep(pool, upstream);
                     }
                     return AttemptOutcome::Final(RequestOutcome::Forwarded(
                         ConnectionReuse::after(&done),
                     ));
                 }
-                (Err(ExchangeError::Declined), Some(outcome)) => return *outcome,
+                (Err(ExchangeError::Declined), Some(outcome)) => {
+                    // The refusal of one request does not end the client's login.
+                    if let Some(bytes) = refusal_bytes
+                        && bytes == upstream.connection.input.len()
+                    {
+                        upstream.connection.used(bytes);
+                        self.pools.keep(pool, upstream);
+                    }
+                    return *outcome;
+                }
                 (Err(error), _) => error,
             };
             return match attempts.classify(FailedExchange::of(
@@ -298,7 +312,38 @@ impl ProxyShard {
         }
     }
 
-    /// A connection to the endpoint for the request.
+    /// The connection to the endpoint on which the client has logged in, or else another one, which is pinned if the
+    /// request has a login.
+    async fn connection_for(
+        &self,
+        call: &RoutedRequest<'_>,
+        (target, endpoint, key): (&UpstreamTarget, &Endpoint, &TunnelKey),
+        pins: RequestPins<'_>,
+        needs_new: bool,
+    ) -> Result<PooledConnection, Box<AttemptOutcome>> {
+        if let Some(pinned) = pins.take(None) {
+            return Ok(pinned);
+        }
+        let open = self
+            .connect_upstream(call, (target, endpoint), key, needs_new)
+            .await
+            .map_err(|cause| call.unreachable(target, cause, self.context.clock.monotonic()))?;
+        let quota = PinQuota {
+            proxy: &call.service.id,
+            destination: &call.pair.destination,
+            max: call.outbound.gate.max,
+        };
+        let pinned = pins.pin((&self.pools, PoolKey::Upstream(key)), open, None, quota);
+        pinned.map_err(|refused| {
+            Box::new(match refused.reason {
+                // During an upgrade, the proxy of another instance may pin logins already.
+                LOGIN_NEEDS_TCP => AttemptOutcome::Unprocessed(*refused),
+                _ => AttemptOutcome::Final(RequestOutcome::Refused(*refused)),
+            })
+        })
+    }
+
+    /// A connection to the endpoint that has carried no login.
     async fn connect_upstream(
         &self,
         call: &RoutedRequest<'_>,
@@ -371,14 +416,52 @@ fn proxy_reason<'a>(answered: &ReceivedResponse<'a>) -> Option<&'a str> {
     std::str::from_utf8(reason?).ok()
 }
 
+/// The result of an attempt if the response of the upstream proxy is not forwarded. `unprocessed`, `hidden`: its reason id,
+/// if the application has not received the request, or if the client must not see the text.
+fn withheld_outcome(
+    response: &ReceivedResponse<'_>,
+    unprocessed: Option<&'static str>,
+    hidden: Option<&str>,
+    name: &str,
+) -> Option<AttemptOutcome> {
+    Some(match unprocessed {
+        Some(reason) => AttemptOutcome::Unprocessed(ErrorResponse::unprocessed(reason, name)),
+        None => AttemptOutcome::Failed(
+            proxy_error(response, hidden?),
+            AttemptFailure::Status(response.head.status, None),
+        ),
+    })
+}
+
+/// The size of a response with its head, if the connection can carry another request after it.
+fn skippable_bytes(response: &ReceivedResponse<'_>) -> Option<usize> {
+    let body = match response.head.length {
+        BodyLength::None => 0,
+        BodyLength::Bytes(bytes) => usize::try_from(bytes).ok()?,
+        BodyLength::Chunked | BodyLength::UntilClose => return None,
+    };
+    let is_reusable = response.head.keeps_alive && !response.closes;
+    response
+        .bytes
+        .len()
+        .checked_add(body)
+        .filter(|_| is_reusable)
+}
+
 /// An error response that the upstream proxy has created with this reason, without its text.
 fn proxy_error(answered: &ReceivedResponse<'_>, reason: &str) -> ErrorResponse {
     let seconds = forward::value(&answered.head.fields, answered.bytes, "retry-after");
     let seconds = seconds.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
+    let detail = match reason {
+        LOGIN_NEEDS_TCP => {
+            refusal_detail("a proxy behind this gateway cannot keep it to one client")
+        }
+        _ => String::new(),
+    };
     ErrorResponse {
         again_in: Duration::from_secs(seconds.unwrap_or_default()),
         is_failure: false,
-        ..ErrorResponse::new(answered.head.status, static_reason(reason), "")
+        ..ErrorResponse::new(answered.head.status, static_reason(reason), detail)
     }
 }
 
@@ -403,6 +486,18 @@ fn failure_of(answered: &ReceivedResponse<'_>, word: Option<&str>) -> AttemptFai
 }
 
 impl RoutedRequest<'_> {
+    fn login(&self, clock: &dyn Clock) -> ForwardedLogin {
+        let changes = &self.split.request;
+        let added = changes
+            .set
+            .iter()
+            .chain(&changes.add)
+            .chain(&self.tokens.set);
+        ForwardedLogin::of(self.request, added, || {
+            self.forwarded_head(clock.monotonic(), false)
+        })
+    }
+
     /// Writes the head of the response for the client. `is_proxy`: it comes through another proxy; `is_refusal`: that one has
     /// made it.
     fn forward_response(

@@ -34,6 +34,7 @@ use crate::http::exchange::HttpConnection;
 use crate::jwt::VerifiedTokens;
 use crate::observe::telemetry::ServicePair;
 use crate::relay::RelayStream;
+use crate::shard::pools::pinned::PinnedConnections;
 use crate::shard::recorder::ShardRecorder;
 use crate::shard::recorder::records::{OpenSpans, RequestNotes};
 
@@ -146,6 +147,7 @@ impl ProxyShard {
             return;
         };
         let (route, split, _) = &*DEFAULT_ROUTE;
+        let pins = PinnedConnections::for_own_request();
         let call = RoutedRequest {
             service: &copy.service,
             pair: &copy.pair,
@@ -170,6 +172,7 @@ impl ProxyShard {
             peer_caller: copy.peer_caller.as_deref(),
             container_call: None,
             is_from_outside: false,
+            pins: &pins,
             is_copy: true,
             spans: OpenSpans::default(),
             last_attempt: Cell::new((None, 0)),

@@ -41,6 +41,7 @@ use crate::filter::fault::{FAULT_DELAY, InjectedFault};
 use crate::filter::headers::HeaderChanges;
 use crate::filter::retry::{AttemptFailure, RetryCondition, RouteRetryPolicy};
 use crate::http::client_cert::ClientCertificate;
+use crate::http::connection_login::LOGIN_NEEDS_TCP;
 use crate::http::deadline;
 use crate::http::exchange::{HttpConnection, MessageTransfer, ResponseTimeouts};
 use crate::http::grpc::refusal_code;
@@ -54,6 +55,8 @@ use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
 use crate::shard::container_call::ContainerCall;
 use crate::shard::context::ShardContext;
 use crate::shard::open_connections::OutgoingHandle;
+use crate::shard::pools::pinned::{DownstreamKind, PinnedConnections};
+use crate::shard::pools::tunnels::TunnelKey;
 use crate::shard::recorder::ShardRecorder;
 use crate::shard::recorder::records::{FinishedRequest, OpenSpans, RequestNotes};
 
@@ -102,6 +105,8 @@ pub(super) struct RoutedRequest<'a> {
     /// The peer's service for which a mesh gateway routes the request.
     pub(super) peer_caller: Option<&'a AuthenticatedCaller>,
     pub(super) container_call: Option<&'a ContainerCall>,
+    /// The connections on which the client has logged in.
+    pub(super) pins: &'a PinnedConnections,
     /// Whether this is the copy of a mirrored request.
     pub(super) is_copy: bool,
     pub(super) spans: OpenSpans,
@@ -169,7 +174,10 @@ impl AttemptOutcome {
             Self::Unprocessed(refused) if refused.reason == NO_INTENTIONS => None,
             // These limits are on this side.
             Self::Unprocessed(refused) => {
-                let is_ours = matches!(refused.reason, "proxy.limit" | "proxy.connect_waited");
+                let is_ours = matches!(
+                    refused.reason,
+                    "proxy.limit" | "proxy.connect_waited" | LOGIN_NEEDS_TCP
+                );
                 (!is_ours).then_some(Err(EndpointFailure::Gateway))
             }
         }
@@ -215,13 +223,20 @@ impl ProxyShard {
         &self,
         (service, outbound): (&Arc<MeshService>, &OutboundListener),
         http: HttpSettings,
-        client: &DownstreamClient,
+        (client, pins): (&DownstreamClient, &PinnedConnections),
         downstream: &mut HttpConnection<A>,
         request: &ParsedRequest,
     ) -> ConnectionReuse {
         let _under_way = self.connections.count_request();
         let began = self.context.clock.monotonic();
-        let mut call = route(self, (service, outbound), http, client, request, began);
+        let mut call = route(
+            self,
+            (service, outbound),
+            http,
+            (client, pins),
+            request,
+            began,
+        );
         let pair = call.pair;
         let answer = if let Err(response) = admit(self, &mut call, client, downstream).await {
             if let Some(filters) = &call.route.filters {
@@ -292,13 +307,14 @@ impl ProxyShard {
         }
         match answer {
             RequestOutcome::Forwarded(after) => after,
+            RequestOutcome::Refused(refused) if call.can_fall_back(&refused) => {
+                if let Some(stream) = downstream.io.parsed_heads() {
+                    stream.require_http1();
+                }
+                ConnectionReuse::Abort
+            }
             RequestOutcome::Refused(refused) => {
-                // Requests without a route or a valid token are usual at a gateway.
-                let is_usual = refused.status == 404 && call.route.response.is_some()
-                    || client.gateway.is_some()
-                        && (refused.status == 401
-                            || matches!(refused.reason, DENIED | CLIENT_NETWORK));
-                if refused.is_failure && !is_usual {
+                if refused.is_failure && !call.is_usual(&refused) {
                     self.recorder
                         .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
                 }
@@ -352,7 +368,6 @@ impl ProxyShard {
         downstream: &mut HttpConnection<A>,
         flow: &mut MessageTransfer,
     ) -> RequestOutcome {
-        let outbound = call.outbound;
         let mut tried: Vec<EndpointKey> = Vec::new();
         // `unseen`: attempts in which no application received the request. `again`: retries that the route permitted.
         let (mut unseen, mut again) = (0, 0);
@@ -365,9 +380,12 @@ impl ProxyShard {
             let now = self.context.clock.monotonic();
             // The retries of a route may go to any instance.
             let called = call.container_call.filter(|_| again == 0);
-            let mut picked = self
-                .picker
-                .pick(call.branch, called, &tried, now, call.hashed);
+            let pinned = call.pinned_endpoint(&tried);
+            let is_pinned = pinned.is_some();
+            let mut picked = pinned.or_else(|| {
+                self.picker
+                    .pick(call.branch, called, &tried, now, call.hashed)
+            });
             if picked.is_none() && again > 0 {
                 // All endpoints were tried; one of them may have recovered.
                 tried.clear();
@@ -388,14 +406,7 @@ impl ProxyShard {
                     ),
                 };
                 let Some(permit) = permit else {
-                    return RequestOutcome::Refused(last.unwrap_or_else(|| {
-                        let detail = call.branch.no_endpoint_detail(&outbound.destination);
-                        let reason = match call.branch.is_outside_mesh() {
-                            true => NO_GATEWAY,
-                            false => "proxy.no_endpoint",
-                        };
-                        ErrorResponse::new(503, reason, detail)
-                    }));
+                    return RequestOutcome::Refused(last.unwrap_or_else(|| call.no_endpoint()));
                 };
                 _permit = permit;
                 tried.clear();
@@ -434,6 +445,12 @@ impl ProxyShard {
             drop(active);
             let (refused, failure) = match result {
                 AttemptOutcome::Final(answer) => return answer,
+                // The client is still logged in here, and would not be at another endpoint.
+                AttemptOutcome::Unprocessed(refused) | AttemptOutcome::Failed(refused, _)
+                    if is_pinned && call.pins.has_endpoint(&TunnelKey::new(target, &endpoint)) =>
+                {
+                    return RequestOutcome::Refused(refused);
+                }
                 AttemptOutcome::Unprocessed(refused) => {
                     unseen += 1;
                     if unseen < TRIES && flow.can_restart() {
@@ -485,7 +502,42 @@ impl ProxyShard {
     }
 }
 
-impl RoutedRequest<'_> {
+impl<'a> RoutedRequest<'a> {
+    /// The endpoint at which the client has logged in, unless it is in `tried`.
+    fn pinned_endpoint(&self, tried: &[EndpointKey]) -> Option<(&'a UpstreamTarget, Endpoint)> {
+        self.pins.find(|key| {
+            let (target, endpoint) = key.endpoint_in(self.branch)?;
+            (!tried.contains(&endpoint.key())).then(|| (target, endpoint.clone()))
+        })
+    }
+
+    /// Whether the client can avoid the refusal by repeating its request with HTTP/1.1.
+    fn can_fall_back(&self, refused: &ErrorResponse) -> bool {
+        self.pins.downstream
+            == DownstreamKind::Http2 {
+                can_fall_back: true,
+            }
+            && refused.reason == LOGIN_NEEDS_TCP
+            && !self.http.uses_http2
+            && !self.request.is_grpc()
+    }
+
+    /// Requests without a route or a valid token are usual at a gateway, and are not logged.
+    fn is_usual(&self, refused: &ErrorResponse) -> bool {
+        refused.status == 404 && self.route.response.is_some()
+            || self.is_from_outside
+                && (refused.status == 401 || matches!(refused.reason, DENIED | CLIENT_NETWORK))
+    }
+
+    fn no_endpoint(&self) -> ErrorResponse {
+        let detail = self.branch.no_endpoint_detail(&self.outbound.destination);
+        let reason = match self.branch.is_outside_mesh() {
+            true => NO_GATEWAY,
+            false => "proxy.no_endpoint",
+        };
+        ErrorResponse::new(503, reason, detail)
+    }
+
     pub(super) fn outcome(&self, answer: &RequestOutcome, took: Duration) -> ClientOutcome {
         let end = match answer {
             RequestOutcome::Forwarded(_) | RequestOutcome::Upgraded(_) => RequestEnd::Answered,

@@ -24,6 +24,7 @@ use crate::http::deadline;
 use crate::http::route::{self, RequestHashPolicy, RequestRoute, TrafficSplit};
 use crate::jwt::VerifiedTokens;
 use crate::observe::trace::SpanKind;
+use crate::shard::pools::pinned::PinnedConnections;
 use crate::shard::recorder::records::OpenSpans;
 
 /// Weight of a split with all requests, in hundredths of a percent.
@@ -34,7 +35,7 @@ pub(super) fn route<'a>(
     shard: &ProxyShard,
     (service, outbound): (&'a Arc<MeshService>, &'a OutboundListener),
     http: HttpSettings,
-    client: &'a DownstreamClient,
+    (client, pins): (&'a DownstreamClient, &'a PinnedConnections),
     request: &'a ParsedRequest,
     began: Duration,
 ) -> RoutedRequest<'a> {
@@ -56,7 +57,17 @@ pub(super) fn route<'a>(
         }
     };
     let split = route.share(hash(&route.split_hash, &mut rng), &mut *rng);
-    let split = split.unwrap_or(all);
+    // A client stays with the split in which it has logged in.
+    let pinned = pins.find(|key| {
+        split
+            .into_iter()
+            .chain(route.active_splits())
+            .find(|split| {
+                let branch = outbound.branches.get(split.branch);
+                branch.is_some_and(|branch| key.endpoint_in(branch).is_some())
+            })
+    });
+    let split = pinned.or(split).unwrap_or(all);
     let pair = match route.response {
         Some(_) => None,
         None => outbound.branch_pairs.get(split.branch),
@@ -111,6 +122,7 @@ pub(super) fn route<'a>(
         certificate: client.certificate.as_deref(),
         peer_caller: client.peer_caller.as_deref(),
         container_call: client.container_call.as_deref(),
+        pins,
         is_copy: false,
         spans: OpenSpans::new(kind, trace, began),
         last_attempt: Cell::new((None, 0)),

@@ -2,6 +2,7 @@
 
 mod configured;
 mod idle;
+pub(super) mod pinned;
 pub(super) mod tunnels;
 
 use std::cell::{Cell, RefCell};
@@ -16,6 +17,7 @@ use tokio::time::timeout;
 
 use self::configured::ConfiguredEndpoints;
 use self::idle::{Http2Pool, IdleConnections, close_spare, find_open};
+use self::pinned::{ConnectionPin, PinRegistry};
 use self::tunnels::{TunnelKey, TunnelPool};
 use super::context::ShardContext;
 use super::http::HttpTransport;
@@ -27,7 +29,7 @@ use crate::http::http2::Http2Connection;
 use crate::tls::DirectTlsStream;
 use crate::tls::handshake::{self, AuthenticatedStream};
 use crate::tunnel::{Tunnel, TunnelSide};
-use crate::wire::ResetReason;
+use crate::wire::{ResetReason, TunnelVersion};
 
 /// Seconds for which idle connections to applications are kept: less than the idle timeout of any common server.
 const APPLICATION_IDLE_SECONDS: u32 = 4;
@@ -91,6 +93,8 @@ pub(super) struct PooledConnection {
     pub(super) connection: HttpConnection<HttpTransport>,
     /// It was idle, so the other side may have closed it just now.
     pub(super) was_idle: bool,
+    /// `None`: it has carried no login, so any client may use it next.
+    pub(super) pin: Option<Box<ConnectionPin>>,
 }
 
 impl From<HttpTransport> for PooledConnection {
@@ -98,6 +102,7 @@ impl From<HttpTransport> for PooledConnection {
         Self {
             connection: HttpConnection::new(transport),
             was_idle: false,
+            pin: None,
         }
     }
 }
@@ -116,6 +121,7 @@ pub(super) struct ConnectionPools {
     upstream_http2: Http2Pool<TunnelKey>,
     /// Applications that have answered an HTTP/1 request.
     answering: RefCell<HashSet<TcpOrUnixAddress>>,
+    pub(super) pins: PinRegistry,
 }
 
 impl ConnectionPools {
@@ -131,6 +137,7 @@ impl ConnectionPools {
             upstream_http1: RefCell::default(),
             upstream_http2: RefCell::default(),
             answering: RefCell::default(),
+            pins: PinRegistry::default(),
         }
     }
 
@@ -151,6 +158,7 @@ impl ConnectionPools {
             return Some(PooledConnection {
                 connection,
                 was_idle: true,
+                pin: None,
             });
         }
         let open = match key {
@@ -162,8 +170,14 @@ impl ConnectionPools {
         open.map(|open| HttpTransport::Http2(open.connection()).into())
     }
 
-    /// Keeps a connection for further requests.
-    pub(super) fn keep(&self, key: PoolKey<'_>, connection: HttpConnection<HttpTransport>) {
+    /// Keeps a connection for further requests: of any client, or if it is pinned only of its own.
+    pub(super) fn keep(&self, key: PoolKey<'_>, used: PooledConnection) {
+        let PooledConnection {
+            connection, pin, ..
+        } = used;
+        if let Some(pin) = pin {
+            return pin.keep(connection);
+        }
         let now = self.context.tick.get();
         match key {
             PoolKey::Application(key) => self
@@ -212,6 +226,7 @@ impl ConnectionPools {
         for tunnel in self.sweep_tunnels() {
             tunnel.check_timeouts(0);
         }
+        self.pins.sweep();
         let (now, configured) = (self.context.tick.get(), self.configured.borrow());
         self.application_http1
             .borrow_mut()
@@ -297,14 +312,14 @@ impl ConnectionPools {
             endpoint
                 .state
                 .record_connection(now.saturating_sub(begun), now);
-            let knows_ports = matches!(connection, AuthenticatedStream::Tunnel(_, true));
+            let knows_ports = matches!(connection, AuthenticatedStream::Tunnel(_, version) if version >= TunnelVersion::Ports);
             if target.port.is_some() && !knows_ports {
                 // The peer would connect the stream to the default port.
                 let detail = "the instance's proxy does not support named ports: upgrade it, or call the default port";
                 return Err(RefusalCause::with(NO_PORT, &detail));
             }
-            let records = match connection {
-                AuthenticatedStream::Tunnel(records, _) => *records,
+            let (records, version) = match connection {
+                AuthenticatedStream::Tunnel(records, version) => (*records, version),
                 AuthenticatedStream::Plain(stream) => {
                     self.tunnels.borrow_mut().store_result(&key, None, permit);
                     return Ok(UpstreamConnection::Direct(stream));
@@ -312,7 +327,7 @@ impl ConnectionPools {
             };
             let (tunnel, driver) =
                 Tunnel::new(records, TunnelSide::Opener, self.context.tick.clone());
-            tunnel.set_peer_knows_ports(knows_ports);
+            tunnel.set_version(version);
             if let Some(port) = &target.port {
                 tunnel.call_port(port.clone());
             }

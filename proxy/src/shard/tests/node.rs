@@ -70,8 +70,8 @@ pub(in crate::shard) struct Node {
     pub(super) idle_timeout: Duration,
     /// SNI for its upstreams.
     pub(in crate::shard) server_name: &'static str,
-    /// Uses the first version of the tunnel, without named ports.
-    pub(super) is_older: bool,
+    /// The ALPN names that it offers and accepts, to act as an earlier version or another proxy; `None`: all.
+    pub(in crate::shard) protocols: Option<&'static [&'static [u8]]>,
     /// Peered clusters to which its services are exported.
     pub(super) exported_to: Vec<Arc<str>>,
     /// Peered cluster that its upstreams belong to; `None`: its own.
@@ -103,7 +103,7 @@ impl Node {
             port: None,
             server_name: "db.default.dc1.internal.mesh",
             idle_timeout: Duration::ZERO,
-            is_older: false,
+            protocols: None,
             exported_to: Vec::new(),
             peer: None,
         }
@@ -146,9 +146,9 @@ impl Node {
     pub(super) fn service(&self, mesh: &TestMesh, name: &str) -> (MeshService, PreparedLeaf) {
         let leaf = mesh.leaf(&self.tls, name);
         let mut identity = self.tls.identity(&leaf, 1).unwrap();
-        if self.is_older {
+        if let Some(protocols) = self.protocols {
             let server = Arc::make_mut(&mut identity.tunnel_server);
-            server.alpn_protocols = vec![crate::wire::ALPN.to_vec()];
+            server.alpn_protocols = protocols.iter().map(|name| name.to_vec()).collect();
         }
         let service = MeshService {
             exposed: Default::default(),
@@ -245,7 +245,11 @@ impl Node {
             is_plaintext: false,
         });
         let client = self.tls.client_of(&leaf, vec![expected], self.peer.clone());
-        let client = client.unwrap();
+        let mut client = client.unwrap();
+        if let Some(protocols) = self.protocols {
+            Arc::make_mut(&mut client).alpn_protocols =
+                protocols.iter().map(|name| name.to_vec()).collect();
+        }
         let target = |endpoints| UpstreamTarget {
             service: "db".into(),
             port: self.port.clone(),

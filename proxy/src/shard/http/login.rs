@@ -1,0 +1,216 @@
+//! Decides whether a request needs a pinned connection, and refuses it if a hop cannot provide one (ADR 62).
+//!
+//! A login is looked for in the head as it is forwarded, because routes and authorization services add and remove headers.
+
+use bytes::BytesMut;
+
+use super::{ErrorResponse, HttpTransport, ParsedRequest};
+use crate::config::TcpOrUnixAddress;
+use crate::filter::retry::AttemptFailure;
+use crate::http::connection_login::{
+    CREDENTIAL_HEADERS, LOGIN_NEEDS_TCP, is_credential_header, is_login, logins_in, refusal_detail,
+};
+use crate::http::exchange::{HttpConnection, MessageTransfer};
+use crate::relay::RelayStream;
+use crate::shard::pools::pinned::{DownstreamKind, PinKey, PinQuota, PinnedConnections};
+use crate::shard::pools::tunnels::TunnelKey;
+use crate::shard::pools::{ConnectionPools, PoolKey, PooledConnection};
+
+/// The origin of the login in a forwarded request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ForwardedLogin {
+    None,
+    /// The client has sent it. Its further requests use the same connection.
+    OfClient,
+    /// A route or an authorization service has added it. It was granted for this request only, so the connection is
+    /// closed afterwards.
+    OfProxy,
+}
+
+/// The pinned connections that one attempt of a request can use.
+#[derive(Clone, Copy)]
+pub(super) struct RequestPins<'a> {
+    pinned: &'a PinnedConnections,
+    /// See [`PinKey::endpoint`].
+    endpoint: Option<&'a TunnelKey>,
+    login: ForwardedLogin,
+}
+
+impl ForwardedLogin {
+    /// `added`: the headers that the proxy adds to `request`, whose values may have variables. `forwarded` writes the
+    /// forwarded head, and is not called for ordinary requests.
+    pub(super) fn of<'a>(
+        request: &ParsedRequest,
+        added: impl IntoIterator<Item = &'a (String, String)>,
+        forwarded: impl FnOnce() -> BytesMut,
+    ) -> Self {
+        let was_sent = |is_wanted: &dyn Fn(&[u8]) -> bool| {
+            CREDENTIAL_HEADERS
+                .iter()
+                .any(|name| request.find_value(name, is_wanted).is_some())
+        };
+        let may_add = |(name, value): &(String, String)| {
+            is_credential_header(name.as_bytes())
+                && (is_login(value.as_bytes()) || value.contains('%'))
+        };
+        if !was_sent(&is_login) && !added.into_iter().any(may_add) {
+            return Self::None;
+        }
+        let mut found = Self::None;
+        for login in logins_in(&forwarded()) {
+            if !was_sent(&|value| value == login) {
+                return Self::OfProxy;
+            }
+            found = Self::OfClient;
+        }
+        found
+    }
+}
+
+impl PinnedConnections {
+    /// For the requests on `downstream`. `kind` applies unless that is a stream of HTTP/2.
+    pub(super) fn of<A: RelayStream>(
+        downstream: &mut HttpConnection<A>,
+        kind: DownstreamKind,
+    ) -> Self {
+        Self::new(match downstream.io.parsed_heads() {
+            None => kind,
+            Some(_) => DownstreamKind::Http2 {
+                can_fall_back: false,
+            },
+        })
+    }
+
+    /// For a request that the proxy makes itself, such as a mirrored one.
+    pub(super) const fn for_own_request() -> Self {
+        Self::new(DownstreamKind::Exclusive)
+    }
+}
+
+impl<'a> RequestPins<'a> {
+    pub(super) const fn new(
+        pinned: &'a PinnedConnections,
+        endpoint: Option<&'a TunnelKey>,
+    ) -> Self {
+        Self {
+            pinned,
+            endpoint,
+            login: ForwardedLogin::None,
+        }
+    }
+
+    /// Sets the login of the request as it is forwarded now. Fails if it cannot be pinned to the downstream connection.
+    pub(super) fn with_login(self, login: ForwardedLogin) -> Result<Self, Box<ErrorResponse>> {
+        let login = match (self.login, login) {
+            // The called side of a call within this node takes the caller's additions for the client's.
+            (ForwardedLogin::OfProxy, ForwardedLogin::OfClient) => ForwardedLogin::OfProxy,
+            _ => login,
+        };
+        match (login, self.pinned.downstream) {
+            (ForwardedLogin::OfClient, DownstreamKind::SharedByProxy) => Err(needs_tcp(
+                "the caller's proxy may share this one between clients, as Envoy and weft before 0.3.0 do",
+            )),
+            (ForwardedLogin::OfClient, DownstreamKind::Http2 { .. }) => {
+                Err(needs_tcp("the client uses HTTP/2 instead of HTTP/1.1"))
+            }
+            _ => Ok(Self { login, ..self }),
+        }
+    }
+
+    /// Whether the request uses a connection that is pinned already, so that a retry would lose the login.
+    pub(super) fn is_logged_in(self) -> bool {
+        self.login != ForwardedLogin::OfProxy
+            && self
+                .endpoint
+                .is_some_and(|key| self.pinned.has_endpoint(key))
+    }
+
+    /// Takes the pinned connection to `application`; with `None`, to the endpoint itself.
+    pub(super) fn take(self, application: Option<&TcpOrUnixAddress>) -> Option<PooledConnection> {
+        self.take_if(|key| key.application.as_ref() == application && key.tls.is_none())
+    }
+
+    pub(super) fn take_if(self, is_wanted: impl Fn(&PinKey) -> bool) -> Option<PooledConnection> {
+        // The added login must not replace the client's own.
+        if self.login == ForwardedLogin::OfProxy {
+            return None;
+        }
+        self.pinned
+            .take(|key| key.endpoint.as_ref() == self.endpoint && is_wanted(key))
+    }
+
+    /// Pins the connection if the request has a login. If that is not possible, the connection is left in its `pool`.
+    /// `application`: as for [`Self::take`].
+    pub(super) fn pin(
+        self,
+        (pools, pool): (&ConnectionPools, PoolKey<'_>),
+        mut open: PooledConnection,
+        application: Option<&TcpOrUnixAddress>,
+        quota: PinQuota<'_>,
+    ) -> Result<PooledConnection, Box<ErrorResponse>> {
+        if self.login == ForwardedLogin::None || open.pin.is_some() {
+            return Ok(open);
+        }
+        if let Some(obstacle) = obstacle(&open.connection.io) {
+            // A new HTTP/2 connection is in the pool already.
+            if open.was_idle || !matches!(open.connection.io, HttpTransport::Http2(_)) {
+                pools.keep(pool, open);
+            }
+            return Err(needs_tcp(obstacle));
+        }
+        let key = PinKey {
+            endpoint: self.endpoint.cloned(),
+            application: application.cloned(),
+            tls: match pool {
+                PoolKey::Upstream(tls) if application.is_some() => Some(tls.clone()),
+                _ => None,
+            },
+        };
+        let owner = (self.login == ForwardedLogin::OfClient).then_some(self.pinned);
+        open.pin = pools.pins.pin(owner, key, quota);
+        if open.pin.is_none() {
+            pools.keep(pool, open);
+            let name = quota.destination;
+            let detail = format!("the limit of logged-in connections to {name} is reached");
+            return Err(Box::new(ErrorResponse::new(503, "proxy.limit", detail)));
+        }
+        Ok(open)
+    }
+}
+
+impl MessageTransfer {
+    /// Prepares `request` for a connection. An application may send the challenge of a handshake before it has read the body.
+    /// A client that waits for `100 Continue` may never send that body.
+    pub(super) const fn prepare_for(&mut self, open: &PooledConnection, request: &ParsedRequest) {
+        self.outlasts_response = open.pin.is_some() && !request.head.expects_continue;
+    }
+}
+
+impl ErrorResponse {
+    /// What a refusal of [`RequestPins`] means for retries.
+    pub(super) fn pin_failure(&self) -> AttemptFailure {
+        match self.reason {
+            LOGIN_NEEDS_TCP => AttemptFailure::BadRequest,
+            _ => AttemptFailure::Connect,
+        }
+    }
+}
+
+/// Why a login on this connection could reach other clients; `None`: it cannot.
+fn obstacle(transport: &HttpTransport) -> Option<&'static str> {
+    let peer_pins = match transport {
+        HttpTransport::Local(_) => true,
+        HttpTransport::Pipe(pipe) => pipe.peer_pins_logins(),
+        HttpTransport::Direct(stream) => stream.peer_pins_logins(),
+        HttpTransport::Http2(_) => return Some("the service is called with HTTP/2"),
+    };
+    (!peer_pins).then_some(
+        "the service's proxy may share it between clients, as Envoy and weft before 0.3.0 do",
+    )
+}
+
+/// The status is not 5xx, which would let any client have instances ejected.
+fn needs_tcp(obstacle: &str) -> Box<ErrorResponse> {
+    let detail = refusal_detail(obstacle);
+    Box::new(ErrorResponse::new(400, LOGIN_NEEDS_TCP, detail))
+}

@@ -1,0 +1,425 @@
+//! Applications that log in a connection, as with NTLM: a login serves its own client and no other.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::mpsc;
+
+use super::super::tests::{CLUSTER, Node, TestMesh, free};
+use super::route_tests::{again, route};
+use super::tests::{ALLOW_WEB, Client, HTTP, ask, node};
+use crate::config::HttpSettings;
+use crate::filter::mirror::MirrorPlan;
+use crate::filter::retry::RetryCondition;
+use crate::http::connection_login::LOGIN_NEEDS_TCP;
+use crate::plan::SplitPlan;
+use crate::testing::run;
+use crate::wire::{ALPN, ALPN_PORTS};
+
+pub(super) const ANN: &str = "GET / HTTP/1.1|Host: db|Authorization: NTLM ann";
+pub(super) const ANONYMOUS: &str = "GET / HTTP/1.1|Host: db";
+
+/// An application that answers with the user of the connection, or with 401. `/busy` gets 503, and `/close` closes the
+/// connection after the response. Also returns the users whose connections have ended.
+pub(super) async fn application() -> (SocketAddr, mpsc::UnboundedReceiver<String>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let (ends, ended) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let ends = ends.clone();
+            tokio::spawn(async move {
+                if let Some(user) = serve(stream).await {
+                    let _ = ends.send(user);
+                }
+            });
+        }
+    });
+    (address, ended)
+}
+
+async fn serve(stream: TcpStream) -> Option<String> {
+    let mut lines = BufReader::new(stream).lines();
+    let (mut user, mut path) = (None, String::new());
+    while let Ok(Some(line)) = lines.next_line().await {
+        let line = line.to_ascii_lowercase();
+        match line.split(' ').collect::<Vec<_>>()[..] {
+            ["get", target, _] => path = target.to_owned(),
+            [
+                "authorization:" | "proxy-authorization:",
+                "ntlm" | "negotiate" | "kerberos",
+                name,
+            ] => user = Some(name.to_owned()),
+            [""] => {
+                let status = match (path.as_str(), &user) {
+                    ("/busy", _) => 503,
+                    (_, Some(_)) => 200,
+                    (_, None) => 401,
+                };
+                let body = user.as_deref().unwrap_or("nobody");
+                let response = format!(
+                    "HTTP/1.1 {status} So\r\nWWW-Authenticate: Negotiate\r\nContent-Length: {}\r\n\r\n{body}",
+                    body.len()
+                );
+                let sent = lines.get_mut().write_all(response.as_bytes()).await;
+                if sent.is_err() || path == "/close" {
+                    break;
+                }
+            }
+            _ => {}
+        }
+    }
+    user
+}
+
+/// Another node with an instance of `db`.
+async fn instance(mesh: &TestMesh) -> (Node, SocketAddr) {
+    let far = node(mesh);
+    let (app, _) = application().await;
+    let address = far.called(mesh, "db", app, ALLOW_WEB).await;
+    (far, address)
+}
+
+/// The upstream of `web` to `db`, which runs on `far` with this application. `near`: `None` for a call within `far`.
+async fn upstream(mesh: &TestMesh, near: Option<&Node>, far: &Node, app: SocketAddr) -> SocketAddr {
+    let db = far.called(mesh, "db", app, ALLOW_WEB).await;
+    let here = near.is_none().then_some("db-proxy");
+    near.unwrap_or(far)
+        .caller_of(mesh, "web", mesh.spiffe("db"), &[db], here)
+        .await
+}
+
+async fn user(client: &mut Client, lines: &str) -> String {
+    client.ask(lines).await.2
+}
+
+async fn assert_refused(at: SocketAddr, obstacle: &str) {
+    let (status, reason, text) = ask(at, ANN).await;
+    assert_eq!((status, reason.as_str()), (400, LOGIN_NEEDS_TCP), "{text}");
+    assert!(text.contains(obstacle) && text.ends_with("tcp\n"), "{text}");
+}
+
+#[test]
+fn a_login_serves_its_client_until_that_disconnects() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        for near in [Some(node(&mesh)), None] {
+            let (far, (app, mut ended)) = (node(&mesh), application().await);
+            let web = upstream(&mesh, near.as_ref(), &far, app).await;
+            for headers in [
+                "Authorization: NTLM ann",
+                "AUTHORIZATION: nEgOtIaTe ann",
+                "Authorization: Basic x|Authorization: Kerberos ann",
+                "Proxy-Authorization: NTLM ann",
+            ] {
+                let (mut ann, mut bob) = (Client::new(web).await, Client::new(web).await);
+                assert_eq!(user(&mut ann, ANONYMOUS).await, "nobody");
+                let login = format!("{ANONYMOUS}|{headers}");
+                assert_eq!(user(&mut ann, &login).await, "ann");
+                assert_eq!(user(&mut bob, ANONYMOUS).await, "nobody", "{headers}");
+                assert_eq!(user(&mut bob, &login.replace("ann", "bob")).await, "bob");
+                assert_eq!(user(&mut ann, ANONYMOUS).await, "ann", "{headers}");
+                assert_eq!(user(&mut bob, ANONYMOUS).await, "bob", "{headers}");
+                for (client, name) in [(ann, "ann"), (bob, "bob")] {
+                    drop(client);
+                    assert_eq!(ended.recv().await.unwrap(), name);
+                }
+                assert_eq!(ask(web, ANONYMOUS).await.2, "nobody");
+            }
+        }
+    });
+}
+
+#[test]
+fn a_login_outlasts_the_idle_time_of_the_pool() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (near, (_far, db)) = (node(&mesh), instance(&mesh).await);
+        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[db]).await).await;
+        assert_eq!(user(&mut ann, ANN).await, "ann");
+        tokio::time::sleep(Duration::from_secs(6)).await;
+        assert_eq!(user(&mut ann, ANONYMOUS).await, "ann");
+    });
+}
+
+#[test]
+fn a_client_logs_in_again_after_the_application_has_closed_its_connection() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        for near in [Some(node(&mesh)), None] {
+            let (far, (app, mut ended)) = (node(&mesh), application().await);
+            let mut ann = Client::new(upstream(&mesh, near.as_ref(), &far, app).await).await;
+            assert_eq!(user(&mut ann, ANN).await, "ann");
+            assert_eq!(user(&mut ann, "GET /close HTTP/1.1|Host: db").await, "ann");
+            ended.recv().await.unwrap();
+            assert_eq!(ann.ask(ANONYMOUS).await.0, 401);
+            assert_eq!(user(&mut ann, ANN).await, "ann");
+            assert_eq!(user(&mut ann, ANONYMOUS).await, "ann");
+        }
+    });
+}
+
+#[test]
+fn a_login_stays_on_its_instance_despite_balancing_and_ejection() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (near, (_one, first), (_two, second)) =
+            (node(&mesh), instance(&mesh).await, instance(&mesh).await);
+        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[first, second]).await).await;
+        assert_eq!(user(&mut ann, ANN).await, "ann");
+        for _ in 0..6 {
+            assert_eq!(user(&mut ann, "GET /busy HTTP/1.1|Host: db").await, "ann");
+        }
+        assert_eq!(near.running.counted().await.ejections["db"], 1);
+        assert_eq!(user(&mut ann, ANONYMOUS).await, "ann");
+    });
+}
+
+#[test]
+fn a_login_stays_in_its_split_and_is_not_retried() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (mut near, (_one, first), (_two, second)) =
+            (node(&mesh), instance(&mesh).await, instance(&mesh).await);
+        let half = |branch| SplitPlan {
+            weight: 5_000,
+            branch,
+            ..SplitPlan::default()
+        };
+        let mut split = again(2, RetryCondition::GatewayError);
+        split.splits = vec![half(0), half(1)];
+        near.routes = vec![split];
+        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[first, second]).await).await;
+        assert_eq!(user(&mut ann, ANN).await, "ann");
+        for _ in 0..20 {
+            assert_eq!(user(&mut ann, "GET /busy HTTP/1.1|Host: db").await, "ann");
+        }
+    });
+}
+
+#[test]
+fn each_route_of_a_connection_has_its_own_login() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (mut near, (_one, first), (_two, second)) =
+            (node(&mesh), instance(&mesh).await, instance(&mesh).await);
+        near.routes = vec![route(r#"{"PathPrefix":"/other"}"#, 1), route("{}", 0)];
+        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[first, second]).await).await;
+        let other = "GET /other HTTP/1.1|Host: db";
+        assert_eq!(user(&mut ann, ANN).await, "ann");
+        assert_eq!(user(&mut ann, other).await, "nobody");
+        let login = format!("{other}|Authorization: NTLM admin");
+        assert_eq!(user(&mut ann, &login).await, "admin");
+        assert_eq!(user(&mut ann, ANONYMOUS).await, "ann");
+        assert_eq!(user(&mut ann, other).await, "admin");
+    });
+}
+
+#[test]
+fn a_login_that_a_route_adds_serves_one_request() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let mut robot = route(r#"{"PathPrefix":"/robot"}"#, 0);
+        robot.splits[0].request.set = vec![("authorization".into(), "%REQ(x-as)% robot".into())];
+        for is_local in [false, true] {
+            let (mut near, mut far) = (node(&mesh), node(&mesh));
+            near.routes = vec![robot.clone()];
+            far.routes = vec![robot.clone()];
+            let near = (!is_local).then_some(&near);
+            let web = upstream(&mesh, near, &far, application().await.0).await;
+            let mut client = Client::new(web).await;
+            let robot = "GET /robot HTTP/1.1|Host: db|X-As: Negotiate";
+            assert_eq!(user(&mut client, robot).await, "robot");
+            assert_eq!(user(&mut client, ANONYMOUS).await, "nobody");
+            assert_eq!(user(&mut client, ANN).await, "ann");
+            let replaced = format!("{robot}|Authorization: NTLM ann");
+            assert_eq!(user(&mut client, &replaced).await, "robot");
+            assert_eq!(user(&mut client, ANONYMOUS).await, "ann");
+        }
+    });
+}
+
+#[test]
+fn the_connection_of_a_mirrored_login_is_closed() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (mut near, (_one, db), two) = (node(&mesh), instance(&mesh).await, node(&mesh));
+        let (app, mut ended) = application().await;
+        let shadow = two.called(&mesh, "db", app, ALLOW_WEB).await;
+        let mut copied = route("{}", 0);
+        copied.mirrors = vec![MirrorPlan {
+            branch: 1,
+            share: 10_000,
+        }];
+        near.routes = vec![route(r#"{"PathPrefix":"/shadow"}"#, 1), copied];
+        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[db, shadow]).await).await;
+        assert_eq!(user(&mut ann, ANN).await, "ann");
+        while !near
+            .running
+            .counted()
+            .await
+            .pairs()
+            .values()
+            .any(|counts| counts.mirrors.equal == 1)
+        {
+            tokio::task::yield_now().await;
+        }
+        assert_eq!(
+            user(&mut ann, "GET /shadow HTTP/1.1|Host: db").await,
+            "nobody"
+        );
+        assert_eq!(ended.recv().await.unwrap(), "ann");
+    });
+}
+
+#[test]
+fn each_request_of_a_logged_in_client_is_authorized() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (near, far, (app, mut ended)) = (node(&mesh), node(&mesh), application().await);
+        let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
+        let mut ann = Client::new(near.caller(&mesh, "web", "db", &[db]).await).await;
+        assert_eq!(user(&mut ann, ANN).await, "ann");
+        let root =
+            r#"[{"Name":"web","Permissions":[{"Action":"allow","HTTP":{"PathExact":"/"}}]}]"#;
+        far.call_at(&mesh, "db", db, app, root).await;
+        assert_eq!(ann.ask("GET /admin HTTP/1.1|Host: db").await.0, 403);
+        assert_eq!(user(&mut ann, ANONYMOUS).await, "ann");
+        far.call_at(&mesh, "db", db, app, r#"[{"Name":"web","Action":"deny"}]"#)
+            .await;
+        assert_eq!(ended.recv().await.unwrap(), "ann");
+        assert_eq!(ann.ask(ANONYMOUS).await.0, 403);
+    });
+}
+
+#[test]
+fn logins_are_limited_and_other_requests_are_not_affected() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (far, (app, mut ended)) = (node(&mesh), application().await);
+        let web = upstream(&mesh, None, &far, app).await;
+        let mut clients = Vec::new();
+        // The service allows 100 connections.
+        for _ in 0..100 {
+            let mut client = Client::new(web).await;
+            assert_eq!(user(&mut client, ANN).await, "ann");
+            clients.push(client);
+        }
+        let (status, reason, _) = ask(web, ANN).await;
+        assert_eq!((status, reason.as_str()), (503, "proxy.limit"));
+        assert_eq!(ask(web, ANONYMOUS).await.0, 401);
+        clients.pop();
+        ended.recv().await.unwrap();
+        assert_eq!(ask(web, ANN).await.2, "ann");
+    });
+}
+
+#[test]
+fn a_login_is_refused_if_the_other_proxy_does_not_pin() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        // The last release, and a proxy without tunnels such as Envoy.
+        for protocols in [&[ALPN_PORTS, ALPN][..], &[]] {
+            let (near, mut other) = (node(&mesh), node(&mesh));
+            other.protocols = Some(protocols);
+            let web = upstream(&mesh, Some(&near), &other, application().await.0).await;
+            assert_refused(web, "the service's proxy").await;
+            near.until_reason(LOGIN_NEEDS_TCP).await;
+            let bearer = format!("{ANONYMOUS}|Authorization: Bearer ntlm");
+            assert_eq!(ask(web, &bearer).await.2, "nobody");
+
+            // A caller without HTTP settings does not refuse the login itself.
+            let (far, db) = instance(&mesh).await;
+            other.http = None;
+            let api = other.caller(&mesh, "web", "db", &[db]).await;
+            assert_refused(api, "the caller's proxy").await;
+            far.until_reason(LOGIN_NEEDS_TCP).await;
+            assert_eq!(ask(api, &bearer).await.2, "nobody");
+        }
+    });
+}
+
+#[test]
+fn a_login_survives_a_response_that_precedes_the_body() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        for near in [Some(node(&mesh)), None] {
+            let far = node(&mesh);
+            let web = upstream(&mesh, near.as_ref(), &far, application().await.0).await;
+            let mut ann = Client::new(web).await;
+            // The application responds after the head, and ignores the line of the body.
+            let body = "x".repeat(300_000) + "\n";
+            let head = format!("{ANN}|Content-Length: {}", body.len());
+            assert_eq!(user(&mut ann, &head).await, "ann");
+            ann.stream.write_all(body.as_bytes()).await.unwrap();
+            assert_eq!(user(&mut ann, ANONYMOUS).await, "ann");
+        }
+    });
+}
+
+#[test]
+fn a_login_goes_to_an_upgraded_instance_and_ejects_no_other() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let (near, mut old, (_new, upgraded)) = (node(&mesh), node(&mesh), instance(&mesh).await);
+        old.protocols = Some(&[ALPN_PORTS, ALPN]);
+        let (app, _) = application().await;
+        let old = (old.called(&mesh, "db", app, ALLOW_WEB).await, old);
+        let web = near.caller(&mesh, "web", "db", &[old.0, upgraded]).await;
+        for _ in 0..20 {
+            assert_eq!(ask(web, ANN).await.2, "ann");
+        }
+        assert!(near.running.counted().await.ejections.is_empty());
+    });
+}
+
+#[test]
+fn a_login_is_not_sent_to_an_application_with_http2() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let app = listener.local_addr().unwrap();
+        tokio::spawn(async move {
+            let (stream, _) = listener.accept().await.unwrap();
+            let mut connection = h2::server::handshake(stream).await.unwrap();
+            while let Some(Ok((request, mut response))) = connection.accept().await {
+                assert!(!request.headers().contains_key("authorization"));
+                response
+                    .send_response(http::Response::new(()), true)
+                    .unwrap();
+            }
+        });
+        let (mut near, mut far) = (node(&mesh), node(&mesh));
+        far.http = Some(HttpSettings {
+            uses_http2: true,
+            ..HTTP
+        });
+        let mut public = route(r#"{"PathPrefix":"/public"}"#, 0);
+        public.splits[0].request.remove = vec!["authorization".into()];
+        (near.http, near.routes) = (far.http, vec![public]);
+        let web = upstream(&mesh, Some(&near), &far, app).await;
+        assert_refused(web, "HTTP/2").await;
+        assert_eq!(ask(web, &ANN.replace("/ ", "/public ")).await.0, 200);
+    });
+}
+
+#[test]
+fn a_login_of_an_http2_client_is_refused() {
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let near = node(&mesh);
+        let web = near.caller(&mesh, "web", "db", &[free().await]).await;
+        let stream = TcpStream::connect(web).await.unwrap();
+        let (mut requests, connection) = h2::client::handshake(stream).await.unwrap();
+        tokio::spawn(connection);
+        let login = http::Request::get("http://db/").header("authorization", "Negotiate ann");
+        let (response, _) = requests
+            .send_request(login.body(()).unwrap(), true)
+            .unwrap();
+        let response = response.await.unwrap();
+        assert_eq!(response.status(), 400);
+        assert_eq!(response.headers()["x-weft-reason"], LOGIN_NEEDS_TCP);
+    });
+}

@@ -1,0 +1,228 @@
+//! Upstream connections that have carried a login, and therefore belong to one downstream connection (ADR 62).
+//!
+//! A connection with a [`ConnectionPin`] never enters a shared pool: it returns to its downstream connection, or is closed.
+//! Closing it is always safe, because the application then asks the client to log in again.
+
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::task::{Context, Waker};
+
+use super::PooledConnection;
+use super::tunnels::TunnelKey;
+use crate::balance::Endpoint;
+use crate::config::{
+    ConcurrencyLimit, ConcurrencyPermit, TcpOrUnixAddress, UpstreamBranch, UpstreamTarget,
+};
+use crate::http::exchange::HttpConnection;
+use crate::shard::http::HttpTransport;
+
+/// Maximum number of connections that are pinned to one downstream connection. A further one replaces the least recently
+/// used.
+const PER_DOWNSTREAM_MAX: usize = 8;
+/// Maximum number of a shard's pinned connections from one proxy to one service.
+const PER_SERVICE_MAX: u32 = 4_096;
+
+/// The idle pinned connections of one downstream connection, the most recently used last.
+type PinList = RefCell<Vec<PinnedConnection>>;
+
+/// Whether a login can be pinned to a downstream connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::shard) enum DownstreamKind {
+    /// It serves one client, at least from the first login on: HTTP/1 from the client itself, or from a proxy that pins.
+    Exclusive,
+    /// A proxy may use it for any of its clients.
+    SharedByProxy,
+    /// It is a single request of an HTTP/2 connection.
+    Http2 {
+        /// Whether the client has negotiated the version, so that it can change to HTTP/1.1.
+        can_fall_back: bool,
+    },
+}
+
+/// Where a pinned connection leads.
+#[derive(Debug)]
+pub(in crate::shard) struct PinKey {
+    /// The endpoint that this proxy has chosen for the caller; `None`: another proxy has chosen this one.
+    pub(in crate::shard) endpoint: Option<TunnelKey>,
+    /// `None`: the connection leads to the endpoint itself.
+    pub(in crate::shard) application: Option<TcpOrUnixAddress>,
+    /// The TLS settings for an instance outside the mesh.
+    pub(in crate::shard) tls: Option<TunnelKey>,
+}
+
+/// Marks a connection that must not be shared.
+pub(in crate::shard) struct ConnectionPin {
+    pub(in crate::shard) key: PinKey,
+    /// Dangling if the connection is for a single request.
+    owner: Weak<PinList>,
+    _permit: ConcurrencyPermit,
+}
+
+struct PinnedConnection {
+    pin: Box<ConnectionPin>,
+    connection: HttpConnection<HttpTransport>,
+}
+
+/// The connections that are pinned to one downstream connection. They are closed when this is dropped.
+pub(in crate::shard) struct PinnedConnections {
+    pub(in crate::shard) downstream: DownstreamKind,
+    /// Allocated with the first login.
+    idle: OnceCell<Rc<PinList>>,
+    client: Cell<Option<IpAddr>>,
+}
+
+/// Counts the pinned connections of a shard, and closes those that cannot be used any more.
+#[derive(Default)]
+pub(in crate::shard) struct PinRegistry {
+    owners: RefCell<Vec<Weak<PinList>>>,
+    counts: RefCell<HashMap<PinQuotaKey, ConcurrencyLimit>>,
+}
+
+/// The id of a proxy, and the name of the service that it connects to.
+type PinQuotaKey = (Arc<str>, Arc<str>);
+
+/// The limit that a pinned connection counts against.
+#[derive(Clone, Copy)]
+pub(in crate::shard) struct PinQuota<'a> {
+    pub(in crate::shard) proxy: &'a str,
+    pub(in crate::shard) destination: &'a str,
+    /// The configured limit of connections to the destination.
+    pub(in crate::shard) max: u32,
+}
+
+impl PinnedConnections {
+    pub(in crate::shard) const fn new(downstream: DownstreamKind) -> Self {
+        Self {
+            downstream,
+            idle: OnceCell::new(),
+            client: Cell::new(None),
+        }
+    }
+
+    /// Closes all connections if the address of the client has changed: a load balancer in front of a gateway may use one
+    /// connection for several clients.
+    pub(in crate::shard) fn set_client(&self, address: IpAddr) {
+        if self.client.replace(Some(address)) != Some(address)
+            && let Some(idle) = self.idle.get()
+        {
+            idle.borrow_mut().clear();
+        }
+    }
+
+    /// The first result of `find`, beginning with the most recently used connection.
+    pub(in crate::shard) fn find<T>(&self, find: impl Fn(&PinKey) -> Option<T>) -> Option<T> {
+        let idle = self.idle.get()?.borrow();
+        idle.iter().rev().find_map(|one| find(&one.pin.key))
+    }
+
+    /// Whether a connection to this endpoint is pinned.
+    pub(in crate::shard) fn has_endpoint(&self, endpoint: &TunnelKey) -> bool {
+        self.find(|key| (key.endpoint.as_ref() == Some(endpoint)).then_some(()))
+            .is_some()
+    }
+
+    /// Takes the most recently used connection that `is_wanted`, if it is still open.
+    pub(in crate::shard) fn take(
+        &self,
+        is_wanted: impl Fn(&PinKey) -> bool,
+    ) -> Option<PooledConnection> {
+        let mut idle = self.idle.get()?.borrow_mut();
+        let at = idle.iter().rposition(|one| is_wanted(&one.pin.key))?;
+        let mut found = idle.remove(at);
+        found.is_open().then_some(PooledConnection {
+            connection: found.connection,
+            was_idle: true,
+            pin: Some(found.pin),
+        })
+    }
+}
+
+impl PinKey {
+    /// The endpoint of `branch` that the connection leads to. It may be ejected, or belong to a failover target.
+    pub(in crate::shard) fn endpoint_in<'a>(
+        &self,
+        branch: &'a UpstreamBranch,
+    ) -> Option<(&'a UpstreamTarget, &'a Endpoint)> {
+        let key = self.endpoint.as_ref()?;
+        branch.targets.iter().find_map(|target| {
+            let endpoint = target.balancer.find(&key.endpoint)?;
+            (TunnelKey::new(target, endpoint) == *key).then_some((target, endpoint))
+        })
+    }
+}
+
+impl ConnectionPin {
+    /// Returns the connection to its downstream connection, or closes it if there is none.
+    pub(super) fn keep(self: Box<Self>, connection: HttpConnection<HttpTransport>) {
+        let Some(owner) = self.owner.upgrade() else {
+            return;
+        };
+        let mut idle = owner.borrow_mut();
+        if idle.len() >= PER_DOWNSTREAM_MAX {
+            idle.remove(0);
+        }
+        idle.push(PinnedConnection {
+            pin: self,
+            connection,
+        });
+    }
+}
+
+impl PinnedConnection {
+    /// `false`: it has unexpected data, the other side has closed it, or its tunnel is closing.
+    fn is_open(&mut self) -> bool {
+        let (connection, cx) = (
+            &mut self.connection,
+            &mut Context::from_waker(Waker::noop()),
+        );
+        connection.input.is_empty()
+            && connection.poll_more(cx).is_pending()
+            && connection.io.is_reusable()
+    }
+}
+
+impl PinRegistry {
+    /// A pin for a further connection; `None`: the limit is reached. Without an `owner`, the connection is closed after one
+    /// request.
+    pub(in crate::shard) fn pin(
+        &self,
+        owner: Option<&PinnedConnections>,
+        key: PinKey,
+        quota: PinQuota<'_>,
+    ) -> Option<Box<ConnectionPin>> {
+        let permit = self
+            .counts
+            .borrow_mut()
+            .entry((quota.proxy.into(), quota.destination.into()))
+            .or_insert_with(|| ConcurrencyLimit::new(PER_SERVICE_MAX))
+            .try_acquire_below(quota.max.min(PER_SERVICE_MAX))?;
+        let register = || {
+            let idle = Rc::default();
+            self.owners.borrow_mut().push(Rc::downgrade(&idle));
+            idle
+        };
+        let owner = owner.map(|owner| Rc::downgrade(owner.idle.get_or_init(register)));
+        Some(Box::new(ConnectionPin {
+            key,
+            owner: owner.unwrap_or_default(),
+            _permit: permit,
+        }))
+    }
+
+    /// Closes idle connections that cannot be used any more, so that they keep no tunnel from draining.
+    pub(super) fn sweep(&self) {
+        self.owners.borrow_mut().retain(|owner| {
+            let Some(idle) = owner.upgrade() else {
+                return false;
+            };
+            idle.borrow_mut().retain_mut(PinnedConnection::is_open);
+            true
+        });
+        self.counts
+            .borrow_mut()
+            .retain(|_, count| count.in_use() > 0);
+    }
+}
