@@ -81,6 +81,8 @@ impl EnvoyResources {
             }),
             allowed_headers: over_http.and_then(|http| names(&http.request.allowed_headers)),
             transport_api_version: ApiVersion::V3.into(),
+            // A login that the service adds has to meet the routes that refuse it. Behind a gateway, the next proxy does that.
+            clear_route_cache: service.inbound.is_some(),
             status_on_error: Some(HttpStatus {
                 code: plan.error_status().into(),
             }),

@@ -44,6 +44,8 @@ use super::tls::TlsMaterial;
 
 /// Name of the filter that enforces intentions, which routes configure.
 pub(super) const ACCESS_FILTER: &str = "envoy.filters.http.rbac";
+/// Name of the filters that ask authorization services about requests.
+pub(super) const AUTHORIZER_FILTER: &str = "envoy.filters.http.ext_authz";
 /// Prefix of the public listener's name, as in Consul, and the name of its routes.
 pub(super) const PUBLIC: &str = "public_listener";
 /// Endpoints that are tried for a TCP connection.
@@ -151,7 +153,7 @@ pub(super) fn cors_filter() -> HttpFilter {
 pub(super) fn authorizer_filters(settings: Vec<Any>) -> Vec<HttpFilter> {
     settings
         .into_iter()
-        .map(|config| request_filter("envoy.filters.http.ext_authz", config))
+        .map(|config| request_filter(AUTHORIZER_FILTER, config))
         .collect()
 }
 

@@ -9,6 +9,7 @@ mod authorizers;
 mod caller_set;
 mod callers;
 mod cluster;
+mod connection_login;
 mod gateways;
 mod listener;
 mod other_listeners;
@@ -230,7 +231,10 @@ impl EnvoyResources {
             .insert(listener.name.clone(), pack_any(listener));
     }
 
-    fn add_routes(&mut self, routes: RouteConfiguration) {
+    fn add_routes(&mut self, mut routes: RouteConfiguration) {
+        for host in &mut routes.virtual_hosts {
+            host.routes.splice(..0, connection_login::refusing_routes());
+        }
         self.routes.insert(routes.name.clone(), pack_any(routes));
     }
 
