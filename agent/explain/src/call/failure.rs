@@ -81,6 +81,14 @@ pub(super) fn failure_step(
         | "http.version"
         | "http.head_timeout" => unreadable(case, &failure),
         "proxy.wrong_protocol" => recognized(case, &failure),
+        "http.login_needs_tcp" => as_recorded(&failure)
+            .decided_by(defaults_entry(case, &case.destination.name))
+            .mended_by(set_field(
+                case.facts.cluster.reader,
+                Kind::ServiceDefaults,
+                &case.destination.name,
+                ("Protocol", json!("tcp")),
+            )),
         "proxy.rate" => LIMITS
             .failed(format!(
                 "{} receives more requests than its RateLimits allow",

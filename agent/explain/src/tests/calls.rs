@@ -124,6 +124,7 @@ const FAULTS: &[FaultCase] = &[
     ("the application is slower than the resolver's timeout", |w| { http(w); w.entry(resolver(json!({"RequestTimeout": "50ms"}))); w.fails("web-proxy", "proxy.timeout").took_micros = 50_000; }, "answer", r#""RequestTimeout":"200ms""#),
     ("a timeout is counted too", |w| { http(w); w.entry(resolver(json!({"RequestTimeout": "50ms"}))); w.traffic(0, 1, 1); w.fails("web-proxy", "proxy.timeout").took_micros = 50_000; }, "answer", r#""RequestTimeout":"200ms""#),
     ("one of two instances answers with errors", |w| { http(w); w.second_instance("db"); w.traffic(0, 6, 3); for _ in 0..3 { let request = w.fails("db-proxy", ""); (request.status, request.instance) = (500, "db-2-proxy".to_owned()); } }, "answer", "weft maint -enable -service=db-2 # on n2"),
+    ("a login cannot be pinned", |w| { http(w); w.fails("db-proxy", "http.login_needs_tcp").status = 400; }, "answer", r#""Protocol":"tcp""#),
     ("the application answers with errors", |w| { http(w); w.fails("db-proxy", "").status = 500; }, "answer", "weft tap db -from=web -failures"),
 ];
 
