@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Makes the files of one data format, which `tests/e2e/cluster/formats.rs` opens with every later version:
 #   tests/data/make.sh WEFT tests/data/v1        WEFT: the release's binary
-# Needs `unshare`, `curl`, `openssl`, `python3`, `jq`, `vault` and `tar`. A server is filled with something of every kind, once for
+# Needs `unshare`, `curl`, `openssl`, `python3`, `jq`, `dig`, `vault` and `tar`. A server is filled with something of every kind, once for
 # each log store; its data directory, a snapshot, and what it answered are kept.
 # From format 4 on, make_production.sh adds a cluster as users run it.
 set -euo pipefail
@@ -59,6 +59,9 @@ fill() {
         "RateLimits": [{"RequestsPerMinute": 600, "ByClientAddress": true}]}}]}}]'
   put /v1/catalog/register '{"Node": "no-address", "SkipNodeUpdate": true, "Service": {"Service": "db", "Address": "10.0.0.8", "Port": 5432}}'
   put /v1/agent/service/register '{"Name": "web", "ID": "web1", "Port": 80, "Tags": ["v1"], "Meta": {"version": "v1"}, "EnableTagOverride": true, "Check": {"CheckID": "alive", "TTL": "24h", "Status": "passing"}, "Connect": {"SidecarService": {"Proxy": {"Upstreams": [{"DestinationName": "db", "LocalBindPort": 9191}]}}}}'
+  put /v1/namespace '{"Name": "store", "Description": "a project", "Meta": {"team": "blue"}}'
+  put /v1/catalog/register '{"Node": "db1", "SkipNodeUpdate": true, "Service": {"Service": "db", "Namespace": "store", "Port": 5433}}'
+  put /v1/config '{"Kind": "service-intentions", "Name": "db", "Namespace": "store", "Sources": [{"Name": "web", "Namespace": "default", "Action": "allow"}, {"Name": "*", "Namespace": "*", "Action": "deny"}]}'
   until_ok curl -sf "$api/v1/catalog/service/web-sidecar-proxy?near=s1"
 }
 
@@ -68,7 +71,8 @@ answers() {
   for path in "/v1/kv/?recurse" /v1/session/list /v1/catalog/service/db /v1/catalog/service/web /v1/health/service/web \
     "/v1/config/service-defaults" "/v1/config/service-resolver" "/v1/config/service-splitter" "/v1/config/service-intentions" \
     "/v1/config/proxy-defaults" "/v1/config/inline-certificate" "/v1/config/api-gateway" "/v1/config/http-route" \
-    "/v1/config/jwt-provider" /v1/query /v1/operator/autopilot/configuration /v1/connect/ca/roots /v1/agent/services; do
+    "/v1/config/jwt-provider" /v1/query /v1/operator/autopilot/configuration /v1/connect/ca/roots /v1/agent/services \
+    /v1/namespaces "/v1/catalog/service/db?ns=store" "/v1/config/service-intentions?ns=store"; do
     printf '%s %s\n' "$path" "$(curl -sSf "$api$path" | tr -d '\n')"
   done
 }

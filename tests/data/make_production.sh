@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# The part of make.sh for a cluster as users run it: the files of `weft init`, sealed secrets, a client agent that has joined
-# with a token, narrow tokens, each kind of gateway, a peer, and a revoked machine. A further cluster has Vault as its CA.
+# The part of make.sh for a cluster as users run it: the files of `weft init`, sealed secrets, client agents that have joined
+# with their own token or that of a group, narrow tokens, each kind of gateway, a namespace, a peer, and revoked machines.
+# A further cluster has Vault as its CA.
 # All keys and tokens in the result are for this test only.
 #   tests/data/make_production.sh WEFT FOLDER
 set -euo pipefail
@@ -13,17 +14,18 @@ mount -t tmpfs tmpfs /run
 mkdir /run/weft-data
 cd /run/weft-data
 ip link set lo up
-for host in 1 2 3 11; do ip address add "10.77.0.$host/32" dev lo; done
+for host in 1 2 3 11 12 13; do ip address add "10.77.0.$host/32" dev lo; done
 umask 077
 # The test must still pass in many years.
 DAYS=7300
 agents=()
 
-until_ok() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; tail /run/*.log; echo "not in 30 s: $*" >&2; exit 1; }
+until_ok() { for _ in $(seq 300); do "$@" >/dev/null 2>&1 && return; sleep 0.1; done; tail /run/*.log >&2; echo "not in 30 s: $*" >&2; exit 1; }
 # use NODE SERVER: later commands go to this agent, with the first token of the server's cluster.
 use() { export WEFT_HTTP_ADDR=10.77.0.${1#?}:8500 WEFT_HTTP_TOKEN_FILE=$PWD/$2.token; }
 api() { curl -sS --fail-with-body -H "X-Consul-Token: ${token:-$(cat "$WEFT_HTTP_TOKEN_FILE")}" "http://$WEFT_HTTP_ADDR$1" "${@:2}"; }
 has() { api "$1" | grep -q "$2"; }
+resolves() { dig +short -p 8600 "@${WEFT_HTTP_ADDR%:*}" "$1" | grep -q '^10\.77\.'; }
 entry() { api /v1/config -X PUT -d "$1"; }
 secret() { "$weft" acl token create "$@" | awk '/^SecretID/ {print $2}'; }
 # register DEFINITION SERVICE...: with a token for only these services.
@@ -47,7 +49,7 @@ END
 # server NODE DATACENTER ARGUMENT...
 server() {
   "$weft" init -directory="$1/etc" -datacenter="$2" -server="$1=10.77.0.${1#?}" -days=$DAYS -token-sink-file="$1.token"
-  rm "$1/etc/consul-agent-ca-key.pem"
+  mv "$1/etc/consul-agent-ca-key.pem" /run/ca-key.pem
   echo "join_tokens { certificate_ttl = \"$((DAYS * 24 - 24))h\" }" >"$1/etc/zz-join.hcl"
   echo "acl { readable_secrets = true }" >"$1/etc/zz-secrets.hcl"
   use "$1" "$1"
@@ -65,6 +67,34 @@ fill_with_vault() {
   until_ok has /v1/connect/ca/configuration vault
 }
 
+# Two machines join with the token of a group. One of them is revoked; its ACL token is kept for the test.
+add_group() {
+  local node
+  "$weft" join-token create -node-prefix=c -uses=5 -service=worker -ttl=8760h >group.token
+  for node in c12 c13; do start $node -node=$node -join-token-file=group.token; done
+  api /v1/acl/tokens | jq -er '.[] | select(.NodeIdentities[0].NodeName == "c13").SecretID' >c13.token
+  kill "${agents[-1]}"
+  wait "${agents[-1]}" || true
+  unset 'agents[-1]'
+  until_ok "$weft" revoke c13
+}
+
+# shop/cart may call shop/db. The intention for all namespaces denies its calls to web.
+add_namespace() {
+  "$weft" namespace create -name=shop -description="a project"
+  "$weft" acl policy create -name=shop -rules='namespace "shop" { service_prefix "" { policy = "read" } }'
+  "$weft" acl token update -accessor-id="$own" -append-policy-name=shop
+  secret -policy-name=shop >shop.token
+  entry '{"Kind": "service-defaults", "Name": "db", "Namespace": "shop", "Protocol": "http"}'
+  "$weft" intention create shop/cart shop/db
+  "$weft" intention create -deny '*/*' '*/*'
+  register '{"Name": "db", "Namespace": "shop", "Port": 8090, "Connect": {"SidecarService": {}}}' -for-service=shop/db
+  register '{"Name": "cart", "Namespace": "shop", "Port": 8091, "Connect": {"SidecarService": {"Proxy": {"Upstreams": [
+    {"DestinationName": "db", "LocalBindPort": 9190},
+    {"DestinationName": "web", "DestinationNamespace": "default", "LocalBindPort": 9191}]}}}}' -for-service=shop/cart
+  until_ok resolves db.service.shop.ns.consul
+}
+
 fill() {
   server s2 east
   register '{"Name": "orders", "Port": 8080}' -for-service=orders
@@ -74,6 +104,9 @@ fill() {
 
   server s1 dc1
   until_ok "$weft" peering establish -name=east -peering-token="$peering"
+  # The servers store the cluster's CA from its first change on.
+  "$weft" tls ca signer -ca=s1/etc/consul-agent-ca.pem -key=/run/ca-key.pem
+  add_group
   "$weft" join-token create -node=c11 -service=cache -gateway=edge >/run/join.token
   use c11 s1
   start c11 -join-token-file=/run/join.token
@@ -108,6 +141,8 @@ fill() {
   register '{"Name": "front", "Kind": "ingress-gateway", "Port": 8082}' -for-service=front
   register '{"Name": "out", "Kind": "terminating-gateway", "Port": 8444}' -service-identity=out -service-identity=bank
   register '{"Name": "mesh-gateway", "Kind": "mesh-gateway", "Port": 8445}' -for-service=mesh-gateway
+  add_namespace
+  until_ok resolves web.service.consul
   until_ok has /v1/catalog/services mesh-gateway
   until_ok has "/v1/health/service/orders?peer=east&cached" 8080
   until_ok has "/v1/health/service/web?cached" 8080
@@ -133,7 +168,8 @@ fill >/dev/null
 {
   for path in "/v1/kv/?recurse" /v1/acl/{policies,roles,tokens} /v1/config/{inline-certificate,api-gateway,http-route} \
     /v1/config/{ingress-gateway,terminating-gateway,service-intentions} /v1/connect/ca/roots /v1/agent/services \
-    /v1/catalog/services /v1/imported-services "/v1/catalog/service/orders?peer=east" /v1/operator/revoked; do
+    /v1/catalog/services /v1/imported-services "/v1/catalog/service/orders?peer=east" /v1/operator/revoked /v1/namespaces \
+    "/v1/catalog/services?ns=shop" "/v1/config/service-intentions?ns=*" /v1/operator/machine-services/c1{1,2}; do
     answer "$path"
   done
   answer /v1/config/acme-certificate 'del(.[].Status)'
