@@ -9,9 +9,6 @@ usage() { sed -n '2,/^[^#]/s/^# \?//p' "tools/${0##*/}"; exit; }
 
 die() { printf 'error: %s\n' "$*" >&2; exit 1; }
 
-# Debian's daemons and administration tools are there, and not every user's PATH has them.
-PATH=$PATH:/usr/sbin:/sbin
-
 # Whether this user is root, or can become it by sudo. On a terminal, sudo may ask for a password.
 has_root() {
   [ "$(id -u)" = 0 ] || sudo -n true 2>/dev/null || { [ -t 0 ] && command -v sudo >/dev/null && sudo -v; }
@@ -56,7 +53,8 @@ cargo() { MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} command car
 
 # Cargo tools live outside the tree, so that a fresh clone finds them again.
 TOOLS_DIR=${WEFT_TOOLS_DIR:-${XDG_CACHE_HOME:-$HOME/.cache}/weft-tools}
-PATH=$TOOLS_DIR/bin:$PATH
+# Debian's daemons and administration tools are in sbin, which not every user's PATH has. with-prerequisites.sh hides them all.
+[ -n "${WEFT_KEEP_PATH:-}" ] || PATH=$TOOLS_DIR/bin:$PATH:/usr/sbin:/sbin
 
 # need_cargo NAME VERSION [OPTION...] builds a cargo tool once; the options are those of `cargo install`. These tools run for
 # seconds, and optimizing them would take minutes. Only their C code is optimized, which compresses the packages.

@@ -461,7 +461,7 @@ impl Stage {
     }
 
     fn shell(&self, place: &Path, line: &str) -> Output {
-        let path = format!("{}:/usr/bin:/bin", self.bin.display());
+        let path = format!("{}:{}", self.bin.display(), std::env::var("PATH").unwrap());
         Command::new("sh")
             .args(["-c", line])
             .current_dir(place)

@@ -352,9 +352,10 @@ fn the_package_can_be_removed_when_a_unit_does_not_stop() {
     let mode = std::os::unix::fs::PermissionsExt::from_mode(0o755);
     std::fs::set_permissions(&systemctl, mode).unwrap();
     let script = removal_script().replace("/run/systemd/system", "/");
+    let path = std::env::var("PATH").unwrap();
     let output = Command::new("sh")
         .args(["-c", &script, "sh", "0"])
-        .env("PATH", format!("{}:/usr/bin:/bin", w.path("").display()))
+        .env("PATH", format!("{}:{path}", w.path("").display()))
         .output()
         .unwrap();
     assert!(output.status.success(), "rpm would keep the package");
