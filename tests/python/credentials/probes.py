@@ -1,0 +1,129 @@
+"""Presents one credential at one port. A probe returns an `Observation`, and never waits for another result."""
+
+import http.client
+import socket
+import ssl
+import struct
+from typing import NamedTuple
+
+from .model import ACCEPTED, REFUSED, Verdict
+
+SERVER_PORT, HTTP_PORT, HTTPS_PORT, PROXY_PORT = 8300, 8500, 8501, 21000
+# The first byte of a client agent at the server port.
+AGENT_PROTOCOL = b"\x03"
+# What the application behind db's proxy sends.
+DB_REPLY = b"rows\n"
+TIMEOUT_SECONDS = 10
+# How a peer that refuses a certificate ends the connection.
+CLOSED = (ssl.SSLError, ConnectionResetError, BrokenPipeError)
+
+
+class Observation(NamedTuple):
+    # None: the port did not decide, for example because it is closed. This never counts as a refusal.
+    verdict: Verdict | None
+    detail: str = ""
+
+    def __str__(self):
+        return f"{self.verdict or 'no decision'} ({self.detail})" if self.detail else str(self.verdict)
+
+
+def client_context(file):
+    """Presents the chain and key in this file. Trusts any peer, so that only the peer can fail the handshake."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    context.load_cert_chain(file)
+    return context
+
+
+def greet(context, address, datacenter, node):
+    """Opens a connection as the client agent `node` does, with an `AgentGreeting` of `agents.proto`."""
+
+    def exchange(stream):
+        greeting = encode_text(1, datacenter) + encode_text(2, node)
+        stream.sendall(AGENT_PROTOCOL + struct.pack(">I", len(greeting)) + greeting)
+        with stream.makefile("rb") as reader:
+            length = reader.read(4)
+            if not length:
+                return Observation(REFUSED, "closed without a welcome")
+            welcome = decode_texts(reader.read(int.from_bytes(length)))
+        error, reason = welcome.get(1), welcome.get(2)
+        return Observation(REFUSED, f"{reason}: {error}") if error else Observation(ACCEPTED)
+
+    return over_tls(context, (address, SERVER_PORT), exchange)
+
+
+def call_https(context, address):
+    def exchange(stream):
+        stream.sendall(b"GET /v1/status/leader HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n")
+        with http.client.HTTPResponse(stream) as response:
+            response.begin()
+            return by_status(response)
+
+    return over_tls(context, (address, HTTPS_PORT), exchange)
+
+
+def call_db(context, address):
+    def exchange(stream):
+        stream.sendall(b"query\n")
+        with stream.makefile("rb") as reader:
+            reply = reader.readline()
+        return Observation({DB_REPLY: ACCEPTED, b"": REFUSED}.get(reply), f"reply {reply!r}")
+
+    return over_tls(context, (address, PROXY_PORT), exchange)
+
+
+def read_own_token(secret, address):
+    connection = http.client.HTTPConnection(address, HTTP_PORT, timeout=TIMEOUT_SECONDS)
+    try:
+        connection.request("GET", "/v1/acl/token/self", headers={"X-Consul-Token": secret})
+        return by_status(connection.getresponse())
+    except OSError as error:
+        return Observation(None, str(error))
+    finally:
+        connection.close()
+
+
+def find_join_token(identifier, api):
+    listing = api.try_get("/operator/join-tokens")
+    if listing is None:
+        return Observation(None, "no listing")
+    status = next((token["Status"] for token in listing if token["ID"] == identifier), "not listed")
+    return Observation(ACCEPTED if status == "open" else REFUSED, status)
+
+
+def over_tls(context, address, exchange):
+    try:
+        with socket.create_connection(address, TIMEOUT_SECONDS) as tcp:
+            tcp.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with context.wrap_socket(tcp) as stream:
+                return exchange(stream)
+    except CLOSED as error:
+        return Observation(REFUSED, str(error))
+    except OSError as error:
+        return Observation(None, str(error))
+
+
+def by_status(response):
+    body = response.read().decode()
+    if response.status == 200:
+        return Observation(ACCEPTED)
+    return Observation(REFUSED if response.status == 403 else None, f"{response.status} {body.strip()}")
+
+
+def encode_text(number, text):
+    """A string field of protobuf, shorter than 128 bytes."""
+    return bytes([number << 3 | 2, len(text)]) + text.encode()
+
+
+def decode_texts(message):
+    """The string fields of a protobuf message by number. It may also have integer fields."""
+    data, texts = iter(message), {}
+
+    def varint(first):
+        return first if first < 0x80 else (first & 0x7F) | varint(next(data)) << 7
+
+    for first in data:
+        key, value = varint(first), varint(next(data))
+        if key & 7 == 2:
+            texts[key >> 3] = bytes(next(data) for _ in range(value)).decode(errors="replace")
+    return texts
