@@ -3,7 +3,7 @@
     python3 -m tests.python.traffic WEFT [PART...]
 
 Without parts, all run but `streams`, which takes two minutes. Envoy is taken from $PEERS (tools/setup-peers.sh mesh). Needs
-Chromium, oauth2-proxy, nft and openssl. One line per check; exit 1 when any fails."""
+Chromium, oauth2-proxy, nft, curl and openssl. One line per check; exit 1 when any fails."""
 
 import os
 import sys
@@ -11,7 +11,16 @@ import time
 
 from ..clients.mesh_hosts import Part
 from ..harness.namespaces import in_own_network
-from . import authorization, envoy, filters, matrix, observed, paths, streams
+from . import (
+    authorization,
+    envoy,
+    filters,
+    matrix,
+    observed,
+    paths,
+    streams,
+    windows_logins,
+)
 
 PARTS = {
     "filters": filters.filters,
@@ -19,6 +28,7 @@ PARTS = {
     "browser": filters.browser,
     "authorization": authorization.authorization,
     "login": authorization.login,
+    "windows-logins": windows_logins.windows_logins,
     "traces": observed.traces,
     "figures": observed.figures,
     "timeouts": streams.timeouts,
@@ -35,6 +45,7 @@ def main():
     # The package cache cannot be reached from the test's own network.
     authorization.libraries()
     observed.otlp_request()
+    windows_logins.spnego()
     in_own_network()
     failed = 0
     for name in wanted or PARTS:

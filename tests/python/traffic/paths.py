@@ -16,6 +16,7 @@ from .tools import (
     seen,
     send,
 )
+from .windows_logins import PATH, REFUSED, WORKS, accounts, visit
 
 PLACES = {"local": {}, "datacenter": {"Datacenter": "dc2"}, "peer": {"DestinationPeer": "east"}}
 # The services whose proxies are of each kind.
@@ -46,7 +47,7 @@ def proxy_of(agent, service, **more):
 
 def three_clusters(part):
     """A datacenter with every kind of proxy, a second one, and a peer. Each has the services `app` and `other`."""
-    hosts = {}
+    hosts, pages = {}, {PATH: accounts(part)}
     for number, name in enumerate(["dc1", "dc2", "east"], 20):
         settings = {} if name == "east" else {"primary_datacenter": "dc1", "retry_join_wan": ["127.0.91.20"]}
         cluster = Cluster(part.folder, name, {"s1": f"127.0.91.{number}"}, plain=True, ports={"grpc": 8502},
@@ -57,13 +58,13 @@ def three_clusters(part):
             host.put("/config", HTTP)
         gateway(host, "mesh", "mesh-gateway", 8443)
         for service, port in [("app", 9001), ("other", 9002)]:
-            echo(part, f"{service} in {name}", host.address, port)
+            echo(part, f"{service} in {name}", host.address, port, pages=pages)
             host.service(service, port, port + 12000)
     here, east = hosts["dc1"], hosts["east"]
     peer(east, "east", here, "west")
     east.put("/config", {"Kind": "exported-services", "Name": "default", "Services": [{"Name": "app", "Consumers": [{"Peer": "west"}]}]})
     for number, service in enumerate([*SIDECARS.values(), "linked"]):
-        echo(part, service, here.address, 9200 + number)
+        echo(part, service, here.address, 9200 + number, pages=pages)
         here.service(service, 9200 + number)
         if service != "linked":
             here.put("/agent/service/register", proxy_of(here, service))
@@ -86,15 +87,19 @@ def three_clusters(part):
     return world
 
 
+def port_of(proxy, place):
+    return {"ingress": INGRESS_PORT, "API": API_PORT}.get(proxy) or upstream_port(SIDECARS[proxy], place)
+
+
 def call(world, proxy, place, path="/", **headers):
-    port = {"ingress": INGRESS_PORT, "API": API_PORT}.get(proxy) or upstream_port(SIDECARS[proxy], place)
-    return send(world.here.address, port, path, host=place, **headers)
+    return send(world.here.address, port_of(proxy, place), path, host=place, **headers)
 
 
 def paths(part):
     world = three_clusters(part)
     routes_of_callers(part, world)
     rules_of_services(part, world)
+    logins(part, world)
     one_instance(part, world)
     part.report.check("Envoy has refused nothing", rejected(world.here), [])
 
@@ -108,7 +113,7 @@ def routes_of_callers(part, world):
         host.put("/config", {"Kind": "service-router", "Name": name, "Routes": routes})
 
     def effects(proxy, place):
-        preflight = send(world.here.address, {"ingress": INGRESS_PORT, "API": API_PORT}.get(proxy) or upstream_port(SIDECARS[proxy], place), "/new", "OPTIONS",
+        preflight = send(world.here.address, port_of(proxy, place), "/new", "OPTIONS",
                          host=place, origin="https://a.shop.example", access_control_request_method="PUT")
         moved = call(world, proxy, place, "/old/7")
         return [seen(call(world, proxy, place, "/new/7?a=b"), "path", "host", "x-routed"), moved.status, moved.headers.get("location"),
@@ -139,6 +144,20 @@ def rules_of_services(part, world):
         part.soon(f"only the exposed path of {name} needs no certificate",
                   lambda at=at: [seen(send(here.address, 21500 + at, path), "path") for path in ("/metrics?a=b", "/", "/metrics/../x", "/v1/kv/?keys")],
                   [["/metrics?a=b"], 404, 404, 404])
+
+
+def logins(part, world):
+    """NTLM from and to each kind of proxy. The peer's mesh gateway routes the requests by now, and `client` has its upstreams."""
+    here = world.here
+    for proxy in [*SIDECARS, "ingress", "API"]:
+        for place in PLACES:
+            part.report.check(f"a login from {proxy} to {place}", visit(here.address, port_of(proxy, place), host=place), REFUSED if proxy == "Envoy" else WORKS)
+    for at, proxy in enumerate([*SIDECARS, "a terminating gateway"]):
+        for place, host in zip(PLACES, [here, world.far, world.east], strict=True):
+            part.report.check(f"a login from {place} to {proxy}", visit(host.address, 9500 + at), REFUSED if proxy == "Envoy" else WORKS)
+    for at, (proxy, name) in enumerate(SIDECARS.items()):
+        here.put("/config", {"Kind": "service-defaults", "Name": name, "Expose": {"Paths": [{"Path": PATH, "ListenerPort": 21500 + at, "LocalPathPort": 9200 + at}]}})
+        part.soon(f"a login at an exposed path of {proxy}", lambda at=at: visit(here.address, 21500 + at), REFUSED if proxy == "Envoy" else WORKS)
 
 
 def one_instance(part, world):

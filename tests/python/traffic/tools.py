@@ -54,10 +54,12 @@ def serve(part, address, port, respond, tls=None):
     return received
 
 
-def echo(part, name, address, port, tls=None):
-    """An application that answers with its name and the request."""
+def echo(part, name, address, port, tls=None, pages=None):
+    """An application that answers with its name and the request. `pages`: other responders, by path."""
 
     def respond(request):
+        if request.path in (pages or {}):
+            return pages[request.path](request)
         headers = {key.lower(): ",".join(request.headers.get_all(key)) for key in request.headers}
         seen = {"name": name, "path": request.path, "headers": headers, "body": request.body.decode()}
         return 200, {"content-type": "application/json"}, json.dumps(seen).encode()
