@@ -20,6 +20,7 @@ use weft_proto::v1;
 use super::config::{HttpApiConfig, HttpDependencies, HttpLimits};
 use super::route::ApiRoute;
 use crate::auth::decision_path::DecisionExplainer;
+use crate::auth::refused_certificates::RefusedCertificates;
 use crate::endpoints::ui::observation_period::ObservationPeriod;
 use crate::metrics::consul_metrics::ConsulMetricNaming;
 use crate::metrics::http::HttpMetrics;
@@ -65,6 +66,7 @@ pub(super) struct HttpApi {
     pub(super) expressions: TemplateRegexCache,
     /// Connections to Consul, during a migration.
     pub(super) consul: Mutex<Option<Arc<ConsulClient>>>,
+    pub(super) refused_certificates: RefusedCertificates,
     /// Since when agents report.
     pub(super) observed: ObservationPeriod,
     /// Monotonic time when the API was started.
@@ -111,6 +113,7 @@ impl HttpApi {
             expressions: TemplateRegexCache::default(),
             observed: ObservationPeriod::default(),
             consul: Mutex::default(),
+            refused_certificates: RefusedCertificates::default(),
             metrics,
             started_at: deps.clock.monotonic(),
             stopping,

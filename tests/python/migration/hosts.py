@@ -108,17 +108,17 @@ def records(site, c1, moved):
 
 
 def revocation(site, c1, w1):
-    def statuses(secret):
+    secret = new_token(w1, "lost", 'node "lost" { policy = "write" } key_prefix "app/" { policy = "read" }')
+
+    def statuses():
         return [request(cluster.address, secret, "GET", "/kv/app/color").status for cluster in (c1, w1)]
 
-    def agent_token(node):
-        secret = new_token(w1, node, f'node "{node}" {{ policy = "write" }} key_prefix "app/" {{ policy = "read" }}')
-        site.check(f"the token of {node} reads keys in both clusters", statuses(secret), [200, 200])
-        return secret
-
-    secret = agent_token("lost")
-    site.expect("a machine is revoked", w1.run(site.weft, "revoke", "lost"), 0, "hosts that run Consul accept")
-    site.check("and its token ends in both clusters", statuses(secret), [403, 403])
+    site.check("an agent's token reads keys in both clusters", statuses(), [200, 200])
+    site.expect("its machine is revoked", w1.run(site.weft, "revoke", "lost"), 0, "hosts that run Consul accept")
+    site.check("and the token ends in both clusters", statuses(), [403, 403])
+    revived = c1.api.put("/acl/token", {"SecretID": secret, "Policies": [{"Name": "lost"}]})
+    site.check("weft forwards no request with it, even if Consul has it again", statuses(), [200, 403])
+    c1.api.send("DELETE", f"/acl/token/{revived['AccessorID']}")
 
 
 def undo_without_weft(site, w1, host):

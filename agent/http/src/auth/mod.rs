@@ -5,6 +5,7 @@ pub(crate) mod authorization;
 pub(crate) mod decision_path;
 pub(crate) mod denial;
 pub(crate) mod permission_check;
+pub(crate) mod refused_certificates;
 pub(crate) mod request_token;
 pub(crate) mod row_scope;
 pub(crate) mod secret_masking;

@@ -1,7 +1,8 @@
 //! Refuses the certificate of a revoked machine when a client presents it at an HTTPS port.
 //!
 //! Only the servers of the machine's datacenter have the record, so other agents send them a request. If these servers do not
-//! respond, the connection is served: the API must keep working during an outage, and requests still need their ACL token.
+//! respond, only certificates that they have refused before are refused: the API must keep working during an outage, and
+//! requests still need their ACL token.
 
 use std::time::Duration;
 
@@ -45,7 +46,8 @@ impl HttpApi {
             return is_refused(&self.deps.backend.state(), certificate);
         }
         let status = tokio::time::timeout(QUERY_TIMEOUT, self.query_servers(certificate)).await;
-        status == Ok(Some(StatusCode::GONE))
+        self.refused_certificates
+            .update(&certificate.key_hash, status.ok().flatten())
     }
 
     pub(super) async fn until_locked_out(&self, certificate: &MachineCertificate) {
