@@ -31,6 +31,10 @@ pub const ANY_SERVICE: &str = "*";
 /// Wildcard for all services of all namespaces.
 pub const EVERY_SERVICE: &str = "*/*";
 
+/// Prefix of the keys that record which names stand for a port of another service: `NAME@WRITER` has the key of that service.
+/// The controllers for Kubernetes write them. Proxies do not read them: their agents have the same fact in the records of pods.
+pub const PORT_NAME_KEYS: &str = "weft/kubernetes/ports/";
+
 /// The entries that apply to a destination, in the order of [`entry_names`].
 pub type IntentionEntries<'a> = [Option<&'a ParsedConfigEntry>; 3];
 
@@ -316,15 +320,30 @@ pub fn decide(
 }
 
 impl<'a> StateReader<'a> {
+    /// The service whose intentions apply in place of those of `destination`: that name stands for one of its ports, and has no
+    /// intentions of its own. Scope: the entry of `destination` and, without one, its keys below [`PORT_NAME_KEYS`].
+    #[must_use]
+    pub fn intentions_inherited_from(&self, destination: &str) -> IndexedResult<Option<&'a str>> {
+        let own = self.config_entry(Kind::ServiceIntentions, destination);
+        if own.rows.is_some() {
+            return self.answer(own.index.get(), None);
+        }
+        let prefix = format!("{PORT_NAME_KEYS}{}@", destination.to_ascii_lowercase());
+        let keys = self.kv_list(prefix.as_bytes());
+        let service = (keys.rows.first().copied()).and_then(|key| str::from_utf8(&key.value).ok());
+        self.answer(own.index.get().max(keys.index.get()), service)
+    }
+
     /// The entries that apply to a destination, in the order of [`entry_names`]. Scope: all three, whether they exist or
-    /// not.
+    /// not, and that of [`Self::intentions_inherited_from`].
     #[must_use]
     pub fn intentions_of(
         &self,
         destination: &str,
     ) -> IndexedResult<[Option<&'a Arc<ParsedConfigEntry>>; 3]> {
-        let mut index = 0;
-        let entries = entry_names(destination).map(|name| {
+        let inherited = self.intentions_inherited_from(destination);
+        let mut index = inherited.index.get();
+        let entries = entry_names(inherited.rows.unwrap_or(destination)).map(|name| {
             let found = self.config_entry(Kind::ServiceIntentions, &name);
             index = found.index.get().max(index);
             found.rows
@@ -537,6 +556,38 @@ mod tests {
             (decision.allowed, decision.reason),
             (false, "intention.jwt")
         );
+    }
+
+    #[test]
+    fn a_port_has_the_intentions_of_its_service_until_it_has_its_own() {
+        let mut catalog = crate::Catalog::default();
+        let write = |catalog: &mut crate::Catalog, source: &str, name: &str, action: &str| {
+            let sources = serde_json::json!([{"Name": source, "Action": action}]);
+            catalog.write_config_entry(
+                &serde_json::json!({"Kind": "service-intentions", "Name": name, "Sources": sources}),
+            );
+        };
+        let reason = |catalog: &mut crate::Catalog, destination: &str| {
+            let ((state, _), trace) = (catalog.publish(), crate::ReadTrace::off());
+            let caller = CallingService::local("reports");
+            let reader = state.read(&trace);
+            let decision = reader.intention_decision(caller, destination, DefaultPolicy::Deny);
+            decision.rows.reason
+        };
+        write(&mut catalog, "*", "*", "allow");
+        write(&mut catalog, "reports", "store", "deny");
+        catalog.apply_accepted(v1::stamped::Command::Kv(v1::KvCommand {
+            verb: v1::KvVerb::Set.into(),
+            entry: Some(v1::KvEntry {
+                key: format!("{PORT_NAME_KEYS}store-data@k").into(),
+                value: "store".into(),
+                ..v1::KvEntry::default()
+            }),
+        }));
+        assert_eq!(reason(&mut catalog, "Store-Data"), "intention.deny");
+        assert_eq!(reason(&mut catalog, "store-d"), "intention.allow");
+        write(&mut catalog, "reports", "store-data", "allow");
+        assert_eq!(reason(&mut catalog, "store-data"), "intention.allow");
     }
 
     #[test]

@@ -45,6 +45,7 @@ use crate::inputs::catalog_reader::{CatalogReader, ReadTopics};
 use crate::inputs::hostnames::HostnameFollower;
 use crate::inputs::pending_data::PendingData;
 use crate::inputs::pod_addresses::{CallerPlace, PodRoutes};
+use crate::inputs::port_names::{PortNames, close_waiting_ports};
 use crate::inputs::reader::{CatalogInputReader, CatalogInputs};
 use crate::observe::{access_log, history, status};
 use crate::runtime::proxy_process::SnapshotMetadata;
@@ -222,6 +223,7 @@ impl MeshReconciler {
             inputs: CatalogInputReader {
                 catalog: CatalogReader::new(deps.backend, deps.views, deps.datacenters),
                 pods: PodRoutes::default(),
+                port_names: PortNames::default(),
                 instances: Default::default(),
                 config,
             },
@@ -449,6 +451,7 @@ impl MeshReconciler {
         let mut made = CompiledMesh::default();
         made.snapshot.taps = requests.taps.lock().clone();
         self.inputs.pods.follow(&self.local.pods());
+        self.inputs.port_names = PortNames::of(services);
         let (read, doubtful) = self.read_registrations(&mut proxies, requests, &mut made);
         let proxies = &proxies;
         let has_entry = |kind: &str| gateway::entry_kind(kind).is_some();
@@ -527,6 +530,7 @@ impl MeshReconciler {
             made.add_plans(&service.id, vec![plan], !is_doubtful);
         }
         self.keep_previous_plans(proxies, &mut made);
+        close_waiting_ports(&mut made.snapshot.services, &self.local.pods().services);
         self.compile_mesh_gateways(services, requests, &seen, &mut made);
         for gateway in &gateways {
             let registered = services.get(&gateway.id).map(|local| &local.service);

@@ -46,6 +46,7 @@ pub(crate) fn input_reader(catalog: &mut Catalog, node: &str) -> CatalogInputRea
     CatalogInputReader {
         catalog: CatalogReader::new(backend, None, None),
         pods: Default::default(),
+        port_names: Default::default(),
         instances: Default::default(),
         config: MeshConfig {
             dns: None,

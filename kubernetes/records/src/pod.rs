@@ -136,6 +136,10 @@ pub struct PodService {
     /// `Some`: at the pod's address, the name also guards every port but these.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub all_ports_except: Option<Vec<u16>>,
+    /// `Some`: the name stands for a further port of the Service with this key. The intentions of that Service apply until the
+    /// name has its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub port_of: Option<String>,
 }
 
 impl PodService {

@@ -136,6 +136,19 @@ class Journey:
         self.soon("and then serves its route", lambda: cluster.get_from("vm", f"{NODES['node1']}:{port}/shop/7"), ":8000/inner/7")
         self.soon("weft explain agrees", lambda: cluster.get_from("vm", f"{NODES['node1']}:{port}/shop/7") and cluster.weft("explain", "call", "edge", "front", check=False), "is a gateway and needs no upstream")
         self.report.check("and weft check", last_result(lambda: [line for line in cluster.weft("check", check=False).splitlines() if "FAIL" in line], []), [])
+        self.further_port()
+
+    def further_port(self):
+        """The route to `front` has given its second port the name `front-echo`."""
+        cluster = self.cluster
+        cluster.weft("intention", "create", "-allow", "web", "front")
+        self.soon("a further port has the intentions of its Service", lambda: cluster.run("web", "greeting", "front"), "hello")
+        self.now("also for weft intention check", cluster.weft("intention", "check", "web", "front-echo", check=False), "Allowed")
+        explained = cluster.weft("explain", "call", "api", "front.shop.svc:5432", check=False)
+        self.now("weft explain advises changing these", explained, "The port front-echo has the intentions of front")
+        cluster.weft("intention", "create", "-allow", "api", "front-echo")
+        self.soon("until it has its own", lambda: cluster.run("api", "greeting", "front"), "hello")
+        self.report.check("which replace them", "hello" in cluster.run("web", "greeting", "front"), False)
 
     def replace(self, kind, name):
         self.cluster.kubectl("weft", "rollout", "restart", f"{kind}/{name}")

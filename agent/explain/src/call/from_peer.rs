@@ -64,7 +64,7 @@ false => INTENTION
             .mended_by(change_entry(
                 reader,
                 Kind::ServiceIntentions,
-                destination,
+                super::intention::intentions_owner(reader, destination),
                 |entry| {
                     let others = entry["Sources"]
                         .as_array()

@@ -4,6 +4,7 @@
 //! Never: evaluates a rule; [`weft_catalog::intention`] does, for the proxies too.
 
 use serde_json::{Value, json};
+use weft_catalog::StateReader;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::intention::requests::RequestRules;
 use weft_catalog::intention::{
@@ -125,6 +126,7 @@ fn some_requests(case: &CallCase<'_>, service: &str, decision: &IntentionDecisio
     let entries = found.rows.map(|entry| entry.map(|entry| &**entry));
     let caller = CallingService::local(&case.caller.name);
     let rule = rule_name(decision);
+    let owner = intentions_owner(cluster.reader, service);
     if RequestRules::new(entries).may_allow(caller, cluster.default_policy) {
         let text = format!(
             "the intention {rule} allows some requests; use -method and -path to test a specific request"
@@ -139,8 +141,8 @@ fn some_requests(case: &CallCase<'_>, service: &str, decision: &IntentionDecisio
         .decided_by(deciding(case, decision))
         .mended_by(allow(
             &case.caller.name,
-            service,
-            is_exact(case, service, decision),
+            owner,
+            is_exact(case, owner, decision),
         ))
 }
 
@@ -156,6 +158,13 @@ fn rule_name(decision: &IntentionDecision) -> String {
     matched.map_or_else(String::new, |rule| {
         format!("{} => {}", rule.source, rule.destination)
     })
+}
+
+/// The service whose intentions apply to `service`. Advice changes these: a first intention for the name of a port would end
+/// all those that the port inherits, denials included.
+pub(super) fn intentions_owner<'a>(reader: StateReader<'a>, service: &'a str) -> &'a str {
+    let inherited = reader.intentions_inherited_from(service).rows;
+    inherited.unwrap_or(service)
 }
 
 /// The entry of the intention that decided.
@@ -207,7 +216,8 @@ fn judged(
         return INTENTION.ok(text).decided_by(deciding(case, decision));
     }
     let reader = case.facts.cluster.reader;
-    let replaces = is_exact(case, service, decision);
+    let owner = intentions_owner(reader, service);
+    let replaces = is_exact(case, owner, decision);
     let (text, remedy) = match decision.reason {
         _ if is_explicit_deny(decision) => (
             format!(
@@ -241,13 +251,13 @@ fn judged(
             format!(
                 "the intention {rule} also denies callers of other namespaces, such as {caller}"
             ),
-            allow_caller(case, service, false),
+            allow_caller(case, owner, false),
         ),
         "intention.deny" => (
             format!(
                 "the intention {rule} denies all callers without an intention of their own, including {caller}"
             ),
-            allow_caller(case, service, replaces),
+            allow_caller(case, owner, replaces),
         ),
         // No permission matches.
         _ if !rule.is_empty() => (
@@ -259,11 +269,15 @@ fn judged(
         _ => (
             format!(
                 "no intention allows {caller} to call {service}, {}",
-                misspelt_intention(case, service)
+                misspelt_intention(case, owner)
                     .unwrap_or_else(|| "and the default policy denies it".to_owned())
             ),
-            allow_caller(case, service, false),
+            allow_caller(case, owner, false),
         ),
+    };
+    let text = match owner == service {
+        true => text,
+        false => format!("{text}. The port {service} has the intentions of {owner}"),
     };
     let step = match is_audited(case, decision) {
         true => INTENTION.warning(format!("{text}. This is only recorded (audit mode)")),

@@ -34,6 +34,7 @@ use super::catalog_reader::CatalogReader;
 use super::container_upstreams;
 use super::followed_instances::{EndpointUse, FollowedInstances, JudgedWith, PortSource};
 use super::pod_addresses::{CallerPlace, PodRoutes};
+use super::port_names::PortNames;
 use super::virtual_upstreams::ADDRESSES_MAX;
 use super::virtual_upstreams::RequestedVirtualAddresses;
 use crate::central_config::CentralConfig;
@@ -95,6 +96,7 @@ pub(crate) struct CatalogInputReader {
     pub(crate) catalog: CatalogReader,
     pub(crate) config: MeshConfig,
     pub(crate) pods: PodRoutes,
+    pub(crate) port_names: PortNames,
     pub(crate) instances: FollowedInstances,
 }
 
@@ -208,12 +210,18 @@ impl CatalogInputReader {
         service: &str,
         problems: &mut Vec<ProxyProblem>,
     ) -> Option<Vec<ExtAuthz>> {
-        authorizers::of_service(
-            service,
-            SIDECARS,
-            &mut |kind, name| Some(self.entry(kind, name)?.1),
-            problems,
-        )
+        let mut fetch = |kind: Kind, name: &str| Some(self.entry(kind, name)?.1);
+        let mut found = authorizers::of_service(service, SIDECARS, &mut fetch, problems)?;
+        // A port keeps the authorizers of its Service together with the intentions, which alone might allow too much.
+        if let Some(owner) = self.port_names.service_of(service) {
+            let inherited = authorizers::of_service(owner, SIDECARS, &mut fetch, &mut Vec::new());
+            if fetch(Kind::ServiceIntentions, service)?.is_none() {
+                let mut inherited = inherited?;
+                inherited.retain(|authorizer| !found.contains(authorizer));
+                found.append(&mut inherited);
+            }
+        }
+        Some(found)
     }
 
     /// The registration that a sidecar would have in order to call `services` for a mesh gateway.
@@ -539,8 +547,24 @@ impl CatalogInputReader {
         })
     }
 
-    /// The intentions with `destination` as destination.
+    /// The intentions that apply to `destination`. The name of a port has those of its Service until it has its own.
     pub(crate) fn intentions(&self, destination: &str) -> DestinationIntentions {
+        let own = self.written_intentions(destination);
+        let Some(service) = self.port_names.service_of(destination) else {
+            return own;
+        };
+        // They are read in any case, so that they are known at the moment when the port loses its own.
+        let inherited = self.written_intentions(service);
+        if own.entries[0].is_some() {
+            return own;
+        }
+        DestinationIntentions {
+            index: (own.index.zip(inherited.index)).map(|(own, other)| own.max(other)),
+            ..inherited
+        }
+    }
+
+    fn written_intentions(&self, destination: &str) -> DestinationIntentions {
         let found = entry_names(destination).map(|name| self.entry(Kind::ServiceIntentions, &name));
         // Unknown until all entries are known.
         let index = found

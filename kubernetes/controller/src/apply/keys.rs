@@ -70,6 +70,12 @@ impl StoredKeys {
         Ok(Self(stored))
     }
 
+    /// Only the keys with this suffix, so that [`Self::apply`] leaves the others alone.
+    pub(crate) fn ending_with(mut self, suffix: &str) -> Self {
+        self.0.retain(|key, _| key.ends_with(suffix));
+        self
+    }
+
     pub(crate) fn values(&self) -> impl Iterator<Item = (&String, &String)> {
         self.0.iter().map(|(key, stored)| (key, &stored.value))
     }

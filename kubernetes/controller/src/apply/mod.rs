@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::de::IgnoredAny;
+use weft_catalog::intention::PORT_NAME_KEYS;
 use weft_outbound::escape;
 use weft_pod_records::{ClusterKeys, PROJECT_META};
 use weft_proto::clock::Clock;
@@ -40,6 +41,8 @@ const OUTSIDE_INTERVAL: Duration = Duration::from_secs(2);
 pub(crate) struct StoredCluster {
     keys: StoredKeys,
     names: StoredKeys,
+    /// This cluster's keys below [`PORT_NAME_KEYS`].
+    port_names: StoredKeys,
     outside: OutsideServices,
     depends_on_outside: bool,
     /// When `outside` is read again.
@@ -66,7 +69,9 @@ impl StoredCluster {
             None
         };
         let scope = scope(namespaces.is_some());
+        let port_names = StoredKeys::read(weft, PORT_NAME_KEYS).await?;
         Ok(Self {
+            port_names: port_names.ending_with(&format!("@{cluster}")),
             keys: StoredKeys::read(weft, &ClusterKeys(cluster).all()).await?,
             names,
             depends_on_outside: false,
@@ -156,6 +161,9 @@ impl StoredCluster {
             .apply(controller, &planned.node_names, has_namespaces))
         .await?;
         self.keys.apply(weft, &planned.keys).await?;
+        let port_names = (planned.port_services.iter())
+            .map(|(name, service)| (format!("{PORT_NAME_KEYS}{name}@{cluster}"), service.clone()));
+        self.port_names.apply(weft, &port_names.collect()).await?;
         self.catalog.apply(weft, cluster, &mut planned).await?;
         self.entries.apply(weft, cluster, &mut planned).await?;
         self.peerings.apply(controller, &mut planned).await?;

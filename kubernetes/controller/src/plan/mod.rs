@@ -9,6 +9,7 @@ mod instance;
 mod membership;
 mod names;
 mod pods;
+mod port_names;
 mod ports;
 mod references;
 mod resources;
@@ -55,6 +56,8 @@ pub(crate) struct ClusterPlan {
     pub(crate) keys: BTreeMap<String, String>,
     /// The owner of each name, also of those in other clusters.
     pub(crate) names: BTreeMap<String, String>,
+    /// The key of its Service for each name that stands for a further port.
+    pub(crate) port_services: BTreeMap<String, String>,
     /// The weft namespaces that have to exist.
     pub(crate) namespaces: BTreeSet<String>,
     /// Whether a reference gets another meaning when services outside Kubernetes come or go.
@@ -144,6 +147,7 @@ struct ClusterPlanner<'a> {
     gateways: GatewayApi<'a>,
     /// The name in the mesh of each port that routes can lead to, by namespace, Service and port.
     port_names: BTreeMap<(String, String, u16), String>,
+    further_ports: port_names::FurtherPorts,
     plan: ClusterPlan,
 }
 
@@ -179,6 +183,7 @@ pub(crate) fn plan(
         routing: routing::PlannedRouting::default(),
         gateways: GatewayApi::read(objects),
         port_names: BTreeMap::new(),
+        further_ports: port_names::FurtherPorts::default(),
         plan: ClusterPlan {
             node_names: objects
                 .nodes

@@ -32,6 +32,7 @@ pub(super) struct PlannedPod<'a> {
 impl ClusterPlanner<'_> {
     pub(super) fn add_workloads(&mut self, objects: &ClusterObjects) {
         self.check_node_versions(objects);
+        self.reserve_port_names(objects);
         let mut services: BTreeMap<&str, Vec<&WatchedService>> = BTreeMap::new();
         for service in &objects.services {
             services
@@ -244,15 +245,10 @@ impl ClusterPlanner<'_> {
             annotations::upstreams(&pod.metadata)?,
             annotations::service_ports(pod)?,
         );
-        let mut chosen: Vec<String> = annotations::list(&pod.metadata, "connect-service")
-            .map(str::to_owned)
-            .collect();
+        let mut chosen = annotated_names(pod);
         let replaces_names = chosen.len() == 1;
         if chosen.is_empty() {
-            chosen.push(match pod.spec.service_account_name.as_str() {
-                "" | "default" => format!("{DEFAULT_ACCOUNT_PREFIX}{namespace}"),
-                account => account.to_owned(),
-            });
+            chosen.push(account_name(pod));
         }
         let own = chosen.iter().map(|name| self.mesh_name(namespace, name));
         let mut called = PodNames::new(pod, &own.collect::<Result<Vec<_>, _>>()?);
@@ -274,11 +270,12 @@ impl ClusterPlanner<'_> {
                 names.insert((service.metadata.name.as_str(), 0), name.clone());
             }
             for port in service.tcp_ports() {
-                let Ok(name) = self.port_service(&name, service, port) else {
-                    continue;
-                };
-                called.add_service_port(&name, service, port);
-                names.insert((service.metadata.name.as_str(), port.port), name);
+                let of_port = self.port_service(&name, service, port);
+                called.add_service_port(&of_port, service, port);
+                if of_port != name {
+                    called.set_port_of(&of_port, &name);
+                }
+                names.insert((service.metadata.name.as_str(), port.port), of_port);
             }
         }
         for (nth, port) in chosen_ports.iter().enumerate() {
@@ -401,6 +398,20 @@ impl ClusterPlanner<'_> {
                     .insert((format!("{node}{POD_NODE_SUFFIX}"), id), instance);
             }
         }
+    }
+}
+
+/// The names that a pod has in place of that of its service account.
+pub(super) fn annotated_names(pod: &WatchedPod) -> Vec<String> {
+    annotations::list(&pod.metadata, "connect-service")
+        .map(str::to_owned)
+        .collect()
+}
+
+pub(super) fn account_name(pod: &WatchedPod) -> String {
+    match pod.spec.service_account_name.as_str() {
+        "" | "default" => format!("{DEFAULT_ACCOUNT_PREFIX}{}", pod.metadata.namespace),
+        account => account.to_owned(),
     }
 }
 

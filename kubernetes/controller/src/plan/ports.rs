@@ -64,6 +64,11 @@ impl<'a> PodNames<'a> {
         }
     }
 
+    /// Records that the name `key` stands for a further port of the Service with the name `service`.
+    pub(super) fn set_port_of(&mut self, key: &str, service: &str) {
+        self.name(key).port_of = Some(service.to_owned());
+    }
+
     /// A headless Service without ports stands for the whole pod.
     pub(super) fn add_all_ports(&mut self, key: &str) {
         self.name(key).all_ports_except = Some(Vec::new());

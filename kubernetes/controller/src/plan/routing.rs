@@ -34,32 +34,37 @@ pub(super) struct PlannedRouting {
 impl ClusterPlanner<'_> {
     /// Callers and called pods must agree on names and protocols, so all nodes change at once, at the end of an upgrade.
     pub(super) fn check_node_versions(&mut self, objects: &ClusterObjects) {
-        let ready: BTreeSet<_> = objects
-            .nodes
-            .iter()
-            .filter(|node| is_ready(node))
-            .map(|node| &node.metadata.name)
-            .collect();
-        let earlier = objects.pods.iter().find(|pod| {
-            let object = &pod.metadata;
-            let program = object
-                .labels
-                .get("app.kubernetes.io/name")
-                .map(String::as_str);
-            object.namespace == self.options.namespace
-                && matches!(program, Some("weft-agent" | "weft-proxy"))
-                && object.deletion_timestamp.is_none()
-                && !object.annotations.contains_key(VERSION_ANNOTATION)
-                && ready.contains(&pod.spec.node_name)
+        let earlier = self.node_pods(objects).find(|(pod, _)| {
+            pod.metadata.deletion_timestamp.is_none() && records_version(pod).is_none()
         });
         self.routing.is_on = earlier.is_none();
-        if let Some(pod) = earlier {
+        if let Some((pod, _)) = earlier {
             let why = "all pods keep the ports and routing of the earlier version until this pod is upgraded";
             self.plan.warn(
                 &ObjectReference::new("Pod", &pod.metadata),
                 ("EarlierVersion", why.to_owned()),
             );
         }
+    }
+
+    /// The agents and proxies on the nodes that are ready, and whether each is an agent.
+    pub(super) fn node_pods<'o>(
+        &self,
+        objects: &'o ClusterObjects,
+    ) -> impl Iterator<Item = (&'o WatchedPod, bool)> + use<'o> {
+        let nodes = objects.nodes.iter().filter(|node| is_ready(node));
+        let ready: BTreeSet<_> = nodes.map(|node| &node.metadata.name).collect();
+        let namespace = self.options.namespace.clone();
+        let own = objects.pods.iter().filter(move |pod| {
+            pod.metadata.namespace == namespace && ready.contains(&pod.spec.node_name)
+        });
+        own.filter_map(
+            |pod| match pod.metadata.labels.get("app.kubernetes.io/name")?.as_str() {
+                "weft-agent" => Some((&**pod, true)),
+                "weft-proxy" => Some((&**pod, false)),
+                _ => None,
+            },
+        )
     }
 
     pub(super) fn add_routing_keys(&mut self, objects: &ClusterObjects) {
@@ -271,6 +276,12 @@ impl PlannedRouting {
                 });
         }
     }
+}
+
+/// The version of the records that an agent or a proxy understands; `None`: it is older than the routing records.
+pub(super) fn records_version(pod: &WatchedPod) -> Option<u32> {
+    let version = pod.metadata.annotations.get(VERSION_ANNOTATION)?;
+    version.parse().ok()
 }
 
 fn routed_service(service: &WatchedService) -> RoutedService {

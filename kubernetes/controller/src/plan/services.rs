@@ -4,7 +4,6 @@ use std::collections::BTreeMap;
 
 use weft_catalog::config_entry::service::ServiceDefaults;
 use weft_pod_records::AddressPort;
-use weft_proto::service_name::ServiceName;
 
 use super::pods::PlannedPod;
 use super::ports::{destination, http_protocol, port_name};
@@ -87,7 +86,10 @@ impl ClusterPlanner<'_> {
                     .all(|port| protocol(port) == protocol(ports[0]))
             });
             let of_routes = || {
-                ports.iter().find_map(|port| {
+                // The route to a port that has got no name must not change the protocol of the Service's first port.
+                let mut named = (ports.iter())
+                    .filter(|port| self.further_ports.refusal(service, port.port).is_none());
+                named.find_map(|port| {
                     self.gateways
                         .routed_ports(metadata)?
                         .get(&port.port)
@@ -106,24 +108,6 @@ impl ClusterPlanner<'_> {
             ..ServiceDefaults::default()
         };
         self.plan.add_entry(origin, name, &defaults);
-    }
-
-    /// The name for a port of the Service with the name `own`. Routes and protocols belong to names, so once routes name a Service, each further
-    /// port gets one.
-    pub(super) fn port_service(
-        &mut self,
-        own: &str,
-        service: &WatchedService,
-        port: &OfferedPort,
-    ) -> Result<String, ObjectProblem> {
-        let mut ports = service.tcp_ports().enumerate();
-        match ports.find(|(_, first)| first.target_port == port.target_port) {
-            Some((1.., first)) if self.gateways.routed_ports(&service.metadata).is_some() => {
-                let name = format!("{}-{}", ServiceName::parse(own).name(), port_name(first));
-                self.claim(&service.metadata.namespace, &name)
-            }
-            _ => Ok(own.to_owned()),
-        }
     }
 
     /// The newest pod decides.
@@ -146,7 +130,7 @@ impl ClusterPlanner<'_> {
             return Ok(found);
         }
         let own = self.mesh_name(&service.metadata.namespace, &service.metadata.name)?;
-        let name = self.port_service(&own, service, port)?;
+        let name = self.port_service(&own, service, port);
         let is_further = name == own
             && service
                 .tcp_ports()

@@ -1,4 +1,5 @@
 mod namespaces;
+mod port_names;
 mod ports;
 
 use serde::de::DeserializeOwned;

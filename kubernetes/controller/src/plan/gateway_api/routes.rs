@@ -144,6 +144,9 @@ impl<'a> ClusterPlanner<'a> {
     ) -> Result<String, ObjectProblem> {
         let gateways: &super::GatewayApi<'_> = &self.gateways;
         let (service, port) = gateways.backend(route, backend)?;
+        if let Some(why) = self.further_ports.refusal(service, port) {
+            return Err(("BackendNotInMesh", why.to_owned()));
+        }
         // A route that is not accepted gives further ports no names.
         let name = self.port_name(service, port).or_else(|| {
             self.port_name(service, service.tcp_ports().next()?.port)
