@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
+use super::migrate::IGNORE_CONSUL;
 use super::output::{self, OutputFormat};
 
 const PATH: &str = "/v1/operator/keyring";
@@ -37,6 +38,9 @@ pub struct KeyringArgs {
     /// Accepted for compatibility with -list; there is only one gossip pool
     #[arg(long)]
     local_only: bool,
+    /// Use or remove a key during a move from Consul, although hosts that run Consul may need the present keys
+    #[arg(long)]
+    ignore_consul: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -50,6 +54,7 @@ async fn keyring(client: AgentHttpClient, args: &KeyringArgs) -> CliResult {
     let mut query = Vec::new();
     query.extend(relay.as_deref().map(|n| ("relay-factor", n)));
     query.extend(args.local_only.then_some(("local-only", "true")));
+    query.extend(args.ignore_consul.then_some(IGNORE_CONSUL));
     let changes = [
         (
             &args.install,

@@ -13,6 +13,7 @@ use weft_proto::clock::{Clock, SystemClock};
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
+use super::migrate::IGNORE_CONSUL;
 use super::output::{self, OutputFormat, row};
 
 const PATH: &str = "/v1/operator/tls/ca";
@@ -60,6 +61,9 @@ pub(crate) struct ReplaceCaArgs {
     /// After the timeout, continue and lock out the remaining machines; also abandons an unfinished replacement
     #[arg(long)]
     force: bool,
+    /// Continue after weft migrate import without a bridge; hosts that still run Consul cannot move afterwards
+    #[arg(long)]
+    ignore_consul: bool,
     #[command(flatten)]
     files: CaFileArgs,
 }
@@ -69,6 +73,9 @@ pub(crate) struct RetireCaArgs {
     /// Continue even if machines still have certificates of the replaced CA
     #[arg(long)]
     force: bool,
+    /// Continue after weft migrate import without a bridge; hosts that still run Consul cannot move afterwards
+    #[arg(long)]
+    ignore_consul: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -93,7 +100,7 @@ pub(crate) fn run(command: &ClusterCaSubcommand) -> CliResult {
             super::with_client(&args.files.client, |client| replace(client, args))
         }
         ClusterCaSubcommand::Retire(args) => {
-            super::with_client(&args.client, |client| retire(client, args.force))
+            super::with_client(&args.client, |client| retire(client, args))
         }
     }
 }
@@ -169,8 +176,17 @@ async fn replace(client: AgentHttpClient, args: &ReplaceCaArgs) -> CliResult {
         ));
     }
     let (mut shown, mut deadline) = (String::new(), args.timeout);
+    let query = Vec::from_iter(args.ignore_consul.then_some(IGNORE_CONSUL));
+    // Not at the end: the agents get their new certificates also if the command fails later.
+    let mut reminder = Some(reminder(&args.files));
     loop {
-        let status = client.put(PATH, &[], request.to_string()).await?.json()?;
+        let status = client
+            .put(PATH, &query, request.to_string())
+            .await?
+            .json()?;
+        if let Some(reminder) = reminder.take() {
+            weft_config::stderr::note!("{reminder}");
+        }
         let mut progress = CaProgress::of(&status)?;
         if progress.has_signer && args.force {
             progress
@@ -206,8 +222,21 @@ async fn replace(client: AgentHttpClient, args: &ReplaceCaArgs) -> CliResult {
     }
 }
 
-async fn retire(client: AgentHttpClient, force: bool) -> CliResult {
-    let query = Vec::from_iter(force.then_some(("force", "true")));
+/// Names the clients that verify the agents' certificates, and that weft cannot give the new CA.
+fn reminder(files: &CaFileArgs) -> String {
+    format!(
+        "The agents' HTTPS and gRPC ports get certificates of the new CA. Give {} to their clients:
+  API clients: add it to -ca-file or WEFT_CACERT, and to the CA files of Nomad, Vault and other programs
+  Envoy: add it to -grpc-ca-file, write the bootstrap again and restart Envoy, unless that flag names the agent's envoy-ca.json
+  Nomad's sidecars: add it to Nomad's grpc_ca_file, restart Nomad, and replace the allocations
+A running Envoy works until it has to connect to its agent again.",
+        files.ca.display()
+    )
+}
+
+async fn retire(client: AgentHttpClient, args: &RetireCaArgs) -> CliResult {
+    let mut query = Vec::from_iter(args.force.then_some(("force", "true")));
+    query.extend(args.ignore_consul.then_some(IGNORE_CONSUL));
     let response = client
         .call(
             Method::POST,

@@ -48,7 +48,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "ca.root_ends",
         condition: "the root certificate is valid for at least two months",
-        hint: "run weft ca drill, then weft ca rotate; connections are not interrupted",
+        hint: "run weft ca drill, then weft ca rotate; connections are not interrupted. During a migration from Consul this is refused: finish that first",
         evaluate: root_ends,
     },
     DiagnosticCheck {
@@ -93,7 +93,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "ca.cluster",
         condition: "the CA of servers and agents is valid for at least three months",
-        hint: "run weft tls ca create and weft tls ca replace in a new directory; connections are not interrupted",
+        hint: "run weft tls ca create and weft tls ca replace in a new directory; connections are not interrupted. During a migration from Consul this is refused: finish that first",
         evaluate: cluster_ca,
     },
     DiagnosticCheck {

@@ -80,7 +80,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "gossip.old_keys",
         condition: "there is only one gossip key",
-        hint: "finish the rotation: see weft keyring -list, and remove the old key with weft keyring -remove",
+        hint: "finish the rotation: see weft keyring -list, and remove the old key with weft keyring -remove. During a migration from Consul this is refused: finish that first",
         evaluate: old_keys,
     },
     DiagnosticCheck {

@@ -8,6 +8,7 @@ use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use weft_config::stderr::note;
 
+use super::IGNORE_CONSUL;
 use super::api::{get, write};
 use super::responses::{ListedMember, or_default};
 use crate::client::AgentHttpClient;
@@ -75,7 +76,7 @@ pub(super) async fn copy(consul: &AgentHttpClient, weft: &AgentHttpClient) -> Cl
         return Ok(());
     }
     for (method, key) in changes {
-        write(weft, method, PATH, &[], &json!({"Key": key}))
+        write(weft, method, PATH, &[IGNORE_CONSUL], &json!({"Key": key}))
             .await
             .map_err(|why| why.context("cannot give weft the gossip keys of Consul"))?;
     }

@@ -24,6 +24,9 @@ use std::path::PathBuf;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliFailure, CliResult};
 
+/// The parameter that permits a change after which hosts that still run Consul may be unable to move.
+pub(crate) const IGNORE_CONSUL: (&str, &str) = ("ignore-consul", "true");
+
 /// Migrate from Consul
 #[derive(clap::Args)]
 #[command(

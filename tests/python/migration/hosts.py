@@ -21,6 +21,8 @@ def run(site):
     [w1] = site.servers(site.weft, ["w1"])
     bridge = begin(site, c1, w1, h1)
     refusals(site, h1)
+    site.expect("the CA stays", w1.run(site.weft, "tls", "ca", "retire", "-force", "-ignore-consul"), 6, "hosts that still run Consul")
+    site.expect("and so does the gossip key", w1.run(site.weft, "keyring", f"-use={key}"), 1, "hosts that still run Consul")
 
     until(lambda: set(c1.health("h1").values()), {"passing"})
     set_tags(c1, ["primary"])

@@ -54,6 +54,8 @@ impl ConsulData {
             | "/v1/txn/config"
             | "/v1/canary/start/"
             | "/v1/agent/explain/lock/"
+            | "/v1/operator/ca/import"
+            | "/v1/operator/ca/retire/"
             | "/v1/operator/ca/rotate" => Self::Unavailable,
             "/v1/connect/ca/configuration" | "/v1/namespace" | "/v1/namespace/" if !is_read => {
                 Self::Unavailable

@@ -114,6 +114,8 @@ async fn consul_answers_for_its_data_and_weft_for_the_rest() {
         ("GET /v1/health/service/web", "", 200, false),
         ("PUT /v1/txn/config", "[]", 409, false),
         ("PUT /v1/snapshot", "", 409, false),
+        ("PUT /v1/operator/ca/import", "{}", 409, false),
+        ("PUT /v1/operator/ca/retire/old", "", 409, false),
     ] {
         let answer = world.ask(request, body).await;
         assert_eq!(
@@ -123,6 +125,68 @@ async fn consul_answers_for_its_data_and_weft_for_the_rest() {
             answer.text()
         );
     }
+}
+
+/// A cluster whose version lets it change its CA.
+async fn upgraded_world() -> World {
+    let (world, version) = (World::start().await, weft_catalog::CLUSTER_VERSION_MAX);
+    let command = v1::stamped::Command::ClusterVersion(v1::ClusterVersion { version });
+    world.backend.apply(command);
+    world
+}
+
+/// The changes of the cluster's CA and of the gossip keys that the migration refuses.
+async fn refused_changes(world: &World, query: &str) -> String {
+    let key = r#"{"Key": "k"}"#;
+    let mut refused = Vec::new();
+    for (name, request, body) in [
+        ("signer", "PUT /v1/operator/tls/ca", "{}"),
+        (
+            "replace",
+            "PUT /v1/operator/tls/ca",
+            r#"{"Replace": true, "Force": true}"#,
+        ),
+        ("retire", "POST /v1/operator/tls/ca/retire", ""),
+        ("install", "POST /v1/operator/keyring", key),
+        ("use", "PUT /v1/operator/keyring", key),
+        ("remove", "DELETE /v1/operator/keyring", key),
+    ] {
+        let answer = world.ask(&format!("{request}{query}"), body).await;
+        let is_refused = answer.status == 409 && answer.text().contains("still run Consul");
+        refused.extend(is_refused.then_some(name));
+    }
+    refused.join(" ")
+}
+
+#[tokio::test]
+async fn hosts_that_run_consul_keep_their_ca_and_gossip_key() {
+    const IGNORING: &str = "?ignore-consul";
+    let world = upgraded_world().await;
+    assert_eq!(refused_changes(&world, "").await, "");
+    step(&world, Step::BeginImport(Unit {})).await;
+    step(&world, Step::EndImport(Unit {})).await;
+    assert_eq!(refused_changes(&world, "").await, "replace retire");
+    assert_eq!(refused_changes(&world, IGNORING).await, "");
+    drop(bridge(&world).await);
+    for next in [
+        Step::PauseWrites(Unit {}),
+        Step::PauseAll(0),
+        Step::Abort(Unit {}),
+    ] {
+        assert_eq!(
+            refused_changes(&world, "").await,
+            "replace retire use remove"
+        );
+        assert_eq!(refused_changes(&world, IGNORING).await, "replace retire");
+        step(&world, next).await;
+    }
+    assert_eq!(refused_changes(&world, "").await, "");
+
+    let world = upgraded_world().await;
+    step(&world, Step::BeginImport(Unit {})).await;
+    drop(bridge(&world).await);
+    finish(&world).await;
+    assert_eq!(refused_changes(&world, "").await, "");
 }
 
 #[tokio::test]

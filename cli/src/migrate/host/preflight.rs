@@ -51,7 +51,7 @@ impl TargetCluster {
             .map(|(known, key)| known.contains(&fingerprint(key)));
         match is_accepted {
             Some(true) => Ok(false),
-            Some(false) if !sets_key => Err(refusal("weft does not have the gossip key of this host").hint("rotate weft's key in the same way as Consul's (`weft keyring`), and restart the bridge")),
+            Some(false) if !sets_key => Err(refusal("weft does not have the gossip key of this host").hint("rotate weft's key in the same way as Consul's (`weft keyring -ignore-consul`), and restart the bridge")),
             _ => Ok(sets_key),
         }
     }

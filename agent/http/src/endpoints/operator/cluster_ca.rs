@@ -4,16 +4,18 @@
 //! Never: sees the key of a root; the command line makes the signer.
 
 use weft_catalog::acl::{AclAccess, AclResource};
-use weft_cluster::{ClusterCaChange, PoolMember, SerfMemberStatus};
+use weft_cluster::{ClusterCaChange, PoolMember, ReadConsistency, SerfMemberStatus};
 use weft_proto::clock::rfc3339;
 use weft_proto::json::decode::JsonObject;
 
 use super::upgrade::{is_server, may_read_node};
+use crate::migration::consul_hosts;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
 
 pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
+    call.barrier(ReadConsistency::Default).await?;
     answer(&call, None).await
 }
 
@@ -21,11 +23,18 @@ pub(crate) async fn set(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
     let body = call.json().await?;
     let body = JsonObject::root(&body)?;
+    let may_replace = body.flag("Replace")?;
+    call.barrier(ReadConsistency::Default).await?;
+    let state = call.api.deps.backend.state();
+    // A signer of the same CA changes nothing for Consul's hosts, unless it is the next step of a replacement.
+    if may_replace || consul_hosts::is_replacing_ca(&state) {
+        consul_hosts::check_ca_change(&state, call.ignores_consul()?)?;
+    }
     let change = ClusterCaChange::SetSigner {
         root: body.text("RootCert")?,
         signer: body.text("SignerCert")?,
         key: body.text("PrivateKey")?,
-        may_replace: body.flag("Replace")?,
+        may_replace,
         force: body.flag("Force")?,
     };
     answer(&call, Some(change)).await
@@ -34,6 +43,8 @@ pub(crate) async fn set(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 pub(crate) async fn retire(call: ApiCall) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
     let force = matches!(call.query.get("force"), Some("" | "true" | "1"));
+    call.barrier(ReadConsistency::Default).await?;
+    consul_hosts::check_ca_change(&call.api.deps.backend.state(), call.ignores_consul()?)?;
     answer(&call, Some(ClusterCaChange::Retire { force })).await
 }
 
@@ -49,7 +60,6 @@ fn require_writable(call: &ApiCall) -> Result<(), ApiError> {
 }
 
 async fn answer(call: &ApiCall, change: Option<ClusterCaChange>) -> Result<ApiReply, ApiError> {
-    call.barrier(weft_cluster::ReadConsistency::Default).await?;
     let deps = &call.api.deps;
     let of_others = deps.wan.iter().flat_map(|wan| wan.members());
     let mut members = deps.membership.members();

@@ -7,6 +7,7 @@
 use serde_json::Value;
 use weft_cluster::{KeyringAction, KeyringReport};
 
+use crate::migration::consul_hosts;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -61,6 +62,9 @@ async fn change(mut call: ApiCall, action: KeyringAction) -> Result<ApiReply, Ap
         return Err(ApiError::bad_request("keyring.body", text));
     }
     let key = body.get("Key").and_then(Value::as_str).unwrap_or_default();
+    if action != KeyringAction::Install && !call.ignores_consul()? {
+        consul_hosts::check_gossip_key_change(&call.api.deps.backend.state())?;
+    }
     act(&call, action, key).await?;
     Ok(ApiReply::empty())
 }

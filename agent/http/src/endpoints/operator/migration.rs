@@ -15,6 +15,7 @@ use weft_proto::v1::{self, stamped::Command};
 
 use crate::auth::request_token::TOKEN;
 use crate::migration::consul_client::ConsulClient;
+use crate::migration::consul_hosts;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -54,6 +55,8 @@ pub(crate) async fn step(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let command = v1::MigrationCommand::decode(body)
         .map_err(|why| ApiError::bad_request("migration.step", why.to_string()))?;
     if let Some(Step::Bridge(servers)) = &command.step {
+        call.barrier(ReadConsistency::Default).await?;
+        consul_hosts::check_bridge_start(&call.api.deps.backend.state())?;
         test_connection(&call, servers).await.map_err(|why| {
             let text = format!(
                 "the server {} cannot write to Consul: {why}",
