@@ -44,6 +44,7 @@ pub use consul_data::take_over_from_consul;
 pub use node::{CONSUL_VERSION, DataDirLock};
 pub use offline::{lock_data_dir, rpc_tls, server_settings};
 pub use start_check::check_start;
+pub use weft_xds::ca_file::SECRET_NAME as ENVOY_CA_SECRET;
 
 use std::path::Path;
 use std::process::ExitCode;

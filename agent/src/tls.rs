@@ -23,7 +23,7 @@ use weft_config::runtime::AutoEncryptRole;
 use weft_config::runtime::{TlsOptions, TlsVersion};
 use weft_http::TlsSource;
 use weft_identity::tls::{TlsContext, TlsMinVersion, TlsSettings};
-use weft_identity::{CertificateFields, SealingKey};
+use weft_identity::{CertificateFields, SealingKey, files, pki};
 use weft_local::ClientTlsSource;
 use weft_proto::clock::Clock;
 use weft_raft::RaftStream;
@@ -163,6 +163,7 @@ impl ConfiguredTls {
             }
         }
         source.0.clone_from(config);
+        self.store_envoy_ca(config);
         Ok(needs_restart)
     }
 
@@ -198,7 +199,35 @@ impl ConfiguredTls {
                 }
             }
         }
+        self.store_envoy_ca(config);
         result
+    }
+
+    /// Writes the file from which Envoys read the CAs of the gRPC port. Later changes of the CAs update it.
+    pub(crate) fn write_envoy_ca(&self) {
+        self.store_envoy_ca(&self.source.lock().0);
+    }
+
+    /// `config`: the locked source, so that an older set of CAs never replaces a newer one.
+    fn store_envoy_ca(&self, config: &RuntimeConfig) {
+        // Without an issuer, the configured CAs do not verify the port's certificate.
+        let context = self.grpc.as_ref().filter(|grpc| grpc.issuer().is_some());
+        let Some((context, directory)) = context.zip(config.data_dir.as_ref()) else {
+            return;
+        };
+        let text = weft_xds::ca_file::content(&pki::certificates_pem(&context.roots()));
+        let path = directory.join(weft_xds::ca_file::FILE_NAME);
+        if std::fs::read_to_string(&path).is_ok_and(|stored| stored == text) {
+            return;
+        }
+        // Envoy notices only a file that is moved into place, which this does.
+        if let Err(error) = files::write(&path, text.as_bytes(), 0o644) {
+            tracing::warn!(%error, "cannot write the CAs for Envoy");
+        }
+    }
+
+    pub(crate) fn clock(&self) -> Arc<dyn Clock> {
+        self.clock.clone()
     }
 
     pub(crate) fn server_identity(&self) -> Option<ServerIdentity> {

@@ -25,6 +25,10 @@ const RESTARTS_MIN: u64 = 3;
 /// Time without a restart after which the proxy process is stable again.
 const STABLE_TIME: Duration = Duration::from_mins(5);
 
+/// Counts the clients of the gRPC port that have rejected the agent's certificate.
+pub(crate) const GRPC_REJECTIONS: &str = "weft_xds_certificate_rejections_total";
+const GRPC_CA_HINT: &str = "give it the agent's current CA: run weft connect envoy again with that -grpc-ca-file, and restart Envoy; the log has its address (grpc.certificate_rejected)";
+
 /// Checks of the config entries.
 pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     id: "mesh.settings",
@@ -55,6 +59,18 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         condition: "the proxies support their whole configuration",
         hint: "weft proxy status lists the problems of each proxy",
         evaluate: problems,
+    },
+    DiagnosticCheck {
+        id: "mesh.grpc_ca",
+        condition: "Envoys and sidecar tasks accept the certificate of the agent's gRPC port",
+        hint: GRPC_CA_HINT,
+        evaluate: |facts| {
+            let events = facts.events_if_counted(GRPC_REJECTIONS)?;
+            Ok(events.warn(
+                "an Envoy or another client of the gRPC port does not trust the agent's CA, so it gets no configuration: it rejected the agent's certificate",
+                "time",
+            ))
+        },
     },
     DiagnosticCheck {
         id: "mesh.listens",
@@ -266,6 +282,15 @@ fn problems(facts: &CheckFacts) -> CheckResult {
     });
     fail_if_marked(found.map(|(proxy, one)| {
         let (reason, service) = (field_text(one, "Reason"), field_text(proxy, "Service"));
+        if is_left_to_envoy(facts, one) {
+            let text = format!(
+                "{}: an Envoy that rejects the agent's certificate probably still runs this proxy, with its last configuration ({reason}: {})",
+                field_text(proxy, "ID"),
+                field_text(one, "Detail")
+            );
+            let problem = CheckProblem::new(text).with_remedy(GRPC_CA_HINT.to_owned());
+            return (true, problem.about("service", &service).suspecting("check", "mesh.grpc_ca"));
+        }
         let remedy = match reason.as_str() {
             "proxy.process" if field_text(one, "Detail").contains("proxy.socket") => {
                 "start weft proxy run, or its container".to_owned()
@@ -295,6 +320,13 @@ fn problems(facts: &CheckFacts) -> CheckResult {
             problem.with_remedy(remedy).about("service", &service),
         )
     }))
+}
+
+/// An Envoy that cannot connect keeps its ports, so the agent fails to run the proxy in its place.
+fn is_left_to_envoy(facts: &CheckFacts, problem: &Value) -> bool {
+    problem["Reason"] == "proxy.listen"
+        && field_text(problem, "Detail").contains("in use")
+        && (facts.events(GRPC_REJECTIONS)).is_ok_and(|events| events.count() > 0)
 }
 
 /// Lists all settings without effect, because no other check covers config entries that concern none of this agent's

@@ -33,6 +33,7 @@ const CAUSES: &[&str] = &[
     "config.status",
     "gateways.handshakes",
     "gateways.routing",
+    "mesh.grpc_ca",
     "mesh.problems",
     "mesh.listens",
     "services.timeouts",

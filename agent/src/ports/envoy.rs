@@ -2,19 +2,29 @@
 //!
 //! Never: serves a request; `weft_xds` does.
 
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
 use parking_lot::Mutex;
+use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio::sync::mpsc;
+use tokio_rustls::rustls::{self, AlertDescription};
 use tokio_util::sync::CancellationToken;
+use weft_base::LogThrottle;
 use weft_config::RuntimeConfig;
+use weft_proto::clock::Clock;
 use weft_server::{EnvoyConnections, Server};
-use weft_xds::{XdsDependencies, XdsServer};
+use weft_xds::{HandshakeObserver, XdsDependencies, XdsServer};
 
 use crate::settings::xds::{grpc_addresses, peering_port_envoys};
 use crate::tls::ConfiguredTls;
 
 /// Connections from the peering port that wait for their first request.
 const CONNECTIONS_WAITING_MAX: usize = 64;
+/// Minimum time between two log messages about one address that rejects the agent's certificate.
+const REJECTION_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
 /// Listens on the configured gRPC ports until `stop`. `role`: on a server, which also accepts Envoys at its peering port.
 ///
@@ -32,7 +42,10 @@ pub(crate) async fn start(
     if addresses.is_empty() && at_peering_port.is_none() {
         return Ok(());
     }
-    let mut server = match XdsServer::bind(&addresses).await {
+    tls.write_envoy_ca();
+    let rejections = Counter::default();
+    let on_failed_handshake = report_rejections(rejections.clone(), tls.clock());
+    let mut server = match XdsServer::bind(&addresses, on_failed_handshake.clone()).await {
         Ok(server) => server,
         // With -dev, the port is on without being configured, perhaps beside another agent.
         Err(why) if config.dev => {
@@ -48,9 +61,68 @@ pub(crate) async fn start(
             tls,
             addresses,
             accepted,
+            on_failed_handshake,
         });
     }
     server.register_metrics(&mut registry.lock());
+    registry.lock().register(
+        "weft_xds_certificate_rejections",
+        "TLS handshakes at the gRPC port in which an Envoy or another client rejected this agent's certificate",
+        rejections,
+    );
     tokio::spawn(server.run(deps, stop));
     Ok(())
+}
+
+/// Logs and counts the clients that reject the agent's certificate. Such an Envoy keeps running with its last configuration, so
+/// nothing else shows the fault.
+fn report_rejections(rejections: Counter, clock: Arc<dyn Clock>) -> HandshakeObserver {
+    let throttle = Mutex::new(LogThrottle::new(REJECTION_LOG_INTERVAL));
+    Arc::new(move |peer, error| {
+        if !is_certificate_rejection(error) {
+            return;
+        }
+        rejections.inc();
+        if throttle.lock().should_log(clock.monotonic(), peer.ip()) {
+            tracing::warn!(reason = "grpc.certificate_rejected", peer.addr = %peer, %error, "a client of the gRPC port has rejected this agent's certificate; after a replacement of the CA, give Envoy the new one with -grpc-ca-file, and restart it");
+        }
+    })
+}
+
+/// Whether the client has ended the handshake with an alert about the server's certificate (RFC 8446 §6.2).
+fn is_certificate_rejection(error: &io::Error) -> bool {
+    matches!(
+        error.get_ref().and_then(|cause| cause.downcast_ref()),
+        Some(rustls::Error::AlertReceived(
+            AlertDescription::UnknownCA
+                | AlertDescription::BadCertificate
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::CertificateExpired
+                | AlertDescription::UnsupportedCertificate
+        ))
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use weft_proto::clock::SystemClock;
+
+    use super::*;
+
+    #[test]
+    fn only_alerts_about_the_certificate_count_as_rejections() {
+        let rejections = Counter::default();
+        let observer = report_rejections(rejections.clone(), Arc::new(SystemClock::new()));
+        let alert = |alert| io::Error::other(rustls::Error::AlertReceived(alert));
+        for (error, total) in [
+            (io::ErrorKind::UnexpectedEof.into(), 0),
+            (alert(AlertDescription::ProtocolVersion), 0),
+            (io::Error::other(rustls::Error::NoCertificatesPresented), 0),
+            (alert(AlertDescription::UnknownCA), 1),
+            (alert(AlertDescription::BadCertificate), 2),
+        ] {
+            observer(([127, 0, 0, 1], 1).into(), &error);
+            assert_eq!(rejections.get(), total, "{error}");
+        }
+    }
 }

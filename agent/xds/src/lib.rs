@@ -4,6 +4,7 @@
 //! ports ([`XdsServer`]). weft's proxy gets its plan at these ports, too, when it runs as a sidecar task.
 //! Never: compiles a plan. Both proxies use the same one, which [`weft_mesh`] compiles.
 
+pub mod ca_file;
 pub mod convert;
 mod delta;
 mod listen;
@@ -11,5 +12,5 @@ mod metrics;
 mod service;
 mod sidecars;
 
-pub use self::listen::{GrpcAddress, GrpcTlsSource, XdsServer, XdsStartError};
+pub use self::listen::{GrpcAddress, GrpcTlsSource, HandshakeObserver, XdsServer, XdsStartError};
 pub use self::service::XdsDependencies;

@@ -46,6 +46,9 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Provides the TLS configuration for each handshake.
 pub type GrpcTlsSource = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 
+/// Is told the address of each client whose TLS handshake has failed, and the error.
+pub type HandshakeObserver = Arc<dyn Fn(SocketAddr, &io::Error) + Send + Sync>;
+
 /// Where to listen.
 #[derive(Clone)]
 pub enum GrpcAddress {
@@ -70,6 +73,7 @@ pub struct XdsServer {
     listeners: Vec<GrpcListener>,
     /// Connections that another listener has accepted.
     accepted_elsewhere: Option<AcceptedStreams>,
+    on_failed_handshake: HandshakeObserver,
     metrics: XdsMetrics,
 }
 
@@ -85,7 +89,10 @@ impl XdsServer {
     ///
     /// # Errors
     /// [`XdsStartError`]: an address is in use or not available.
-    pub async fn bind(addresses: &[GrpcAddress]) -> Result<Self, XdsStartError> {
+    pub async fn bind(
+        addresses: &[GrpcAddress],
+        on_failed_handshake: HandshakeObserver,
+    ) -> Result<Self, XdsStartError> {
         let mut listeners = Vec::new();
         for address in addresses {
             let listener = GrpcListener::bind(address).await;
@@ -97,6 +104,7 @@ impl XdsServer {
         Ok(Self {
             listeners,
             accepted_elsewhere: None,
+            on_failed_handshake,
             metrics: XdsMetrics::default(),
         })
     }
@@ -126,6 +134,7 @@ impl XdsServer {
                     listener,
                     permits: permits.clone(),
                     accepted: accepted.clone(),
+                    on_failed_handshake: self.on_failed_handshake.clone(),
                 };
                 tokio::spawn(acceptor.accept_all(stop.clone()));
             }
@@ -212,6 +221,7 @@ struct GrpcAcceptor {
     listener: GrpcListener,
     permits: Arc<Semaphore>,
     accepted: mpsc::Sender<io::Result<GrpcConnection>>,
+    on_failed_handshake: HandshakeObserver,
 }
 
 impl GrpcAcceptor {
@@ -248,7 +258,14 @@ impl GrpcAcceptor {
                 match tls {
                     Some(tls) => {
                         let accepted = self.accepted.clone();
-                        tokio::spawn(accept_tls((stream, peer), tls(), permit, accepted));
+                        let observer = self.on_failed_handshake.clone();
+                        tokio::spawn(accept_tls(
+                            (stream, peer),
+                            tls(),
+                            permit,
+                            accepted,
+                            observer,
+                        ));
                     }
                     None => {
                         let _ = self.accepted.send(connection(stream, permit)).await;
@@ -277,6 +294,7 @@ async fn accept_tls(
     tls: Arc<ServerConfig>,
     permit: OwnedSemaphorePermit,
     accepted: mpsc::Sender<io::Result<GrpcConnection>>,
+    on_failure: HandshakeObserver,
 ) {
     let handshake = TlsAcceptor::from(tls).accept(stream);
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
@@ -285,6 +303,7 @@ async fn accept_tls(
         }
         Ok(Err(error)) => {
             tracing::debug!(peer.addr = %peer, error = %error, "TLS handshake failed");
+            on_failure(peer, &error);
         }
         Err(_) => tracing::debug!(peer.addr = %peer, "TLS handshake took too long"),
     }

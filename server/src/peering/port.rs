@@ -55,7 +55,11 @@ pub struct EnvoyConnections {
     /// Where Envoys may connect: this port may listen on more addresses, for peers.
     pub addresses: Vec<SocketAddr>,
     pub accepted: mpsc::Sender<ServerPortConnection>,
+    pub on_failed_handshake: EnvoyHandshakeObserver,
 }
+
+/// Is told the address of each client whose TLS handshake has failed, and the error.
+type EnvoyHandshakeObserver = Arc<dyn Fn(SocketAddr, &io::Error) + Send + Sync>;
 
 impl EnvoyConnections {
     fn is_served_at(&self, address: SocketAddr) -> bool {
@@ -266,7 +270,8 @@ async fn open(
         let text = format!("nothing is served here for the server name {name:?}");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     };
-    let stream = handshake.finish((envoys.tls)()).await?;
+    let finished = handshake.finish((envoys.tls)()).await;
+    let stream = finished.inspect_err(|error| (envoys.on_failed_handshake)(from, error))?;
     let connection = PermittedConnection::new(Box::new(stream), from, of_address, Some(of_port));
     let _ = envoys.accepted.send(Box::new(connection)).await;
     Ok(())

@@ -16,12 +16,13 @@ use http::{Method, StatusCode};
 use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::Map;
 use serde_json::{Value, json};
+use weft_agent::ENVOY_CA_SECRET;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, field_text};
 use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName};
 
-use super::envoy_bootstrap::{EnvoyBootstrap, GrpcTarget};
+use super::envoy_bootstrap::{EnvoyBootstrap, GrpcTarget, GrpcTrust};
 use super::envoy_settings;
 use super::proxy::{self, ConnectProxyArgs};
 
@@ -60,7 +61,7 @@ pub(super) struct EnvoySidecarArgs {
     /// Address at which Envoy reaches the agent; default: the agent's gRPC port [env: CONSUL_GRPC_ADDR]
     #[arg(long, value_name = "ADDRESS:PORT")]
     grpc_addr: Option<String>,
-    /// PEM file of the CAs that verify the agent's gRPC certificate [env: CONSUL_GRPC_CACERT]
+    /// PEM file of the CAs that verify the agent's gRPC certificate, or envoy-ca.json in the agent's data_dir, which follows a new CA [env: CONSUL_GRPC_CACERT]
     #[arg(long, value_name = "FILE")]
     grpc_ca_file: Option<PathBuf>,
     /// Directory with such files [env: CONSUL_GRPC_CAPATH]
@@ -235,38 +236,7 @@ async fn agent_address(
     client: &AgentHttpClient,
     args: &EnvoySidecarArgs,
 ) -> Result<GrpcTarget, CliFailure> {
-    let variable = |name: &str| {
-        let found = ["WEFT_", "CONSUL_"].into_iter();
-        let mut found = found.filter_map(|prefix| std::env::var(format!("{prefix}{name}")).ok());
-        found.find(|text| !text.is_empty())
-    };
-    let file = args.grpc_ca_file.clone();
-    let file = file.or_else(|| variable("GRPC_CACERT").map(PathBuf::from));
-    let read = |path: PathBuf| {
-        weft_config::read_value(&path)
-            .map(|pem| pem + "\n")
-            .map_err(|error| CliFailure::usage(format!("cannot read {}: {error}", path.display())))
-    };
-    let mut files: Vec<PathBuf> = file.into_iter().collect();
-    if let Some(directory) = args
-        .grpc_ca_path
-        .clone()
-        .or_else(|| variable("GRPC_CAPATH").map(PathBuf::from))
-    {
-        let entries = std::fs::read_dir(&directory).map_err(|error| {
-            CliFailure::usage(format!("cannot read {}: {error}", directory.display()))
-        })?;
-        let paths: std::collections::BTreeSet<_> =
-            entries.flatten().map(|entry| entry.path()).collect();
-        files.extend(paths.into_iter().filter(|path| {
-            path.extension()
-                .is_some_and(|extension| extension == "pem" || extension == "crt")
-        }));
-    }
-    let mut texts = files.into_iter().map(read).collect::<Result<Vec<_>, _>>()?;
-    // A directory of CAs often has their keys, too.
-    texts.retain(|text| text.contains("BEGIN CERTIFICATE"));
-    let roots = (!texts.is_empty()).then(|| texts.join("\n"));
+    let roots = agent_trust(args)?;
     if let Some(address) = args.grpc_addr.clone().or_else(|| variable("GRPC_ADDR")) {
         return GrpcTarget::parse(&address, roots);
     }
@@ -287,6 +257,59 @@ async fn agent_address(
             Err(CliFailure::new(CliExit::Negative, text).hint(hint))
         }
     }
+}
+
+/// What verifies the agent's certificate; `None`: no CA is configured.
+fn agent_trust(args: &EnvoySidecarArgs) -> Result<Option<GrpcTrust>, CliFailure> {
+    let file = args.grpc_ca_file.clone();
+    let file = file.or_else(|| variable("GRPC_CACERT").map(PathBuf::from));
+    let read = |path: &PathBuf| {
+        weft_config::read_value(path)
+            .map(|pem| pem + "\n")
+            .map_err(|error| unreadable(path, &error))
+    };
+    let mut files: Vec<PathBuf> = file.into_iter().collect();
+    if let Some(directory) = args
+        .grpc_ca_path
+        .clone()
+        .or_else(|| variable("GRPC_CAPATH").map(PathBuf::from))
+    {
+        let entries =
+            std::fs::read_dir(&directory).map_err(|error| unreadable(&directory, &error))?;
+        let paths: std::collections::BTreeSet<_> =
+            entries.flatten().map(|entry| entry.path()).collect();
+        files.extend(paths.into_iter().filter(|path| {
+            path.extension()
+                .is_some_and(|extension| extension == "pem" || extension == "crt")
+        }));
+    }
+    let mut texts = files.iter().map(read).collect::<Result<Vec<_>, _>>()?;
+    if let Some(at) = texts.iter().position(|text| text.contains(ENVOY_CA_SECRET)) {
+        let path =
+            std::path::absolute(&files[at]).map_err(|error| unreadable(&files[at], &error))?;
+        if files.len() > 1 {
+            let text = format!(
+                "{} has all CAs of the agent, and cannot be combined with -grpc-ca-path",
+                path.display()
+            );
+            return Err(CliFailure::usage(text));
+        }
+        return Ok(Some(GrpcTrust::AgentFile(path.display().to_string())));
+    }
+    // A directory of CAs often has their keys, too.
+    texts.retain(|text| text.contains("BEGIN CERTIFICATE"));
+    Ok((!texts.is_empty()).then(|| GrpcTrust::Roots(texts.join("\n"))))
+}
+
+fn unreadable(path: &Path, error: &impl std::fmt::Display) -> CliFailure {
+    CliFailure::usage(format!("cannot read {}: {error}", path.display()))
+}
+
+/// An environment variable with weft's or Consul's prefix.
+fn variable(name: &str) -> Option<String> {
+    let found = ["WEFT_", "CONSUL_"].into_iter();
+    let mut found = found.filter_map(|prefix| std::env::var(format!("{prefix}{name}")).ok());
+    found.find(|text| !text.is_empty())
 }
 
 /// The gRPC ports that the agent reports. The token of a service may not read them: then the usual one, as in Consul.

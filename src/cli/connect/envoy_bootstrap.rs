@@ -6,6 +6,7 @@
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde_json::{Value, json};
+use weft_agent::ENVOY_CA_SECRET;
 use weft_cli::failure::CliFailure;
 
 /// Name of the cluster with the agent, as in Consul.
@@ -43,21 +44,36 @@ pub(super) enum GrpcTargetAddress {
 }
 
 /// What verifies the agent's certificate.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct GrpcTrust {
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum GrpcTrust {
     /// PEM of the CAs.
-    pub(super) roots: String,
+    Roots(String),
+    /// Absolute path of the file in which the agent keeps its CAs. Envoy reads it again when it changes.
+    AgentFile(String),
+}
+
+impl GrpcTrust {
+    fn tls_context(&self) -> Value {
+        match self {
+            Self::Roots(roots) => {
+                json!({"validation_context": {"trusted_ca": {"inline_string": roots}}})
+            }
+            Self::AgentFile(path) => json!({"validation_context_sds_secret_config": {
+                "name": ENVOY_CA_SECRET,
+                "sds_config": {"path_config_source": {"path": path}, "resource_api_version": "V3"},
+            }}),
+        }
+    }
 }
 
 impl GrpcTarget {
-    /// Parses `host:port`, `http://…`, `https://…` or `unix:///path`. `roots`: PEM of the CAs; with them, the agent is
-    /// called with TLS.
-    pub(super) fn parse(text: &str, roots: Option<String>) -> Result<Self, CliFailure> {
+    /// Parses `host:port`, `http://…`, `https://…` or `unix:///path`. With `roots`, the agent is called with TLS.
+    pub(super) fn parse(text: &str, roots: Option<GrpcTrust>) -> Result<Self, CliFailure> {
         if let Some(path) = text.strip_prefix("unix://") {
             return Ok(Self {
                 address: GrpcTargetAddress::Unix(path.to_owned()),
                 // Nomad's socket passes the bytes on to the agent's port.
-                tls: roots.map(|roots| GrpcTrust { roots }),
+                tls: roots,
             });
         }
         let (is_secure, rest) = match text.split_once("://") {
@@ -95,7 +111,7 @@ impl GrpcTarget {
         }
         Ok(Self {
             address,
-            tls: roots.filter(|_| is_secure).map(|roots| GrpcTrust { roots }),
+            tls: roots.filter(|_| is_secure),
         })
     }
 
@@ -123,12 +139,11 @@ impl GrpcTarget {
             },
         });
         if let Some(tls) = &self.tls {
-            let roots = json!({"trusted_ca": {"inline_string": tls.roots}});
             cluster["transport_socket"] = json!({
                 "name": "envoy.transport_sockets.tls",
                 "typed_config": {
                     "@type": "type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.UpstreamTlsContext",
-                    "common_tls_context": {"validation_context": roots},
+                    "common_tls_context": tls.tls_context(),
                 },
             });
         }
@@ -223,7 +238,8 @@ mod tests {
                 false,
             ),
         ] {
-            let target = GrpcTarget::parse(text, roots.map(str::to_owned)).unwrap();
+            let roots = roots.map(|roots: &str| GrpcTrust::Roots(roots.to_owned()));
+            let target = GrpcTarget::parse(text, roots).unwrap();
             assert_eq!((target.address, target.tls.is_some()), (address, has_tls));
         }
         for bad in ["127.0.0.1", "a:b", "::1", "https://10.0.0.1:8503"] {

@@ -12,6 +12,7 @@ import time
 
 from . import (
     mesh_abuse,
+    mesh_ca,
     mesh_compare,
     mesh_databases,
     mesh_proxies,
@@ -30,6 +31,7 @@ def main():
         "envoy": mesh_proxies.envoy,
         "xds": mesh_xds.xds,
         "xds-peers": mesh_xds.peers,
+        "xds-ca": mesh_ca.replaced_ca,
         "databases": mesh_databases.databases,
         "requests": mesh_requests.requests,
         "smuggling": mesh_smuggling.smuggling,

@@ -43,6 +43,7 @@ const FREQUENT: &[&str] = &[
     "weft_server_lease_reads_total",
     "weft_subscribe_refused_total",
     "weft_view_ended_total",
+    "weft_xds_certificate_rejections_total",
 ];
 /// Counters of events that are minutes apart. They are kept for 15 minutes.
 const RARE: &[&str] = &[

@@ -151,6 +151,7 @@ fn metrics() -> Value {
         "weft_server_state_mismatch_total",
         "weft_view_damaged_files_total",
         "weft_view_mismatches_total",
+        "weft_xds_certificate_rejections_total",
     ]
     .map(|name| json!({"Name": name, "Count": 500}));
     let ca = json!({"Name": "weft_tls_ca_expires_seconds", "Labels": {"interface": "internal_rpc"}, "Value": 1_900_000_000});

@@ -5,11 +5,15 @@ use serde_json::json;
 use super::{Fault, at, counted, fails};
 use crate::facts;
 use crate::local_test::LocalTest;
+use crate::mesh::GRPC_REJECTIONS;
 
 pub(super) const FAULTS: &[Fault] = &[
     (&["mesh.problems"], |facts| {
         let problem = json!([{"Reason": "proxy.listen", "Detail": "in use"}]);
         at(facts, facts::PROXIES)[0]["Problems"] = problem;
+    }),
+    (&["mesh.grpc_ca"], |facts| {
+        counted(facts, GRPC_REJECTIONS, json!({}), 1);
     }),
     (&["mesh.settings"], |facts| {
         at(facts, facts::ENTRIES)[0]["ExternalSNI"] = "a".into();
@@ -61,3 +65,17 @@ pub(super) const FAULTS: &[Fault] = &[
         counted(facts, "weft_proxy_spans_lost_total", json!({}), 1);
     }),
 ];
+
+#[test]
+fn a_port_in_use_is_blamed_on_an_envoy_only_while_one_rejects_the_certificate() {
+    for (rejections, expected) in [(0, "ss -lntp"), (1, "-grpc-ca-file")] {
+        let mut facts = super::well();
+        let problem = json!([{"Reason": "proxy.listen", "Detail": "Address already in use"}]);
+        at(&mut facts, facts::PROXIES)[0]["Problems"] = problem;
+        counted(&mut facts, GRPC_REJECTIONS, json!({}), rejections);
+        let mut verdicts = super::verdicts(&facts).into_iter();
+        let (_, verdict) = verdicts.find(|(id, _)| *id == "mesh.problems").unwrap();
+        let remedy = &verdict.problems()[0].remedy;
+        assert!(remedy.contains(expected), "{remedy}");
+    }
+}
