@@ -61,6 +61,9 @@ impl RevocationResult {
                 "The datacenter {} has no record of {node}. Its servers now refuse certificates for that name; no token was deleted.",
                 self.datacenter
             ));
+            lines.push(format!(
+                "If the name is misspelled, run `weft revoke -undo {node}`, and look it up with `weft members`."
+            ));
         } else {
             lines.push(format!(
                 "Revoked {node}: the servers refuse its certificate and do not renew it."
@@ -142,7 +145,9 @@ async fn undo(client: AgentHttpClient, node: &str) -> CliResult {
     }
     output::print_result(
         client.format(),
-        format!("{node} is no longer revoked"),
+        format!(
+            "{node} is no longer revoked: the certificates of all earlier machines with this name are accepted again. Deleted tokens are not restored, so the machine needs a new join token."
+        ),
         json!({"node": node, "done": "admitted"}),
     )
 }

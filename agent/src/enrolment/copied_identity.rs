@@ -59,15 +59,22 @@ impl CopiedIdentity {
         )
     }
 
-    /// Removes the leaf certificates that were signed for the other node. A revocation of this node would miss them.
+    /// Removes the other node's id, which would conflict with that node in gossip, and its leaf certificates, which a
+    /// revocation of this node would miss.
     pub(super) fn remove_credentials(&self) -> anyhow::Result<()> {
-        let leaves = self.data_dir.join("leaves");
-        match std::fs::remove_dir_all(&leaves) {
-            Err(cause) if cause.kind() != ErrorKind::NotFound => {
-                Err(cause).with_context(|| format!("cannot remove {}", leaves.display()))
+        let (leaves, node_id) = (self.data_dir.join("leaves"), self.data_dir.join("node-id"));
+        let results = [
+            (std::fs::remove_dir_all(&leaves), leaves),
+            (std::fs::remove_file(&node_id), node_id),
+        ];
+        for (result, path) in results {
+            if let Err(cause) = result
+                && cause.kind() != ErrorKind::NotFound
+            {
+                return Err(cause).with_context(|| format!("cannot remove {}", path.display()));
             }
-            _ => Ok(()),
         }
+        Ok(())
     }
 }
 

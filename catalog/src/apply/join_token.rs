@@ -108,7 +108,7 @@ fn redeem_token(
     let Some(token) = change.state.join_token(&redeem.secret_hash).cloned() else {
         return Err(not_found(
             "join_token.unknown",
-            "this join token is not known here: it was revoked, ran out more than a day ago, or is another cluster's; make a new one with `weft join-token create`",
+            "this join token is not known here: it was revoked, ran out more than a day ago, was lost with the servers, or is another cluster's; make a new one with `weft join-token create`",
         ));
     };
     if token.group.is_none() && !token.node.eq_ignore_ascii_case(&redeem.node) {

@@ -63,7 +63,7 @@ impl RestoredMachines {
         let mut warnings = Vec::new();
         if let Some(saved) = self.replaces_cluster_as_of {
             warnings.push(format!(
-                "Machines that were revoked after the snapshot ({}) are not revoked here: run `weft revoke` for each of them again.",
+                "Machines that were revoked after the snapshot ({}) are not revoked here: run `weft revoke` for each of them again. Repeat later changes by `weft machine services`, too.",
                 rfc3339(saved)
             ));
         }

@@ -121,6 +121,15 @@ fn revocation_reaches_a_machine_that_has_left_and_survives_a_restore() {
     assert!(!run(&w, &["acl", "token", "list"]).contains(&accessor));
     let roots = operator.try_json("/v1/connect/ca/roots").unwrap();
     assert_eq!(roots["CutOffs"].as_array().unwrap().len(), 3, "{roots}");
+    let repeated = run(&w, &["revoke", &node]);
+    assert!(!repeated.contains("replace the CA"), "{repeated}");
+    assert_eq!(
+        operator
+            .put("/v1/operator/revoked/web-*", "")
+            .unwrap()
+            .status,
+        400
+    );
     let unknown = run(&w, &["revoke", "never-seen"]);
     assert!(unknown.contains("has no record of never-seen"), "{unknown}");
 }

@@ -320,7 +320,6 @@ fn copy_data(from: &Machine, to: &Machine) {
         .arg(&to.dir)
         .status();
     assert!(copied.unwrap().success());
-    std::fs::remove_file(to.dir.join("data/node-id")).unwrap();
 }
 
 #[test]
@@ -343,10 +342,12 @@ fn clone_joins_with_its_own_identity_or_does_not_start() {
     let pem = std::fs::read(clone.identity().join("agent.pem")).unwrap();
     let certificate = weft_identity::CertificateFields::read_pem(&pem).unwrap();
     assert_eq!(certificate.agent_node("consul"), Some(("web-2", "dc1")));
+    let node_id = |machine: &Machine| std::fs::read(machine.dir.join("data/node-id")).unwrap();
+    assert_ne!(node_id(&clone), node_id(&image));
 
     let revoked = run(&w, &["revoke", "web-image"]);
     assert!(
-        revoked.contains("Replace the join token of its group"),
+        revoked.contains("one of these join tokens for groups"),
         "{revoked}"
     );
     let printed = late.refused(&w, &[&token, "-node=web-3"]);

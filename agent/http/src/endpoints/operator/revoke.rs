@@ -39,6 +39,12 @@ pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {
             .is_some_and(|others| !others.names().is_empty());
     let machine =
         RevokedMachine::find(&before, &node, &deps.info.datacenter, has_other_datacenters);
+    if node.contains('*') && !machine.is_known {
+        let text = format!(
+            "{node:?} is not the name of a machine: revoke each machine by its name, and the token of a group with `weft join-token revoke`"
+        );
+        return Err(ApiError::bad_request("revoke.node", text));
+    }
     let has_mesh = before.read(&ReadTrace::off()).mesh_ca().rows.is_some();
     let mut command = v1::RevokeNode {
         node: node.clone(),

@@ -76,6 +76,13 @@ impl<'a> RevokedMachine<'a> {
         let mut steps = vec![
             "Replace the gossip key, which all machines share (`weft keyring`). The revoked machine does not get the new key.".to_owned(),
         ];
+        let earlier = state.revocation(self.node);
+        if earlier.is_some_and(|earlier| !earlier.successor_key.is_empty()) {
+            steps.push(format!(
+                "A new machine had joined under this name since the last revocation, and is now revoked as well. If it is not lost, start it with a new join token (`weft join-token create -node={}`).",
+                self.node
+            ));
+        }
         steps.extend(self.join_token_step(state));
         if has_acls {
             steps.extend(self.acl_token_steps(state, row));
@@ -83,7 +90,10 @@ impl<'a> RevokedMachine<'a> {
         let has_named_certificate = state
             .machine(self.node)
             .is_some_and(|record| !record.identities.is_empty());
-        if !has_named_certificate {
+        // An earlier revocation has removed the identities, and lists the local token that came with the join token.
+        let had_join_token =
+            earlier.is_some_and(|earlier| earlier.tokens.iter().any(|token| token.local));
+        if !has_named_certificate && !had_join_token {
             steps.push(format!(
                 "If its certificate is not from a join token, the certificate has no node name, and is refused only under the name {}: replace the CA (`weft tls ca replace`).",
                 self.node
@@ -122,7 +132,7 @@ impl<'a> RevokedMachine<'a> {
             .collect();
         (!ids.is_empty()).then(|| {
             format!(
-                "Replace the join token of its group, which still admits machines under other names (`weft join-token revoke`): {}.",
+                "If the machine had one of these join tokens for groups, replace it (`weft join-token revoke`), because it still admits other names: {}.",
                 ids.join(", ")
             )
         })
@@ -130,7 +140,7 @@ impl<'a> RevokedMachine<'a> {
 
     fn acl_token_steps(&self, state: &CatalogState, row: &v1::RevokedNode) -> Vec<String> {
         let mut steps = vec![
-            "Delete any other ACL tokens that were on the machine, such as those of its services (`weft acl token delete`), then run this command again.".to_owned(),
+            "Delete any other ACL tokens that were on the machine, such as those of its services (`weft acl token delete`), then run this command again before you reuse the name.".to_owned(),
         ];
         for token in &self.ambiguous_tokens {
             steps.push(format!(
