@@ -2,15 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{Read, Seek, Write};
+use std::io::{ErrorKind, Read, Seek, Write};
 use std::net::SocketAddr;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context, bail};
 use rustix::fs::{FlockOperation, flock};
 use weft_catalog::CLUSTER_VERSION_MAX;
+use weft_client::views::{VIEWS_DIRECTORY, migrate_stored_views};
 use weft_cluster::member_tags;
 use weft_config::RuntimeConfig;
 use weft_config::runtime::BootstrapSetting;
@@ -35,7 +37,10 @@ const PEERING_PORT_TAG: &str = "grpc_tls_port";
 const DEFAULT_PEERING_PORT: u16 = 8_503;
 
 /// The directories in `data_dir` that have had files for all to read.
-const PRIVATE_DIRECTORIES: [&str; 4] = ["raft", "serf", "views", "proxy"];
+const PRIVATE_DIRECTORIES: [&str; 4] = ["raft", "serf", VIEWS_DIRECTORY, "proxy"];
+
+/// Files whose times differ by less than this were written by one start of the agent, or copied together.
+const SAME_START_WITHIN: Duration = Duration::from_secs(5);
 
 /// Keeps the data directory locked while it exists.
 pub struct DataDirLock(
@@ -99,6 +104,12 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
         // After a rollback, the next upgrade gets its whole time again.
         let _ = std::fs::remove_file(dir.join(weft_server::UPGRADED_AT_FILE));
     }
+    // Before the files are written that tell which version has run last.
+    if has_version_before_0_2_run_last(&file, &last_start)
+        && let Err(error) = migrate_stored_views(&dir.join(VIEWS_DIRECTORY))
+    {
+        tracing::warn!(%error, dir = %dir.display(), "cannot migrate the stored views; proxies deny calls until a server is reached");
+    }
     // The pid is only for the message above, so a full disk is no reason to fail.
     let _ = file
         .set_len(0)
@@ -106,6 +117,18 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
         .and_then(|()| writeln!(file, "{}", std::process::id()));
     let _ = weft_base::durable_file::write_unsynced(&last_start, start_stamp(&file).as_bytes());
     Ok(DataDirLock(Some(file)))
+}
+
+/// Those versions write the lock file at their start, but not the file `last_start`. Unlike [`start_stamp`], this also
+/// holds for a copy of the data directory, whose files have other times.
+fn has_version_before_0_2_run_last(lock: &File, last_start: &Path) -> bool {
+    match std::fs::metadata(last_start).and_then(|file| file.modified()) {
+        Ok(started) => lock
+            .metadata()
+            .and_then(|lock| lock.modified())
+            .is_ok_and(|locked| locked > started + SAME_START_WITHIN),
+        Err(error) => error.kind() == ErrorKind::NotFound,
+    }
 }
 
 /// Differs from the stamp of the last start if another version has run since: all versions write the lock file.
@@ -228,5 +251,21 @@ mod tests {
         lock.set_modified(std::time::UNIX_EPOCH).unwrap();
         start();
         assert!(!upgraded_at.exists());
+    }
+
+    #[test]
+    fn an_old_version_is_recognized_before_an_upgrade_and_after_a_rollback() {
+        let dir = tempfile::tempdir().unwrap();
+        let lock = File::create(dir.path().join("weft.lock")).unwrap();
+        let last_start = dir.path().join("last-start");
+        assert!(has_version_before_0_2_run_last(&lock, &last_start));
+        drop(lock_data_dir(Some(dir.path())).unwrap());
+        let started = last_start.metadata().unwrap().modified().unwrap();
+        for (seconds_later, expected) in [(0, false), (1, false), (60, true)] {
+            let locked = started + Duration::from_secs(seconds_later);
+            lock.set_modified(locked).unwrap();
+            let found = has_version_before_0_2_run_last(&lock, &last_start);
+            assert_eq!(found, expected, "{seconds_later}");
+        }
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use weft_base::durable_file::write_unsynced;
-use weft_catalog::CatalogState;
 use weft_catalog::view::ViewTopic;
+use weft_catalog::{CLUSTER_VERSION_MAX, CatalogState};
 use weft_proto::ids::UnixMillis;
 
 use super::CatalogViewsInner;
@@ -39,14 +39,26 @@ const PENDING_BYTES_MAX: usize = 1 << 20;
 
 /// Content of the contact file: the cluster and the time of the last contact.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
-struct StoredContact {
+pub(super) struct StoredContact {
     #[prost(string, tag = "1")]
-    cluster_id: String,
+    pub(super) cluster_id: String,
     #[prost(uint64, tag = "2")]
-    at_millis: u64,
+    pub(super) at_millis: u64,
     /// File names of views that were not up to date at that time.
     #[prost(string, repeated, tag = "3")]
-    behind: Vec<String>,
+    pub(super) behind: Vec<String>,
+    /// The highest cluster version that the writer supports; 0 before version 0.3.
+    #[prost(uint32, tag = "4")]
+    pub(super) cluster_version: u32,
+}
+
+impl StoredContact {
+    /// The default if the file is missing or damaged.
+    pub(super) fn read(dir: &Path) -> Self {
+        let file = fs::read(dir.join(CONTACT)).unwrap_or_default();
+        let contact = view_file::verified(&file).and_then(|body| Self::decode(body).ok());
+        contact.unwrap_or_default()
+    }
 }
 
 /// What is found on disk at start.
@@ -101,10 +113,7 @@ impl ViewStore {
 
     /// Loads all views that can be read, and removes the files of the others.
     pub(super) fn load(&self, config: &ViewsConfig, wall: UnixMillis, now: i64) -> LoadedViews {
-        let contact = fs::read(self.dir.join(CONTACT)).unwrap_or_default();
-        let contact =
-            view_file::verified(&contact).and_then(|body| StoredContact::decode(body).ok());
-        let contact = contact.unwrap_or_default();
+        let contact = StoredContact::read(&self.dir);
         if ![&contact.cluster_id, &config.cluster_id]
             .iter()
             .any(|id| id.is_empty())
@@ -115,20 +124,14 @@ impl ViewStore {
             let _ = fs::remove_dir_all(&self.dir);
             return LoadedViews::default();
         }
-        let Ok(entries) = fs::read_dir(&self.dir) else {
-            return LoadedViews::default();
-        };
         let age = |at: u64| i64::try_from(wall.get().saturating_sub(at)).unwrap_or(i64::MAX);
         let mut found = LoadedViews {
             cluster_id: contact.cluster_id.clone(),
             views: Vec::new(),
         };
-        for entry in entries.flatten() {
-            let path = entry.path();
-            let file = entry.file_name().to_string_lossy().into_owned();
-            if path.extension().is_none_or(|extension| extension != "view") {
-                continue;
-            }
+        for path in view_paths(&self.dir) {
+            let file = path.file_name().unwrap_or_default();
+            let file = file.to_string_lossy().into_owned();
             let bytes = fs::read(&path).unwrap_or_default();
             match view_file::decode(&bytes) {
                 Some(view) if found.views.len() < config.max => {
@@ -279,6 +282,7 @@ impl ViewStore {
             cluster_id: contact.frontier().0,
             at_millis: wall_of(inner, contact.last_contact()),
             behind: behind.map(|view| file_of(&view.topic)).collect(),
+            cluster_version: CLUSTER_VERSION_MAX,
         };
         self.replace(CONTACT, &view_file::with_digest(&stored.encode_to_vec()))
             .map(drop)
@@ -336,7 +340,17 @@ fn wall_of(inner: &CatalogViewsInner, monotonic: i64) -> u64 {
     wall.saturating_sub(u64::try_from(age).unwrap_or(0))
 }
 
-fn file_of(topic: &ViewTopic) -> String {
+/// The files of all views in `dir`; none if it cannot be read.
+pub(super) fn view_paths(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+    let paths = entries.map(|entry| entry.path());
+    paths.filter(|path| {
+        path.extension()
+            .is_some_and(|extension| extension == "view")
+    })
+}
+
+pub(super) fn file_of(topic: &ViewTopic) -> String {
     let digest = Sha256::digest(topic.to_wire().encode_to_vec());
     format!("{}.view", hex::encode(&digest[..12]))
 }

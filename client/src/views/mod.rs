@@ -15,6 +15,7 @@ mod cached_view;
 mod catalog_view;
 mod disk;
 mod metrics;
+mod migration;
 mod received_demand;
 mod session;
 #[cfg(test)]
@@ -45,10 +46,15 @@ use weft_proto::v1;
 use self::cached_view::{CachedView, ServerContact};
 use self::disk::ViewStore;
 use self::metrics::ViewMetrics;
+pub use self::migration::{
+    intentions_before_namespaces, is_migration_placeholder, migrate_stored_views,
+};
 use self::received_demand::ReceivedDemand;
 pub use self::received_demand::ServingStream;
 pub use self::view_status::{ViewFreshness, ViewStatus};
 
+/// Name of the views' directory in the agent's data directory.
+pub const VIEWS_DIRECTORY: &str = "views";
 /// Among the views that were read within this time, only the size decides which one is removed for lack of memory.
 const RECENT_USE: Duration = Duration::from_hours(1);
 

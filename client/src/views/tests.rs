@@ -16,6 +16,7 @@ use weft_proto::v1::subscribe_request::Request;
 use super::*;
 
 mod large_services;
+mod migration;
 
 /// A clock that the test sets.
 #[derive(Default)]

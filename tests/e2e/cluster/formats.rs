@@ -185,45 +185,97 @@ fn a_production_cluster_of_format_5_continues_with_its_keys_tokens_gateways_and_
 
 #[test]
 #[ignore = "needs network namespaces"]
-fn a_server_of_format_5_keeps_the_settings_and_the_root_of_its_vault() {
+fn a_production_cluster_of_format_6_continues_with_its_keys_tokens_gateways_and_peer() {
+    in_own_network(|| open_production_cluster("v6"));
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn a_cluster_of_format_6_keeps_its_namespaces_machines_and_revocations() {
     in_own_network(|| {
         let network = Network::first();
-        let format = unpack_production("v5");
-        let mut west = World::plain(0).in_datacenter("west");
-        west.add(3);
-        let west = start_production(west, network, "s3");
-        compare(&west.at(3), &answers(&format.join("vault.answers")));
+        unpack_production("v6");
+        // c12 and c13 have joined with the token of a group, and c13 was revoked.
+        let mut w = production_machines(World::plain(1).clients(3), network, "s1");
+        w.restart(1);
+        for n in [11, 12] {
+            w.restart(n);
+            w.wait_passing(n);
+        }
+        w.launch(13);
+        w.until("the revoked machine to be refused", || {
+            w.log(13).contains("revoked").then_some(())
+        });
+        let revoked = w.at(1).with_token(&production_token("c13"));
+        assert_eq!(revoked.get("/v1/acl/token/self").unwrap().status, 403);
+
+        let shop = w.at(11).with_token(&production_token("shop"));
+        let services = |path: &str| shop.try_json(path).unwrap();
+        assert_eq!(services("/v1/catalog/services?ns=shop")["db"], json!([]));
+        assert_eq!(services("/v1/catalog/services"), json!({}));
+
+        let status = w.cli(1, &["tls", "ca", "status"]);
+        assert!(status.status.success(), "{}", output_text(&status));
     });
 }
 
 #[test]
 #[ignore = "needs network namespaces"]
+fn a_server_of_format_5_keeps_the_settings_and_the_root_of_its_vault() {
+    in_own_network(|| open_server_with_vault("v5"));
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn a_server_of_format_6_keeps_the_settings_and_the_root_of_its_vault() {
+    in_own_network(|| open_server_with_vault("v6"));
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
 fn a_new_server_opens_a_snapshot_of_format_5_with_the_recovery_key() {
-    in_own_network(|| {
-        let network = Network::first();
-        let format = unpack_production("v5");
-        let folder = Path::new(PRODUCTION_FOLDER);
-        std::fs::remove_dir_all(folder.join("s1/data")).unwrap();
-        let home = start_production(World::plain(1), network, "s1");
-        let snapshot = folder.join("snapshot.tgz");
-        let restored = home.cli(1, &["snapshot", "restore", snapshot.to_str().unwrap()]);
-        assert!(restored.status.success(), "{}", output_text(&restored));
-        // The list of tokens has their secrets, which only the recovery key can open here.
-        let paths = [
-            "/v1/acl/tokens",
-            "/v1/connect/ca/roots",
-            "/v1/operator/revoked",
-        ];
-        let mut expected = answers(&format.join("production.answers"));
-        expected.retain(|(path, _)| paths.contains(&path.as_str()));
-        assert_eq!(expected.len(), paths.len());
-        compare(&home.at(1), &expected);
-    });
+    in_own_network(|| restore_with_recovery_key("v5"));
+}
+
+#[test]
+#[ignore = "needs network namespaces"]
+fn a_new_server_opens_a_snapshot_of_format_6_with_the_recovery_key() {
+    in_own_network(|| restore_with_recovery_key("v6"));
+}
+
+fn open_server_with_vault(name: &str) {
+    let network = Network::first();
+    let format = unpack_production(name);
+    let mut west = World::plain(0).in_datacenter("west");
+    west.add(3);
+    let west = start_production(west, network, "s3");
+    compare(&west.at(3), &answers(&format.join("vault.answers")));
+}
+
+fn restore_with_recovery_key(name: &str) {
+    let network = Network::first();
+    let format = unpack_production(name);
+    let folder = Path::new(PRODUCTION_FOLDER);
+    std::fs::remove_dir_all(folder.join("s1/data")).unwrap();
+    let home = start_production(World::plain(1), network, "s1");
+    let snapshot = folder.join("snapshot.tgz");
+    let restored = home.cli(1, &["snapshot", "restore", snapshot.to_str().unwrap()]);
+    assert!(restored.status.success(), "{}", output_text(&restored));
+    // The list of tokens has their secrets, which only the recovery key can open here.
+    let paths = [
+        "/v1/acl/tokens",
+        "/v1/connect/ca/roots",
+        "/v1/operator/revoked",
+    ];
+    let mut expected = answers(&format.join("production.answers"));
+    expected.retain(|(path, _)| paths.contains(&path.as_str()));
+    assert_eq!(expected.len(), paths.len());
+    compare(&home.at(1), &expected);
 }
 
 /// Unpacks the machines of `tests/data/make_production.sh`, and returns the format's folder in `tests/data`.
 /// Call it after `Network::first`, which mounts a new `/run`.
-fn unpack_production(name: &str) -> PathBuf {
+pub(super) fn unpack_production(name: &str) -> PathBuf {
     let format = formats().into_iter().find(|path| path.ends_with(name));
     let format = format.unwrap();
     unpack(
@@ -233,13 +285,17 @@ fn unpack_production(name: &str) -> PathBuf {
     format
 }
 
-fn production_token(name: &str) -> String {
+pub(super) fn production_token(name: &str) -> String {
     let text = std::fs::read_to_string(format!("{PRODUCTION_FOLDER}/{name}.token"));
     text.unwrap().trim().to_owned()
 }
 
-/// Starts the unpacked machines of the cluster of `server`, at the addresses and paths that they had.
 fn start_production(world: World, network: Network, server: &str) -> World {
+    production_machines(world, network, server).start()
+}
+
+/// The unpacked machines of the cluster of `server`, at the addresses and paths that they had.
+pub(super) fn production_machines(world: World, network: Network, server: &str) -> World {
     let mut world = world
         .on_machines(network)
         .with_token(&production_token(server));
@@ -248,7 +304,7 @@ fn start_production(world: World, network: Network, server: &str) -> World {
         world.keep_data_in(n, &machine.join("data"));
         world.argument(n, format!("-config-dir={}", machine.join("etc").display()));
     }
-    world.start()
+    world
 }
 
 fn open_production_cluster(name: &str) {

@@ -18,6 +18,7 @@ mod joining;
 mod locks;
 mod machines;
 mod membership;
+mod offline_upgrade;
 mod outages;
 mod recover;
 mod replication;

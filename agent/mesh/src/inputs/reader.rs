@@ -22,6 +22,7 @@ use weft_catalog::mesh::is_imported_address;
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_catalog::mesh::{CONNECT_PROXY, is_transparent};
 use weft_catalog::view::ViewTopic;
+use weft_client::views::{intentions_before_namespaces, is_migration_placeholder};
 use weft_identity::ca::{SpiffeId, TrustDomain};
 use weft_proto::ids::UnixMillis;
 use weft_proto::service_name::ServiceName;
@@ -570,12 +571,26 @@ impl CatalogInputReader {
         let index = found
             .iter()
             .try_fold(0, |index, entry| Some(entry.as_ref()?.0.max(index)));
+        let [own, of_namespace, of_all] = found.map(|entry| entry?.1);
+        let of_all = of_all.and_then(|entry| self.without_placeholder(entry));
         DestinationIntentions {
-            entries: found.map(|entry| entry?.1),
+            entries: [own, of_namespace, of_all],
             default: self.config.default_policy,
             index,
             audits_all: self.audits_all(),
         }
+    }
+
+    /// The intentions to enforce for the stored entry about all namespaces. The placeholder from a migration denies every
+    /// caller, because the default policy can change after it was stored.
+    fn without_placeholder(&self, entry: Arc<ParsedConfigEntry>) -> Option<Arc<ParsedConfigEntry>> {
+        if !is_migration_placeholder(&entry) {
+            return Some(entry);
+        }
+        let peerings = self.peerings().unwrap_or_default();
+        let peers = peerings.iter().map(|row| row.name.as_str());
+        intentions_before_namespaces(self.config.default_policy, peers)
+            .map_or(Some(entry), |found| found.map(Arc::new))
     }
 
     /// The data of a proxy that the servers refuse to send, so that it is unknown.

@@ -49,7 +49,7 @@ const BEHIND_GATEWAY: (&str, u32) = ("0.0.0.0", 1);
 
 impl CatalogInputReader {
     /// All peerings that are in use; `None`: not known yet.
-    fn peerings(&self) -> Option<Vec<Arc<v1::Peering>>> {
+    pub(super) fn peerings(&self) -> Option<Vec<Arc<v1::Peering>>> {
         let read = |reader: StateReader<'_>| {
             let rows = reader.peerings().rows.into_iter().cloned();
             let has_ended = |row: &Arc<v1::Peering>| {
