@@ -21,6 +21,8 @@ LONG=("${LONG_ALONE[@]}" "${LONG_OTHERS[@]}")
 
 # Whatever `main` held at these commits counts as released.
 LAST_RELEASE=3c287560
+# Version 0.1: the last one without namespaces, whose files for Compose and Kubernetes are migrated by an upgrade.
+RELEASE_0_1=c95b5f21
 OLDEST_RELEASE=61eeadb
 # Multiplies the faults, seeds and minutes of the long forms.
 SCALE=${WEFT_LONG_SCALE:-1}
@@ -170,7 +172,8 @@ install_for() {
       need_deb /usr/bin/python3:python3
       need_docker
       tools/setup-docker.sh >/dev/null
-      tools/build-release.sh $LAST_RELEASE ;;
+      tools/build-release.sh $LAST_RELEASE
+      tools/build-release.sh $RELEASE_0_1 ;;
     oldest)
       need_deb python3:python3
       need_namespaces
@@ -431,12 +434,17 @@ long_test() {
 }
 
 stage_upgrade() {
-  long_test mixed_versions "$(tools/build-release.sh $LAST_RELEASE)"
-  current_docker_test compose.upgrade "$INSTALLED" "$(tools/build-release.sh $LAST_RELEASE)" $LAST_RELEASE
+  local release
+  long_test mixed_versions "$(tools/build-release.sh $LAST_RELEASE)" "$(tools/build-release.sh $RELEASE_0_1)"
+  for release in $LAST_RELEASE $RELEASE_0_1; do
+    long_test offline_start "$(tools/build-release.sh "$release")"
+    current_docker_test compose.upgrade "$INSTALLED" "$(tools/build-release.sh "$release")" "$release"
+  done
 }
 
 stage_oldest() {
   long_test oldest_version "$(tools/build-release.sh $OLDEST_RELEASE)"
+  long_test offline_start "$(tools/build-release.sh $OLDEST_RELEASE)"
 }
 
 stage_clusters() {
@@ -462,13 +470,19 @@ stage_jobs() {
   as_root python3 -B -m tests.python.hashicorp.nomad "$WEFT" image
 }
 
+# upgrade_kubernetes_from COMMIT [OPTION]
+upgrade_kubernetes_from() {
+  as_root python3 -B -m tests.python.kubernetes "$WEFT" upgrade "$(tools/build-release.sh "$1" weft-{demo,cni,kubernetes})" "$@"
+}
+
 # The image also has the controller and the plugin, which are not installed.
 stage_pods() {
   local mode
   as_root python3 -B -m tests.python.docs.pages "$WEFT" tutorials/kubernetes.md
   as_root python3 -B -m tests.python.kubernetes.nodes "$WEFT"
   as_root python3 -B -m tests.python.kubernetes "$WEFT" operation
-  as_root python3 -B -m tests.python.kubernetes "$WEFT" upgrade "$(tools/build-release.sh $LAST_RELEASE weft-{demo,cni,kubernetes})" $LAST_RELEASE
+  upgrade_kubernetes_from $LAST_RELEASE
+  upgrade_kubernetes_from $RELEASE_0_1 --without-routing
   for mode in iptables nftables; do
     as_root env PROXY_MODE=$mode WEFT_LONG_SCALE="$SCALE" python3 -B -m tests.python.kubernetes "$WEFT" long
   done

@@ -1,6 +1,6 @@
 """Pods and a machine in one mesh, on a real Kubernetes cluster. Needs root.
 
-    python3 -B -m tests.python.kubernetes WEFT [long | operation | upgrade EARLIER-WEFT COMMIT | figures | gateway-api CHECKOUT | manifests [FOLDER STEP...]]
+    python3 -B -m tests.python.kubernetes WEFT [long | operation | upgrade EARLIER-WEFT COMMIT [--without-routing] | figures | gateway-api CHECKOUT | manifests [FOLDER STEP...]]
 
 One line per check; exit 1 when any fails. PROXY_MODE=nftables is for kube-proxy."""
 
@@ -41,7 +41,7 @@ def main():
                 cluster.helm("install", "--create-namespace", "--set", "server.replicas=1,metrics.enabled=true")
                 steps = [Operation(cluster, report).run, Ports(cluster, report).run]
             if sys.argv[2:3] == ["upgrade"]:
-                steps = [lambda: Upgrade(cluster, report).run(pathlib.Path(sys.argv[3]), sys.argv[4])]
+                steps = [lambda: Upgrade(cluster, report).run(pathlib.Path(sys.argv[3]), sys.argv[4], "--without-routing" not in sys.argv)]
             for step in steps:
                 step()
                 if report.failed:

@@ -1,7 +1,10 @@
 """Replaces a cluster of the last release by this version, one machine after the other, while all of it is used.
 All machines then go back to the release and forward again, before the upgrade is finalized.
 
-    python3 -m tests.python.long.mixed_versions WEFT RELEASED   the programs of this version and of the last release
+    python3 -m tests.python.long.mixed_versions WEFT RELEASED WEFT-0.1
+
+The arguments are the programs of this version, of the last release, and of version 0.1, which has no namespaces and runs one
+client agent at the end.
 
 Everything runs in a network namespace of its own, so that nothing can reach other machines. Prints a line per check. The
 exit code is 1 if one fails; the folder with the logs then stays."""
@@ -38,16 +41,16 @@ READ_REMOTE = "weft kv get -datacenter=dc2 color"
 # commands. Remove what a release has.
 NEW_SETTINGS: dict[str, str] = {}
 FINALIZE = "weft operator upgrade finalize"
-NEW_COMMANDS = {"weft tls ca retire": FINALIZE, "weft namespace create -name staging": FINALIZE}
+NEW_COMMANDS = {"weft join-token create -node=c9 -read-namespace=shop": FINALIZE}
 # Checks that warn while versions differ.
 VERSION_CHECKS = ("agent.version", "gossip.versions", "mesh.replaced", "servers.version", "views.refused")
 
 
 class Upgrade:
-    """The cluster, both programs, and the checks."""
+    """The cluster, the programs, and the checks."""
 
-    def __init__(self, folder, weft, released):
-        self.folder, self.weft, self.released = folder, weft, released
+    def __init__(self, folder, weft, released, without_namespaces):
+        self.folder, self.weft, self.released, self.without_namespaces = folder, weft, released, without_namespaces
         self.report = Report("upgrade")
         self.use, self.data = Use(self.report), Data()
         self.servers = [Machine(folder, node, "-server", "-bootstrap-expect=3", *JOIN) for node in SERVERS]
@@ -81,8 +84,9 @@ class Upgrade:
         for machine in self.machines:
             self.report.check(f"{machine.node} finds one version", await machine.problems(*VERSION_CHECKS), [])
         await self.finish_new_features()
-        await self.install(self.clients[0], self.released)
-        await check_older_agent(self.report, self.clients[0], self.clients[1])
+        await self.install(self.clients[0], self.without_namespaces)
+        await self.install(self.clients[1], self.released)
+        await check_older_agent(self.report, self.clients[0], self.clients[2])
         await self.verify("a namespace has the same names")
         await self.refuse_downgrade()
         await self.use.end()
@@ -93,6 +97,7 @@ class Upgrade:
         """A cluster of the release, which a client agent of this version joins, and a datacenter of this version."""
         await asyncio.gather(*[server.install(self.released, {}) for server in self.servers])
         await self.use.begin(self.servers[0])
+        await self.succeed(self.servers[0], "weft namespace create -name shop")
         for server in self.servers:
             await self.use.follow(server)
         for node in ("c1", "c2"):
@@ -124,6 +129,7 @@ class Upgrade:
         await self.succeed(self.servers[0], f"weft snapshot save -verify {self.folder}/upgraded.snap")
         for machine in reversed(self.machines):
             await self.install(machine, self.released)
+        await self.succeed(self.servers[0], "weft revoke -list | grep lost")
         await self.succeed(self.servers[0], f"weft snapshot inspect {self.folder}/upgraded.snap")
         for machine in self.machines:
             await self.install(machine, self.weft)
@@ -149,11 +155,11 @@ class Upgrade:
 
     async def install(self, machine, program):
         await machine.install(program, self.settings(machine, program))
-        await self.verify(f"{machine.node} runs {'this version' if program == self.weft else 'the release'}")
+        await self.verify(f"{machine.node} runs {'this version' if program == self.weft else 'a release'}")
 
     def settings(self, machine, program):
         new_settings = self.server_settings if machine in self.servers else self.client_settings
-        return {} if program == self.released else new_settings
+        return new_settings if program == self.weft else {}
 
     async def verify(self, step):
         """All that users do works on all machines."""
@@ -187,7 +193,9 @@ class Upgrade:
     async def use_new_features(self):
         """All servers are new, and some client agents are not."""
         await self.succeed(self.servers[0], CANARY)
-        await self.succeed(self.servers[0], "weft revoke -list")
+        # The release must be able to read this revocation after the rollback.
+        await self.servers[0].put("/catalog/register", {"Node": "lost", "Address": "127.0.97.99"})
+        await self.succeed(self.servers[0], "weft revoke lost")
         token = await self.succeed(self.servers[0], TOKEN_FOR_PEER)
         await self.succeed(self.remote, f"weft peering establish -name=main -peering-token={token}")
         await self.succeed(self.servers[0], "weft services export -name=orders -consumer-peers=remote")
@@ -233,9 +241,9 @@ async def reads_by_lease(server):
 
 def main():
     in_own_network()
-    weft, released = (str(pathlib.Path(program).resolve()) for program in sys.argv[1:])
+    programs = [str(pathlib.Path(program).resolve()) for program in sys.argv[1:]]
     folder = pathlib.Path(tempfile.mkdtemp(prefix="weft-upgrade-"))
-    upgrade = Upgrade(folder, weft, released)
+    upgrade = Upgrade(folder, *programs)
     asyncio.run(upgrade.run())
     if upgrade.report.failed:
         sys.exit(f"upgrade: {upgrade.report.failed} failed; logs: {folder}")

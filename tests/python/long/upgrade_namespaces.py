@@ -1,4 +1,4 @@
-"""A client agent of the last release in a cluster with namespaces: it must never take `staging/orders` for `orders`."""
+"""A client agent of version 0.1 in a cluster with namespaces: it must never take `staging/orders` for `orders`."""
 
 from ..harness import SOON, last_result_async
 from .upgrade_machines import DENIED_PORT, ORDERS_PORT
@@ -22,7 +22,7 @@ async def register_staging(machine):
 
 
 async def check_older_agent(report, older, newer):
-    """`older` runs the release, and `newer` this version."""
+    """`older` runs version 0.1, and `newer` this version."""
 
     async def soon(what, machine, port, status):
         report.check(what, await last_result_async(lambda: call(machine, port), lambda found: found == status, SOON), status)
