@@ -132,6 +132,8 @@ fn unpack_agent(format: &str) -> World {
     unpack_production(format);
     let mut w = production_machines(World::plain(1).clients(1), network, "s1");
     w.argument(AGENT, CALLING_PROXY);
+    // The stored views get older with every run, and DNS would refuse them after ten years.
+    w.argument(AGENT, r#"-hcl=dns_config { max_stale = "876000h" }"#);
     w
 }
 
