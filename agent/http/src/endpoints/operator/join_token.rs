@@ -9,6 +9,7 @@ use http::StatusCode;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::machine::{MACHINE_SERVICES_MAX, name_count};
 use weft_catalog::required_cluster_version;
+use weft_catalog::revocation::CREDENTIALS_MIN_VERSION;
 use weft_catalog::{FINALIZE_HINT, GROUP_TOKEN_TTL_MILLIS_MAX, JOIN_TOKEN_TTL_MILLIS_MAX};
 use weft_cluster::{ReadConsistency, permission_denied_text};
 use weft_proto::clock::rfc3339;
@@ -93,9 +94,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     if required_cluster_version(&command) > deps.backend.state().cluster_version().max(1) {
         return Err(ApiError::internal(
             "join_token.not_ready",
-            format!(
-                "a join token cannot name services, namespaces or a group yet: {FINALIZE_HINT}"
-            ),
+            format!("a join token cannot name services or a group yet: {FINALIZE_HINT}"),
         ));
     }
     call.write(command).await?;
@@ -204,6 +203,10 @@ pub(super) async fn require_namespaces(
     }
     call.barrier(ReadConsistency::Default).await?;
     let state = call.api.deps.backend.state();
+    if state.cluster_version() < CREDENTIALS_MIN_VERSION {
+        let text = format!("a machine cannot be given further namespaces yet: {FINALIZE_HINT}");
+        return Err(ApiError::internal("join_token.not_ready", text));
+    }
     for namespace in namespaces {
         state.require_namespace(namespace).map_err(|refusal| {
             ApiError::bad_request(
