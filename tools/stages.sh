@@ -10,12 +10,12 @@ IDLE=(rustdoc)
 # processors than a single process beside them.
 ALONE=(privileged kubernetes demo containers compose)
 # Side by side, the longest first.
-OTHERS=(packages ui migrate handover differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application powercut)
+OTHERS=(packages ui migrate credentials handover differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application powercut)
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The first ones use all processor time that they get, or have time limits.
 LONG_ALONE=(install release dockerfile fuzz_targets simulation properties soak disks long_unit demo containers compose manifests)
-LONG_OTHERS=(years pods findings diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
+LONG_OTHERS=(years pods revocations findings diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
   traffic docs ui packages differential handover hashicorp clients mesh ${WEFT_GATEWAY_API:+gateway_api})
 LONG=("${LONG_ALONE[@]}" "${LONG_OTHERS[@]}")
 
@@ -111,6 +111,9 @@ install_for() {
       need_deb chromium:chromium
       need_node
       (cd ui && npm ci --ignore-scripts --silent --no-audit --no-fund) ;;
+    credentials | revocations)
+      need_deb python3:python3
+      need_namespaces ;;
     explain) need_deb python3:python3 ;;
     diagnosis | diagnoses | findings)
       need_deb python3:python3 openssl:openssl nft:nftables faketime:faketime "$FAKETIME"
@@ -336,11 +339,16 @@ stage_mesh() {
 }
 
 journey_traffic() {
-  python_test traffic "$WEFT" filters tls paths authorization traces figures
+  python_test traffic "$WEFT" filters tls paths authorization windows-logins traces figures
 }
 
 stage_traffic() {
   python_test traffic "$WEFT"
+}
+
+# One sequence with every kind of step.
+stage_credentials() {
+  python_test credentials "$WEFT" 117 117 --steps=22 --every-step
 }
 
 stage_conversations() {
@@ -457,6 +465,10 @@ stage_gateways() {
 
 stage_diagnoses() {
   python_test diagnosis "$INSTALLED" 0 $((100 * SCALE - 1))
+}
+
+stage_revocations() {
+  python_test credentials "$INSTALLED" 0 $((10 * SCALE - 1)) --steps=30
 }
 
 stage_findings() {

@@ -18,6 +18,8 @@ from .steps import DATACENTERS, GROUP_PREFIX, PRIMARY, SECONDARY
 
 APPLICATION_PORT = 9000
 CA_FILE = "consul-agent-ca.pem"
+# On a busy machine, the default timeouts cause elections that no step has requested.
+SERVER_SETTINGS = SETTINGS | {"performance": {"raft_multiplier": 5}}
 
 
 class CommandFailed(RuntimeError):
@@ -130,7 +132,8 @@ class Deployment:
 
     def start_server(self, server):
         wrapper = ["env", "-C", str(self.configuration_of(server))]
-        server.start("-config-dir=.", f"-data-dir={server.data_dir}", settings=SETTINGS | self.server_settings[server], wrapper=wrapper)
+        settings = SERVER_SETTINGS | self.server_settings[server]
+        server.start("-config-dir=.", f"-data-dir={server.data_dir}", settings=settings, wrapper=wrapper)
 
     def wait_for_servers(self, datacenter):
         """Waits until all servers vote, know the operator's token, and reach the other datacenter."""

@@ -1,6 +1,8 @@
 """Performs steps on a deployment, keeps a copy of every credential, and compares each with the model after every step."""
 
+import concurrent.futures
 import functools
+import itertools
 import json
 import ssl
 import time
@@ -38,6 +40,7 @@ CHECKS = {
     "agent-token": "an agent token at the API of a server",
     "leaf": "a leaf certificate at the proxy of db",
     "join-token": "a join token in the listing",
+    "dns": "a running machine resolves a service of the other datacenter",
     "admission": "whether an agent joins or exits",
     "service": "a running agent registers its service, and gets credentials that work",
     "command": "the exit code and the output of a command or a refused agent",
@@ -47,6 +50,7 @@ TOKEN_CHECK_SECONDS = 60
 # The servers remove the token of a departed machine after about ten minutes.
 TOKEN_KEPT_SECONDS = 9 * 60
 RETRY_SECONDS = 0.3
+CONCURRENT_PROBES = 16
 PANIC_EXIT_CODE = 101
 
 
@@ -260,6 +264,10 @@ class Driver:
                 if token.datacenter == datacenter:
                     probe = functools.partial(probes.find_join_token, identifier, leader.api)
                     yield Check("join-token", str(token), self.model.join_token_in_listing(token), probe, is_immediate=True)
+        for machine, datacenter in itertools.product(self.running(), DATACENTERS):
+            if datacenter != machine.datacenter:
+                probe = functools.partial(probes.resolve_servers, self.agents[machine].address, datacenter)
+                yield Check("dns", f"DNS query of {machine} for {datacenter}", ACCEPTED, probe, seconds=SOON + TOKEN_CHECK_SECONDS)
         for datacenter in DATACENTERS:
             for leaf in self.leaves.values():
                 expected = self.model.leaf(leaf.machine.datacenter, leaf.service, leaf.issued_at, datacenter)
@@ -301,15 +309,20 @@ class Driver:
         pending = [check for check in checks if check.kind not in self.ignored and self.reported.get(check.subject) is not check.expected]
         for check in pending:
             self.judged[check.expected] += 1
-        while pending := [check for check in pending if not self.is_decided(check, time.monotonic() - start)]:
-            time.sleep(RETRY_SECONDS)
+        while pending:
+            seconds = time.monotonic() - start
+            with concurrent.futures.ThreadPoolExecutor(CONCURRENT_PROBES) as pool:
+                results = list(pool.map(lambda check: (check, check.probe()), pending))
+            pending = [check for check, observed in results if not self.is_decided(check, observed, seconds)]
+            if pending:
+                time.sleep(RETRY_SECONDS)
 
-    def is_decided(self, check, seconds):
-        observed = check.probe()
+    def is_decided(self, check, observed, seconds):
         if check.expected in (EITHER, observed.verdict):
             self.confirmed[check.subject] = check.expected
             return True
-        was_confirmed = self.confirmed.get(check.subject) is check.expected
+        # A server serves a certificate of another datacenter while the servers there do not respond within a second.
+        was_confirmed = self.confirmed.get(check.subject) is check.expected and check.kind != "remote-https"
         must_hold_now = was_confirmed or (check.is_immediate and check.expected is REFUSED)
         if seconds < check.seconds and not (must_hold_now and observed.verdict):
             return False

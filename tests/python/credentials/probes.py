@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from .model import ACCEPTED, REFUSED, Verdict
 
-SERVER_PORT, HTTP_PORT, HTTPS_PORT, PROXY_PORT = 8300, 8500, 8501, 21000
+SERVER_PORT, HTTP_PORT, HTTPS_PORT, DNS_PORT, PROXY_PORT = 8300, 8500, 8501, 8600, 21000
 # The first byte of a client agent at the server port.
 AGENT_PROTOCOL = b"\x03"
 # What the application behind db's proxy sends.
@@ -89,6 +89,21 @@ def find_join_token(identifier, api):
         return Observation(None, "no listing")
     status = next((token["Status"] for token in listing if token["ID"] == identifier), "not listed")
     return Observation(ACCEPTED if status == "open" else REFUSED, status)
+
+
+def resolve_servers(address, datacenter):
+    """Queries an agent for the servers of a datacenter by DNS, for which it uses its agent token."""
+    labels = b"".join(bytes([len(label)]) + label.encode() for label in ("consul", "service", datacenter, "consul", ""))
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
+        udp.settimeout(TIMEOUT_SECONDS)
+        try:
+            udp.connect((address, DNS_PORT))
+            # One question, of type A and class IN.
+            udp.send(struct.pack(">6H", 1, 0, 1, 0, 0, 0) + labels + struct.pack(">2H", 1, 1))
+            _, flags, _, answers = struct.unpack_from(">4H", udp.recv(4096))
+        except OSError as error:
+            return Observation(None, str(error))
+    return Observation(ACCEPTED if answers else None, f"response code {flags & 15}, {answers} records")
 
 
 def over_tls(context, address, exchange):
