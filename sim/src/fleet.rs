@@ -169,6 +169,7 @@ impl SimulatedFleet {
     ) -> anyhow::Result<Bytes> {
         let id = format!("token-{}", self.log_index);
         let create = v1::JoinTokenCreate {
+            read_namespaces: Vec::new(),
             secret_hash: hash(&id),
             id: id.clone(),
             node,

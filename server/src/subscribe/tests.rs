@@ -584,7 +584,7 @@ async fn a_token_decides_on_each_topic_and_a_lost_right_ends_it() {
 async fn a_stream_that_depends_on_the_default_policy_is_reported_once() {
     let mut world = World::with_acls(true);
     let address = IpAddr::from([10, 0, 0, 7]);
-    world.subscriptions = world.subscriptions.clone().for_agent(address);
+    world.subscriptions = world.subscriptions.clone().for_agent(address, None);
     let reports = Arc::new(Mutex::new(Vec::new()));
     let list = reports.clone();
     let tokens = &world.subscriptions.shared.tokens;

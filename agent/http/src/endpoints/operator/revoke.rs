@@ -95,7 +95,7 @@ pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {
             json.key("Datacenter").string(&deps.info.datacenter);
             json.key("Known")
                 .boolean(machine.is_known || !row.services.is_empty() || !row.tokens.is_empty());
-            json.key("DeletedTokens").strings(&machine.accessor_ids());
+            json.key("DeletedTokens").strings(machine.accessor_ids());
             json.key("CutOffServices").strings(&row.services);
             json.key("Remaining").strings(&remaining);
         });
