@@ -98,3 +98,10 @@ impl LeafWithKey {
         seconds.saturating_mul(1_000)
     }
 }
+
+/// The time of the cut-off that makes the certificate invalid, in Unix milliseconds; `None`: it is valid.
+pub(super) fn cut_off_millis(leaf: &LeafWithKey, ca: &weft_proto::v1::MeshCa) -> Option<u64> {
+    let cut_offs = ca.cut_offs.iter().filter(|cut| cut.spiffe_id == leaf.uri);
+    let latest = cut_offs.map(|cut| cut.not_issued_before_millis).max();
+    latest.filter(|at| *at >= leaf.issued_millis())
+}

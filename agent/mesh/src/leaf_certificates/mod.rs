@@ -49,6 +49,7 @@ use weft_proto::v1;
 
 use disk::LeafStore;
 pub(crate) use gateway_key::GatewayKeySource;
+use leaf::cut_off_millis;
 use leaf::{BACKDATED_SECONDS, BACKOFF_MAX};
 pub use leaf::{GatewayKeys, LEAVES_MAX, LeafError, LeafWithKey};
 use refusals::LeafRefusals;
@@ -92,6 +93,7 @@ struct LeafRenewal {
     /// False while it has only been loaded from disk.
     was_requested: bool,
     is_renewing: bool,
+    is_cut_off: bool,
     /// Active root and its index when an early renewal was last planned.
     planned_for: Option<(String, u64)>,
     /// ACL token of the last caller that had one; empty: none, or it was denied.
@@ -289,7 +291,11 @@ impl LeafCertificates {
         wait: Duration,
     ) -> Result<(Arc<LeafWithKey>, bool), LeafError> {
         let entry = self.entry(service)?;
-        entry.requested(token, self.inner.clock.monotonic());
+        if entry.requested(token, self.inner.clock.monotonic())
+            && let Ok(leaf) = self.inner.renew(service, &entry).await
+        {
+            return Ok((leaf, false));
+        }
         let mut seen = entry.leaf.subscribe();
         let known = self.valid(&entry);
         let Some(leaf) = known else {
@@ -418,7 +424,8 @@ impl LeafCertificates {
             .due
             .get_or_insert_with(|| renewal_at(&leaf, inner.rng.lock().random()));
         let cut_off = ca.and_then(|ca| cut_off_millis(&leaf, ca));
-        if cut_off.is_some() || leaf.not_before > now as i64 {
+        plan.is_cut_off = cut_off.is_some();
+        if plan.is_cut_off || leaf.not_before > now as i64 {
             // Other proxies refuse the certificate already, unless it is this clock that is wrong: then the CA refuses.
             plan.due = Some(planned.min(now));
         } else if let Some(ca) = ca
@@ -497,18 +504,22 @@ impl LeafEntry {
                 last_requested: requested_at,
                 was_requested: false,
                 is_renewing: false,
+                is_cut_off: false,
                 planned_for: None,
                 caller_token: Secret::new(String::new()),
             }),
         }
     }
 
-    fn requested(&self, token: &str, now: Duration) {
+    /// Returns whether the certificate is cut off and the token is new: the earlier one may have been revoked with it.
+    fn requested(&self, token: &str, now: Duration) -> bool {
         let mut plan = self.plan.lock();
         (plan.last_requested, plan.was_requested) = (now, true);
-        if !token.is_empty() && plan.caller_token.reveal() != token {
+        let is_new = !token.is_empty() && plan.caller_token.reveal() != token;
+        if is_new {
             plan.caller_token = Secret::new(token.to_owned());
         }
+        is_new && plan.is_cut_off
     }
 
     /// Whether the last renewal has failed. The certificate of a removed service does not count.
@@ -603,8 +614,7 @@ impl LeafCertificatesInner {
             let mut plan = entry.plan.lock();
             let due = renewal_at(&leaf, self.rng.lock().random());
             plan.due = Some(due);
-            plan.failures = 0;
-            plan.planned_for = None;
+            (plan.failures, plan.planned_for, plan.is_cut_off) = (0, None, false);
             // If this machine's clock is fast, the certificate may already be due for renewal, and so would be the next
             // one.
             if due <= seconds_now(&*self.clock) {
@@ -743,13 +753,6 @@ fn opened_keys(request: &KeyAndRequest, keys: Vec<v1::CaGatewayKey>) -> GatewayK
 /// Renewal time, between a third and a half of the lifetime. `share`: random, from 0 to 1.
 fn renewal_at(leaf: &LeafWithKey, share: f64) -> f64 {
     leaf.issued() as f64 + leaf.lifetime_seconds() as f64 * (1.0 / 3.0 + share / 6.0)
-}
-
-/// The time of the cut-off that makes the certificate invalid, in Unix milliseconds; `None`: it is valid.
-fn cut_off_millis(leaf: &LeafWithKey, ca: &v1::MeshCa) -> Option<u64> {
-    let cut_offs = ca.cut_offs.iter().filter(|cut| cut.spiffe_id == leaf.uri);
-    let latest = cut_offs.map(|cut| cut.not_issued_before_millis).max();
-    latest.filter(|at| *at >= leaf.issued_millis())
 }
 
 /// The time of an early renewal, if one is needed because the certificate's root is no longer the active one.

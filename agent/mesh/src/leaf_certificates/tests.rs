@@ -442,3 +442,23 @@ async fn a_stored_certificate_that_nothing_uses_is_dropped_when_its_renewal_is_d
     }
     assert!(leaves.last("web").is_none());
 }
+
+#[tokio::test]
+async fn caller_with_a_new_token_gets_no_certificate_that_is_cut_off() {
+    let (server, clock) = (Arc::new(SigningServer::default()), TestClock::ahead(0));
+    let leaves = LeafCertificates {
+        inner: Arc::new(leaves(&server, &clock)),
+    };
+    let is_cached = async |token| {
+        let found = leaves.get_with_token("web", token, 0, Duration::ZERO).await;
+        found.unwrap().1
+    };
+    assert!(!is_cached("revoked").await);
+    assert!(is_cached("other").await);
+    // Renewals with the earlier token have failed, and the next attempt is far away.
+    let entry = leaves.entry("web").unwrap();
+    entry.plan.lock().retry_at = Duration::MAX;
+    leaves.renew_if_due("web", &entry, Some(&ca("", "", NOW + 250)));
+    assert!(!is_cached("new").await);
+    assert_eq!(server.0.load(Ordering::Relaxed), 2);
+}
