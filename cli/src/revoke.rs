@@ -29,7 +29,12 @@ pub struct RevokeArgs {
 pub fn run(args: RevokeArgs) -> CliResult {
     match &args.node {
         Some(node) if args.undo => super::with_client(&args.client, |client| undo(client, node)),
-        Some(node) => super::with_client(&args.client, |client| revoke(client, node)),
+        Some(node) => {
+            let names_datacenter = args.client.datacenter.is_some();
+            super::with_client(&args.client, |client| {
+                revoke(client, node, names_datacenter)
+            })
+        }
         None => super::with_client(&args.client, list),
     }
 }
@@ -90,7 +95,7 @@ impl RevocationResult {
     }
 }
 
-async fn revoke(client: AgentHttpClient, node: &str) -> CliResult {
+async fn revoke(client: AgentHttpClient, node: &str, names_datacenter: bool) -> CliResult {
     let answer = client.put(&path(node)?, &[], "").await?.json()?;
     let result = RevocationResult::deserialize(&answer).map_err(|cause| {
         CliFailure::new(
@@ -104,12 +109,14 @@ async fn revoke(client: AgentHttpClient, node: &str) -> CliResult {
         result.lines(node).into_iter().try_for_each(output::line)?;
     }
     if result.known == Some(false)
+        && !names_datacenter
         && let Some(other) = other_datacenter_with(&client, node, &result.datacenter).await
     {
         let text =
             format!("{node} is a machine of the datacenter {other}, and is not locked out there");
-        return Err(CliFailure::new(CliExit::NotFound, text)
-            .hint(format!("run `weft revoke -datacenter={other} {node}`")));
+        return Err(CliFailure::new(CliExit::NotFound, text).hint(format!(
+            "if you meant that machine, run `weft revoke -datacenter={other} {node}`"
+        )));
     }
     Ok(())
 }
