@@ -23,7 +23,9 @@ SERVER_SETTINGS = SETTINGS | {"performance": {"raft_multiplier": 5}}
 
 
 class CommandFailed(RuntimeError):
-    pass
+    def __init__(self, arguments, result):
+        super().__init__(f"`weft {' '.join(arguments)}` exits with {result.returncode}: {(result.stderr or result.stdout).strip()}")
+        self.exit_code = result.returncode
 
 
 class Deployment:
@@ -157,12 +159,12 @@ class Deployment:
         return until(find)
 
     def weft(self, *arguments, **options):
-        """Returns the standard output of a command, which must succeed."""
+        """Returns the output of a command, which must succeed. Warnings are left out if the output is JSON."""
         result = subprocess.run([self.folder / "weft", *arguments], text=True, capture_output=True, check=False, **options)
         with open(self.folder / "commands.log", "a") as log:
             log.write(f"$ weft {' '.join(arguments)}\n{result.stdout}{result.stderr}")
         if result.returncode:
-            raise CommandFailed(f"`weft {' '.join(arguments)}` exits with {result.returncode}: {(result.stderr or result.stdout).strip()}")
+            raise CommandFailed(arguments, result)
         return result.stdout if "-output=json" in arguments else result.stdout + result.stderr
 
     def command(self, datacenter, *arguments):

@@ -51,7 +51,7 @@ TOKEN_CHECK_SECONDS = 60
 TOKEN_KEPT_SECONDS = 9 * 60
 RETRY_SECONDS = 0.3
 CONCURRENT_PROBES = 16
-PANIC_EXIT_CODE = 101
+NOT_FOUND_EXIT_CODE, PANIC_EXIT_CODE = 3, 101
 
 
 @dataclass(frozen=True)
@@ -135,7 +135,8 @@ class Driver:
                 try:
                     deployment.command(origin, "revoke", *([f"-datacenter={datacenter}"] if origin != datacenter else []), node)
                 except CommandFailed as error:
-                    self.mismatch("command", "weft revoke", "success", error)
+                    if error.exit_code != NOT_FOUND_EXIT_CODE or not self.model.is_known_only_elsewhere(datacenter, node):
+                        self.mismatch("command", "weft revoke", "success", error)
             case Snapshot(datacenter, label):
                 deployment.command(datacenter, "snapshot", "save", str(deployment.folder / label))
                 self.ca_of_snapshot[label] = deployment.ca_directories[-1]

@@ -118,6 +118,11 @@ class Model:
             verdicts += [REFUSED for other in self.named(machine.datacenter, machine.node) if other in self.running]
         return strictest(*verdicts)
 
+    def is_known_only_elsewhere(self, datacenter, node):
+        """Whether `weft revoke` may report that the operator has probably chosen the wrong datacenter."""
+        is_known_here = any(machine.node == node for machine in self.servers[datacenter].machines)
+        return not is_known_here and any(self.named(other, node) for other in DATACENTERS if other != datacenter)
+
     def is_of_replaced_ca(self, token):
         return token in self.created_at and self.by_ca(self.created_at[token]) is REFUSED
 
