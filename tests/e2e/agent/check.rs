@@ -21,7 +21,7 @@ fn of<'a>(found: &'a [(String, String)], status: &str) -> Vec<&'a str> {
 }
 
 /// Checks without anything to examine on a client agent in a cluster on one machine, without ACLs and encryption.
-const SKIPPED_ON_CLIENTS: [&str; 30] = [
+const SKIPPED_ON_CLIENTS: [&str; 31] = [
     "agent.loopback_services",
     "servers.disk",
     "servers.same_state",
@@ -51,6 +51,7 @@ const SKIPPED_ON_CLIENTS: [&str; 30] = [
     "acl.own_tokens",
     "dns.recursors",
     "dns.resolver",
+    "mesh.grpc_ca",
     "proxies.loopback",
 ];
 
