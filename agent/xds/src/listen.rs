@@ -46,7 +46,7 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 /// Provides the TLS configuration for each handshake.
 pub type GrpcTlsSource = Arc<dyn Fn() -> Arc<ServerConfig> + Send + Sync>;
 
-/// Is told the address of each client whose TLS handshake has failed, and the error.
+/// A callback that receives the client address and the error of each failed TLS handshake.
 pub type HandshakeObserver = Arc<dyn Fn(SocketAddr, &io::Error) + Send + Sync>;
 
 /// Where to listen.

@@ -137,7 +137,7 @@ fn placeholder(topic: &ViewTopic) -> io::Result<CatalogState> {
     let entry = all_namespaces_entry(vec![source(EVERY_SERVICE, "", "deny")])?;
     let frame = ViewFrame {
         whole: true,
-        // Only a last part needs a fingerprint. The view's file gets the one that is computed from the rows.
+        // Only the final chunk needs a fingerprint. The stored view's fingerprint is computed from the rows.
         more: true,
         rows: vec![RecordMessage {
             record: Some(SnapshotRecord::ConfigEntry(entry.row())),

@@ -155,7 +155,7 @@ pub(crate) async fn serve(
     let service = service_fn(move |mut request: Request<Incoming>| {
         let (grpc, views, endpoint) = (grpc.clone(), views.clone(), endpoint.clone());
         let hold = take_hold_header(request.headers_mut());
-        // The CA records for which machine it signs, so that name must be the one that was admitted.
+        // The CA records the node that requested each leaf, so the node name must be the authenticated name.
         if let Some(node) = own_node
             .as_ref()
             .filter(|_| request.uri().path().starts_with(CA_PATHS))

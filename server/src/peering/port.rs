@@ -58,7 +58,7 @@ pub struct EnvoyConnections {
     pub on_failed_handshake: EnvoyHandshakeObserver,
 }
 
-/// Is told the address of each client whose TLS handshake has failed, and the error.
+/// A callback that receives the client address and the error of each failed TLS handshake.
 type EnvoyHandshakeObserver = Arc<dyn Fn(SocketAddr, &io::Error) + Send + Sync>;
 
 impl EnvoyConnections {
