@@ -555,7 +555,7 @@ pub(super) static TABLE: &[RoutedHandler] = &[
     route(GET, "/v1/operator/revoked", OPERATOR_READ, READ, to!(revoke::list),
         "Lists the revoked machines.", "weft"),
     route(GET, "/v1/internal/machine-certificate/", RequiredPermission::Public("agents request it before they serve a client, and it shows only whether a certificate is refused"), &["key", "joined"], to!(client_certificate::status),
-        "Shows whether the certificate of a machine is revoked, for HTTPS ports of other agents.", "weft"),
+        "Shows whether the certificate of a machine is revoked, for the HTTPS and gRPC ports of other agents.", "weft"),
     route(GET, "/v1/operator/keyring", KEYRING_READ, &["relay-factor", "local-only"], to!(keyring::list),
         "Lists the gossip keys of all members.", "api-docs/operator/keyring#list-gossip-encryption-keys"),
     route(POST, "/v1/operator/keyring", KEYRING_WRITE, &["relay-factor", "local-only"], to!(keyring::install),

@@ -30,7 +30,7 @@ use weft_mesh::leaf_certificates::{LeafCertificates, LeafDeps};
 use weft_mesh::{MeshDeps, NodeMesh};
 use weft_proto::clock::Clock;
 use weft_server::{Server, ServerConfig};
-use weft_xds::XdsDependencies;
+use weft_xds::{XdsDependencies, XdsServer};
 
 use crate::activation::ActivatedSockets;
 use crate::auto_encrypt::AutomaticCertificate;
@@ -164,11 +164,17 @@ impl RunningAgent {
             &base.sealing,
             &mut base.registry.lock(),
         );
-        let (mesh, mesh_task) = start_mesh(&base, &parts, &leaves, &hostnames).await?;
+        let (mesh, mesh_task) = start_mesh(&base, &parts, &leaves, &hostnames)?;
+        // Bound before the HTTP port, whose response tells clients that the agent is ready.
+        let server = parts.role.server();
+        let xds = ports::envoy::bind(&base.config, &base.tls, server, &base.registry).await?;
         let primary = PrimaryServers::of(&base.config, &parts.datacenters.remote);
         let deps = http_dependencies(&base, &parts, leaves, &mesh, primary.clone(), control);
         let settings = http_config(&base.config, &base.tls, &sockets, seed)?;
         let http = HttpServer::start(settings, deps, base.stop.clone()).await?;
+        if let Some(xds) = xds {
+            start_xds(xds, &base, &parts, &mesh, http.in_process());
+        }
         crate::socket_owner::apply(&base.config)?;
         ports::metrics::start(&base.config.network.metrics, http.in_process(), &base.stop).await?;
         parts.role.attach_api(http.in_process());
@@ -415,7 +421,7 @@ fn start_leaves(base: &AgentBase, parts: &ClusterParts) -> LeafCertificates {
 }
 
 /// Starts the task that configures the proxies, and the ports for Envoys.
-async fn start_mesh(
+fn start_mesh(
     base: &AgentBase,
     parts: &ClusterParts,
     leaves: &LeafCertificates,
@@ -424,7 +430,6 @@ async fn start_mesh(
     let AgentBase {
         config,
         clock,
-        tls,
         registry,
         stop,
         ..
@@ -433,7 +438,6 @@ async fn start_mesh(
         role,
         backends,
         local,
-        access,
         datacenters,
         ..
     } = parts;
@@ -459,14 +463,23 @@ async fn start_mesh(
         },
         stop.clone(),
     ));
-    let envoys = XdsDependencies {
-        mesh: mesh.clone(),
-        local: local.clone(),
-        access: access.clone(),
-    };
-    let server = role.server();
-    ports::envoy::start(config, tls, server, envoys, registry, stop.clone()).await?;
     Ok((mesh, task))
+}
+
+fn start_xds(
+    server: XdsServer,
+    base: &AgentBase,
+    parts: &ClusterParts,
+    mesh: &NodeMesh,
+    api: InProcessApi,
+) {
+    let deps = XdsDependencies {
+        mesh: mesh.clone(),
+        local: parts.local.clone(),
+        access: parts.access.clone(),
+    };
+    let check = ports::envoy::certificate_check(api);
+    tokio::spawn(server.run(deps, check, base.stop.clone()));
 }
 
 fn http_dependencies(

@@ -6,17 +6,18 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
 use tokio::sync::mpsc;
 use tokio_rustls::rustls::{self, AlertDescription};
-use tokio_util::sync::CancellationToken;
 use weft_base::LogThrottle;
 use weft_config::RuntimeConfig;
+use weft_http::InProcessApi;
 use weft_proto::clock::Clock;
 use weft_server::{EnvoyConnections, Server};
-use weft_xds::{HandshakeObserver, XdsDependencies, XdsServer};
+use weft_xds::{CertificateCheck, HandshakeObserver, XdsServer};
 
 use crate::settings::xds::{grpc_addresses, peering_port_envoys};
 use crate::tls::ConfiguredTls;
@@ -26,21 +27,20 @@ const CONNECTIONS_WAITING_MAX: usize = 64;
 /// Minimum time between two log messages about one address that rejects the agent's certificate.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Listens on the configured gRPC ports until `stop`. `role`: on a server, which also accepts Envoys at its peering port.
+/// Listens on the configured gRPC ports; `None`: there are none. `role`: on a server, which also accepts Envoys at its peering
+/// port.
 ///
 /// Errors: a port is in use, or TLS is not configured.
-pub(crate) async fn start(
+pub(crate) async fn bind(
     config: &RuntimeConfig,
     tls: &ConfiguredTls,
     role: Option<&Server>,
-    deps: XdsDependencies,
     registry: &Mutex<Registry>,
-    stop: CancellationToken,
-) -> anyhow::Result<()> {
+) -> anyhow::Result<Option<XdsServer>> {
     let addresses = grpc_addresses(config, tls)?;
     let at_peering_port = peering_port_envoys(config, tls)?;
     if addresses.is_empty() && at_peering_port.is_none() {
-        return Ok(());
+        return Ok(None);
     }
     tls.write_envoy_ca();
     let rejections = Counter::default();
@@ -50,7 +50,7 @@ pub(crate) async fn start(
         // With -dev, the port is on without being configured, perhaps beside another agent.
         Err(why) if config.dev => {
             tracing::warn!(error = %why, "Envoy cannot connect to this agent");
-            return Ok(());
+            return Ok(None);
         }
         Err(why) => return Err(why.into()),
     };
@@ -70,8 +70,18 @@ pub(crate) async fn start(
         "TLS handshakes at the gRPC port in which an Envoy or another client rejected this agent's certificate",
         rejections,
     );
-    tokio::spawn(server.run(deps, stop));
-    Ok(())
+    Ok(Some(server))
+}
+
+/// Applies the API's check for the certificates of revoked machines to the gRPC ports.
+pub(crate) fn certificate_check(api: InProcessApi) -> CertificateCheck {
+    Arc::new(move |certificate| {
+        let api = api.clone();
+        Box::pin(async move {
+            let revocation = api.admit_certificate(&certificate).await?;
+            Some(revocation.boxed())
+        })
+    })
 }
 
 /// Logs and counts the clients that reject the agent's certificate. Such an Envoy keeps running with its last configuration, so

@@ -5,6 +5,7 @@
 //! Never: compiles a plan. Both proxies use the same one, which [`weft_mesh`] compiles.
 
 pub mod ca_file;
+mod connection;
 pub mod convert;
 mod delta;
 mod listen;
@@ -12,5 +13,6 @@ mod metrics;
 mod service;
 mod sidecars;
 
+pub use self::connection::{CertificateCheck, CertificateRevocation};
 pub use self::listen::{GrpcAddress, GrpcTlsSource, HandshakeObserver, XdsServer, XdsStartError};
 pub use self::service::XdsDependencies;

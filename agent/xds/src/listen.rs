@@ -11,14 +11,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use envoy_types::pb::envoy::service::discovery::v3::aggregated_discovery_service_server::AggregatedDiscoveryServiceServer;
 use futures::future::BoxFuture;
 use prometheus_client::registry::Registry;
 use rustls::ServerConfig;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use rustls::pki_types::CertificateDer;
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio_rustls::TlsAcceptor;
@@ -26,9 +26,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
-use tonic::transport::server::Connected;
 use weft_proto::v1::sidecars_server::SidecarsServer;
 
+use super::connection::{ByteStream, CertificateCheck, GrpcConnection};
 use super::metrics::XdsMetrics;
 use super::service::{EnvoyControlPlane, XdsDependencies};
 use super::sidecars::REPORT_BYTES_MAX;
@@ -77,7 +77,9 @@ pub struct XdsServer {
     metrics: XdsMetrics,
 }
 
-type AcceptedStreams = Pin<Box<dyn Stream<Item = Box<dyn ByteStream>> + Send>>;
+/// Streams after their TLS handshake, each with the certificate that its client has presented.
+type AcceptedStreams =
+    Pin<Box<dyn Stream<Item = (Box<dyn ByteStream>, Option<CertificateDer<'static>>)> + Send>>;
 
 enum GrpcListener {
     Tcp(TcpListener, Option<GrpcTlsSource>),
@@ -109,13 +111,16 @@ impl XdsServer {
         })
     }
 
-    /// Also serves connections that another listener has accepted, after their TLS handshake.
-    pub fn accept_from<S>(&mut self, connections: mpsc::Receiver<S>)
-    where
+    /// Also serves connections that another listener has accepted, after their TLS handshake. Each comes with the certificate
+    /// that its client has presented.
+    pub fn accept_from<S>(
+        &mut self,
+        connections: mpsc::Receiver<(S, Option<CertificateDer<'static>>)>,
+    ) where
         S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
-        let connections = ReceiverStream::new(connections);
-        let boxed = connections.map(|stream| Box::new(stream) as Box<dyn ByteStream>);
+        let boxed = ReceiverStream::new(connections)
+            .map(|(stream, certificate)| (Box::new(stream) as Box<dyn ByteStream>, certificate));
         self.accepted_elsewhere = Some(Box::pin(boxed));
     }
 
@@ -125,30 +130,31 @@ impl XdsServer {
     }
 
     /// Serves until `stop`.
-    pub fn run(self, deps: XdsDependencies, stop: CancellationToken) -> BoxFuture<'static, ()> {
+    pub fn run(
+        self,
+        deps: XdsDependencies,
+        check_certificate: CertificateCheck,
+        stop: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let (accepted, connections) = mpsc::channel(CONNECTIONS_WAITING_MAX);
-            let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+            let admission = GrpcAdmission {
+                permits: Arc::new(Semaphore::new(CONNECTIONS_MAX)),
+                accepted,
+                check_certificate,
+                on_failed_handshake: self.on_failed_handshake,
+            };
             for listener in self.listeners {
                 let acceptor = GrpcAcceptor {
                     listener,
-                    permits: permits.clone(),
-                    accepted: accepted.clone(),
-                    on_failed_handshake: self.on_failed_handshake.clone(),
+                    admission: admission.clone(),
                 };
                 tokio::spawn(acceptor.accept_all(stop.clone()));
             }
-            if let Some(mut connections) = self.accepted_elsewhere {
-                tokio::spawn(async move {
-                    while let Some(stream) = connections.next().await {
-                        if let Some(permit) = take_permit(&permits) {
-                            // An error means that the server has stopped.
-                            let _ = accepted.send(connection(stream, permit)).await;
-                        }
-                    }
-                });
+            if let Some(connections) = self.accepted_elsewhere {
+                tokio::spawn(admission.admit_all(connections));
             } else {
-                drop(accepted);
+                drop(admission);
             }
             let service = EnvoyControlPlane {
                 deps,
@@ -219,9 +225,7 @@ async fn bind_unix(path: &Path) -> io::Result<UnixListener> {
 /// Accepts the connections of one listener.
 struct GrpcAcceptor {
     listener: GrpcListener,
-    permits: Arc<Semaphore>,
-    accepted: mpsc::Sender<io::Result<GrpcConnection>>,
-    on_failed_handshake: HandshakeObserver,
+    admission: GrpcAdmission,
 }
 
 impl GrpcAcceptor {
@@ -240,127 +244,93 @@ impl GrpcAcceptor {
     }
 
     async fn accept(&self) -> io::Result<()> {
+        let admission = &self.admission;
         match &self.listener {
             GrpcListener::Unix(listener) => {
                 let (stream, _) = listener.accept().await?;
-                if let Some(permit) = self.permit() {
-                    // An error means that the server has stopped.
-                    let _ = self.accepted.send(connection(stream, permit)).await;
+                if let Some(permit) = admission.permit() {
+                    admission.admit(Box::new(stream), None, permit).await;
                 }
             }
             GrpcListener::Tcp(listener, tls) => {
                 let (stream, peer) = listener.accept().await?;
                 // If it fails, the connection is already closed, and the next read reports that.
                 let _ = stream.set_nodelay(true);
-                let Some(permit) = self.permit() else {
+                let Some(permit) = admission.permit() else {
                     return Ok(());
                 };
                 match tls {
                     Some(tls) => {
-                        let accepted = self.accepted.clone();
-                        let observer = self.on_failed_handshake.clone();
-                        tokio::spawn(accept_tls(
-                            (stream, peer),
-                            tls(),
-                            permit,
-                            accepted,
-                            observer,
-                        ));
+                        tokio::spawn(admission.clone().admit_tls(stream, peer, tls(), permit));
                     }
-                    None => {
-                        let _ = self.accepted.send(connection(stream, permit)).await;
-                    }
+                    None => admission.admit(Box::new(stream), None, permit).await,
                 }
             }
         }
         Ok(())
     }
-
-    fn permit(&self) -> Option<OwnedSemaphorePermit> {
-        take_permit(&self.permits)
-    }
 }
 
-fn take_permit(permits: &Arc<Semaphore>) -> Option<OwnedSemaphorePermit> {
-    let permit = permits.clone().try_acquire_owned().ok();
-    if permit.is_none() {
-        tracing::warn!(max = CONNECTIONS_MAX, "too many connections from Envoys");
-    }
-    permit
-}
-
-async fn accept_tls(
-    (stream, peer): (TcpStream, SocketAddr),
-    tls: Arc<ServerConfig>,
-    permit: OwnedSemaphorePermit,
+/// Passes the connections of all listeners to the gRPC server.
+#[derive(Clone)]
+struct GrpcAdmission {
+    permits: Arc<Semaphore>,
     accepted: mpsc::Sender<io::Result<GrpcConnection>>,
-    on_failure: HandshakeObserver,
-) {
-    let handshake = TlsAcceptor::from(tls).accept(stream);
-    match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
-        Ok(Ok(stream)) => {
-            let _ = accepted.send(connection(stream, permit)).await;
+    check_certificate: CertificateCheck,
+    on_failed_handshake: HandshakeObserver,
+}
+
+impl GrpcAdmission {
+    fn permit(&self) -> Option<OwnedSemaphorePermit> {
+        let permit = self.permits.clone().try_acquire_owned().ok();
+        if permit.is_none() {
+            tracing::warn!(max = CONNECTIONS_MAX, "too many connections from Envoys");
         }
-        Ok(Err(error)) => {
-            tracing::debug!(peer.addr = %peer, error = %error, "TLS handshake failed");
-            on_failure(peer, &error);
+        permit
+    }
+
+    async fn admit_all(self, mut connections: AcceptedStreams) {
+        while let Some((stream, certificate)) = connections.next().await {
+            if let Some(permit) = self.permit() {
+                // The check of a certificate may wait for another datacenter.
+                let admission = self.clone();
+                tokio::spawn(async move { admission.admit(stream, certificate, permit).await });
+            }
         }
-        Err(_) => tracing::debug!(peer.addr = %peer, "TLS handshake took too long"),
-    }
-}
-
-/// A connection of any kind.
-trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<S: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for S {}
-
-/// An accepted connection, which counts until it is closed.
-struct GrpcConnection {
-    stream: Box<dyn ByteStream>,
-    _permit: OwnedSemaphorePermit,
-}
-
-/// The service expects a result for each connection.
-fn connection(
-    stream: impl ByteStream + 'static,
-    permit: OwnedSemaphorePermit,
-) -> io::Result<GrpcConnection> {
-    Ok(GrpcConnection {
-        stream: Box::new(stream),
-        _permit: permit,
-    })
-}
-
-impl Connected for GrpcConnection {
-    type ConnectInfo = ();
-
-    fn connect_info(&self) -> Self::ConnectInfo {}
-}
-
-impl AsyncRead for GrpcConnection {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        into: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(cx, into)
-    }
-}
-
-impl AsyncWrite for GrpcConnection {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
+    async fn admit_tls(
+        self,
+        stream: TcpStream,
+        peer: SocketAddr,
+        tls: Arc<ServerConfig>,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let handshake = TlsAcceptor::from(tls).accept(stream);
+        match tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await {
+            Ok(Ok(stream)) => {
+                let chain = stream.get_ref().1.peer_certificates();
+                let certificate = chain.and_then(<[_]>::first).cloned();
+                self.admit(Box::new(stream), certificate, permit).await;
+            }
+            Ok(Err(error)) => {
+                tracing::debug!(peer.addr = %peer, error = %error, "TLS handshake failed");
+                (self.on_failed_handshake)(peer, &error);
+            }
+            Err(_) => tracing::debug!(peer.addr = %peer, "TLS handshake took too long"),
+        }
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    async fn admit(
+        &self,
+        stream: Box<dyn ByteStream>,
+        certificate: Option<CertificateDer<'static>>,
+        permit: OwnedSemaphorePermit,
+    ) {
+        let connection = GrpcConnection::new(stream, permit);
+        if let Some(connection) = connection.admit(certificate, &self.check_certificate).await {
+            // An error means that the server has stopped.
+            let _ = self.accepted.send(Ok(connection)).await;
+        }
     }
 }

@@ -11,6 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustls_pki_types::CertificateDer;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
@@ -54,7 +55,8 @@ pub struct EnvoyConnections {
     pub tls: Arc<dyn Fn() -> ServerTls + Send + Sync>,
     /// Where Envoys may connect: this port may listen on more addresses, for peers.
     pub addresses: Vec<SocketAddr>,
-    pub accepted: mpsc::Sender<ServerPortConnection>,
+    /// Receives each connection with the certificate that its client has presented.
+    pub accepted: mpsc::Sender<(ServerPortConnection, Option<CertificateDer<'static>>)>,
     pub on_failed_handshake: EnvoyHandshakeObserver,
 }
 
@@ -272,8 +274,13 @@ async fn open(
     };
     let finished = handshake.finish((envoys.tls)()).await;
     let stream = finished.inspect_err(|error| (envoys.on_failed_handshake)(from, error))?;
+    let chain = stream.get_ref().1.peer_certificates();
+    let certificate = chain.and_then(<[_]>::first).cloned();
     let connection = PermittedConnection::new(Box::new(stream), from, of_address, Some(of_port));
-    let _ = envoys.accepted.send(Box::new(connection)).await;
+    let _ = envoys
+        .accepted
+        .send((Box::new(connection), certificate))
+        .await;
     Ok(())
 }
 

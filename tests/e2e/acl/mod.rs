@@ -7,5 +7,6 @@ mod login;
 mod matrix;
 mod planted_secrets;
 mod revocation;
+mod revoked_clients;
 mod sealing;
 mod tokens;

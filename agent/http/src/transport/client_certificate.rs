@@ -1,4 +1,4 @@
-//! Refuses the certificate of a revoked machine when a client presents it at an HTTPS port.
+//! Refuses the certificate of a revoked machine when a client presents it at an HTTPS or gRPC port.
 //!
 //! Only the servers of the machine's datacenter have the record, so other agents send them a request. If these servers do not
 //! respond, only certificates that they have refused before are refused: the API must keep working during an outage, and

@@ -14,6 +14,7 @@ use hyper::server::conn::{http1, http2};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use parking_lot::Mutex;
+use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::sync::Notify;
@@ -94,6 +95,29 @@ impl InProcessApi {
     /// Lets the API show the containers that the agent follows.
     pub fn attach_containers(&self, report: Box<dyn Fn() -> serde_json::Value + Send + Sync>) {
         self.0.api.containers.get_or_init(|| report);
+    }
+
+    /// Checks a client certificate that another port of this agent has verified, in the same way as at the HTTPS port.
+    /// Returns `None` if its machine is revoked, and otherwise a future that resolves when it is.
+    pub async fn admit_certificate(
+        &self,
+        certificate: &CertificateDer<'_>,
+    ) -> Option<impl Future<Output = ()> + Send + use<>> {
+        let api = Arc::clone(&self.0.api);
+        let machine = api.machine_certificate(certificate);
+        if let Some(machine) = &machine
+            && api.is_locked_out(machine).await
+        {
+            log_revoked_client(machine, None);
+            return None;
+        }
+        Some(async move {
+            let Some(machine) = machine else {
+                return std::future::pending().await;
+            };
+            api.until_locked_out(&machine).await;
+            log_revoked_client(&machine, None);
+        })
     }
 
     /// The metrics in Prometheus' text format. It checks no token.
@@ -469,7 +493,11 @@ async fn serve_machine(
             () = served => return,
         }
     }
-    tracing::warn!(reason = "rpc.revoked", node.name = %certificate.node, peer.addr = ?client, "closed an HTTPS connection with the certificate of a revoked machine");
+    log_revoked_client(certificate, client);
+}
+
+fn log_revoked_client(certificate: &MachineCertificate, client: Option<IpAddr>) {
+    tracing::warn!(reason = "rpc.revoked", node.name = %certificate.node, peer.addr = client.map(tracing::field::display), "closed a connection with the certificate of a revoked machine");
 }
 
 /// hyper's limit for request heads. It is twice the configured one, so that [`HttpApi`] can refuse most oversized heads
