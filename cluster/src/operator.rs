@@ -86,7 +86,7 @@ pub trait ClusterOperator: Send + Sync + 'static {
     ///
     /// # Errors
     /// This server issues no certificates, or none for this name.
-    fn join_ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError>;
+    async fn join_ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError>;
     /// Sends a request to the mesh's CA, on whichever server it runs. A refusal by the CA is a result, not an error.
     async fn ca(&self, op: v1::ca_request::Op) -> Result<v1::CaReply, OperatorError>;
     /// The status of the upgrade, after it was finalized if `finalize` is set.

@@ -135,7 +135,12 @@ impl EnrolmentService {
     }
 
     /// Creates a join token. See [`weft_cluster::ClusterOperator::join_ticket`].
-    pub(crate) fn ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
+    pub(crate) async fn ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
+        // `weft tls ca signer` returns when the signer is committed, which may be before this server has stored it.
+        if self.signer().is_none() && self.server.barrier().await.is_ok() {
+            let stored = self.ca.follow_record().await;
+            stored.map_err(|cause| OperatorError::Failed(format!("{cause:#}")))?;
+        }
         let invalid = |why: String| OperatorError::Invalid(why);
         let (Some(context), Some(signer)) = (&self.context, self.signer()) else {
             return Err(invalid(

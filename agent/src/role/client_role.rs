@@ -442,7 +442,7 @@ impl ClusterOperator for ClientBackend {
         Err(not_a_server())
     }
 
-    fn join_ticket(&self, _wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
+    async fn join_ticket(&self, _wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
         Err(not_a_server())
     }
 

@@ -337,8 +337,8 @@ impl ClusterOperator for ServerBackend {
         report.map(Some).map_err(operator_failed)
     }
 
-    fn join_ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
-        self.enrolment.ticket(wanted)
+    async fn join_ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
+        self.enrolment.ticket(wanted).await
     }
 
     async fn upgrade(&self, finalize: bool) -> Result<UpgradeStatus, OperatorError> {

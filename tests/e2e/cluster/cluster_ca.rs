@@ -6,6 +6,8 @@ use weft_harness::{World, output_text};
 
 use super::outages::while_writing;
 
+/// As on servers whose certificates were created manually.
+const WITHOUT_JOIN_TOKEN_SIGNER: &str = r#"-hcl=join_tokens { cert_file = "" key_file = "" }"#;
 const CAN_RENEW: &str = "weft_tls_server_can_renew";
 
 /// The output of `weft tls ca` in a folder; an error if the command fails.
@@ -42,6 +44,23 @@ fn one_command_lets_the_servers_of_an_earlier_set_up_renew() {
         w.until("the signer", || {
             (w.at(n).metric(CAN_RENEW) == Some(1.0)).then_some(())
         });
+    }
+}
+
+#[test]
+fn every_server_creates_join_tokens_as_soon_as_the_signer_is_set() {
+    let w = World::servers(3).with(WITHOUT_JOIN_TOKEN_SIGNER).start();
+    for n in w.names() {
+        std::fs::remove_file(w.config_dir(n).join("server-signer-key.pem")).unwrap();
+    }
+    let create = |n| w.cli(n, &["join-token", "create", "-node=web-1"]);
+    let refusal = output_text(&create(1));
+    assert!(refusal.contains("cannot issue certificates"), "{refusal}");
+
+    tls_ca(&w, w.files().folder(), &["signer"]).unwrap();
+    for n in w.names() {
+        let output = create(n);
+        assert!(output.status.success(), "{}", output_text(&output));
     }
 }
 

@@ -124,9 +124,6 @@ class Deployment:
 
     def install_signer(self, datacenter):
         self.command(datacenter, "tls", "ca", "signer", *self.ca_options())
-        # Each server stores the signer a moment after the command has returned.
-        for server in self.servers[datacenter]:
-            until(lambda server=server: can_create_join_tokens(server))
 
     def start_servers(self, datacenter):
         for server in self.servers[datacenter]:
@@ -274,13 +271,6 @@ class DbHandler(socketserver.StreamRequestHandler):
         with contextlib.suppress(ConnectionError):
             self.rfile.readline()
             self.wfile.write(DB_REPLY)
-
-
-def can_create_join_tokens(server):
-    try:
-        return server.api.put("/operator/join-token", {"Node": "unused", "TTL": "1s"})
-    except RuntimeError:
-        return False
 
 
 def copy_if_present(source, target):

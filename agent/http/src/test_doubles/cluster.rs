@@ -33,7 +33,7 @@ impl TestCluster {
 
 #[async_trait]
 impl ClusterOperator for TestCluster {
-    fn join_ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
+    async fn join_ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
         let node = wanted.node;
         Ok(JoinTicket {
             text: format!("token-of-{node}"),

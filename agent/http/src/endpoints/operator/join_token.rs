@@ -70,13 +70,16 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     }
     let deps = &call.api.deps;
     let expires = deps.clock.wall().get().saturating_add(ttl_millis);
-    let ticket = deps.operator.join_ticket(v1::JoinTicket {
-        node: node.clone(),
-        node_prefix: group.clone().unwrap_or_default().node_prefix,
-        servers: body.texts("Servers")?,
-        expires_millis: expires,
-        ..v1::JoinTicket::default()
-    })?;
+    let ticket = deps
+        .operator
+        .join_ticket(v1::JoinTicket {
+            node: node.clone(),
+            node_prefix: group.clone().unwrap_or_default().node_prefix,
+            servers: body.texts("Servers")?,
+            expires_millis: expires,
+            ..v1::JoinTicket::default()
+        })
+        .await?;
     let id = ids::new_uuid();
     let create = v1::JoinTokenCreate {
         id: id.clone(),
