@@ -36,6 +36,12 @@ impl FurtherPorts {
         Some(why)
     }
 
+    /// Whether a Service, a pod or a port has this name. Only namespaces with routes are tracked.
+    pub(super) fn is_reserved(&self, namespace: &str, name: &str) -> bool {
+        self.holders
+            .contains_key(&(namespace.to_owned(), name.to_owned()))
+    }
+
     fn is_free(&self, namespace: &str, name: &str, service: &str) -> bool {
         (self.holders.get(&(namespace.to_owned(), name.to_owned())))
             .is_none_or(|holder| holder.as_deref() == Some(service))

@@ -48,7 +48,7 @@ impl ClusterPlanner<'_> {
                 [only] => only.name.clone(),
                 // A route leads to one service, so the weights need a service of their own.
                 several => {
-                    let split = format!("{}-rule-{at}", ServiceName::parse(name).name());
+                    let split = self.split_name(&origin.namespace, name, at);
                     let split = self.claim(&origin.namespace, &split)?;
                     self.add_protocol(origin, &split, &protocol);
                     self.plan.add_entry(origin, &split, &splitter(several));
@@ -68,6 +68,18 @@ impl ClusterPlanner<'_> {
         }
         self.plan.add_entry(origin, name, &router);
         Ok(())
+    }
+
+    /// The name of the splitter for one rule. A splitter with the name of a Service would divert the calls to that Service.
+    fn split_name(&self, namespace: &str, service_key: &str, rule: usize) -> String {
+        let service = ServiceName::parse(service_key).name();
+        let usual = format!("{service}-rule-{rule}");
+        if self.further_ports.is_reserved(namespace, &usual) {
+            // Kubernetes allows no underscore in its names, and the name of a port has at most one.
+            format!("{service}_rule_{rule}")
+        } else {
+            usual
+        }
     }
 }
 

@@ -181,6 +181,23 @@ fn a_filter_that_is_not_supported_is_not_skipped() {
 }
 
 #[test]
+fn splitter_of_a_rule_does_not_take_the_name_of_a_service() {
+    let mut cluster = cluster(http());
+    cluster.pod("shop/web-rule-0", "other", json!({}));
+    cluster.service("shop/web-rule-0", "other", json!({}));
+    let both = json!([{"name": "web", "port": 80}, {"name": "next", "port": 80}]);
+    cluster.gateway_object(
+        "HTTPRoute",
+        "shop/r",
+        json!({"parentRefs": [{"group": "", "kind": "Service", "name": "web"}], "rules": [{"backendRefs": both}]}),
+    );
+    let plan = cluster.plan();
+    assert_eq!(entry(&plan, "service-splitter")["Name"], "web_rule_0");
+    let route = &entry(&plan, "service-router")["Routes"][0];
+    assert_eq!(route["Destination"]["Service"], "web_rule_0");
+}
+
+#[test]
 fn the_route_of_a_service_becomes_a_router_with_the_most_specific_rule_first() {
     let mut cluster = cluster(http());
     let both = json!([{"name": "web", "port": 80, "weight": 2}, {"name": "next", "port": 80}]);
