@@ -23,6 +23,7 @@ use super::names::is_uuid;
 use super::request_body::AclRequestBody;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
+use crate::request::narrowing_fields::unsupported;
 use crate::request::reply::ApiReply;
 
 fn parse(object: &JsonObject<'_>) -> Result<v1::AclBindingRule, DecodeError> {
@@ -124,8 +125,23 @@ fn checked(
         let text = format!("cannot find auth method with name {:?}", rule.auth_method);
         ApiError::internal("acl.auth_method.unknown", text)
     })?;
+    refuse_namespace_in_variable(state, &rule)?;
     weft_login::check_binding_rule_of_method(&rule, &method)?;
     Ok(rule)
+}
+
+/// The token of a login stores only the interpolated variable, so a slash in it is always part of a name in `default`.
+fn refuse_namespace_in_variable(
+    state: &CatalogState,
+    rule: &v1::AclBindingRule,
+) -> Result<(), ApiError> {
+    let variable = rule.bind_vars.get(BIND_VARIABLE);
+    let prefix = variable.and_then(|name| Some(name.split_once('/')?.0));
+    if prefix.is_some_and(|prefix| prefix.contains("${") || state.has_namespace(prefix)) {
+        let advice = "the variable of a templated policy cannot name a namespace in a binding rule; use the BindType service with a BindName such as \"shop/web\", or bind a role";
+        return Err(unsupported("BindVars", advice));
+    }
+    Ok(())
 }
 
 fn find(state: &CatalogState, id: &str) -> Option<Arc<v1::AclBindingRule>> {

@@ -180,8 +180,15 @@ impl GrantedIdentities {
 }
 
 fn service(object: &JsonObject<'_>) -> Result<v1::AclServiceIdentity, DecodeError> {
+    let (namespace, name) = (input::namespace(object, "")?, object.text("ServiceName")?);
+    if let Some((prefix, _)) = name.split_once('/')
+        && !namespace.is_empty()
+        && !prefix.eq_ignore_ascii_case(&namespace)
+    {
+        return Err(object.bad_value("Namespace", "ServiceName names another namespace"));
+    }
     Ok(v1::AclServiceIdentity {
-        service_name: key_in(&input::namespace(object, "")?, &object.text("ServiceName")?),
+        service_name: key_in(&namespace, &name),
         datacenters: object.texts("Datacenters")?,
     })
 }

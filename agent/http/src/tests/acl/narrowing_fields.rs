@@ -281,6 +281,38 @@ async fn a_field_without_effect_is_refused_by_name_and_changes_nothing() {
 }
 
 #[tokio::test]
+async fn namespace_within_a_name_is_refused_where_it_cannot_take_effect() {
+    let world = start().await;
+    let before = world.backend.state().index();
+    let rule = (
+        "PUT /v1/acl/binding-rule/$ID",
+        r#"{@ "BindType": "templated-policy", "BindName": "builtin/service"}"#,
+    );
+    for (step, members, named) in [
+        (rule, r#""BindVars": {"Name": "staging/web"},"#, "BindVars"),
+        (
+            rule,
+            r#""BindVars": {"Name": "${value.team}/web"},"#,
+            "BindVars",
+        ),
+        (
+            ("PUT /v1/acl/token", r#"{@ "Description": ""}"#),
+            r#""ServiceIdentities": [{"ServiceName": "shop/web", "Namespace": "staging"}],"#,
+            "Namespace",
+        ),
+    ] {
+        let answer = send(&world, step, members).await;
+        let text = answer.text();
+        assert!(
+            answer.status == 400 && text.contains(named),
+            "{members}: {text}"
+        );
+    }
+    assert_eq!(world.backend.state().index(), before);
+    world.stop().await;
+}
+
+#[tokio::test]
 async fn another_spelling_or_a_block_of_rules_does_not_hide_a_field() {
     let world = start().await;
     let before = world.backend.state().index();
