@@ -136,11 +136,7 @@ impl EnrolmentService {
 
     /// Creates a join token. See [`weft_cluster::ClusterOperator::join_ticket`].
     pub(crate) async fn ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
-        // `weft tls ca signer` returns when the signer is committed, which may be before this server has stored it.
-        if self.signer().is_none() && self.server.barrier().await.is_ok() {
-            let stored = self.ca.follow_record().await;
-            stored.map_err(|cause| OperatorError::Failed(format!("{cause:#}")))?;
-        }
+        self.store_committed_signer().await;
         let invalid = |why: String| OperatorError::Invalid(why);
         let (Some(context), Some(signer)) = (&self.context, self.signer()) else {
             return Err(invalid(
@@ -305,6 +301,7 @@ impl EnrolmentService {
         }
         let name = enrolment::agent_certificate_name(&request.node, self.datacenter_and_domain())
             .map_err(|cause| EnrolmentRefusal::new("join.node_name", cause.to_string()))?;
+        self.store_committed_signer().await;
         // Checked before the token is used up: a server that cannot sign must not waste it.
         self.sign(&request)?;
         let mut acl_token = String::new();
@@ -326,6 +323,19 @@ impl EnrolmentService {
         // the files decide.
         let _ = tokio::time::timeout(self.limit / 2, self.ca.follow_record()).await;
         self.enrolled(&request, acl_token)
+    }
+
+    /// `weft tls ca signer` returns when the signer is committed, which may be before this server has stored it.
+    async fn store_committed_signer(&self) {
+        if matches!(self.signer(), Some(Ok(_))) {
+            return;
+        }
+        let store = async {
+            self.server.barrier().await?;
+            self.ca.follow_record().await
+        };
+        // The caller reports that the signer is still missing, and the periodic task logs the cause.
+        let _ = tokio::time::timeout(self.limit / 4, store).await;
     }
 
     /// Refuses the renewal of a machine that was revoked or replaced, or whose ACL token was deleted.

@@ -48,20 +48,28 @@ fn one_command_lets_the_servers_of_an_earlier_set_up_renew() {
 }
 
 #[test]
-fn every_server_creates_join_tokens_as_soon_as_the_signer_is_set() {
-    let w = World::servers(3).with(WITHOUT_JOIN_TOKEN_SIGNER).start();
+fn machine_joins_at_any_server_as_soon_as_the_signer_is_set() {
+    let mut w = World::servers(3).with(WITHOUT_JOIN_TOKEN_SIGNER).start();
     for n in w.names() {
         std::fs::remove_file(w.config_dir(n).join("server-signer-key.pem")).unwrap();
     }
-    let create = |n| w.cli(n, &["join-token", "create", "-node=web-1"]);
-    let refusal = output_text(&create(1));
+    let (node, server) = ("-node=c11", format!("-server={}:8300", w.address(3)));
+    let create = ["join-token", "create", node, &server];
+    let refusal = output_text(&w.cli(2, &create));
     assert!(refusal.contains("cannot issue certificates"), "{refusal}");
 
+    // One server takes the signer, the second creates the token, and the third redeems it.
     tls_ca(&w, w.files().folder(), &["signer"]).unwrap();
-    for n in w.names() {
-        let output = create(n);
-        assert!(output.status.success(), "{}", output_text(&output));
-    }
+    let created = w.cli(2, &create);
+    assert!(created.status.success(), "{}", output_text(&created));
+    let file = w.path("c11.token");
+    std::fs::write(&file, created.stdout).unwrap();
+    w.add_client(11);
+    w.keep_outside(11);
+    let mut command = w.command(11);
+    command.arg(format!("-join-token-file={}", file.display()));
+    w.launch_as(11, command);
+    w.wait_passing(11);
 }
 
 #[test]
