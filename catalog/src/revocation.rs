@@ -154,22 +154,37 @@ impl CatalogState {
         })
     }
 
-    /// The cut-offs that revocations require at the wall-clock time `now`: for each service of this datacenter, the time
-    /// up to which its leaf certificates are refused.
+    /// The cut-offs that the revocations of `datacenter` require at the wall-clock time `now`: for each datacenter and
+    /// service, the time up to which its leaf certificates are refused.
     #[must_use]
-    pub fn revocation_cut_offs(&self, now: UnixMillis) -> BTreeMap<&str, u64> {
+    pub fn revocation_cut_offs<'a>(
+        &'a self,
+        datacenter: &'a str,
+        now: UnixMillis,
+    ) -> BTreeMap<(&'a str, &'a str), u64> {
         let mut cut_offs = BTreeMap::new();
         for row in self.revoked_nodes.values() {
             if now.get() >= row.cut_off_ends_millis {
                 continue;
             }
-            for service in &row.services {
-                let time = cut_offs.entry(service.as_str()).or_default();
+            for identity in cut_off_identities(row, datacenter) {
+                let time = cut_offs.entry(identity).or_default();
                 *time = row.cut_off_millis.max(*time);
             }
         }
         cut_offs
     }
+}
+
+/// The datacenter and the service of each identity whose leaf certificates a revoked machine of `datacenter` may have.
+pub fn cut_off_identities<'a>(
+    row: &'a v1::RevokedNode,
+    datacenter: &'a str,
+) -> impl Iterator<Item = (&'a str, &'a str)> {
+    let own = row.services.iter();
+    let remote = row.remote_services.iter();
+    own.map(move |service| (datacenter, service.as_str()))
+        .chain(remote.map(|remote| (remote.datacenter.as_str(), remote.service.as_str())))
 }
 
 /// Only a machine with an ACL token notices that the servers have forgotten it, and renews its certificate at once. The

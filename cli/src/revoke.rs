@@ -55,7 +55,16 @@ struct RevocationResult {
     known: Option<bool>,
     deleted_tokens: Vec<String>,
     cut_off_services: Vec<String>,
+    #[serde(default)]
+    cut_off_remote_services: Vec<RemoteService>,
     remaining: Option<Vec<String>>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct RemoteService {
+    datacenter: String,
+    service: String,
 }
 
 impl RevocationResult {
@@ -82,6 +91,15 @@ impl RevocationResult {
             lines.push(format!(
                 "Leaf certificates cut off: {}",
                 self.cut_off_services.join(", ")
+            ));
+        }
+        let remote = &self.cut_off_remote_services;
+        for services in remote.chunk_by(|a, b| a.datacenter == b.datacenter) {
+            let names = Vec::from_iter(services.iter().map(|one| one.service.as_str()));
+            lines.push(format!(
+                "Leaf certificates of {} cut off: {}",
+                services[0].datacenter,
+                names.join(", ")
             ));
         }
         lines.push("What remains to be done:".to_owned());
@@ -153,7 +171,7 @@ async fn undo(client: AgentHttpClient, node: &str) -> CliResult {
     output::print_result(
         client.format(),
         format!(
-            "{node} is no longer revoked: the certificates of all earlier machines with this name are accepted again. Deleted tokens are not restored, so the machine needs a new join token."
+            "{node} is no longer revoked: the certificates of all earlier machines with this name are accepted again, unless a machine of a group has taken over the name. Deleted tokens are not restored, so the machine needs a new join token."
         ),
         json!({"node": node, "done": "admitted"}),
     )

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use weft_catalog::{TableTopic, TopicSet, WatchTopic};
 use weft_proto::v1;
 use weft_raft::RaftRole;
 
@@ -50,6 +51,23 @@ impl Server {
         Box::pin(async move {
             let followed = self.parts.ca.follow_primary(primary, signed).await;
             followed.map_err(|why| why.text)
+        })
+    }
+
+    /// Resolves when a snapshot has been restored since this call.
+    pub fn until_restored(&self) -> BoxFuture<'_, ()> {
+        let epoch = self.state().restore_epoch();
+        Box::pin(async move {
+            // A restore notifies every topic.
+            let mut topics = TopicSet::default();
+            topics.add(WatchTopic::Table(TableTopic::Operator));
+            loop {
+                let changed = self.hub().watch(&topics);
+                if self.state().restore_epoch() != epoch {
+                    return;
+                }
+                changed.await;
+            }
         })
     }
 

@@ -136,7 +136,9 @@ impl EnrolmentService {
 
     /// Creates a join token. See [`weft_cluster::ClusterOperator::join_ticket`].
     pub(crate) async fn ticket(&self, wanted: v1::JoinTicket) -> Result<JoinTicket, OperatorError> {
-        self.store_committed_signer().await;
+        if !matches!(self.signer(), Some(Ok(_))) {
+            self.store_committed_signer().await;
+        }
         let invalid = |why: String| OperatorError::Invalid(why);
         let (Some(context), Some(signer)) = (&self.context, self.signer()) else {
             return Err(invalid(
@@ -301,9 +303,11 @@ impl EnrolmentService {
         }
         let name = enrolment::agent_certificate_name(&request.node, self.datacenter_and_domain())
             .map_err(|cause| EnrolmentRefusal::new("join.node_name", cause.to_string()))?;
-        self.store_committed_signer().await;
         // Checked before the token is used up: a server that cannot sign must not waste it.
-        self.sign(&request)?;
+        if self.sign(&request).is_err() {
+            self.store_committed_signer().await;
+            self.sign(&request)?;
+        }
         let mut acl_token = String::new();
         if request.secret.is_empty() {
             let key_hash = enrolment::secret_hash(&request.public_key);
@@ -327,9 +331,6 @@ impl EnrolmentService {
 
     /// `weft tls ca signer` returns when the signer is committed, which may be before this server has stored it.
     async fn store_committed_signer(&self) {
-        if matches!(self.signer(), Some(Ok(_))) {
-            return;
-        }
         let store = async {
             self.server.barrier().await?;
             self.ca.follow_record().await

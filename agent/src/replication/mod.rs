@@ -107,6 +107,8 @@ impl PrimaryFollower {
                         return;
                     }
                 }
+                // The restored rows are outdated, although the indexes of the primary datacenter have not changed.
+                () = self.server.until_restored() => {}
                 () = self.follow_all() => {}
             }
             self.monitor.clear();
@@ -277,8 +279,9 @@ impl PrimaryFollower {
                 .get()
                 .saturating_add(CUT_OFF_END_MARGIN_MILLIS),
         );
-        for (service, time_millis) in state.revocation_cut_offs(soon) {
-            let Ok(id) = SpiffeId::service(&domain, &self.datacenter, service) else {
+        let cut_offs = state.revocation_cut_offs(&self.datacenter, soon);
+        for ((datacenter, service), time_millis) in cut_offs {
+            let Ok(id) = SpiffeId::service(&domain, datacenter, service) else {
                 continue;
             };
             let id = id.to_string();
@@ -287,7 +290,7 @@ impl PrimaryFollower {
                 .any(|known| known.spiffe_id == id && known.not_issued_before_millis >= time_millis)
             {
                 self.source
-                    .cut_off(&self.datacenter, service, time_millis)
+                    .cut_off(datacenter, service, time_millis)
                     .await?;
             }
         }

@@ -515,3 +515,13 @@ pub(super) fn keep_in_restore(ours: &CatalogState, restored: &mut CatalogState) 
         withdraw_all_grants(restored, issuer.withdrawn_millis);
     }
 }
+
+/// If no machine had joined when the archive was saved, those that joined later have grants with the id of its cluster.
+pub(super) fn accept_later_grants(restored: &mut CatalogState) {
+    if restored.grant_issuer.is_none() && !restored.cluster_id().is_empty() {
+        restored.grant_issuer = Some(Arc::new(v1::GrantIssuer {
+            id: restored.cluster_id().to_owned(),
+            withdrawn_millis: 0,
+        }));
+    }
+}

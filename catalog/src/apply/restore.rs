@@ -4,6 +4,7 @@
 //! Never: applies a part of a snapshot: a restore takes effect completely at its commit, or not at all.
 
 mod revocations;
+mod secondary;
 
 use sha2::{Digest as _, Sha256};
 use weft_proto::ids::{LogIndex, UnixMillis};
@@ -273,6 +274,9 @@ fn install(
         }
     }
     super::machine::keep_in_restore(ours, &mut restored);
+    if checks_credentials && ours.is_replacement_of(&restored) {
+        super::machine::accept_later_grants(&mut restored);
+    }
     // A snapshot from before access control was enabled must not remove the protection of this cluster.
     if restored.acl_index() == 0 {
         restored.acl = ours.acl.clone();
@@ -302,6 +306,9 @@ fn install(
     change.assign_gateway_addresses();
     if checks_credentials {
         revocations::merge(change, ours, commit);
+        if commit.is_secondary {
+            secondary::keep_withdrawals(change, ours);
+        }
     }
     super::machine::adopt_tokens(change);
     let rearmed = session::restart_ttls(change, now, term);

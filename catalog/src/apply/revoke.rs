@@ -118,7 +118,9 @@ fn remove_credentials(
         };
         change.state.put_machine(record);
     }
-    row.needs_cut_off = !row.services.is_empty() && !change.state.mesh_ca.is_empty();
+    add_remote_services(row, command.remote_services.clone());
+    let has_services = !row.services.is_empty() || !row.remote_services.is_empty();
+    row.needs_cut_off = has_services && !change.state.mesh_ca.is_empty();
 }
 
 pub(super) fn delete_token(
@@ -151,6 +153,19 @@ pub(super) fn add_services(row: &mut v1::RevokedNode, added: Vec<String>) -> boo
     let services: BTreeSet<String> = row.services.drain(..).chain(added).collect();
     row.services = services.into_iter().collect();
     row.services.len() > count
+}
+
+/// Returns whether one of the services is new.
+pub(super) fn add_remote_services(
+    row: &mut v1::RevokedNode,
+    added: Vec<v1::RemoteService>,
+) -> bool {
+    let services = &mut row.remote_services;
+    let count = services.len();
+    services.extend(added);
+    services.sort_by(|a, b| (&a.datacenter, &a.service).cmp(&(&b.datacenter, &b.service)));
+    services.dedup();
+    services.len() > count
 }
 
 pub(super) fn held_services(state: &CatalogState, node: &str) -> Vec<String> {

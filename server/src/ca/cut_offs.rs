@@ -88,9 +88,10 @@ impl CertificateAuthority {
     ) -> Result<Vec<String>, CaError> {
         let (state, domain) = (self.server.state(), domain_of(row)?);
         let mut omitted = Vec::new();
-        for (service, time_millis) in state.revocation_cut_offs(self.now()) {
+        let cut_offs = state.revocation_cut_offs(&self.server.config.datacenter, self.now());
+        for ((datacenter, service), time_millis) in cut_offs {
             // No certificate exists for a name that cannot be an identity.
-            let Ok(id) = SpiffeId::service(&domain, &self.server.config.datacenter, service) else {
+            let Ok(id) = SpiffeId::service(&domain, datacenter, service) else {
                 continue;
             };
             raise_cut_off(row, &id, time_millis);

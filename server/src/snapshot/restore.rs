@@ -99,10 +99,11 @@ async fn restore_archive(
     let mut commit = v1::RestoreCommit {
         restore_id: weft_proto::ids::new_uuid(),
         takes_ca: secrets.takes_ca,
-        datacenter: String::new(),
+        ..v1::RestoreCommit::default()
     };
     if server.reaches_version(CREDENTIALS_MIN_VERSION).await {
         commit.datacenter.clone_from(&server.config.datacenter);
+        commit.is_secondary = server.config.primary_datacenter.is_some();
     } else if archived.state().has_version_7_records() {
         let text = format!(
             "restore.version: the snapshot is of a later version than this cluster; nothing was restored: {FINALIZE_HINT}"

@@ -12,7 +12,7 @@ const NAMED_MAX: usize = 20;
 
 /// How the machines of an archive differ from those of this cluster, before the restore.
 pub(super) struct RestoredMachines {
-    /// These servers replace those of a cluster with client agents. The time is that of the archive.
+    /// These servers replace those of a cluster that may have had client agents. The time is that of the archive.
     replaces_cluster_as_of: Option<UnixMillis>,
     /// The archive's join tokens that were open, and that this cluster does not have.
     missing_tokens: Vec<Arc<v1::JoinToken>>,
@@ -37,10 +37,13 @@ impl RestoredMachines {
         let tokens = archived.join_tokens().rows.into_iter();
         let revoked = archived.revoked_nodes().rows.into_iter();
         let nodes = archived.nodes().rows;
-        let has_client_agents = nodes.len() > archived.service_instances("consul").rows.len()
-            || archive.machine_records() > 0;
+        // The first machine may have joined after the archive was saved.
+        let may_have_machines = nodes.len() > archived.service_instances("consul").rows.len()
+            || archive.machine_records() > 0
+            || archive.acl_index() > 0
+            || archive.open_join_tokens() > 0;
         Self {
-            replaces_cluster_as_of: (is_replacement && has_client_agents)
+            replaces_cluster_as_of: (is_replacement && may_have_machines)
                 .then(|| archive.cluster_time()),
             missing_tokens: tokens
                 .filter(|token| is_foreign && is_missing(token))
@@ -63,7 +66,7 @@ impl RestoredMachines {
         let mut warnings = Vec::new();
         if let Some(saved) = self.replaces_cluster_as_of {
             warnings.push(format!(
-                "Machines that were revoked after the snapshot ({}) are not revoked here: run `weft revoke` for each of them again. Repeat later changes by `weft machine services`, too.",
+                "Machines that were revoked after the snapshot ({}) are not revoked here: run `weft revoke` for each of them again. A machine that has reused such a name then needs a new join token. Repeat later changes by `weft machine services`, too.",
                 rfc3339(saved)
             ));
         }

@@ -192,3 +192,85 @@ fn revocation_in_a_secondary_datacenter_reaches_the_primary_one_after_an_outage(
     assert!(is_locked_out(&dc2));
     assert!(second.cli(1, &["revoke", "web-1"]).status.success());
 }
+
+#[test]
+fn revocation_cuts_off_what_a_global_token_could_request_in_another_datacenter() {
+    let first = acl::denying(1).start();
+    let second = secondary(&first, true);
+    for (home, name, other, other_name) in [
+        (&first, "dc1", &second, "dc2"),
+        (&second, "dc2", &first, "dc1"),
+    ] {
+        let (node, service) = (format!("vm-{name}"), format!("web-{name}"));
+        let token = acl::create(
+            &first.at(1),
+            &json!({
+                "NodeIdentities": [{"NodeName": node, "Datacenter": name}],
+                "ServiceIdentities": [{"ServiceName": service}, {"ServiceName": "db", "Datacenters": [name]}],
+            }),
+        );
+        for world in [home, other] {
+            world.until("a leaf certificate", || {
+                leaf_chain(&world.at(1).with_token(&token.secret), &service)
+            });
+        }
+        let printed = weft_harness::output_text(&home.cli(1, &["revoke", &node]));
+        let line = format!("of {other_name} cut off: {service}, {service}-sidecar-proxy\n");
+        assert!(printed.contains(&line), "{printed}");
+        other.until("the cut-off", || {
+            let roots = other.at(1).try_json("/v1/connect/ca/roots")?;
+            let identity = format!("/dc/{other_name}/svc/{service}\"");
+            roots["CutOffs"]
+                .to_string()
+                .contains(&identity)
+                .then_some(())
+        });
+    }
+}
+
+#[test]
+fn restore_in_a_secondary_datacenter_does_not_undo_changes_of_the_primary_one() {
+    let mut first = acl::denying(1).start();
+    let second = secondary(&first, true);
+    let (dc1, dc2) = (first.at(1), second.at(1));
+    let token = acl::create(
+        &dc1,
+        &json!({"NodeIdentities": [{"NodeName": "web-1", "Datacenter": "dc1"}]}),
+    );
+    let token_status = || status(&dc2.with_token(&token.secret), "/v1/acl/token/self");
+    let intention = "/v1/connect/intentions/exact?source=web&destination=db";
+    dc1.put(intention, json!({"Action": "allow"}).to_string())
+        .unwrap()
+        .ok();
+    second.until("a leaf certificate", || leaf_chain(&dc2, "web"));
+    second.until("the token and the intention", || {
+        (token_status() == 200 && is_allowed(&dc2)).then_some(())
+    });
+    let archive = second.path("dc2.snap").display().to_string();
+    let snapshot = |verb| second.cli(1, &["snapshot", verb, &archive]).status;
+    assert!(snapshot("save").success());
+    assert!(first.cli(1, &["revoke", "web-1"]).status.success());
+    dc1.put(intention, json!({"Action": "deny"}).to_string())
+        .unwrap()
+        .ok();
+    second.until("both changes", || {
+        (token_status() == 403 && !is_allowed(&dc2)).then_some(())
+    });
+
+    // The periodic comparison would correct the intention as well, but only a new start is logged.
+    let starts = || {
+        second
+            .log(1)
+            .matches("following the primary datacenter")
+            .count()
+    };
+    let earlier_starts = starts();
+    assert!(snapshot("restore").success());
+    assert_eq!(token_status(), 403);
+    second.until("the current intention", || {
+        (starts() > earlier_starts && !is_allowed(&dc2)).then_some(())
+    });
+    first.kill(1);
+    assert!(snapshot("restore").success());
+    assert_eq!(token_status(), 403);
+}

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use weft_proto::v1;
 
 use crate::apply::deregister;
-use crate::apply::revoke::{add_services, add_token, delete_token, held_services, mesh_identities};
+use crate::apply::revoke::{
+    add_remote_services, add_services, add_token, delete_token, held_services, mesh_identities,
+};
 use crate::keys::{self, FoldedName};
 use crate::revocation::identity_node;
 use crate::rows::StateChange;
@@ -86,6 +88,7 @@ fn merged_row(own: &v1::RevokedNode, archived: Option<v1::RevokedNode>) -> v1::R
         later.successor_key = earlier.successor_key;
     }
     later.needs_cut_off |= add_services(&mut later, earlier.services);
+    later.needs_cut_off |= add_remote_services(&mut later, earlier.remote_services);
     for token in earlier.tokens {
         add_token(&mut later, token);
     }

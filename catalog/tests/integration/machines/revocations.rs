@@ -43,6 +43,33 @@ impl Fleet {
         fleet
     }
 
+    /// Replaces the CA with a copy of the primary datacenter's, which cuts off these identities at these times.
+    fn copy_primary_ca(&mut self, cut_offs: &[(&str, u64)]) {
+        let root = v1::MeshRoot {
+            active: true,
+            intermediate: "signed by the primary".into(),
+            ..Default::default()
+        };
+        let cut_offs = cut_offs.iter().map(|(id, millis)| v1::MeshCutOff {
+            spiffe_id: (*id).to_owned(),
+            not_issued_before_millis: *millis,
+        });
+        self.apply(Command::MeshCa(v1::MeshCaCommand {
+            expect_modify_index: self.mesh_ca().modify_index,
+            wanted: Some(v1::MeshCa {
+                trust_domain: "primary.consul".into(),
+                roots: vec![root],
+                cut_offs: cut_offs.collect(),
+                ..Default::default()
+            }),
+        }));
+    }
+
+    fn mesh_ca(&self) -> v1::MeshCa {
+        let trace = ReadTrace::off();
+        v1::MeshCa::clone(self.state().read(&trace).mesh_ca().rows.unwrap())
+    }
+
     /// Empty servers that replace those of this cluster.
     fn replacement(&self) -> Self {
         let mut fleet = Self::with_mesh("new");
@@ -87,8 +114,14 @@ impl Fleet {
                 ends_millis: self.now + LEAF_TTL,
             }));
         }
-        let cut_offs = self.state().revocation_cut_offs(UnixMillis(self.now));
-        cut_offs.into_keys().collect::<Vec<_>>().join(" ")
+        let cut_offs = self
+            .state()
+            .revocation_cut_offs("dc1", UnixMillis(self.now));
+        let names = cut_offs.into_keys().map(|identity| match identity {
+            ("dc1", service) => service.to_owned(),
+            (datacenter, service) => format!("{service}@{datacenter}"),
+        });
+        names.collect::<Vec<_>>().join(" ")
     }
 
     /// Machine 2 joins as `ip-1`. Returns its grant.
@@ -124,12 +157,17 @@ impl Fleet {
     }
 
     fn restore(&mut self, archive: &[u8]) -> String {
+        self.restore_as(archive, false)
+    }
+
+    fn restore_as(&mut self, archive: &[u8], is_secondary: bool) -> String {
         let archived = Catalog::read_snapshot(&mut &archive[..]).unwrap();
         let restore_id = "r".to_owned();
         let mut commit = v1::RestoreCommit {
             restore_id: restore_id.clone(),
             takes_ca: self.state().is_replacement_of(archived.state()),
             datacenter: String::new(),
+            is_secondary,
         };
         if self.state().cluster_version() >= 7 {
             commit.datacenter = "dc1".into();
@@ -343,6 +381,89 @@ fn only_empty_servers_take_over_join_tokens_and_only_those_for_groups() {
     assert_eq!(tokens_after_restore(&mut too_late), [""; 0]);
     revoke_group_token(&mut old);
     assert_eq!(tokens_after_restore(&mut old), ["single 0", "spent 1"]);
+}
+
+#[test]
+fn machine_that_joined_after_an_archive_without_machines_gets_its_token_back() {
+    let mut old = Fleet::with_mesh("old");
+    let archive = old.save();
+    old.create_group_token("group", GROUP_SECRET, 9);
+    let grant = old.start_first();
+    let mut fleet = old.replacement();
+    assert_eq!(fleet.renew(1, &grant), "join.agent_token");
+    assert_eq!(fleet.restore(&archive), "ok");
+    assert_eq!(fleet.renew(1, &grant), "ok");
+    assert_eq!(fleet.allowed(1), Some(only("web")));
+}
+
+#[test]
+fn services_of_other_datacenters_stay_cut_off_after_a_repetition_and_a_restore() {
+    let mut fleet = Fleet::with_mesh("old");
+    let archive = fleet.save();
+    let remote = |datacenter: &str| v1::RemoteService {
+        datacenter: datacenter.into(),
+        service: "web".into(),
+    };
+    fleet.apply(Command::RevokeNode(v1::RevokeNode {
+        node: "ip-1".into(),
+        datacenter: "dc1".into(),
+        remote_services: vec![remote("dc3"), remote("dc2"), remote("dc3")],
+        ..Default::default()
+    }));
+    assert_eq!(fleet.cut_off_services(), "web@dc2 web@dc3");
+    fleet.lock_out(&[]);
+    assert!(fleet.state().revocation("ip-1").unwrap().needs_cut_off);
+    fleet.restore(&archive);
+    assert_eq!(fleet.cut_off_services(), "web@dc2 web@dc3");
+}
+
+#[test]
+fn restore_in_a_secondary_datacenter_omits_the_tokens_that_the_primary_one_has_deleted() {
+    let token = |local, copied| v1::AclToken {
+        local,
+        copied,
+        ..Default::default()
+    };
+    let mut old = Fleet::with_mesh("old");
+    old.create_token(1, token(false, true));
+    old.create_token(2, token(false, true));
+    old.create_token(3, token(false, false));
+    old.create_token(4, token(true, false));
+    let archive = old.save();
+    // Whether the new servers have copied the primary's CA, and their token 1.
+    for (has_copied_ca, copy, expected) in [
+        (true, Some(token(false, false)), &[1, 4][..]),
+        (true, Some(token(false, true)), &[1, 3, 4]),
+        (true, None, &[1, 2, 3, 4]),
+        (false, Some(token(false, false)), &[1, 2, 3, 4]),
+    ] {
+        let mut fleet = old.replacement();
+        if has_copied_ca {
+            fleet.copy_primary_ca(&[]);
+        }
+        if let Some(copy) = copy {
+            fleet.create_token(1, copy);
+        }
+        assert_eq!(fleet.restore_as(&archive, true), "ok");
+        let kept = Vec::from_iter((1..=4).filter(|number| fleet.token(*number).is_some()));
+        assert_eq!(kept, expected);
+    }
+}
+
+#[test]
+fn restore_in_a_secondary_datacenter_keeps_the_later_of_two_cut_offs() {
+    let mut old = Fleet::with_mesh("old");
+    old.copy_primary_ca(&[("web", 1), ("db", 9), ("cache", 3)]);
+    let mut fleet = old.replacement();
+    fleet.copy_primary_ca(&[("web", 5), ("db", 5), ("api", 5)]);
+    assert_eq!(fleet.restore_as(&old.save(), true), "ok");
+    let cut_offs = fleet.mesh_ca().cut_offs.into_iter();
+    let cut_offs =
+        cut_offs.map(|cut| format!("{} {}", cut.spiffe_id, cut.not_issued_before_millis));
+    assert_eq!(
+        Vec::from_iter(cut_offs),
+        ["web 5", "db 9", "api 5", "cache 3"]
+    );
 }
 
 #[test]

@@ -6,9 +6,11 @@
 
 mod remaining;
 
+use std::collections::BTreeSet;
+
 use weft_acl::TokenSlot;
 use weft_catalog::acl::{AclAccess, AclResource};
-use weft_catalog::revocation::{CREDENTIALS_MIN_VERSION, identity_node};
+use weft_catalog::revocation::{CREDENTIALS_MIN_VERSION, cut_off_identities, identity_node};
 use weft_catalog::{CatalogState, FINALIZE_HINT, REVOCATION_MIN_VERSION, ReadTrace};
 use weft_cluster::ReadConsistency;
 use weft_proto::clock::rfc3339;
@@ -32,13 +34,8 @@ pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {
     let deps = &call.api.deps;
     let before = deps.backend.state();
     check_is_client_agent(&call, &before, &node)?;
-    let has_other_datacenters = deps.primary.is_some()
-        || deps
-            .datacenters
-            .as_ref()
-            .is_some_and(|others| !others.names().is_empty());
-    let machine =
-        RevokedMachine::find(&before, &node, &deps.info.datacenter, has_other_datacenters);
+    let others = other_datacenters(&call);
+    let machine = RevokedMachine::find(&before, &node, &deps.info.datacenter, &others);
     if node.contains('*') && !machine.is_known {
         let text = format!(
             "{node:?} is not the name of a machine: revoke each machine by its name, and the token of a group with `weft join-token revoke`"
@@ -57,6 +54,7 @@ pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {
     if records_credentials {
         command.datacenter.clone_from(&deps.info.datacenter);
         command.accessor_ids = machine.accessor_ids();
+        command.remote_services.clone_from(&machine.remote_services);
         call.write(Command::RevokeNode(command)).await?;
     } else {
         revoke_in_steps(&call, command, &machine).await?;
@@ -73,6 +71,7 @@ pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {
     let mut row = state.revocation(&node).cloned().unwrap_or_default();
     if !has_mesh {
         row.services.clear();
+        row.remote_services.clear();
     }
     if !records_credentials {
         row.tokens = machine.revoked_tokens();
@@ -97,6 +96,13 @@ pub(crate) async fn revoke(call: ApiCall) -> Result<ApiReply, ApiError> {
                 .boolean(machine.is_known || !row.services.is_empty() || !row.tokens.is_empty());
             json.key("DeletedTokens").strings(machine.accessor_ids());
             json.key("CutOffServices").strings(&row.services);
+            json.key("CutOffRemoteServices")
+                .list(&row.remote_services, |json, remote| {
+                    json.object(|json| {
+                        json.key("Datacenter").string(&remote.datacenter);
+                        json.key("Service").string(&remote.service);
+                    });
+                });
             json.key("Remaining").strings(&remaining);
         });
     }))
@@ -143,6 +149,17 @@ fn requested_node(call: &ApiCall) -> Result<String, ApiError> {
         ));
     }
     call.required_name("Missing node name")
+}
+
+/// The other datacenters that this server knows of. The primary datacenter counts even if it has not been reached.
+fn other_datacenters(call: &ApiCall) -> BTreeSet<String> {
+    let deps = &call.api.deps;
+    let federated = deps.datacenters.iter().flat_map(|others| others.names());
+    let mut names: BTreeSet<_> = federated.collect();
+    if deps.primary.is_some() {
+        names.insert(deps.info.primary_datacenter.clone());
+    }
+    names
 }
 
 fn check_is_client_agent(call: &ApiCall, state: &CatalogState, node: &str) -> Result<(), ApiError> {
@@ -272,9 +289,9 @@ async fn extend_to_primary(call: &ApiCall, row: &v1::RevokedNode) -> Result<(), 
         let deleted = primary.delete_token(&token.accessor_id).await;
         deleted.map_err(|why| failed("its tokens and leaf certificates", why))?;
     }
-    for service in &row.services {
+    for (datacenter, service) in cut_off_identities(row, &deps.info.datacenter) {
         let sent = primary
-            .cut_off(&deps.info.datacenter, service, row.cut_off_millis)
+            .cut_off(datacenter, service, row.cut_off_millis)
             .await;
         sent.map_err(|why| failed("its leaf certificates", why))?;
     }

@@ -1,5 +1,7 @@
 //! What the servers know of a machine before it is revoked, and what the operator has to do afterwards.
 
+use std::collections::BTreeSet;
+
 use weft_catalog::revocation::{CREDENTIALS_MIN_VERSION, identity_node};
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_proto::v1;
@@ -16,6 +18,8 @@ pub(super) struct RevokedMachine<'a> {
     ambiguous_tokens: Vec<&'a v1::AclToken>,
     /// The services for which `tokens` may request leaf certificates.
     pub(super) services: Vec<String>,
+    /// The same in other datacenters, where only global tokens are valid.
+    pub(super) remote_services: Vec<v1::RemoteService>,
 }
 
 impl<'a> RevokedMachine<'a> {
@@ -23,14 +27,16 @@ impl<'a> RevokedMachine<'a> {
         state: &'a CatalogState,
         node: &'a str,
         datacenter: &'a str,
-        has_other_datacenters: bool,
+        other_datacenters: &BTreeSet<String>,
     ) -> Self {
         // Unlike a node identity, a policy does not say in which datacenter its node is.
         let (tokens, ambiguous_tokens): (Vec<_>, Vec<_>) = state
             .agent_tokens(node, datacenter)
             .into_iter()
             .partition(|token| {
-                token.local || !has_other_datacenters || identity_node(token, datacenter).is_some()
+                token.local
+                    || other_datacenters.is_empty()
+                    || identity_node(token, datacenter).is_some()
             });
         // A revocation alone leaves a record without identities.
         let has_joined = state
@@ -44,6 +50,10 @@ impl<'a> RevokedMachine<'a> {
             services: tokens
                 .iter()
                 .flat_map(|token| state.written_services(token, datacenter))
+                .collect(),
+            remote_services: other_datacenters
+                .iter()
+                .flat_map(|other| remote_services(state, &tokens, other))
                 .collect(),
             tokens,
             ambiguous_tokens,
@@ -100,6 +110,9 @@ impl<'a> RevokedMachine<'a> {
             ));
         }
         let has_mesh = state.read(&ReadTrace::off()).mesh_ca().rows.is_some();
+        if has_mesh {
+            steps.extend(self.remote_service_step(state));
+        }
         if has_mesh && row.services.is_empty() {
             steps.push("The servers know of no leaf certificate of this machine. If it ran mesh services, cut them off (`weft ca cut-off SERVICE`).".to_owned());
         }
@@ -113,6 +126,24 @@ impl<'a> RevokedMachine<'a> {
             steps.push("Run this command again after `weft operator upgrade finalize`. Until then, a restore or a bridge from Consul can bring its tokens back.".to_owned());
         }
         steps
+    }
+
+    /// Another datacenter accepts a global token, and signs certificates for it, until it has copied the deletion.
+    fn remote_service_step(&self, state: &CatalogState) -> Option<String> {
+        if self.remote_services.is_empty() {
+            return None;
+        }
+        if state.cluster_version() >= CREDENTIALS_MIN_VERSION {
+            return Some("Other datacenters accept its global token until they have copied the deletion, normally within seconds (`/v1/acl/replication`). Then run this command again, to cut off the certificates that were requested meanwhile.".to_owned());
+        }
+        let services = self.remote_services.iter();
+        let services: BTreeSet<_> = services
+            .map(|remote| format!("{} in {}", remote.service, remote.datacenter))
+            .collect();
+        Some(format!(
+            "Its global token could request certificates in other datacenters. Run `weft ca cut-off SERVICE` there for {}.",
+            Vec::from_iter(services).join(", ")
+        ))
     }
 
     /// The servers do not know which join tokens are on the disk, but any token for the name may be.
@@ -161,4 +192,20 @@ impl<'a> RevokedMachine<'a> {
         }
         steps
     }
+}
+
+/// The services for which the global ones among `tokens` may request leaf certificates in `datacenter`.
+fn remote_services(
+    state: &CatalogState,
+    tokens: &[&v1::AclToken],
+    datacenter: &str,
+) -> Vec<v1::RemoteService> {
+    let global = tokens.iter().filter(|token| !token.local);
+    global
+        .flat_map(|token| state.written_services(token, datacenter))
+        .map(|service| v1::RemoteService {
+            datacenter: datacenter.to_owned(),
+            service,
+        })
+        .collect()
 }
