@@ -179,19 +179,7 @@ impl RunningAgent {
         ports::metrics::start(&base.config.network.metrics, http.in_process(), &base.stop).await?;
         parts.role.attach_api(http.in_process());
         start_reporter(&base, &parts, &mesh, http.in_process());
-        let containers = crate::containers::follow(
-            &base.config,
-            (&parts.local, &parts.access),
-            &mesh,
-            http.in_process(),
-            &mut base.registry.lock(),
-            base.clock.clone(),
-        );
-        tokio::spawn(base.stop.clone().run_until_cancelled_owned(containers));
-        if let Some(pods) = pods {
-            let following = pods.follow(http.in_process(), &mut base.registry.lock());
-            tokio::spawn(base.stop.clone().run_until_cancelled_owned(following));
-        }
+        start_workload_discovery(&base, &parts, &mesh, pods, http.in_process());
         let viewing = start_role_tasks(&base, &parts, primary);
         let watches =
             WatchManager::new(http.in_process(), parts.access.clone(), watch_metrics, seed);
@@ -420,7 +408,7 @@ fn start_leaves(base: &AgentBase, parts: &ClusterParts) -> LeafCertificates {
     leaves
 }
 
-/// Starts the task that configures the proxies, and the ports for Envoys.
+/// Starts the task that configures the proxies.
 fn start_mesh(
     base: &AgentBase,
     parts: &ClusterParts,
@@ -464,6 +452,29 @@ fn start_mesh(
         stop.clone(),
     ));
     Ok((mesh, task))
+}
+
+/// Starts the tasks that register the containers and pods of this host.
+fn start_workload_discovery(
+    base: &AgentBase,
+    parts: &ClusterParts,
+    mesh: &NodeMesh,
+    pods: Option<crate::pods::RestoredPods>,
+    api: InProcessApi,
+) {
+    let containers = crate::containers::follow(
+        &base.config,
+        (&parts.local, &parts.access),
+        mesh,
+        api.clone(),
+        &mut base.registry.lock(),
+        base.clock.clone(),
+    );
+    tokio::spawn(base.stop.clone().run_until_cancelled_owned(containers));
+    if let Some(pods) = pods {
+        let following = pods.follow(api, &mut base.registry.lock());
+        tokio::spawn(base.stop.clone().run_until_cancelled_owned(following));
+    }
 }
 
 fn start_xds(

@@ -18,7 +18,7 @@ pub(super) struct RevokedMachine<'a> {
     ambiguous_tokens: Vec<&'a v1::AclToken>,
     /// The services for which `tokens` may request leaf certificates.
     pub(super) services: Vec<String>,
-    /// The same in other datacenters, where only global tokens are valid.
+    /// The services of other datacenters for which the global tokens may request leaf certificates.
     pub(super) remote_services: Vec<v1::RemoteService>,
 }
 
