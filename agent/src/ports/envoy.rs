@@ -27,8 +27,8 @@ const CONNECTIONS_WAITING_MAX: usize = 64;
 /// Minimum time between two log messages about one address that rejects the agent's certificate.
 const REJECTION_LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Listens on the configured gRPC ports; `None`: there are none. `role`: on a server, which also accepts Envoys at its peering
-/// port.
+/// Binds the configured gRPC ports, and returns `None` if there are none. `role` is set on a server, which also accepts Envoys
+/// at its peering port.
 ///
 /// Errors: a port is in use, or TLS is not configured.
 pub(crate) async fn bind(

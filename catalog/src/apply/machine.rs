@@ -516,7 +516,8 @@ pub(super) fn keep_in_restore(ours: &CatalogState, restored: &mut CatalogState) 
     }
 }
 
-/// If no machine had joined when the archive was saved, those that joined later have grants with the id of its cluster.
+/// An archive that was saved before the first machine joined has no grant issuer. Machines that joined later have grants
+/// with the id of the archive's cluster, so that id becomes the issuer.
 pub(super) fn accept_later_grants(restored: &mut CatalogState) {
     if restored.grant_issuer.is_none() && !restored.cluster_id().is_empty() {
         restored.grant_issuer = Some(Arc::new(v1::GrantIssuer {

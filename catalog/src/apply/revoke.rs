@@ -155,7 +155,7 @@ pub(super) fn add_services(row: &mut v1::RevokedNode, added: Vec<String>) -> boo
     row.services.len() > count
 }
 
-/// Returns whether one of the services is new.
+/// Returns whether any of the added services is new.
 pub(super) fn add_remote_services(
     row: &mut v1::RevokedNode,
     added: Vec<v1::RemoteService>,

@@ -257,7 +257,7 @@ fn restore_in_a_secondary_datacenter_does_not_undo_changes_of_the_primary_one() 
         (token_status() == 403 && !is_allowed(&dc2)).then_some(())
     });
 
-    // The periodic comparison would correct the intention as well, but only a new start is logged.
+    // The periodic comparison would also correct the intention, so the log has to show that replication restarted.
     let starts = || {
         second
             .log(1)

@@ -98,7 +98,7 @@ impl InProcessApi {
     }
 
     /// Checks a client certificate that another port of this agent has verified, in the same way as at the HTTPS port.
-    /// Returns `None` if its machine is revoked, and otherwise a future that resolves when it is.
+    /// Returns `None` if its machine is revoked, and otherwise a future that resolves when the machine is revoked.
     pub async fn admit_certificate(
         &self,
         certificate: &CertificateDer<'_>,

@@ -1,4 +1,4 @@
-//! Keeps what a secondary datacenter has copied from the primary one from being undone by a restore.
+//! Preserves the primary datacenter's token deletions and cut-offs during a restore in a secondary datacenter.
 //!
 //! The leader compares everything with the primary datacenter after a restore, but that datacenter may be unreachable. Until
 //! then, an archive must not make credentials valid again that were withdrawn there.
@@ -14,7 +14,7 @@ use crate::{MESH_CUT_OFFS_MAX, keys};
 /// `ours`: the state before the restore.
 pub(super) fn keep_withdrawals(change: &mut StateChange<'_>, ours: &CatalogState) {
     let mut roots = ours.mesh_ca.values().flat_map(|ca| &ca.roots);
-    // This datacenter still works by itself, so it has copied nothing.
+    // A datacenter that still uses its own root has not replicated anything from the primary datacenter.
     if roots.any(|root| root.active && is_own_root(root)) {
         return;
     }

@@ -194,7 +194,7 @@ impl<'a> RevokedMachine<'a> {
     }
 }
 
-/// The services for which the global ones among `tokens` may request leaf certificates in `datacenter`.
+/// The services for which the global tokens in `tokens` may request leaf certificates in `datacenter`.
 fn remote_services(
     state: &CatalogState,
     tokens: &[&v1::AclToken],
