@@ -10,13 +10,16 @@ compile_error!(
 
 mod backoff;
 pub mod durable_file;
+mod excerpt;
 pub mod file_limit;
+pub mod json_keys;
 mod log_throttle;
 mod nearest_name;
 mod shell;
 pub mod url;
 
 pub use backoff::{Backoff, jittered};
+pub use excerpt::excerpt;
 pub use log_throttle::LogThrottle;
 pub use nearest_name::{edit_distance, likely_edits, nearest_name};
 pub use shell::shell_word;
