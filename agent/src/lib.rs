@@ -8,6 +8,7 @@ mod agent;
 mod auto_encrypt;
 mod auto_reload;
 pub mod cloud_join;
+mod config_warnings;
 mod consul_data;
 mod containers;
 mod coordinate_reporter;
@@ -130,7 +131,7 @@ async fn run_async(
     }
     log_identity(&config);
     let file_versions = auto_reload::versions(&config.watched_paths);
-    log_config_warnings(&config);
+    config_warnings::log(&config);
     let pid_file = config.pid_file.clone();
     sockets.log_sockets();
     let manager = ServiceManager::from_env();
@@ -244,16 +245,6 @@ fn log_identity(config: &RuntimeConfig) {
 fn joined(addresses: &[impl ToString]) -> String {
     let texts: Vec<String> = addresses.iter().map(ToString::to_string).collect();
     texts.join(",")
-}
-
-fn log_config_warnings(config: &RuntimeConfig) {
-    for problem in config
-        .warnings
-        .iter()
-        .chain(&weft_config::exposure_warnings(config))
-    {
-        tracing::warn!(code = problem.code.id(), "{}", problem.message);
-    }
 }
 
 /// The signals that stop or reload the agent.

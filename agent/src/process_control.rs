@@ -72,6 +72,7 @@ impl ProcessControl for AgentProcess {
             let config = tokio::task::spawn_blocking(move || load())
                 .await
                 .map_err(|cause| cause.to_string())??;
+            crate::config_warnings::log(&config);
             parts.reload(config).await
         };
         let reloaded = reloaded.await;
@@ -86,6 +87,14 @@ impl ProcessControl for AgentProcess {
             .stop_requests
             .try_send(StopRequest::Stop { left: left.is_ok() });
         left
+    }
+
+    fn duplicate_config_keys(&self) -> Vec<String> {
+        let config = self.parts.get().map(|parts| parts.config());
+        let duplicates = config.iter().flat_map(|config| config.duplicate_keys());
+        duplicates
+            .map(weft_config::AgentConfigProblem::summary)
+            .collect()
     }
 
     fn monitor(&self, level: LogStreamLevel, json: bool) -> Result<LogLines, String> {

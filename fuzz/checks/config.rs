@@ -32,7 +32,7 @@ pub fn hcl(bytes: &[u8]) {
         return;
     };
     let source = SourceText::text("input", text);
-    let read = |format| hcl::read(&source, format);
+    let read = |format| hcl::read_with_duplicates(&source, format).map(|document| document.root);
     let [json, hcl] = [ConfigFormat::Json, ConfigFormat::Hcl].map(read);
     for error in [&json, &hcl]
         .into_iter()

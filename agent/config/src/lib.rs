@@ -26,6 +26,8 @@ pub mod consul_data;
 #[cfg(test)]
 mod consul_keys;
 pub mod definition;
+mod duplicates;
+mod entry_fields;
 mod exposure;
 pub mod hcl;
 pub mod interfaces;
@@ -36,6 +38,7 @@ mod reload;
 pub mod runtime;
 mod schema;
 mod service_files;
+mod skipped_files;
 mod sources;
 pub mod stderr;
 mod text_file;
@@ -45,10 +48,11 @@ pub mod watch;
 mod tests;
 
 pub use build::MachineFacts;
+pub use entry_fields::{ResolvedFields, resolve_fields};
 pub use exposure::{
     EXIT_CONFIG, ExposedListener, exposed_after_join, exposed_listeners, exposure_warnings,
 };
-pub use problem::{AgentConfigProblem, AgentConfigProblems, ProblemCode};
+pub use problem::{AgentConfigProblem, AgentConfigProblems, ProblemCode, short_message};
 pub use reload::{ConfigChanges, config_changes};
 pub use runtime::{
     AclConfig, AclDefaultPolicy, AclDownPolicy, AclTokensConfig, AuditConfig, AuditOnFull,

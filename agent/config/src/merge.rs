@@ -8,9 +8,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use weft_catalog::config_entry::{self, Kind};
+
+use super::duplicates::DuplicateReport;
+use super::entry_fields::resolve_fields;
 use super::hcl::tree::{
     EntrySyntax, HclEntry, HclNode, HclObject, HclValue, SourceSpan, SourceText,
 };
+use super::hcl::{DuplicateKey, HclDocument};
 use super::problem::{AgentConfigProblem, ProblemCode};
 use super::schema::{self, KeyEffect, SchemaKey, ValueKind};
 
@@ -22,6 +27,10 @@ pub(super) struct MergedConfig {
     /// Errors and warnings, in the order in which they were found.
     pub(super) problems: Vec<AgentConfigProblem>,
     warned: BTreeSet<String>,
+    /// Duplicates in the current text that the parser cannot find, such as two spellings of a key.
+    duplicates: Vec<DuplicateKey>,
+    /// Offsets of the old keys in the current text. A text may have both the old and the new name of a key.
+    renamed: BTreeSet<usize>,
 }
 
 /// The part of the schema that applies to the object being merged.
@@ -36,8 +45,24 @@ struct SchemaPosition<'a> {
 }
 
 impl MergedConfig {
-    /// Merges a parsed text; later texts take precedence.
-    pub(super) fn merge(&mut self, node: &HclNode) {
+    /// Merges a parsed text and reports its duplicate keys. Later texts take precedence.
+    pub(super) fn merge_document(&mut self, document: HclDocument) {
+        self.renamed.clear();
+        self.merge(&document.root);
+        let mut duplicates = document.duplicates;
+        duplicates.retain(|duplicate| !is_comment(&duplicate.replaced.key));
+        duplicates.append(&mut self.duplicates);
+        duplicates.sort_by_key(|duplicate| duplicate.span.start);
+        let mut report = DuplicateReport::default();
+        for duplicate in &duplicates {
+            let mut replaced = Self::default();
+            replaced.merge(&duplicate.replaced_document());
+            report.add(duplicate, &replaced.root, &self.root);
+        }
+        self.problems.extend(report.into_problems());
+    }
+
+    fn merge(&mut self, node: &HclNode) {
         if let HclValue::Object(object) = &node.value {
             let mut root = std::mem::take(&mut self.root);
             self.entries(
@@ -169,9 +194,21 @@ impl MergedConfig {
         let section = format!("{}.", position.path);
         let new = new.strip_prefix(&section).unwrap_or(new);
         let is_same_source = |other: &HclEntry| Arc::ptr_eq(&other.span.source, &entry.span.source);
-        if entry_at(into, new).is_some_and(is_same_source) {
+        if let Some(first) = entry_at(into, new).filter(|other| is_same_source(other)) {
+            let first_name = first.span.source_text().trim_matches('"');
+            if first_name.eq_ignore_ascii_case(&entry.key)
+                && self.renamed.contains(&first.span.start)
+            {
+                // The first of two spellings of an old key counts, so the later value is the lost one.
+                self.duplicates.push(DuplicateKey {
+                    parents: path_parts(position.path),
+                    replaced: entry.clone(),
+                    span: first.span.clone(),
+                });
+            }
             return;
         }
+        self.renamed.insert(entry.span.start);
         let mut moved = nest(new, node);
         set_spans(&mut moved, &entry.span);
         if let HclValue::Object(object) = &moved.value {
@@ -209,6 +246,9 @@ impl MergedConfig {
             ValueKind::Section(table) | ValueKind::Definition(table) => {
                 let folded = position.folded || matches!(key.kind, ValueKind::Definition(_));
                 let mut section = take_object(into, key.name);
+                if key.name == "check" {
+                    self.report_repeated_check(entry, position);
+                }
                 for object in self.objects(&entry.node, position.path) {
                     self.entries(
                         &mut section,
@@ -233,9 +273,9 @@ impl MergedConfig {
             }
             ValueKind::Definitions([]) => {
                 let mut list = take_list(into, key.name);
-                match &entry.node.value {
-                    HclValue::List(items) => list.extend(items.iter().cloned()),
-                    _ => list.push(entry.node.clone()),
+                for item in entry.node.items() {
+                    self.report_duplicate_entry_fields(item, position);
+                    list.push(item.clone());
                 }
                 self.store(into, entry, key, HclValue::List(list), position);
             }
@@ -276,11 +316,11 @@ impl MergedConfig {
                             ValueKind::Text,
                             &join(position.path, &inner.key),
                         ) {
-                            map.push(HclEntry {
+                            let replaced = map.push(HclEntry {
                                 form: EntrySyntax::Attribute,
-                                node,
-                                ..inner.clone()
+                                ..inner.with_node(node)
                             });
+                            self.report_replaced(replaced, inner, position.path);
                         }
                     }
                 }
@@ -288,9 +328,51 @@ impl MergedConfig {
             }
             kind => {
                 if let Some(node) = self.scalar(&entry.node, kind, position.path) {
-                    self.store(into, entry, key, node.value, position);
+                    let replaced = self.store(into, entry, key, node.value, position);
+                    let section = position.path.strip_suffix(key.name).unwrap_or_default();
+                    self.report_replaced(replaced, entry, section);
                 }
             }
+        }
+    }
+
+    /// Records a duplicate if `entry` has replaced a value of its own text. `section` is the path of their block.
+    fn report_replaced(&mut self, replaced: Option<HclEntry>, entry: &HclEntry, section: &str) {
+        let is_duplicate = |replaced: &HclEntry| {
+            Arc::ptr_eq(&replaced.span.source, &entry.span.source)
+                && !self.renamed.contains(&replaced.span.start)
+        };
+        if let Some(replaced) = replaced.filter(is_duplicate) {
+            self.duplicates.push(DuplicateKey {
+                parents: path_parts(section),
+                replaced,
+                span: entry.span.clone(),
+            });
+        }
+    }
+
+    /// A service has one `check`, so several blocks are merged into one check. The list is called `checks`.
+    fn report_repeated_check(&mut self, entry: &HclEntry, position: SchemaPosition<'_>) {
+        if let [first, second, ..] = entry.node.items() {
+            self.duplicates.push(DuplicateKey {
+                parents: path_parts(position.path.trim_end_matches("check")),
+                replaced: entry.with_node(first.clone()),
+                span: second.span.clone(),
+            });
+        }
+    }
+
+    fn report_duplicate_entry_fields(&mut self, entry: &HclNode, position: SchemaPosition<'_>) {
+        let kind = entry
+            .member("Kind")
+            .and_then(|kind| match &kind.node.value {
+                HclValue::Text(name) => Kind::parse(name).ok(),
+                _ => None,
+            });
+        let schema = kind.map(config_entry::fields).unwrap_or_default();
+        for mut duplicate in resolve_fields(entry, schema).duplicates {
+            duplicate.parents.splice(0..0, path_parts(position.path));
+            self.duplicates.push(duplicate);
         }
     }
 
@@ -322,6 +404,7 @@ impl MergedConfig {
         });
     }
 
+    /// Returns the entry that was replaced.
     fn store(
         &self,
         into: &mut HclObject,
@@ -329,19 +412,16 @@ impl MergedConfig {
         key: &SchemaKey,
         value: HclValue,
         position: SchemaPosition<'_>,
-    ) {
-        if !position.discard {
-            let node = HclNode {
-                span: entry.node.span.clone(),
-                value,
-            };
-            into.push(HclEntry {
-                key: key.name.to_owned(),
-                span: entry.span.clone(),
-                form: EntrySyntax::Attribute,
-                node,
-            });
+    ) -> Option<HclEntry> {
+        if position.discard {
+            return None;
         }
+        into.push(HclEntry {
+            key: key.name.to_owned(),
+            span: entry.span.clone(),
+            form: EntrySyntax::Attribute,
+            node: entry.node.with_value(value),
+        })
     }
 
     fn objects<'n>(&mut self, node: &'n HclNode, path: &str) -> Vec<&'n HclObject> {
@@ -594,6 +674,11 @@ fn set_spans(node: &mut HclNode, span: &SourceSpan) {
     if let HclValue::Object(object) = &mut node.value {
         object.set_key_spans(span);
     }
+}
+
+fn path_parts(path: &str) -> Vec<String> {
+    let parts = path.split('.').filter(|part| !part.is_empty());
+    parts.map(str::to_owned).collect()
 }
 
 fn join(path: &str, key: &str) -> String {

@@ -5,7 +5,17 @@
 
 use std::fmt;
 
+use super::hcl::DuplicateKey;
 use super::hcl::tree::SourceSpan;
+
+/// Maximum number of characters of the source line that a problem quotes.
+const QUOTED_CHARS_MAX: usize = 160;
+/// Number of characters before the caret if the start of the source line is omitted.
+const CONTEXT_CHARS: usize = 40;
+/// Maximum number of characters of a word in a message. Longer words are quoted input.
+const WORD_CHARS_MAX: usize = 200;
+/// Maximum number of characters of a message.
+const MESSAGE_CHARS_MAX: usize = 800;
 
 /// Stable code of a problem. `docs/src/reference/errors-and-exit-codes.md` describes each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -25,12 +35,16 @@ pub enum ProblemCode {
     Unsupported,
     /// Clear text would be sent beyond this host (see `exposure`).
     Exposed,
+    /// A key is set twice in one text.
+    DuplicateKey,
     /// A warning: the key is known, but has no effect in this version.
     NoEffect,
     /// A warning: the key has a new name.
     Deprecated,
     /// A warning: the setting is valid, but probably not intended.
     Advice,
+    /// A warning at an agent's start, and an error for `weft validate`: a duplicate key that does not affect security.
+    ToleratedDuplicate,
 }
 
 impl ProblemCode {
@@ -46,16 +60,21 @@ impl ProblemCode {
             Self::Conflict => "WFT2006",
             Self::Unsupported => "WFT2007",
             Self::Exposed => "WFT2008",
+            Self::DuplicateKey => "WFT2009",
             Self::NoEffect => "WFT2101",
             Self::Deprecated => "WFT2102",
             Self::Advice => "WFT2103",
+            Self::ToleratedDuplicate => "WFT2104",
         }
     }
 
     /// Whether the agent starts despite this problem.
     #[must_use]
     pub const fn is_warning(self) -> bool {
-        matches!(self, Self::NoEffect | Self::Deprecated | Self::Advice)
+        matches!(
+            self,
+            Self::NoEffect | Self::Deprecated | Self::Advice | Self::ToleratedDuplicate
+        )
     }
 }
 
@@ -96,6 +115,35 @@ impl AgentConfigProblem {
         self.hint = Some(hint.into());
         self
     }
+
+    /// The file and line, such as `agent.hcl:3`.
+    #[must_use]
+    pub fn position(&self) -> Option<String> {
+        let span = self.span.as_ref().filter(|span| span.source.has_lines)?;
+        Some(format!("{}:{}", span.source.name, span.line_column().0))
+    }
+
+    /// The position and the message in one line, without the source line and the advice.
+    #[must_use]
+    pub fn summary(&self) -> String {
+        let position = self.position().map(|position| position + ": ");
+        position.unwrap_or_default() + &short_message(&self.message)
+    }
+
+    /// Turns a duplicate key that an agent tolerates into an error.
+    #[must_use]
+    pub fn without_tolerance(mut self) -> Self {
+        if self.code == ProblemCode::ToleratedDuplicate {
+            self.code = ProblemCode::DuplicateKey;
+        }
+        self
+    }
+}
+
+impl From<&DuplicateKey> for AgentConfigProblem {
+    fn from(duplicate: &DuplicateKey) -> Self {
+        Self::new(ProblemCode::DuplicateKey, duplicate.to_string()).at(&duplicate.span)
+    }
 }
 
 impl fmt::Display for AgentConfigProblem {
@@ -109,11 +157,11 @@ impl fmt::Display for AgentConfigProblem {
         match &self.span {
             Some(span) if span.source.has_lines => self.with_line(f, span),
             Some(span) => {
-                write!(f, "{} {}", span.source.name, self.message)?;
+                write!(f, "{} {}", span.source.name, short_message(&self.message))?;
                 self.hint.iter().try_for_each(|hint| write!(f, "; {hint}"))
             }
             None => {
-                f.write_str(&self.message)?;
+                f.write_str(&short_message(&self.message))?;
                 self.hint
                     .iter()
                     .try_for_each(|hint| write!(f, "\n  fix: {hint}"))
@@ -142,9 +190,6 @@ impl AgentConfigProblem {
             .collect();
         let margin = line.to_string().len();
         let skip = column - 1;
-        // The masked line may be shorter than the original; the caret must not point beyond its end.
-        let room = shown.chars().count().saturating_sub(skip).max(1);
-        let carets = "^".repeat(span.width().min(room));
         let is_hidden = hidden.is_some_and(|from| text[..from].chars().count() <= skip);
         let word = span.source_text();
         // A syntax error quotes the word that it found.
@@ -153,11 +198,58 @@ impl AgentConfigProblem {
         } else {
             self.message.clone()
         };
+        let message = short_message(&message);
+        let (shown, skip) = line_excerpt(&shown, skip);
+        // The masked line may be shorter than the original; the caret must not point beyond its end.
+        let room = shown.chars().count().saturating_sub(skip).max(1);
+        let carets = "^".repeat(span.width().min(room));
         writeln!(f, "{}:{line}:{column} {message}", span.source.name)?;
         writeln!(f, "  {line} | {shown}")?;
         write!(f, "  {:margin$} | {:skip$}{carets}", "", "")?;
         self.hint.iter().try_for_each(|hint| write!(f, " {hint}"))
     }
+}
+
+/// Returns the part of a line around the character at `caret`, and the index of that character in the part.
+fn line_excerpt(line: &str, caret: usize) -> (String, usize) {
+    let length = line.chars().count();
+    let caret = caret.min(length);
+    let start = if length > QUOTED_CHARS_MAX {
+        caret.saturating_sub(CONTEXT_CHARS)
+    } else {
+        0
+    };
+    let before = if start > 0 { "…" } else { "" };
+    let after = if start + QUOTED_CHARS_MAX < length {
+        "…"
+    } else {
+        ""
+    };
+    let part: String = line.chars().skip(start).take(QUOTED_CHARS_MAX).collect();
+    (
+        format!("{before}{part}{after}"),
+        caret - start + before.chars().count(),
+    )
+}
+
+/// Shortens a message that quotes a long key or value. The end is kept, because it names the accepted values.
+#[must_use]
+pub fn short_message(message: &str) -> String {
+    let words = message.split(' ');
+    let words: Vec<_> = words
+        .map(|word| without_middle(word, WORD_CHARS_MAX))
+        .collect();
+    without_middle(&words.join(" "), MESSAGE_CHARS_MAX)
+}
+
+fn without_middle(text: &str, chars_max: usize) -> String {
+    let length = text.chars().count();
+    if length <= chars_max {
+        return text.to_owned();
+    }
+    let start = text.chars().take(chars_max / 4);
+    let end = text.chars().skip(length - chars_max / 4);
+    start.chain(['…']).chain(end).collect()
 }
 
 /// Parts of key names whose values are secrets and must not be printed.

@@ -45,7 +45,10 @@ pub fn service_files(paths: &[PathBuf]) -> Result<ServiceFiles, AgentConfigProbl
         let mut merged = MergedConfig::default();
         merge_file(&mut merged, path, Some(ConfigFormat::Hcl), true);
         let problems = std::mem::take(&mut merged.problems);
-        errors.extend(problems.into_iter().filter(|one| !one.code.is_warning()));
+        let problems = problems
+            .into_iter()
+            .map(AgentConfigProblem::without_tolerance);
+        errors.extend(problems.filter(|problem| !problem.code.is_warning()));
         for key in ["service", "services"] {
             for item in items(&merged, key) {
                 match service(item) {

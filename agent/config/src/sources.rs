@@ -16,6 +16,7 @@ use super::merge::{MergedConfig, text_node};
 use super::problem::{AgentConfigProblem, AgentConfigProblems, ProblemCode};
 use super::runtime::RuntimeConfig;
 use super::schema::{self, KeyEffect, ValueKind};
+use super::skipped_files::skipped_item_warning;
 use super::text_file::read_text;
 
 /// The systemd credential with the key that seals secrets on disk: default of `sealing_key_file`.
@@ -143,8 +144,8 @@ fn merge_credentials(merged: &mut MergedConfig, env: &[(String, String)]) {
 }
 
 fn merge_text(merged: &mut MergedConfig, source: &Arc<SourceText>, format: ConfigFormat) {
-    match hcl::read(source, format) {
-        Ok(node) => merged.merge(&node),
+    match hcl::read_with_duplicates(source, format) {
+        Ok(document) => merged.merge_document(document),
         Err(error) => merged
             .problems
             .push(AgentConfigProblem::new(ProblemCode::Syntax, error.message).at(&error.span)),
@@ -164,14 +165,11 @@ fn merge_path(merged: &mut MergedConfig, path: &Path, format: Option<ConfigForma
     }
 }
 
-/// All files of a directory in lexical order, including those that are not configuration files.
+/// All items of a directory in lexical order, including those that are not configuration files.
 fn directory(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(path)? {
-        let file = entry?.path();
-        if file.is_file() {
-            files.push(file);
-        }
+        files.push(entry?.path());
         if files.len() > FILES_PER_DIRECTORY_MAX {
             let text = format!("the directory has more than {FILES_PER_DIRECTORY_MAX} files");
             return Err(std::io::Error::other(text));
@@ -194,9 +192,9 @@ pub(super) fn merge_file(
         Some("json") => Some(ConfigFormat::Json),
         _ => None,
     };
-    // Ignore unknown files in a directory, but not a file that the user named.
-    if !named && own.or(format).is_none() {
-        return;
+    // Skip unknown items of a directory, but not a file that the user named.
+    if !named && (own.or(format).is_none() || !path.is_file()) {
+        return merged.problems.extend(skipped_item_warning(path));
     }
     let text = match read_text(path) {
         Ok(text) => text,

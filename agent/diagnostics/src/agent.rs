@@ -83,6 +83,12 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
         evaluate: exposed,
     },
     DiagnosticCheck {
+        id: "agent.duplicate_keys",
+        condition: "no key is set twice in a configuration file",
+        hint: "remove the duplicates, check the files with weft validate, and reload or restart the agent",
+        evaluate: duplicate_keys,
+    },
+    DiagnosticCheck {
         id: "agent.in_sync",
         condition: "the catalog matches the agent's registrations",
         hint: "weft monitor shows which entry is refused; if no server answers, the agent retries later",
@@ -287,6 +293,16 @@ fn exposed(facts: &CheckFacts) -> CheckResult {
     let warnings = warnings.as_array().into_iter().flatten();
     let warnings = warnings.filter_map(Value::as_str).map(str::to_owned);
     pass_if_empty(warnings.collect(), CheckVerdict::Warning)
+}
+
+fn duplicate_keys(facts: &CheckFacts) -> CheckResult {
+    #[derive(serde::Deserialize)]
+    struct AgentSelf {
+        #[serde(rename = "DuplicateConfigKeys", default)]
+        duplicates: Vec<String>,
+    }
+    let agent: AgentSelf = parse(facts.response(SELF)?)?;
+    pass_if_empty(agent.duplicates, CheckVerdict::Warning)
 }
 
 fn address(facts: &CheckFacts) -> CheckResult {

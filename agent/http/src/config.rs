@@ -319,6 +319,8 @@ pub trait ProcessControl: Send + Sync + 'static {
     async fn reload(&self) -> Result<(), String>;
     /// Leaves the cluster. The process exits after this has returned.
     async fn leave(&self) -> Result<(), String>;
+    /// Describes each duplicate key in the configuration that was loaded last.
+    fn duplicate_config_keys(&self) -> Vec<String>;
     /// Streams the log from now on, at this level and above, until the receiver is dropped. A slow reader misses lines
     /// and receives their number.
     ///

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde_json::{Map, Value};
+use weft_base::excerpt;
 use weft_proto::json::JsonWriter;
 use weft_proto::json::decode::whole_float;
 
@@ -110,7 +111,8 @@ impl EntryReadContext {
         if self.unknown.len() >= UNKNOWN_NAMED_MAX {
             return;
         }
-        let field = path.member(written);
+        let shown = excerpt(written);
+        let field = path.member(&shown);
         let enterprise = ENTERPRISE.iter().find(|(name, _)| same_name(written, name));
         let text = match (enterprise, nearest(written, keys)) {
             (Some((_, why)), _) => format!("invalid config key \"{field}\", {why}"),
@@ -205,6 +207,15 @@ pub struct FieldSchema {
     pub members: &'static [Self],
     /// Whether the field is a map with keys that the user chooses.
     pub is_map: bool,
+    pub shape: FieldShape,
+}
+
+/// The types of fields that need special treatment when a file is read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FieldShape {
+    Boolean,
+    List,
+    Other,
 }
 
 /// A type that fields of config entries can have.
@@ -212,6 +223,7 @@ pub(crate) trait ConfigField: Sized + Default {
     /// The fields of the structure; empty for plain values.
     const MEMBERS: &'static [FieldSchema] = &[];
     const IS_MAP: bool = false;
+    const SHAPE: FieldShape = FieldShape::Other;
 
     fn read(
         value: &Value,
@@ -257,6 +269,7 @@ macro_rules! form {
                 key: $key,
                 members: <$type as $crate::config_entry::form::ConfigField>::MEMBERS,
                 is_map: <$type as $crate::config_entry::form::ConfigField>::IS_MAP,
+                shape: <$type as $crate::config_entry::form::ConfigField>::SHAPE,
             }),*];
 
             fn read(
@@ -347,6 +360,8 @@ impl ConfigField for String {
 }
 
 impl ConfigField for bool {
+    const SHAPE: FieldShape = FieldShape::Boolean;
+
     fn read(
         value: &Value,
         path: &FieldPath<'_>,
@@ -360,7 +375,7 @@ impl ConfigField for bool {
                 "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
                 _ => Err(bad_value(
                     path,
-                    format_args!("{text:?} is neither true nor false"),
+                    format_args!("{:?} is neither true nor false", excerpt(text)),
                 )),
             },
             other => Err(wrong_type(path, other, "true or false")),
@@ -388,9 +403,12 @@ pub(super) fn integer(value: &Value, path: &FieldPath<'_>) -> Result<i64, Config
                 )
             }),
         Value::String(text) if text.is_empty() => Ok(0),
-        Value::String(text) => text
-            .parse()
-            .map_err(|_| bad_value(path, format_args!("{text:?} is not a whole number"))),
+        Value::String(text) => text.parse().map_err(|_| {
+            bad_value(
+                path,
+                format_args!("{:?} is not a whole number", excerpt(text)),
+            )
+        }),
         Value::Bool(flag) => Ok(i64::from(*flag)),
         other => Err(wrong_type(path, other, "a number")),
     }
@@ -441,6 +459,7 @@ impl ConfigField for u32 {
 impl<T: ConfigField> ConfigField for Option<T> {
     const MEMBERS: &'static [FieldSchema] = T::MEMBERS;
     const IS_MAP: bool = T::IS_MAP;
+    const SHAPE: FieldShape = T::SHAPE;
 
     fn read(
         value: &Value,
@@ -471,6 +490,7 @@ impl<T: ConfigField> ConfigField for Option<T> {
 
 impl<T: ConfigField> ConfigField for Vec<T> {
     const MEMBERS: &'static [FieldSchema] = T::MEMBERS;
+    const SHAPE: FieldShape = FieldShape::List;
 
     fn read(
         value: &Value,

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use rustix::process::{Resource, getrlimit};
 use weft_config::runtime::{BootstrapSetting, ListenAddr};
-use weft_config::{ConfigSources, RuntimeConfig};
+use weft_config::{AgentConfigProblem, ConfigSources, RuntimeConfig};
 use weft_diagnostics::{CheckResult, CheckVerdict, DiagnosticCheck, pass_if_empty};
 
 /// Configuration directory of the packages.
@@ -32,6 +32,7 @@ type PreflightTest = (String, Option<String>);
 pub(super) struct PreflightFacts {
     /// Problems of the configuration; `None` if there is none.
     pub(super) config: Option<Result<(), String>>,
+    pub(super) duplicate_keys: Vec<String>,
     pub(super) exposed: Vec<String>,
     pub(super) ports: Vec<PreflightTest>,
     pub(super) data_dir: Option<PreflightTest>,
@@ -55,7 +56,7 @@ pub(super) const CHECKS: &[DiagnosticCheck<PreflightFacts>] = &[
             None => Ok(CheckVerdict::skipped(format!(
                 "there is no configuration; use -config-dir or {CONFIG_DIR}"
             ))),
-            Some(Ok(())) => Ok(CheckVerdict::passed()),
+            Some(Ok(())) => pass_if_empty(facts.duplicate_keys.clone(), CheckVerdict::Warning),
             Some(Err(why)) => Ok(CheckVerdict::failed(why)),
         },
     },
@@ -188,6 +189,8 @@ impl PreflightFacts {
             weft_config::exposed_after_join(config, weft_agent::enrolment::gets_keys(config))
                 .into_iter();
         self.exposed = exposed.map(|refusal| refusal.message).collect();
+        let duplicates = config.duplicate_keys();
+        self.duplicate_keys = duplicates.map(AgentConfigProblem::summary).collect();
         self.ports = ports(config);
         self.data_dir = config.data_dir.as_deref().map(test_writable);
         self.free_bytes = config.data_dir.as_deref().and_then(free_bytes);

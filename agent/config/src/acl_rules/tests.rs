@@ -182,15 +182,15 @@ fn two_rules_for_one_name_are_refused_unless_they_are_equal() {
         ),
         (
             "operator = \"deny\"\noperator = \"write\"",
-            "2:1: \"operator\" is set twice; keep one",
+            "2:1: \"operator\" is set twice, in lines 1 and 2; keep one",
         ),
         (
             "key \"a\" { policy = \"deny\" policy = \"write\" }",
-            "1:27: \"policy\" is set twice; keep one",
+            "1:27: \"policy\" is set twice in line 1; keep one",
         ),
         (
             r#"{"key": {"a": {"policy": "deny"}, "a": {"policy": "write"}}}"#,
-            "1:35: \"a\" is set twice; keep one",
+            "1:35: \"a\" is set twice in line 1; keep one",
         ),
     ] {
         check_error(text, expected);

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use weft_catalog::intention::DefaultPolicy;
 
+use super::network::DefaultBind;
 use super::values::ConfigBuilder;
 use super::{implied_intention_policy, network, proxy};
 use crate::address_template::parse_network;
@@ -23,8 +24,7 @@ pub(super) fn assemble(values: &mut ConfigBuilder<'_>, mut raw: RawConfig) -> Ru
     let (gossip, gossip_wan) = gossip_pools(values, &mut raw);
     let allow_unencrypted = raw.allow_unencrypted.unwrap_or(false);
     let data_dir = values.data_dir(raw.data_dir.take());
-    let (tls, network) =
-        tls_and_network(values, &mut raw, gossip.key.is_some(), data_dir.as_deref());
+    let (tls, network) = tls_and_network(values, &mut raw, &gossip, data_dir.as_deref());
     refuse_unsupported(values, &raw);
     let own_dns = network.dns.clone();
     let datacenter = values
@@ -188,7 +188,7 @@ fn networks(
 fn tls_and_network(
     values: &mut ConfigBuilder<'_>,
     raw: &mut RawConfig,
-    has_gossip_key: bool,
+    gossip: &RuntimeGossipConfig,
     data_dir: Option<&Path>,
 ) -> (TlsConfig, NetworkConfig) {
     let given = raw.tls.take().unwrap_or_default();
@@ -196,18 +196,30 @@ fn tls_and_network(
     let mut tls = values.tls(given);
     let mut auto = raw.auto_encrypt.take().unwrap_or_default();
     let server = raw.server.unwrap_or(false);
-    if !server && (raw.join_token.is_some() || raw.join_token_file.is_some()) {
+    let has_join_token = !server && (raw.join_token.is_some() || raw.join_token_file.is_some());
+    if has_join_token {
         // The join token brings a certificate.
         auto.tls = None;
     }
     values.auto_encrypt(auto, server, &mut tls);
     let has_identity = tls.internal_rpc.has_certificate()
         || matches!(tls.auto_encrypt, AutoEncryptRole::Client { .. });
-    let mut network = addresses(
-        values,
-        raw,
-        (has_gossip_key && has_identity) || raw.allow_unencrypted == Some(true),
-    );
+    // A client agent can encrypt all of its traffic without a certificate of its own.
+    let is_encrypted_client = !server
+        && gossip.key.is_some()
+        && gossip.verify_incoming
+        && gossip.verify_outgoing
+        && tls.internal_rpc.has_roots()
+        && tls.internal_rpc.verify_outgoing;
+    let default_bind =
+        if (gossip.key.is_some() && has_identity) || raw.allow_unencrypted == Some(true) {
+            DefaultBind::AllInterfaces
+        } else if is_encrypted_client || has_join_token {
+            DefaultBind::AllInterfacesIfAdvertised
+        } else {
+            DefaultBind::Loopback
+        };
+    let mut network = addresses(values, raw, default_bind);
     for (name, address) in raw.tagged_addresses.take().unwrap_or_default() {
         // As in Consul, the advertised addresses decide `lan` and `wan`.
         network.tagged_addresses.entry(name).or_insert(address);
@@ -269,11 +281,11 @@ fn refuse_unsupported(values: &mut ConfigBuilder<'_>, raw: &RawConfig) {
 fn addresses(
     values: &mut ConfigBuilder<'_>,
     raw: &mut RawConfig,
-    bind_all_interfaces: bool,
+    default_bind: DefaultBind,
 ) -> NetworkConfig {
     values.network(network::AddressSettings {
         server: raw.server.unwrap_or(false),
-        bind_all_interfaces,
+        default_bind,
         bind_addr: raw.bind_addr.as_deref(),
         serf_lan: raw.serf_lan.as_deref(),
         serf_wan: raw.serf_wan.as_deref(),

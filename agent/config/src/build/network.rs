@@ -10,11 +10,18 @@ use crate::problem::ProblemCode;
 use crate::raw::{RawAddresses, RawPorts};
 use crate::runtime::{ListenAddr, NetworkConfig, TlsConfig};
 
+/// Where an agent without `bind_addr` listens. Without encryption that is loopback (see `exposure`).
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum DefaultBind {
+    Loopback,
+    AllInterfacesIfAdvertised,
+    AllInterfaces,
+}
+
 /// The settings that determine addresses.
 pub(super) struct AddressSettings<'a> {
     pub(super) server: bool,
-    /// Whether `bind_addr` defaults to all interfaces. Without encryption it defaults to loopback (see `exposure`).
-    pub(super) bind_all_interfaces: bool,
+    pub(super) default_bind: DefaultBind,
     pub(super) bind_addr: Option<&'a str>,
     pub(super) serf_lan: Option<&'a str>,
     pub(super) serf_wan: Option<&'a str>,
@@ -196,7 +203,6 @@ impl ConfigBuilder<'_> {
         if let Some(address) = self.single_address("bind_addr", settings.bind_addr) {
             return address;
         }
-        // Other machines call the advertised address, so something has to listen there.
         let mut advertised = settings
             .advertise
             .into_iter()
@@ -207,17 +213,22 @@ impl ConfigBuilder<'_> {
                 .parse()
                 .is_ok_and(|address: IpAddr| address.is_loopback())
         });
-        if settings.bind_addr.is_none() && !settings.bind_all_interfaces && !is_advertised {
-            let message = "bind_addr is not set and there is no key material: RPC and gossip listen on 127.0.0.1 only";
-            self.problem(
-                ProblemCode::Advice,
-                "bind_addr",
-                message,
-                Some("make keys with: weft init; or set bind_addr"),
-            );
-            return LOOPBACK;
-        }
-        IpAddr::V4(Ipv4Addr::UNSPECIFIED)
+        let (message, hint) = match (settings.default_bind, is_advertised) {
+            _ if settings.bind_addr.is_some() => return Ipv4Addr::UNSPECIFIED.into(),
+            (DefaultBind::AllInterfaces, _) | (DefaultBind::AllInterfacesIfAdvertised, true) => {
+                return Ipv4Addr::UNSPECIFIED.into();
+            }
+            (_, true) => (
+                "bind_addr is not set and there is no key material: RPC and gossip listen on 127.0.0.1 only, so other agents cannot reach advertise_addr",
+                "make keys with: weft init; or set allow_unencrypted = true",
+            ),
+            (_, false) => (
+                "bind_addr is not set and there is no key material: RPC and gossip listen on 127.0.0.1 only",
+                "make keys with: weft init; or set bind_addr",
+            ),
+        };
+        self.problem(ProblemCode::Advice, "bind_addr", message, Some(hint));
+        LOOPBACK
     }
 
     /// The single IP address that a setting evaluates to; `None` if it is not set or invalid.

@@ -4,6 +4,7 @@
 //! Never: opens a file, or knows which keys exist.
 //! Source: hashicorp/hcl (version 1), "Syntax"; RFC 8259 for JSON.
 
+mod duplicate;
 mod reader;
 mod text;
 pub mod tree;
@@ -13,6 +14,7 @@ mod tests;
 
 use std::sync::Arc;
 
+pub use duplicate::{DuplicateKey, both_lines};
 use tree::{HclNode, SourceSpan, SourceText};
 
 /// Maximum nesting of blocks, lists and objects.
@@ -38,21 +40,52 @@ pub struct SyntaxError {
     pub message: String,
 }
 
-/// Parses a whole text into an object whose entries have source positions. The last value of a repeated key counts.
+impl From<&DuplicateKey> for SyntaxError {
+    fn from(duplicate: &DuplicateKey) -> Self {
+        Self {
+            span: duplicate.span.clone(),
+            message: duplicate.to_string(),
+        }
+    }
+}
+
+/// A parsed text, in which the last value of a duplicate key counts.
+#[derive(Clone, Debug, PartialEq)]
+pub struct HclDocument {
+    pub root: HclNode,
+    pub duplicates: Vec<DuplicateKey>,
+}
+
+/// Parses a whole text into an object whose entries have source positions. Repeated blocks become a list.
+///
+/// # Errors
+/// Those of [`read_with_duplicates`], and [`SyntaxError`] at the first duplicate key.
+pub fn read(source: &Arc<SourceText>, format: ConfigFormat) -> Result<HclNode, SyntaxError> {
+    let document = read_with_duplicates(source, format)?;
+    match document.duplicates.first() {
+        Some(duplicate) => Err(duplicate.into()),
+        None => Ok(document.root),
+    }
+}
+
+/// Like [`read`], but leaves duplicate keys for the caller to report.
 ///
 /// # Errors
 /// [`SyntaxError`] at the first position that does not follow the grammar or is nested deeper than [`DEPTH_MAX`], or if
 /// the text is longer than [`SOURCE_SIZE_MAX_BYTES`].
-pub fn read(source: &Arc<SourceText>, format: ConfigFormat) -> Result<HclNode, SyntaxError> {
+pub fn read_with_duplicates(
+    source: &Arc<SourceText>,
+    format: ConfigFormat,
+) -> Result<HclDocument, SyntaxError> {
     parser(source, format)?.document()
 }
 
-/// Like [`read`], but refuses a repeated key. Blocks of the same key are still collected.
+/// Like [`read`], but also refuses a key that is both an attribute and a block.
 ///
 /// # Errors
-/// Those of [`read`], and [`SyntaxError`] at the second of two equal keys.
+/// Those of [`read`], and [`SyntaxError`] at the second occurrence of such a key.
 pub fn read_unique(source: &Arc<SourceText>, format: ConfigFormat) -> Result<HclNode, SyntaxError> {
-    parser(source, format)?.with_unique_keys().document()
+    Ok(parser(source, format)?.with_unique_keys().document()?.root)
 }
 
 fn parser(

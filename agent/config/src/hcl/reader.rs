@@ -5,12 +5,16 @@
 
 use std::sync::Arc;
 
+use weft_base::excerpt;
 use winnow::Parser;
 use winnow::stream::{LocatingSlice, Location, Stream};
 use winnow::token::take_while;
 
 use super::tree::{EntrySyntax, HclEntry, HclNode, HclObject, HclValue, SourceSpan, SourceText};
-use super::{DEPTH_MAX, SyntaxError, text};
+use super::{DEPTH_MAX, DuplicateKey, HclDocument, SyntaxError, both_lines, text};
+
+/// Maximum number of duplicate keys in a text. Each is kept in memory with its path.
+const DUPLICATES_MAX: usize = 10_000;
 
 /// The rest of the text, with its offset from the start.
 pub(super) type HclInput<'s> = LocatingSlice<&'s str>;
@@ -35,6 +39,9 @@ pub(super) struct HclParser<'s> {
     /// Whether to refuse a repeated key instead of using its last value.
     unique_keys: bool,
     depth: usize,
+    /// The keys and labels of the blocks that are open.
+    parents: Vec<String>,
+    duplicates: Vec<DuplicateKey>,
 }
 
 impl<'s> HclParser<'s> {
@@ -46,6 +53,8 @@ impl<'s> HclParser<'s> {
             json_strings: strict_json,
             unique_keys: false,
             depth: 0,
+            parents: Vec::new(),
+            duplicates: Vec::new(),
         }
     }
 
@@ -56,11 +65,14 @@ impl<'s> HclParser<'s> {
     }
 
     /// Parses the whole text.
-    pub(super) fn document(mut self) -> Result<HclNode, SyntaxError> {
+    pub(super) fn document(mut self) -> Result<HclDocument, SyntaxError> {
         self.whole_text()
-            .map(|object| HclNode {
-                span: SourceSpan::whole(self.source),
-                value: HclValue::Object(object),
+            .map(|object| HclDocument {
+                root: HclNode {
+                    span: SourceSpan::whole(self.source),
+                    value: HclValue::Object(object),
+                },
+                duplicates: self.duplicates,
             })
             .map_err(|f| SyntaxError {
                 span: SourceSpan {
@@ -108,16 +120,39 @@ impl<'s> HclParser<'s> {
                 _ => {}
             }
             let entry = self.entry()?;
-            if self.unique_keys && replaces_value(&object, &entry) {
-                return Err(ParseFailure {
-                    start: entry.span.start,
-                    end: entry.span.end,
-                    message: format!("\"{}\" is set twice; keep one", entry.key),
-                });
-            }
-            object.push(entry);
+            self.add(&mut object, entry)?;
             self.separator(close)?;
         }
+    }
+
+    fn add(&mut self, object: &mut HclObject, entry: HclEntry) -> ParseResult<()> {
+        let span = entry.span.clone();
+        let refuse = |message: String| ParseFailure {
+            start: span.start,
+            end: span.end,
+            message,
+        };
+        if self.unique_keys
+            && let Some(first) = conflicting_entry(object, &entry)
+        {
+            let lines = both_lines(&first.span, &span);
+            let key = excerpt(&entry.key);
+            return Err(refuse(format!("\"{key}\" is set twice{lines}; keep one")));
+        }
+        let Some(replaced) = object.push(entry) else {
+            return Ok(());
+        };
+        if self.duplicates.len() >= DUPLICATES_MAX {
+            return Err(refuse(format!(
+                "more than {DUPLICATES_MAX} keys are set twice"
+            )));
+        }
+        self.duplicates.push(DuplicateKey {
+            parents: self.parents.clone(),
+            replaced,
+            span,
+        });
+        Ok(())
     }
 
     /// Skips the separator between two entries: an optional comma in HCL, a mandatory one in JSON.
@@ -137,6 +172,13 @@ impl<'s> HclParser<'s> {
 
     fn entry(&mut self) -> ParseResult<HclEntry> {
         let (key, span) = self.key()?;
+        self.parents.push(excerpt(&key).into_owned());
+        let entry = self.entry_with_key(key, span);
+        self.parents.pop();
+        entry
+    }
+
+    fn entry_with_key(&mut self, key: String, span: SourceSpan) -> ParseResult<HclEntry> {
         self.skip_blank()?;
         match self.peek() {
             Some(c) if c == ':' || c == '=' && !self.strict_json => {
@@ -173,6 +215,7 @@ impl<'s> HclParser<'s> {
         let start = self.offset();
         let (key, span) = self.key()?;
         self.skip_blank()?;
+        self.parents.push(excerpt(&key).into_owned());
         let (form, node) = match self.peek() {
             Some('{') => (EntrySyntax::Block, self.value()?),
             Some(c) if starts_key(c) => (
@@ -182,6 +225,7 @@ impl<'s> HclParser<'s> {
             // The label is not quoted: it may be the secret of a key that lacks its "=".
             _ => return Err(self.unexpected("\"{\" after the label, or \"=\" before it")),
         };
+        self.parents.pop();
         let object = HclObject::from(HclEntry {
             key,
             span,
@@ -239,6 +283,11 @@ impl<'s> HclParser<'s> {
         let mut items = Vec::new();
         loop {
             self.skip_blank()?;
+            // HCL 1 ignores extra commas, which loops in templates often produce.
+            if self.peek() == Some(',') && !self.strict_json {
+                self.skip();
+                continue;
+            }
             if self.peek() == Some(']') {
                 if self.strict_json && !items.is_empty() {
                     return Err(self.unexpected("another value (JSON allows no trailing comma)"));
@@ -414,12 +463,12 @@ fn likely_cause(rest: &str, json: bool) -> Option<&'static str> {
     })
 }
 
-/// Whether `entry` would replace an entry of `object` or be mixed with it; blocks are collected instead.
-fn replaces_value(object: &HclObject, entry: &HclEntry) -> bool {
+/// The entry of `object` that `entry` would replace or be mixed with; blocks are collected instead.
+fn conflicting_entry<'o>(object: &'o HclObject, entry: &HclEntry) -> Option<&'o HclEntry> {
     let is_value = |entry: &HclEntry| entry.form == EntrySyntax::Attribute;
     object
         .get(&entry.key)
-        .is_some_and(|old| is_value(old) || is_value(entry))
+        .filter(|old| is_value(old) || is_value(entry))
 }
 
 fn starts_key(c: char) -> bool {

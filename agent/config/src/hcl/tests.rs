@@ -2,12 +2,12 @@ use proptest::prelude::*;
 use serde_json::{Value, json};
 
 use super::tree::SourceText;
-use super::{ConfigFormat, read};
+use super::{ConfigFormat, read, read_with_duplicates};
 
 #[track_caller]
 fn check(text: &str, expected: Value) {
-    match read(&SourceText::text("t.hcl", text), ConfigFormat::Hcl) {
-        Ok(node) => assert_eq!(node.to_json(), expected, "{text}"),
+    match read_with_duplicates(&SourceText::text("t.hcl", text), ConfigFormat::Hcl) {
+        Ok(document) => assert_eq!(document.root.to_json(), expected, "{text}"),
         Err(error) => panic!("{text}\n{:?}: {error}", error.span),
     }
 }
@@ -276,7 +276,7 @@ proptest! {
 
     #[test]
     fn invalid_json_is_refused(text in "[\\[\\]{}:,\"a1 .-]{0,24}") {
-        let ours = read(&SourceText::text("t", format!("{{{text}}}")), ConfigFormat::Json);
+        let ours = read_with_duplicates(&SourceText::text("t", format!("{{{text}}}")), ConfigFormat::Json);
         let serde: Result<Value, _> = serde_json::from_str(&format!("{{{text}}}"));
         prop_assert_eq!(ours.is_ok(), serde.is_ok());
     }
@@ -293,4 +293,22 @@ proptest! {
             let _ = (error.span.line_text(), error.span.width(), error.span.line_column());
         }
     }
+}
+
+#[test]
+fn duplicate_keys_are_refused_with_both_lines() {
+    let expected = "3:3 key \"a.b\" is set twice, in lines 2 and 3";
+    check_error("a {\n  b = 1\n  b = 2\n}", ConfigFormat::Hcl, expected);
+    let json = "{\"a\": {\n  \"b\": {},\n  \"b\": {}}}";
+    check_error(json, ConfigFormat::Json, expected);
+    let expected = "1:15 key \"a.x.b\" is set twice in line 1";
+    check_error("a \"x\" { b = 1 b {} }", ConfigFormat::Hcl, expected);
+}
+
+#[test]
+fn hcl_lists_may_have_extra_commas() {
+    check("a = [ , \"b\",, \"c\" ]", json!({"a": ["b", "c"]}));
+    check("a = [,]", json!({"a": []}));
+    let expected = "1:8 expected a value, found \",\"";
+    check_error("{\"a\": [, 1]}", ConfigFormat::Json, expected);
 }

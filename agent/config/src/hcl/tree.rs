@@ -7,6 +7,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use indexmap::IndexMap;
+use weft_catalog::config_entry::form::same_name;
 
 /// A text with settings, and where it came from.
 #[derive(Debug, PartialEq, Eq)]
@@ -150,6 +151,8 @@ pub enum EntrySyntax {
     Block,
     /// `key "label" { … }`: a later entry is merged label by label.
     Labelled,
+    /// An attribute that YAML's `<<` has copied from another map. The map's own entries override it.
+    Inherited,
 }
 
 /// A key with its value.
@@ -163,6 +166,19 @@ pub struct HclEntry {
     pub node: HclNode,
 }
 
+impl HclEntry {
+    /// A copy of the entry with another value.
+    #[must_use]
+    pub fn with_node(&self, node: HclNode) -> Self {
+        Self {
+            key: self.key.clone(),
+            span: self.span.clone(),
+            form: self.form,
+            node,
+        }
+    }
+}
+
 /// The entries of an object in their original order, one per key.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct HclObject {
@@ -173,6 +189,15 @@ impl From<HclEntry> for HclObject {
     fn from(entry: HclEntry) -> Self {
         Self {
             entries: [(entry.key.clone(), entry)].into(),
+        }
+    }
+}
+
+impl FromIterator<HclEntry> for HclObject {
+    fn from_iter<I: IntoIterator<Item = HclEntry>>(entries: I) -> Self {
+        let entries = entries.into_iter().map(|entry| (entry.key.clone(), entry));
+        Self {
+            entries: entries.collect(),
         }
     }
 }
@@ -212,11 +237,10 @@ impl HclObject {
     }
 
     /// Adds an entry by HCL's rules: blocks are collected into a list, labelled blocks are merged, attributes are
-    /// replaced.
-    pub fn push(&mut self, entry: HclEntry) {
+    /// replaced. Returns the replaced entry.
+    pub fn push(&mut self, entry: HclEntry) -> Option<HclEntry> {
         let Some(old) = self.entries.get_mut(&entry.key) else {
-            self.entries.insert(entry.key.clone(), entry);
-            return;
+            return self.entries.insert(entry.key.clone(), entry);
         };
         let is_scalar =
             |node: &HclNode| !matches!(node.value, HclValue::List(_) | HclValue::Object(_));
@@ -224,8 +248,7 @@ impl HclObject {
             || is_scalar(&old.node)
             || is_scalar(&entry.node)
         {
-            *old = entry;
-            return;
+            return Some(std::mem::replace(old, entry));
         }
         if let (
             EntrySyntax::Labelled,
@@ -237,7 +260,7 @@ impl HclObject {
             for labelled in from.entries() {
                 into.push(labelled.clone());
             }
-            return;
+            return None;
         }
         // Attributes with a list or an object are combined with blocks of the same key, so that no value is lost.
         let span = old.node.span.clone();
@@ -251,6 +274,7 @@ impl HclObject {
         let mut items = first.into_items();
         items.extend(entry.node.into_items());
         old.node.value = HclValue::List(items);
+        None
     }
 }
 
@@ -271,6 +295,74 @@ impl HclNode {
                     .map(|e| (e.key.clone(), e.node.to_json()))
                     .collect(),
             ),
+        }
+    }
+
+    #[must_use]
+    pub const fn as_object(&self) -> Option<&HclObject> {
+        match &self.value {
+            HclValue::Object(object) => Some(object),
+            _ => None,
+        }
+    }
+
+    /// The entries of an object. Other values have no entries.
+    pub fn members(&self) -> impl Iterator<Item = &HclEntry> {
+        self.as_object().into_iter().flat_map(HclObject::entries)
+    }
+
+    /// Finds an entry of an object, ignoring case and underscores in its key.
+    #[must_use]
+    pub fn member(&self, name: &str) -> Option<&HclEntry> {
+        self.members().find(|entry| same_name(&entry.key, name))
+    }
+
+    /// The items of a list. Any other value counts as a list with one item.
+    #[must_use]
+    pub fn items(&self) -> &[Self] {
+        match &self.value {
+            HclValue::List(items) => items,
+            _ => std::slice::from_ref(self),
+        }
+    }
+
+    /// Another value at the same source position.
+    #[must_use]
+    pub fn with_value(&self, value: HclValue) -> Self {
+        Self {
+            span: self.span.clone(),
+            value,
+        }
+    }
+
+    /// Converts the value of each entry of an object. Other values are copied.
+    #[must_use]
+    pub fn map_members(&self, mut convert: impl FnMut(&HclEntry) -> Self) -> Self {
+        let Some(object) = self.as_object() else {
+            return self.clone();
+        };
+        let entries = object
+            .entries()
+            .map(|entry| entry.with_node(convert(entry)));
+        self.with_value(HclValue::Object(entries.collect()))
+    }
+
+    /// The text of a string without quotes, which only YAML has.
+    #[must_use]
+    pub fn unquoted_text(&self) -> Option<&str> {
+        match &self.value {
+            HclValue::Text(text) if text == self.span.source_text() => Some(text),
+            _ => None,
+        }
+    }
+
+    /// Converts the words that YAML 1.1 reads as booleans. Other values are copied.
+    #[must_use]
+    pub fn with_yaml_boolean(&self) -> Self {
+        match self.unquoted_text().map(str::to_ascii_lowercase).as_deref() {
+            Some("true" | "yes" | "y" | "on") => self.with_value(HclValue::Bool(true)),
+            Some("false" | "no" | "n" | "off") => self.with_value(HclValue::Bool(false)),
+            _ => self.clone(),
         }
     }
 

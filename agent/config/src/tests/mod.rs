@@ -2,6 +2,7 @@
 
 mod access;
 mod definitions;
+mod duplicates;
 mod network;
 mod problems;
 mod settings;

@@ -71,7 +71,7 @@ fn loopback_is_open_the_network_is_not() {
     check_exposure("server = true", &[]);
     check_exposure("advertise_addr = \"127.0.0.1\"", &[]);
     check_exposure(
-        "advertise_addr = \"10.0.0.7\"",
+        "advertise_addr = \"10.0.0.7\" bind_addr = \"0.0.0.0\"",
         &["exposure.gossip", "exposure.rpc"],
     );
     check_exposure("server = true bind_addr = \"127.0.0.3\"", &[]);
@@ -269,4 +269,25 @@ fn the_metrics_port_is_off_by_default_and_has_its_own_address() {
         errors(r#"ports { metrics = 9102 } addresses { metrics = "unix:///m" }"#)
             .contains("Unix socket")
     );
+}
+
+#[test]
+fn advertise_addr_without_keys_binds_to_loopback_and_warns() {
+    const KEY: &str = "encrypt = \"pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=\"";
+    const CA: &str = "tls { defaults { ca_file = \"a\" verify_outgoing = true } }";
+    for (settings, bind) in [
+        ("server = true", "127.0.0.1"),
+        (KEY, "127.0.0.1"),
+        (CA, "127.0.0.1"),
+        (&format!("{KEY} {CA}"), "0.0.0.0"),
+        ("allow_unencrypted = true", "0.0.0.0"),
+    ] {
+        let config = ok(&format!("advertise_addr = \"10.0.0.7\" {settings}"));
+        assert_eq!(config.network.bind.to_string(), bind, "{settings}");
+        assert_eq!(config.network.advertise.to_string(), "10.0.0.7");
+        assert_eq!(exposed_listeners(&config), [], "{settings}");
+        let mut warnings = config.warnings.iter();
+        let warns = warnings.any(|warning| warning.message.contains("cannot reach advertise_addr"));
+        assert_eq!(warns, bind == "127.0.0.1", "{settings}");
+    }
 }

@@ -348,3 +348,24 @@ fn a_key_with_missing_parts_gets_a_suggestion() {
         );
     }
 }
+
+#[test]
+fn error_quotes_only_a_short_part_of_a_long_line() {
+    let long = "x".repeat(400_000);
+    for text in [
+        format!("node_meta {{ a = \"{long}\" }} bind_adr = 1 domain = \"{long}\""),
+        format!("{long} = 1"),
+        format!("datacenter = {long}"),
+        format!("datacenter = \"{}\"", "a b ".repeat(100_000)),
+    ] {
+        let message = super::errors(&text);
+        assert!(message.len() < 2_000, "{}", message.len());
+    }
+    let message = super::errors(&format!(
+        "node_meta {{ a = \"x\" }} {} bind_adr = 1",
+        " ".repeat(500)
+    ));
+    let lines: Vec<&str> = message.lines().collect();
+    let column = |line: &str, text: &str| line[..line.find(text).unwrap()].chars().count();
+    assert_eq!(column(lines[1], "bind_adr"), column(lines[2], "^^^^^^^^"));
+}

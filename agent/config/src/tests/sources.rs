@@ -119,3 +119,48 @@ fn files_are_read_as_windows_saves_them() {
         "{problems}"
     );
 }
+
+#[test]
+fn skipped_items_that_look_like_configuration_get_a_warning() {
+    let directory = tempfile::tempdir().unwrap();
+    let acl = "# Access control\nacl { enabled = true }";
+    for name in ["conf.d", "tls", "..data"] {
+        std::fs::create_dir(directory.path().join(name)).unwrap();
+    }
+    for (name, text) in [
+        ("agent.hcl", "data_dir = \"/d\" bind_addr = \"127.0.0.1\""),
+        ("acl.yaml", "acl:\n  enabled: true"),
+        ("acl.hcl.txt", acl),
+        ("acl.hlc", acl),
+        ("conf.d/acl.hcl", acl),
+        ("..data/acl.hcl", acl),
+        ("tls/ca.pem", "-----BEGIN CERTIFICATE-----"),
+        ("agent.conf.pem", "-----BEGIN CERTIFICATE-----"),
+        ("weft.env", "server=true"),
+        (".env", "server=true"),
+        ("token", "0f6d3c1e"),
+        ("README", "server settings are in agent.hcl"),
+    ] {
+        std::fs::write(directory.path().join(name), text).unwrap();
+    }
+    std::os::unix::fs::symlink("missing", directory.path().join("tls.hcl")).unwrap();
+    let request = ConfigSources {
+        paths: vec![directory.path().into()],
+        ..ConfigSources::default()
+    };
+    let config = load(&request, &machine()).unwrap();
+    let prefix = format!("skipped {}/", directory.path().display());
+    let warnings = config.warnings.iter();
+    let warnings: Vec<_> = warnings
+        .map(|warning| warning.message.replace(&prefix, ""))
+        .collect();
+    let expected = [
+        "acl.hcl.txt: only .hcl and .json files are read",
+        "acl.hlc: only .hcl and .json files are read",
+        "acl.yaml: only .hcl and .json files are read",
+        "conf.d: subdirectories are not read",
+        "tls.hcl: it is a broken link or not a regular file",
+    ];
+    assert_eq!(warnings, expected);
+    assert!(!config.acl.enabled);
+}

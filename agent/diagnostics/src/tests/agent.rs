@@ -21,6 +21,9 @@ pub(super) const FAULTS: &[Fault] = &[
     (&["agent.exposed"], |facts| {
         at(facts, facts::SELF)["DebugConfig"]["Exposed"] = json!(["the HTTP API is open"]);
     }),
+    (&["agent.duplicate_keys"], |facts| {
+        at(facts, facts::SELF)["DuplicateConfigKeys"] = json!(["a.hcl:2: key is set twice"]);
+    }),
     (&["agent.secrets"], |facts| {
         measured(facts, "weft_agent_clear_text_secrets", 2);
     }),

@@ -199,6 +199,10 @@ impl ProcessControl for TestCluster {
         Err("agent.hcl:3: unknown key".to_owned())
     }
 
+    fn duplicate_config_keys(&self) -> Vec<String> {
+        Vec::new()
+    }
+
     async fn leave(&self) -> Result<(), String> {
         self.note("leave");
         Ok(())

@@ -90,6 +90,11 @@ pub(crate) async fn about(call: ApiCall) -> Result<ApiReply, ApiError> {
             } else {
                 json.key("DebugConfig").value(&info.debug_config);
             }
+            let duplicates = deps.control.duplicate_config_keys();
+            if !duplicates.is_empty() {
+                json.key("DuplicateConfigKeys")
+                    .list(&duplicates, |json, text| json.string(text));
+            }
             match deps.membership.coordinate() {
                 Some(coordinate) => write_coordinate(json.key("Coord"), &coordinate),
                 None => json.key("Coord").raw(NO_COORDINATE),
