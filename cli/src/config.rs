@@ -3,23 +3,21 @@
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
-use weft_config::hcl::tree::HclNode;
 use weft_proto::service_name::WILDCARD;
 
-use super::apply::problems;
+use super::apply::{EntryFiles, WrittenEntry};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::config_chain::{self, ConfigChainArgs};
 use super::config_entry::{
-    cas_failure, entry_name, has_namespaces, path, place_entry, print_change, print_warnings,
-    put_entry,
+    cas_failure, entry_name, has_namespaces, path, print_change, print_warnings, put_entry,
 };
 use super::config_plan::{self, ConfigPlanArgs};
 use super::config_txn;
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, OutputFormat, field_in_any_case, field_text};
-use super::proxy_wait::{self, ProxyWaitArgs};
-use super::service_names::{KnownNamespaces, key_of, locate};
-use super::{object_file, plan_text};
+use super::plan_text;
+use super::proxy_wait::{self, ProxyRollout, ProxyWaitArgs};
+use super::service_names::{key_of, locate};
 
 /// Read and write config entries, the mesh's settings for services, proxies and gateways
 #[derive(clap::Args)]
@@ -40,7 +38,7 @@ enum ConfigEntrySubcommand {
     Chain(ConfigChainArgs),
     /// Delete a config entry
     #[command(
-        after_help = "Examples:\n  weft config delete -kind service-router -name web\n  weft config delete -kind service-defaults -name web -cas -modify-index=27"
+        after_help = "Examples:\n  weft config delete -kind service-router -name web\n  weft config delete -filename web-router.hcl\n  weft config delete -kind service-defaults -name web -cas -modify-index=27"
     )]
     Delete(ConfigEntryDeleteArgs),
     /// List the names of all config entries of a kind
@@ -62,7 +60,7 @@ enum ConfigEntrySubcommand {
         after_help = "Examples:\n  weft config read -kind proxy-defaults -name global\n  weft config read -kind service-splitter -name web"
     )]
     Read(ConfigEntryReadArgs),
-    /// Write config entries from files in HCL or JSON, or from standard input
+    /// Write config entries from files in HCL, JSON or YAML, or from standard input
     #[command(
         after_help = "Examples:\n  weft config write web-router.hcl\n  echo 'Kind = \"mesh\"' | weft config write -\n  weft config write -cas -modify-index=27 web-router.hcl\n  weft config write -wait=10s web-defaults.hcl"
     )]
@@ -77,7 +75,7 @@ struct ConfigEntryWriteArgs {
     /// ModifyIndex of the entry when it was read
     #[arg(long, value_name = "INDEX", default_value_t = 0)]
     modify_index: u64,
-    /// Files to read; - reads standard input. Several are written together, all or none
+    /// Files to read; - reads standard input. Several entries are written together, all or none
     #[arg(required = true, value_name = "FILE")]
     files: Vec<String>,
     #[command(flatten)]
@@ -113,11 +111,14 @@ struct ConfigEntryListArgs {
 #[derive(clap::Args)]
 struct ConfigEntryDeleteArgs {
     /// Kind of the entry
-    #[arg(long)]
-    kind: String,
+    #[arg(long, required_unless_present = "filename")]
+    kind: Option<String>,
     /// Name of the entry
-    #[arg(long)]
-    name: String,
+    #[arg(long, required_unless_present = "filename")]
+    name: Option<String>,
+    /// Delete the entries in this file instead, all or none; - reads standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["kind", "name"])]
+    filename: Option<String>,
     /// Delete only if the entry's current index is -modify-index
     #[arg(long)]
     cas: bool,
@@ -155,14 +156,29 @@ pub fn run(args: ConfigEntryArgs) -> CliResult {
 
 async fn write(client: AgentHttpClient, args: &ConfigEntryWriteArgs) -> CliResult {
     check_cas(args.cas, args.modify_index)?;
-    let trees = args
-        .files
+    let written = WrittenEntry::read_all(&client, EntryFiles::read(&args.files)?).await?;
+    let entries: Vec<_> = written
         .iter()
-        .map(|file| object_file::read_tree(file, CliExit::Negative));
-    let entries = placed_entries(&client, &trees.collect::<Result<Vec<_>, _>>()?).await;
-    let client = client.without_namespace();
+        .map(|written| written.entry.clone())
+        .collect();
+    let result = write_entries(client.without_namespace(), &entries, args).await;
+    // The servers name the field that they refuse, but do not know its file.
+    result.map_err(|failure| {
+        let position = written.iter().find_map(WrittenEntry::position_of_mistake);
+        match position.filter(|_| failure.has_exit(CliExit::Negative)) {
+            Some(position) => failure.hint(format!("see {position}")),
+            None => failure,
+        }
+    })
+}
+
+async fn write_entries(
+    client: AgentHttpClient,
+    entries: &[Value],
+    args: &ConfigEntryWriteArgs,
+) -> CliResult {
     if args.cas && entries.len() > 1 {
-        return Err(CliFailure::usage("-cas is for one file"));
+        return Err(CliFailure::usage("-cas is for one entry"));
     }
     let operations: Vec<_> = entries
         .iter()
@@ -178,7 +194,7 @@ async fn write(client: AgentHttpClient, args: &ConfigEntryWriteArgs) -> CliResul
             weft_config::stderr::note!("warning: {}", call.replace("would be", "will be"));
         }
     }
-    if let [entry] = &entries[..] {
+    if let [entry] = entries {
         let index = args.cas.then_some(args.modify_index);
         let proxies = put_entry(&client, entry, index, &args.wait).await?;
         return print_change(&client, &entry_name(entry), "written", proxies.as_ref());
@@ -192,35 +208,26 @@ async fn write(client: AgentHttpClient, args: &ConfigEntryWriteArgs) -> CliResul
     {
         weft_config::stderr::note!("warning: {warning}");
     }
+    print_changes(&client, entries, "written", proxies.as_ref())
+}
+
+fn print_changes(
+    client: &AgentHttpClient,
+    entries: &[Value],
+    done: &str,
+    proxies: Option<&ProxyRollout>,
+) -> CliResult {
     let names: Vec<_> = entries.iter().map(entry_name).collect();
     let lines: Vec<_> = names
         .iter()
-        .map(|name| format!("Config entry written: {name}"))
+        .map(|name| format!("Config entry {done}: {name}"))
         .collect();
     proxy_wait::print_change(
         client.format(),
         lines.join("\n"),
-        json!({"entries": names, "done": "written"}),
-        proxies.as_ref(),
+        json!({"entries": names, "done": done}),
+        proxies,
     )
-}
-
-/// The entries as JSON. Those without `Namespace` get that of a name such as `shop/db`, or that of `-namespace`.
-/// Warns about durations without a unit.
-pub(super) async fn placed_entries(client: &AgentHttpClient, trees: &[HclNode]) -> Vec<Value> {
-    for warning in trees.iter().flat_map(problems::missing_units) {
-        weft_config::stderr::note!("{}", problems::describe(&warning));
-    }
-    let mut entries: Vec<_> = trees.iter().map(HclNode::to_json).collect();
-    let has_slash = |entry: &Value| field_in_any_case(entry, "Name").contains('/');
-    let known = match entries.iter().any(has_slash) {
-        true => KnownNamespaces::read(client).await,
-        false => KnownNamespaces::default(),
-    };
-    for entry in &mut entries {
-        place_entry(entry, client.namespace(), &known);
-    }
-    entries
 }
 
 /// The key of the entry that `-kind` and `-name` select, and a client for its namespace.
@@ -285,9 +292,43 @@ async fn list(client: AgentHttpClient, args: &ConfigEntryListArgs) -> CliResult 
 
 async fn delete(client: AgentHttpClient, args: &ConfigEntryDeleteArgs) -> CliResult {
     check_cas(args.cas, args.modify_index)?;
-    let (client, name) = locate_entry(&client, &args.kind, &args.name).await;
-    let what = format!("{}/{name}", args.kind);
-    let path = path(&args.kind, &name)?;
+    let Some(file) = &args.filename else {
+        let kind = args.kind.as_deref().unwrap_or_default();
+        let (client, name) =
+            locate_entry(&client, kind, args.name.as_deref().unwrap_or_default()).await;
+        return delete_entry(client, kind, &name, args).await;
+    };
+    let files = EntryFiles::read(std::slice::from_ref(file))?;
+    let written = WrittenEntry::read_all(&client, files).await?;
+    let entries: Vec<_> = written.into_iter().map(|written| written.entry).collect();
+    if let [entry] = &entries[..] {
+        let client = client.in_namespace(&field_in_any_case(entry, "Namespace"));
+        return delete_entry(
+            client,
+            &field_text(entry, "Kind"),
+            &key_of(entry, "Name"),
+            args,
+        )
+        .await;
+    }
+    if args.cas {
+        return Err(CliFailure::usage("-cas is for one entry"));
+    }
+    let operations = entries
+        .iter()
+        .map(|entry| json!({"Verb": "delete", "Entry": entry}));
+    let (_, proxies) = config_txn::write(&client, &Vec::from_iter(operations), &args.wait).await?;
+    print_changes(&client, &entries, "deleted", proxies.as_ref())
+}
+
+async fn delete_entry(
+    client: AgentHttpClient,
+    kind: &str,
+    name: &str,
+    args: &ConfigEntryDeleteArgs,
+) -> CliResult {
+    let what = format!("{kind}/{name}");
+    let path = path(kind, name)?;
     let index = args.cas.then(|| args.modify_index.to_string());
     let index = index.iter().map(|index| ("cas", index.as_str()));
     let query: Vec<(&str, &str)> = index.chain(args.wait.query()).collect();
@@ -309,6 +350,8 @@ async fn delete(client: AgentHttpClient, args: &ConfigEntryDeleteArgs) -> CliRes
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config_entry::place_entry;
+    use crate::service_names::KnownNamespaces;
 
     #[test]
     fn an_entry_without_a_namespace_gets_that_of_its_name_or_the_flag() {

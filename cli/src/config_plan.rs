@@ -6,9 +6,8 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::apply::{self, EntryFiles};
+use super::apply::{self, EntryFiles, WrittenEntry};
 use super::client::{AgentHttpClient, ClientArgs};
-use super::config::placed_entries;
 use super::config_entry::{entry_name, path};
 use super::config_txn::{self, is_refusal};
 use super::failure::{CliExit, CliFailure, CliResult};
@@ -41,21 +40,14 @@ enum PlannedEntry {
 
 pub(super) async fn plan(client: AgentHttpClient, args: &ConfigPlanArgs) -> CliResult {
     let files = EntryFiles::read(&args.files)?;
-    if !files.has_one_entry_each(args.files.len()) {
-        if args.delete {
-            return Err(CliFailure::new(
-                CliExit::Negative,
-                "-delete requires valid files with one entry each",
-            )
-            .hint("remove the entries from the files, and run weft apply -prune -dry-run"));
-        }
+    if !args.delete && !files.has_one_entry_each(args.files.len()) {
         return apply::dry_run(client, &args.files, files).await;
     }
-    let trees: Vec<_> = files.documents.into_iter().map(|one| one.node).collect();
-    let entries = placed_entries(&client, &trees).await;
+    let entries = WrittenEntry::read_all(&client, files).await?;
     let client = client.without_namespace();
     let (mut plans, mut refused) = (Vec::new(), 0);
-    for (file, entry) in args.files.iter().zip(&entries) {
+    for WrittenEntry { entry, input, .. } in &entries {
+        let file = &args.files[*input];
         let name = entry_name(entry);
         let planned = plan_entry(&client, entry, args.delete).await?;
         refused += usize::from(matches!(planned, PlannedEntry::Refused(_)));

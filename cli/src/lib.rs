@@ -81,6 +81,7 @@ mod upgrade;
 pub mod validate;
 pub mod views;
 pub mod watch;
+mod yaml;
 
 use std::pin::{Pin, pin};
 

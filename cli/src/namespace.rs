@@ -12,6 +12,18 @@ use super::failure::{CliExit, CliFailure, CliResult};
 use super::object_file;
 use super::output::{self, OutputFormat, field_in_any_case, field_text};
 
+/// The keys of a file for `namespace write`, including those that `namespace read` prints.
+const FILE_KEYS: [&str; 8] = [
+    "Name",
+    "Description",
+    "Meta",
+    "ACLs",
+    "Partition",
+    "CreateIndex",
+    "ModifyIndex",
+    "DeletedAt",
+];
+
 /// Manage namespaces, which scope the names of services
 ///
 /// Other commands take `shop/db` for the service db in the namespace shop, or `db` with -namespace=shop.
@@ -100,7 +112,7 @@ struct NamespaceReadArgs {
 
 #[derive(clap::Args)]
 struct NamespaceWriteArgs {
-    /// File in HCL or JSON; - reads standard input
+    /// File in HCL, JSON or YAML; - reads standard input
     file: String,
     #[command(flatten)]
     shown: ShownNamespaceArgs,
@@ -135,7 +147,9 @@ pub fn run(args: NamespaceArgs) -> CliResult {
         }
         NamespaceSubcommand::Write(args) => {
             show(&args.shown.client, args.shown.meta, async |client| {
-                write(client, &object_file::read(&args.file, CliExit::Negative)?).await
+                let namespace =
+                    object_file::read_with_keys(&args.file, &FILE_KEYS, CliExit::Negative)?;
+                write(client, &namespace).await
             })
         }
         NamespaceSubcommand::Read(args) => {

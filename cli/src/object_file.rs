@@ -1,56 +1,248 @@
-//! Files with a single object: a config entry, an intention, or the settings of the CA.
+//! Reads the files that commands take as input, in HCL, JSON or YAML and in the encodings that editors use.
 //!
-//! Owns: parsing HCL and JSON, in the encodings that editors use.
-//! Never: interprets the object's fields.
+//! This module does not interpret the fields of a file.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::Value;
-use weft_config::hcl::{self, ConfigFormat as Notation, tree::HclNode, tree::SourceText};
-use weft_config::{read_text, read_text_from};
+use weft_base::{likely_edits, nearest_name};
+use weft_catalog::config_entry::form::same_name;
+use weft_config::hcl::tree::{HclEntry, HclNode, HclValue, SourceSpan, SourceText};
+use weft_config::hcl::{self, ConfigFormat, DuplicateKey, SyntaxError};
+use weft_config::{
+    AgentConfigProblem, ProblemCode, read_text, read_text_from, resolve_fields, short_message,
+};
 
 use super::failure::{CliExit, CliFailure};
+use super::yaml;
 
 /// Maximum file size; servers refuse larger entries.
 const FILE_BYTES_MAX: usize = 512 << 10;
+/// The top-level booleans of all files that are not config entries. YAML leaves it to the field whether `true` is text.
+const BOOLEAN_FIELDS: [&str; 1] = ["ForceWithoutCrossSigning"];
 
-/// Reads a file, or standard input for `-`. Errors use the exit code `exit`. Text that starts with a brace is JSON,
-/// otherwise HCL.
+/// The content of a file.
+#[derive(Default)]
+pub(super) struct ParsedFile {
+    /// The whole file, its YAML documents, or the items of its top-level list.
+    pub(super) documents: Vec<HclNode>,
+    pub(super) duplicates: Vec<DuplicateKey>,
+}
+
+/// Reads a file with a single object, or standard input for `-`. Errors use the exit code `exit`.
 pub(super) fn read(file: &str, exit: CliExit) -> Result<Value, CliFailure> {
     Ok(read_tree(file, exit)?.to_json())
 }
 
-/// As [`read`], with the positions of keys and values.
-pub(super) fn read_tree(file: &str, exit: CliExit) -> Result<HclNode, CliFailure> {
+/// Like [`read`], but refuses top-level keys other than `known`.
+pub(super) fn read_with_keys(
+    file: &str,
+    known: &[&str],
+    exit: CliExit,
+) -> Result<Value, CliFailure> {
+    let object = read_tree(file, exit)?;
+    match unknown_key(&object, known) {
+        Some(problem) => Err(CliFailure::new(exit, problem.to_string())),
+        None => Ok(object.to_json()),
+    }
+}
+
+fn read_tree(file: &str, exit: CliExit) -> Result<HclNode, CliFailure> {
     let source = source(file, exit)?;
-    hcl::read(&source, notation(&source.text)).map_err(|error| {
+    // The line is not quoted, because these files may contain private keys.
+    single_object(&source).map_err(|error| {
         let (line, column) = error.span.line_column();
-        CliFailure::new(exit, format!("{}:{line}:{column} {error}", source.name))
+        let message = short_message(&error.message);
+        CliFailure::new(exit, format!("{}:{line}:{column} {message}", source.name))
     })
+}
+
+fn single_object(source: &Arc<SourceText>) -> Result<HclNode, SyntaxError> {
+    let refuse = |message: String| SyntaxError {
+        span: SourceSpan::whole(source),
+        message,
+    };
+    if let Some(message) = size_refusal(source) {
+        return Err(refuse(message));
+    }
+    let parsed = parse(source)?;
+    let object = match &parsed.documents[..] {
+        [object] if object.as_object().is_some() => resolve_fields(object, &[]),
+        _ => {
+            return Err(refuse(
+                "the file must contain exactly one object".to_owned(),
+            ));
+        }
+    };
+    if let Some(duplicate) = parsed.duplicates.iter().chain(&object.duplicates).next() {
+        return Err(duplicate.into());
+    }
+    Ok(object.node.map_members(|entry| {
+        if BOOLEAN_FIELDS
+            .iter()
+            .any(|name| same_name(&entry.key, name))
+        {
+            entry.node.with_yaml_boolean()
+        } else {
+            entry.node.clone()
+        }
+    }))
 }
 
 /// The text of a file, or of standard input for `-`.
 pub(super) fn source(file: &str, exit: CliExit) -> Result<Arc<SourceText>, CliFailure> {
     let shown = if file == "-" { "standard input" } else { file };
-    let refuse = |why: String| CliFailure::new(exit, why);
     let text = match file {
         "-" => read_text_from(std::io::stdin().lock()),
         path => read_text(Path::new(path)),
     };
-    let text = text.map_err(|error| refuse(format!("cannot read {shown}: {error}")))?;
-    if text.len() > FILE_BYTES_MAX {
-        let why =
-            format!("{shown} is larger than {FILE_BYTES_MAX} bytes, the limit for one object");
-        return Err(refuse(why));
-    }
+    let text =
+        text.map_err(|error| CliFailure::new(exit, format!("cannot read {shown}: {error}")))?;
     Ok(SourceText::text(shown.to_owned(), text))
 }
 
-pub(super) fn notation(text: &str) -> Notation {
-    let begins = text.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
-    match begins.starts_with('{') {
-        true => Notation::Json,
-        false => Notation::Hcl,
+/// The error message for a text that is too large to be sent to the servers.
+pub(super) fn size_refusal(source: &SourceText) -> Option<String> {
+    let name = &source.name;
+    (source.text.len() > FILE_BYTES_MAX)
+        .then(|| format!("{name} is larger than {FILE_BYTES_MAX} bytes, the limit for one request"))
+}
+
+/// Selects the format by the file's extension, or else by its content.
+pub(super) fn parse(source: &Arc<SourceText>) -> Result<ParsedFile, SyntaxError> {
+    if !is_yaml(&source.name) {
+        let parsed = hcl::read_with_duplicates(source, notation(&source.text));
+        if parsed.is_ok() || !starts_like_yaml(&source.text) {
+            return parsed.map(|document| ParsedFile {
+                documents: vec![document.root],
+                duplicates: document.duplicates,
+            });
+        }
+    }
+    let documents = yaml::read(source).or_else(|error| json_list(source).ok_or(error))?;
+    Ok(ParsedFile {
+        documents: documents.iter().flat_map(HclNode::items).cloned().collect(),
+        duplicates: Vec::new(),
+    })
+}
+
+fn notation(text: &str) -> ConfigFormat {
+    let start = text.trim_start_matches(|c: char| c.is_whitespace() || c == '\u{feff}');
+    if start.starts_with('{') {
+        ConfigFormat::Json
+    } else {
+        ConfigFormat::Hcl
+    }
+}
+
+/// For JSON that is not valid YAML, such as escaped surrogate pairs. The lines keep their numbers.
+fn json_list(source: &SourceText) -> Option<Vec<HclNode>> {
+    let wrapped = SourceText::text(&source.name, format!("{{\"\":{}}}", source.text));
+    let object = hcl::read(&wrapped, ConfigFormat::Json).ok()?;
+    Some(object.members().map(|entry| entry.node.clone()).collect())
+}
+
+/// A JSON list counts as YAML, because the JSON parser reads only objects.
+fn starts_like_yaml(text: &str) -> bool {
+    let lines = text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.starts_with('#'));
+    let first = lines
+        .flat_map(str::split_whitespace)
+        .next()
+        .unwrap_or_default();
+    first.starts_with(['-', '[', '%']) || (first.ends_with(':') && !first.starts_with(['{', '/']))
+}
+
+pub(super) fn is_yaml(file: &str) -> bool {
+    has_extension(file, ["yaml", "yml"])
+}
+
+pub(super) fn has_extension(file: &str, known: [&str; 2]) -> bool {
+    let extension = Path::new(file).extension().unwrap_or_default();
+    known
+        .iter()
+        .any(|known| extension.eq_ignore_ascii_case(known))
+}
+
+/// The text of a member; empty if the member is missing.
+pub(super) fn member_text(node: &HclNode, name: &str) -> Result<String, AgentConfigProblem> {
+    let Some(HclEntry {
+        key, span, node, ..
+    }) = node.member(name)
+    else {
+        return Ok(String::new());
+    };
+    match &node.value {
+        HclValue::Null => Ok(String::new()),
+        HclValue::Text(text) => Ok(text.clone()),
+        HclValue::Int(_) | HclValue::Float(_) => Ok(node.span.source_text().to_owned()),
+        _ => {
+            let message = format!("key {key:?} must be a string, not {}", node.type_name());
+            Err(AgentConfigProblem::new(ProblemCode::WrongType, message).at(span))
+        }
+    }
+}
+
+/// The error for the first key of an object that is not in `known`.
+pub(super) fn unknown_key(object: &HclNode, known: &[&str]) -> Option<AgentConfigProblem> {
+    let is_unknown = |entry: &&HclEntry| !known.iter().any(|name| same_name(&entry.key, name));
+    let HclEntry { key, span, .. } = object.members().find(is_unknown)?;
+    let written = key.to_ascii_lowercase();
+    let names = known.iter().map(|name| (name.to_ascii_lowercase(), *name));
+    let extended = |name: &&str| written.starts_with(&name.to_ascii_lowercase());
+    let nearest = nearest_name(&written, names, likely_edits(key))
+        .or_else(|| known.iter().copied().find(extended));
+    let hint = match nearest {
+        Some(name) => format!("did you mean {name:?}?"),
+        None => format!("the keys are {}", known.join(", ")),
+    };
+    let problem = AgentConfigProblem::new(ProblemCode::UnknownKey, format!("unknown key {key:?}"));
+    Some(problem.at(span).hint(hint))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn object(text: &str) -> Result<HclNode, SyntaxError> {
+        single_object(&SourceText::text("file", text))
+    }
+
+    #[test]
+    fn single_object_may_be_in_any_format() {
+        for text in [
+            "Provider = \"true\"\nForceWithoutCrossSigning = true",
+            r#"{"Provider": "true", "ForceWithoutCrossSigning": true}"#,
+            "Provider: true\nForceWithoutCrossSigning: yes",
+        ] {
+            let expected = json!({"Provider": "true", "ForceWithoutCrossSigning": true});
+            assert_eq!(object(text).unwrap().to_json(), expected);
+        }
+    }
+
+    #[test]
+    fn duplicate_keys_and_several_documents_are_refused() {
+        for (text, expected) in [
+            ("Name = \"a\"\nName = \"b\"", "in lines 1 and 2"),
+            ("Name = \"a\"\nname = \"b\"", "in lines 1 and 2"),
+            ("Name: a\n---\nName: b", "exactly one object"),
+        ] {
+            let error = object(text).unwrap_err();
+            assert!(error.message.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn unknown_key_gets_the_closest_name() {
+        let hint = |text| unknown_key(&object(text).unwrap(), &["Name", "Meta"])?.hint;
+        assert_eq!(hint("name = \"a\""), None);
+        assert_eq!(hint("metadata {}").unwrap(), "did you mean \"Meta\"?");
+        assert_eq!(hint("nmae = 1").unwrap(), "did you mean \"Name\"?");
+        assert_eq!(hint("owner = 1").unwrap(), "the keys are Name, Meta");
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use serde_json::json;
-use weft_config::{ConfigSources, RuntimeConfig};
+use weft_config::{AgentConfigProblem, AgentConfigProblems, ConfigSources, RuntimeConfig};
 
 use super::agent_config::{FileFormat, environment, load_agent_config};
 use super::apply::{self, EntryFiles};
@@ -65,9 +65,13 @@ pub fn run(
     };
     let refuse =
         |why: String| CliFailure::new(CliExit::Config, format!("{why}\nConfig validation failed"));
-    let config = load_agent_config(&request).map_err(|problems| {
- let failure = refuse(problems.to_string());
- match entry_file { Some(file) => failure.hint(format!("{file} contains config entries: keep it separate from agent configuration and service definitions")), None => failure } })?;
+    let config = load_strictly(&request).map_err(|problems| {
+        let failure = refuse(problems.to_string());
+        match entry_file {
+            Some(file) => failure.hint(separation_hint(&file)),
+            None => failure,
+        }
+    })?;
     let refusals = weft_config::exposed_after_join(&config, gets_keys(&config));
     let verdict = check_start(&config);
     if args.format.output == OutputFormat::Json {
@@ -78,7 +82,7 @@ pub fn run(
         let warnings: Vec<_> = config
             .warnings
             .iter()
-            .map(|w| json!({"code": w.code.id(), "message": w.message}))
+            .map(|w| json!({"code": w.code.id(), "message": w.message, "position": w.position()}))
             .collect();
         output::json(&json!({"valid": verdict.is_ok(), "warnings": warnings, "exposed": exposed}))?;
     } else {
@@ -96,4 +100,25 @@ pub fn run(
     } else {
         output::line("Configuration is valid!")
     }
+}
+
+/// Also refuses the duplicate keys that an agent tolerates at its start.
+fn load_strictly(request: &ConfigSources) -> Result<RuntimeConfig, AgentConfigProblems> {
+    let problems = match load_agent_config(request) {
+        Ok(config) if config.duplicate_keys().next().is_none() => return Ok(config),
+        Ok(config) => config.warnings,
+        Err(problems) => problems.0,
+    };
+    let mut problems: Vec<_> = problems
+        .into_iter()
+        .map(AgentConfigProblem::without_tolerance)
+        .collect();
+    problems.sort_by_key(|problem| problem.code.is_warning());
+    Err(AgentConfigProblems(problems))
+}
+
+fn separation_hint(file: &str) -> String {
+    format!(
+        "{file} contains config entries: keep it separate from agent configuration and service definitions"
+    )
 }

@@ -1,33 +1,31 @@
-//! Finds and parses the files for `weft apply`.
-//!
-//! Owns: which files of a directory are read, and their format: HCL, JSON or YAML.
+//! Finds and parses the files with config entries that a command line names.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use weft_catalog::config_entry::Kind;
-use weft_catalog::config_entry::form::same_name;
-use weft_config::hcl::tree::{HclEntry, HclNode, HclValue, SourceText};
-use weft_config::hcl::{self, SyntaxError};
+use weft_config::hcl::SyntaxError;
+use weft_config::hcl::tree::{HclNode, SourceText};
 use weft_config::{AgentConfigProblem, ProblemCode};
 
-use super::yaml;
+use super::problems::PROBLEMS_MAX;
+use super::resource;
 use crate::failure::{CliExit, CliFailure};
-use crate::object_file;
+use crate::object_file::{self, ParsedFile, has_extension, is_yaml};
 
 /// The parsed content of the paths on a command line.
 #[derive(Default)]
 pub(crate) struct EntryFiles {
-    pub(crate) documents: Vec<EntryDocument>,
+    pub(super) documents: Vec<EntryDocument>,
     /// Syntax errors, and warnings about skipped files.
     pub(super) problems: Vec<AgentConfigProblem>,
 }
 
 /// A file, a YAML document, or an item of a top-level list.
-pub(crate) struct EntryDocument {
+pub(super) struct EntryDocument {
     /// Position of its file or directory on the command line.
     pub(super) input: usize,
-    pub(crate) node: HclNode,
+    pub(super) node: HclNode,
 }
 
 impl EntryFiles {
@@ -37,15 +35,17 @@ impl EntryFiles {
             if Path::new(path).is_dir() {
                 files.read_directory(input, path)?;
             } else {
-                files.add(input, parse(&object_file::source(path, CliExit::Negative)?));
+                files.add(input, &object_file::source(path, CliExit::Negative)?);
             }
         }
         Ok(files)
     }
 
-    /// Whether each of `count` paths has exactly one entry in Consul's form.
+    /// Whether each of `count` paths has exactly one entry in Consul's form, or one resource.
     pub(crate) fn has_one_entry_each(&self, count: usize) -> bool {
-        let has_kind = |one: &EntryDocument| member(&one.node, "Kind").is_some();
+        let has_kind = |one: &EntryDocument| {
+            one.node.member("Kind").is_some() && resource::list_items(&one.node).is_none()
+        };
         self.problems.is_empty()
             && self.documents.iter().map(|one| one.input).eq(0..count)
             && self.documents.iter().all(has_kind)
@@ -64,14 +64,14 @@ impl EntryFiles {
     pub(crate) fn has_only_entries(&self) -> bool {
         let nodes = self.documents.iter().map(|one| &one.node);
         let mut nodes = nodes
-            .filter(|node| members(node).next().is_some())
+            .filter(|node| node.members().next().is_some())
             .peekable();
         let mut broken = self
             .problems
             .iter()
             .filter_map(|problem| problem.span.as_ref());
         (nodes.peek().is_some() || broken.any(|span| is_yaml(&span.source.name)))
-            && nodes.all(resembles_entries)
+            && nodes.all(|node| resembles_entries(node) || node.member("apiVersion").is_some())
     }
 
     fn read_directory(&mut self, input: usize, path: &str) -> Result<(), CliFailure> {
@@ -90,21 +90,24 @@ impl EntryFiles {
                 (true, true) => "hidden files are not read",
                 _ if item.path().is_dir() => "subdirectories are not read",
                 (false, false) => "only .hcl, .json, .yaml and .yml files are read",
-                (false, true) => match parse(&object_file::source(&file, CliExit::Negative)?) {
-                    // Such as a Compose file.
-                    Ok(nodes)
-                        if is_yaml(&file)
-                            && !nodes.is_empty()
-                            && !nodes.iter().any(resembles_entries) =>
-                    {
-                        "it contains no config entries"
+                (false, true) => {
+                    let source = object_file::source(&file, CliExit::Negative)?;
+                    match object_file::parse(&source) {
+                        // Such as a Compose file.
+                        Ok(ParsedFile { documents, .. })
+                            if is_yaml(&file)
+                                && !documents.is_empty()
+                                && !documents.iter().any(resembles_entries) =>
+                        {
+                            "it contains no config entries"
+                        }
+                        parsed => {
+                            self.add_parsed(input, &source, parsed);
+                            has_files = true;
+                            continue;
+                        }
                     }
-                    parsed => {
-                        self.add(input, parsed);
-                        has_files = true;
-                        continue;
-                    }
-                },
+                }
             };
             self.problems.push(AgentConfigProblem::new(
                 ProblemCode::Advice,
@@ -119,73 +122,60 @@ impl EntryFiles {
         }
     }
 
-    pub(super) fn add(&mut self, input: usize, parsed: Result<Vec<HclNode>, SyntaxError>) {
-        match parsed {
-            Ok(nodes) => self
-                .documents
-                .extend(nodes.into_iter().map(|node| EntryDocument { input, node })),
-            Err(error) => self
-                .problems
-                .push(AgentConfigProblem::new(ProblemCode::Syntax, error.message).at(&error.span)),
-        }
+    pub(super) fn add(&mut self, input: usize, source: &Arc<SourceText>) {
+        self.add_parsed(input, source, object_file::parse(source));
     }
-}
 
-pub(super) fn parse(source: &Arc<SourceText>) -> Result<Vec<HclNode>, SyntaxError> {
-    if !is_yaml(&source.name) {
-        let parsed = hcl::read(source, object_file::notation(&source.text));
-        if parsed.is_ok() || !starts_like_yaml(&source.text) {
-            return parsed.map(|node| vec![node]);
+    /// Keeps the documents of a file that is too large or has duplicate keys, so that `weft validate` can still tell
+    /// config entries from the configuration of an agent.
+    fn add_parsed(
+        &mut self,
+        input: usize,
+        source: &SourceText,
+        parsed: Result<ParsedFile, SyntaxError>,
+    ) {
+        if let Some(message) = object_file::size_refusal(source) {
+            let problem = AgentConfigProblem::new(ProblemCode::Unreadable, message);
+            self.problems
+                .push(problem.hint("split the file, and apply the parts separately"));
         }
+        let parsed = parsed.unwrap_or_else(|error| {
+            let problem = AgentConfigProblem::new(ProblemCode::Syntax, error.message);
+            self.problems.push(problem.at(&error.span));
+            ParsedFile::default()
+        });
+        for duplicate in parsed.duplicates.iter().take(PROBLEMS_MAX) {
+            let is_header =
+                duplicate.parents.is_empty() && duplicate.replaced.key.eq_ignore_ascii_case("Kind");
+            let hint = if is_header {
+                "use one file for each entry, or blocks such as service_defaults \"web\" { … }"
+            } else {
+                "set the key once"
+            };
+            self.problems
+                .push(AgentConfigProblem::from(duplicate).hint(hint));
+        }
+        let documents = parsed.documents.into_iter();
+        self.documents
+            .extend(documents.map(|node| EntryDocument { input, node }));
     }
-    let documents = yaml::read(source).or_else(|error| json_list(source).ok_or(error))?;
-    Ok(documents.iter().flat_map(one_or_many).cloned().collect())
-}
-
-/// For JSON that is not valid YAML, such as escaped surrogate pairs. The lines keep their numbers.
-fn json_list(source: &SourceText) -> Option<Vec<HclNode>> {
-    let wrapped = SourceText::text(&source.name, format!("{{\"\":{}}}", source.text));
-    let object = hcl::read(&wrapped, hcl::ConfigFormat::Json).ok()?;
-    Some(members(&object).map(|entry| entry.node.clone()).collect())
-}
-
-/// A JSON list counts as YAML, because the JSON parser reads only objects.
-fn starts_like_yaml(text: &str) -> bool {
-    let lines = text
-        .lines()
-        .map(str::trim)
-        .filter(|line| !line.starts_with('#'));
-    let first = lines
-        .flat_map(str::split_whitespace)
-        .next()
-        .unwrap_or_default();
-    first.starts_with(['-', '[', '%']) || (first.ends_with(':') && !first.starts_with(['{', '/']))
-}
-
-fn is_yaml(file: &str) -> bool {
-    has_extension(file, ["yaml", "yml"])
-}
-
-fn has_extension(file: &str, known: [&str; 2]) -> bool {
-    let extension = Path::new(file).extension().unwrap_or_default();
-    known
-        .iter()
-        .any(|known| extension.eq_ignore_ascii_case(known))
 }
 
 /// Whether a document is meant for `weft apply`, even if it is misspelled.
 fn resembles_entries(node: &HclNode) -> bool {
-    let has = |name| member(node, name).is_some();
+    let has = |name| node.member(name).is_some();
+    if let Some(items) = resource::list_items(node) {
+        return items.iter().any(resembles_entries);
+    }
     if has("apiVersion") {
-        let kind = member(node, "Kind")
-            .map(|kind| kind.node.to_json())
-            .unwrap_or_default();
-        return kind.as_str().and_then(nearest_kind).is_some();
+        return resource::resembles_entry(node);
     }
     has("Kind")
         || has("SourceName")
         || (has("Name") && !has("services"))
-        || members(node).any(|entry| nearest_kind(&entry.key).is_some())
+        || node
+            .members()
+            .any(|entry| nearest_kind(&entry.key).is_some())
 }
 
 /// The kind of entry, or `intention`, that a word probably means.
@@ -200,24 +190,4 @@ pub(super) fn nearest_kind(word: &str) -> Option<&'static str> {
         kinds.map(|kind| (kind, kind)),
         (word.len() / 4).min(2),
     )
-}
-
-pub(super) fn members(node: &HclNode) -> impl Iterator<Item = &HclEntry> {
-    let entries = match &node.value {
-        HclValue::Object(object) => Some(object.entries()),
-        _ => None,
-    };
-    entries.into_iter().flatten()
-}
-
-/// Ignores case and underscores in the name.
-pub(super) fn member<'a>(node: &'a HclNode, name: &str) -> Option<&'a HclEntry> {
-    members(node).find(|entry| same_name(&entry.key, name))
-}
-
-pub(super) fn one_or_many(node: &HclNode) -> &[HclNode] {
-    match &node.value {
-        HclValue::List(items) => items,
-        _ => std::slice::from_ref(node),
-    }
 }

@@ -6,15 +6,18 @@ mod canary;
 mod declared;
 mod diff;
 mod files;
+#[cfg(test)]
+mod format_tests;
 mod keys;
 mod operations;
 mod origin;
 mod ownership;
 mod plan;
-pub(crate) mod problems;
+mod problems;
+mod resource;
 #[cfg(test)]
 mod tests;
-mod yaml;
+mod written;
 
 use std::io::IsTerminal as _;
 use std::path::Path;
@@ -31,6 +34,7 @@ pub(crate) use self::files::EntryFiles;
 use self::origin::{InputOrigin, STDIN};
 use self::ownership::AppliedSet;
 use self::plan::ApplyPlan;
+pub(crate) use self::written::WrittenEntry;
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, OutputFormat};
@@ -45,8 +49,8 @@ const BACKOFF: Backoff = Backoff::new(Duration::from_millis(20), Duration::from_
 /// Apply config entries and intentions from files
 ///
 /// Shows a plan, writes all changes in one transaction, and waits until the proxies use them. Nothing is written if an
-/// entry is invalid or a gateway would not accept a route. Files contain config entries, or blocks such as
-/// `service_defaults "web" { … }` and `intention "web" "db" {}`. To check them without a cluster, use weft validate.
+/// entry is invalid or a gateway would not accept a route. Files contain config entries, consul-k8s resources, or blocks
+/// such as `service_defaults "web" { … }` and `intention "web" "db" {}`. To check them without a cluster, use weft validate.
 ///
 /// Deleting what other files applied, or pruning with empty input, requires confirmation or -yes. In a terminal, the
 /// command also asks before it deletes any entry or denies calls that have traffic.

@@ -2,11 +2,19 @@
 //!
 //! The catalog validates JSON, which has no positions. Its messages name a field or quote a value, which is looked up here.
 
+use weft_base::excerpt;
 use weft_catalog::config_entry::ConfigEntryError;
+use weft_config::hcl::DuplicateKey;
 use weft_config::hcl::tree::{HclEntry, HclNode, HclValue, SourceSpan};
 use weft_config::{AgentConfigProblem, ProblemCode};
 
-use super::files::{members, one_or_many};
+use crate::failure::{CliExit, CliFailure};
+
+/// Maximum number of errors, and of warnings, that are shown.
+pub(super) const PROBLEMS_MAX: usize = 50;
+/// Maximum length of a field's path, several times that of any known field. Each field has a copy of its path, so
+/// without this limit a long key above many fields would need gigabytes.
+const PATH_BYTES_MAX: usize = 512;
 
 /// The names of all duration fields end in one of these.
 const DURATION_SUFFIXES: [&str; 7] = [
@@ -20,6 +28,66 @@ const DURATION_SUFFIXES: [&str; 7] = [
 ];
 /// Maps in which the user chooses the keys.
 const FREE_FORM_FIELDS: [&str; 4] = ["meta", "config", "add", "set"];
+
+/// The first errors and warnings about the input of a command.
+#[derive(Default)]
+pub(super) struct ProblemList {
+    errors: Vec<AgentConfigProblem>,
+    warnings: Vec<AgentConfigProblem>,
+    omitted_warnings: usize,
+}
+
+impl ProblemList {
+    pub(super) fn push(&mut self, problem: AgentConfigProblem) {
+        if !problem.code.is_warning() {
+            if !self.is_full() {
+                self.errors.push(problem);
+            }
+        } else if self.warnings.len() < PROBLEMS_MAX {
+            self.warnings.push(problem);
+        } else {
+            self.omitted_warnings += 1;
+        }
+    }
+
+    pub(super) fn extend(&mut self, problems: impl IntoIterator<Item = AgentConfigProblem>) {
+        problems.into_iter().for_each(|problem| self.push(problem));
+    }
+
+    pub(super) fn add_duplicates(&mut self, duplicates: &[DuplicateKey]) {
+        // Counting the lines of a duplicate takes time, so those that would not be shown are not described.
+        let room = PROBLEMS_MAX - self.errors.len();
+        for duplicate in duplicates.iter().take(room) {
+            self.push(AgentConfigProblem::from(duplicate).hint("set the key once"));
+        }
+    }
+
+    pub(super) const fn has_errors(&self) -> bool {
+        !self.errors.is_empty()
+    }
+
+    /// Whether further errors would not be shown.
+    pub(super) const fn is_full(&self) -> bool {
+        self.errors.len() >= PROBLEMS_MAX
+    }
+
+    /// Fails with the exit code `exit` if there are errors.
+    pub(super) fn into_warnings(
+        mut self,
+        exit: CliExit,
+    ) -> Result<Vec<AgentConfigProblem>, CliFailure> {
+        if self.has_errors() {
+            let texts: Vec<_> = self.errors.iter().map(describe).collect();
+            return Err(CliFailure::new(exit, texts.join("\n")));
+        }
+        if self.omitted_warnings > 0 {
+            let message = format!("and {} more", self.omitted_warnings);
+            self.warnings
+                .push(AgentConfigProblem::new(ProblemCode::Advice, message));
+        }
+        Ok(self.warnings)
+    }
+}
 
 /// A field at any depth of an entry.
 struct SourceField<'a> {
@@ -76,7 +144,7 @@ fn named_field<'a>(message: &str, fields: &[SourceField<'a>]) -> Option<&'a HclE
 }
 
 /// Warns about durations below a millisecond that have no unit. As in Consul, they are nanoseconds.
-pub(crate) fn missing_units(body: &HclNode) -> Vec<AgentConfigProblem> {
+pub(super) fn missing_units(body: &HclNode) -> Vec<AgentConfigProblem> {
     let warning = |SourceField { path, entry }: SourceField<'_>| {
         let HclValue::Int(number @ 1..1_000_000) = entry.node.value else {
             return None;
@@ -101,7 +169,7 @@ pub(crate) fn missing_units(body: &HclNode) -> Vec<AgentConfigProblem> {
 }
 
 /// A problem as text. The source line is left out if the file may contain a private key.
-pub(crate) fn describe(problem: &AgentConfigProblem) -> String {
+pub(super) fn describe(problem: &AgentConfigProblem) -> String {
     let Some(span) = &problem.span else {
         return problem.to_string();
     };
@@ -125,10 +193,12 @@ pub(super) fn position(span: &SourceSpan) -> String {
 
 fn fields<'a>(node: &'a HclNode, prefix: &str) -> Vec<SourceField<'a>> {
     let mut all = Vec::new();
-    for entry in members(node) {
-        let path = folded(&format!("{prefix}{}", entry.key));
-        for (at, item) in one_or_many(&entry.node).iter().enumerate() {
-            all.extend(fields(item, &format!("{path}[{at}].")));
+    for entry in node.members() {
+        let path = folded(&format!("{prefix}{}", excerpt(&entry.key)));
+        if path.len() <= PATH_BYTES_MAX {
+            for (at, item) in entry.node.items().iter().enumerate() {
+                all.extend(fields(item, &format!("{path}[{at}].")));
+            }
         }
         all.push(SourceField { path, entry });
     }

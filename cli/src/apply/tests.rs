@@ -5,7 +5,7 @@ use weft_config::hcl::tree::SourceText;
 
 use super::declared::{DeclaredConfig, canonical};
 use super::diff::EntryDiff;
-use super::files::{EntryFiles, parse};
+use super::files::EntryFiles;
 use super::keys::{ClusterEntries, EntryKey, ItemKey};
 use super::operations::PlannedWrites;
 use super::origin::InputOrigin;
@@ -18,7 +18,7 @@ const BLOG: &str = "intention blog api {}\n";
 
 fn read(text: &str) -> Result<DeclaredConfig, String> {
     let mut files = EntryFiles::default();
-    files.add(0, parse(&SourceText::text("file", text)));
+    files.add(0, &SourceText::text("file", text));
     DeclaredConfig::new(files, "default", None, CliExit::Negative).map_err(|why| why.to_string())
 }
 
@@ -147,7 +147,11 @@ fn mistakes_have_their_line() {
             5,
             "IdleTimeout",
         ),
-        ("apiVersion: v1\nkind: ServiceDefaults", 1, "kubectl"),
+        (
+            "apiVersion: v1\nkind: ServiceDefaults",
+            1,
+            "consul.hashicorp.com/v1alpha1",
+        ),
     ] {
         let error = read(text).err().unwrap();
         assert!(

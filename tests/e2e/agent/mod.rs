@@ -15,6 +15,8 @@ mod dns;
 mod dns_addresses;
 mod dns_malformed;
 mod early_signals;
+mod file_mutations;
+mod input_files;
 mod limits;
 mod prepared_queries;
 mod reload;

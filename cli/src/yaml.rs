@@ -4,62 +4,127 @@ use std::collections::HashMap;
 use std::str::Chars;
 use std::sync::Arc;
 
+use weft_catalog::config_entry::form::same_name;
 use weft_config::hcl::tree::{
     EntrySyntax, HclEntry, HclNode, HclObject, HclValue, SourceSpan, SourceText,
 };
-use weft_config::hcl::{DEPTH_MAX, SyntaxError};
+use weft_config::hcl::{DEPTH_MAX, SyntaxError, both_lines};
 use yaml_rust2::parser::{Event, Parser};
-use yaml_rust2::scanner::{Marker, TScalarStyle};
+use yaml_rust2::scanner::{Marker, Scanner, TScalarStyle, TokenType};
 
 /// Limit on the memory that anchors and aliases copy. A small file could otherwise expand to gigabytes.
 const COPIED_BYTES_MAX: usize = 32 << 20;
 /// Fields with free-form content. Only there does `true` become a boolean: a field of type string would store it as "1",
-/// and a boolean field accepts the text.
-const UNTYPED_FIELDS: [&str; 2] = ["config", "arguments"];
+/// and the readers of boolean fields convert the text.
+const UNTYPED_FIELDS: [&str; 3] = ["config", "arguments", "insertoptions"];
+/// Prefix of top-level keys that only hold anchors, as in Compose files.
+const EXTENSION_PREFIX: &str = "x-";
 
 /// The documents of a text, without the empty ones.
 pub(super) fn read(source: &Arc<SourceText>) -> Result<Vec<HclNode>, SyntaxError> {
-    let text = &source.text;
-    let line_ends = text
-        .chars()
-        .enumerate()
-        .filter(|(_, letter)| *letter == '\n');
+    let offsets = MarkerOffsets::new(&source.text);
+    let text = without_tabs_after_colons(&source.text, &offsets);
     let mut reader = YamlReader {
         source,
-        parser: Parser::new_from_str(text),
-        line_starts: std::iter::once(0)
-            .chain(line_ends.map(|(at, _)| at + 1))
-            .collect(),
-        byte_offsets: text.char_indices().map(|(at, _)| at).collect(),
+        parser: Parser::new_from_str(&text),
+        offsets,
         anchors: HashMap::new(),
         copied_bytes: 0,
     };
     let mut documents = Vec::new();
-    while let Some(document) = reader.next_node(0, false)? {
+    while let Some(mut document) = reader.next_node(0)? {
+        if let Some(object) = document.as_object() {
+            let entries = object.entries();
+            let entries = entries.filter(|entry| !entry.key.starts_with(EXTENSION_PREFIX));
+            document.value = HclValue::Object(entries.cloned().collect());
+            if document.members().next().is_none() {
+                continue;
+            }
+        }
         if document.value != HclValue::Null {
-            documents.push(document);
+            documents.push(with_untyped_booleans(&document, false));
         }
     }
     Ok(documents)
 }
 
+/// YAML 1.2 allows a tab between a colon and its value, but the parser refuses it. Tabs in strings are kept.
+fn without_tabs_after_colons(text: &str, offsets: &MarkerOffsets) -> String {
+    if !text.contains(":\t") {
+        return text.to_owned();
+    }
+    let mut result = text.to_owned();
+    let spaced = text.replace(":\t", ": ");
+    for token in Scanner::new(spaced.chars()).filter(|token| token.1 == TokenType::Value) {
+        if let Some(colon) = offsets.of(&token.0)
+            && text[colon..].starts_with(":\t")
+        {
+            result.replace_range(colon..colon + 2, ": ");
+        }
+    }
+    result
+}
+
+/// Runs after aliases are expanded, because the type of a value depends on where it is used.
+fn with_untyped_booleans(node: &HclNode, is_untyped: bool) -> HclNode {
+    if let HclValue::List(items) = &node.value {
+        let items = items
+            .iter()
+            .map(|item| with_untyped_booleans(item, is_untyped));
+        return node.with_value(HclValue::List(items.collect()));
+    }
+    match node.unquoted_text() {
+        Some("true" | "True" | "TRUE" | "false" | "False" | "FALSE") if is_untyped => {
+            node.with_yaml_boolean()
+        }
+        _ => node.map_members(|entry| {
+            let is_field = |name: &&str| same_name(&entry.key, name);
+            with_untyped_booleans(
+                &entry.node,
+                is_untyped || UNTYPED_FIELDS.iter().any(is_field),
+            )
+        }),
+    }
+}
+
+/// Converts the parser's positions, which count characters, to byte offsets.
+struct MarkerOffsets {
+    line_starts: Vec<usize>,
+    byte_offsets: Vec<usize>,
+}
+
+impl MarkerOffsets {
+    fn new(text: &str) -> Self {
+        let line_ends = text
+            .chars()
+            .enumerate()
+            .filter(|(_, letter)| *letter == '\n');
+        Self {
+            line_starts: std::iter::once(0)
+                .chain(line_ends.map(|(at, _)| at + 1))
+                .collect(),
+            byte_offsets: text.char_indices().map(|(at, _)| at).collect(),
+        }
+    }
+
+    /// `None` at the end of the text.
+    fn of(&self, marker: &Marker) -> Option<usize> {
+        let line = self.line_starts.get(marker.line().saturating_sub(1))?;
+        self.byte_offsets.get(line + marker.col()).copied()
+    }
+}
+
 struct YamlReader<'s> {
     source: &'s Arc<SourceText>,
     parser: Parser<Chars<'s>>,
-    /// The parser counts characters, and spans count bytes.
-    line_starts: Vec<usize>,
-    byte_offsets: Vec<usize>,
+    offsets: MarkerOffsets,
     anchors: HashMap<usize, HclNode>,
     copied_bytes: usize,
 }
 
 impl YamlReader<'_> {
     /// `None` at the end of a list, a map or the text.
-    fn next_node(
-        &mut self,
-        depth: usize,
-        is_untyped: bool,
-    ) -> Result<Option<HclNode>, SyntaxError> {
+    fn next_node(&mut self, depth: usize) -> Result<Option<HclNode>, SyntaxError> {
         let (event, mut span) = loop {
             match self.parser.next_token() {
                 Ok((Event::StreamStart | Event::DocumentStart | Event::DocumentEnd, _)) => {}
@@ -79,18 +144,14 @@ impl YamlReader<'_> {
             }
             Event::Scalar(text, TScalarStyle::Plain, anchor, None) => {
                 span.end += text.len();
-                (plain_scalar(text, is_untyped), anchor)
+                (plain_scalar(text), anchor)
             }
             Event::Scalar(text, _, anchor, _) => (HclValue::Text(text), anchor),
             Event::SequenceStart(anchor, _) => {
-                let items =
-                    std::iter::from_fn(|| self.next_node(depth + 1, is_untyped).transpose());
+                let items = std::iter::from_fn(|| self.next_node(depth + 1).transpose());
                 (HclValue::List(items.collect::<Result<_, _>>()?), anchor)
             }
-            Event::MappingStart(anchor, _) => (
-                HclValue::Object(self.mapping(depth + 1, is_untyped)?),
-                anchor,
-            ),
+            Event::MappingStart(anchor, _) => (HclValue::Object(self.mapping(depth + 1)?), anchor),
             Event::Alias(anchor) => {
                 let node = self.anchors.get(&anchor).cloned();
                 let node = node.ok_or_else(|| {
@@ -109,24 +170,29 @@ impl YamlReader<'_> {
         Ok(Some(node))
     }
 
-    fn mapping(&mut self, depth: usize, is_untyped: bool) -> Result<HclObject, SyntaxError> {
+    fn mapping(&mut self, depth: usize) -> Result<HclObject, SyntaxError> {
         let (mut object, mut merged) = (HclObject::default(), Vec::new());
-        while let Some(HclNode { span, value }) = self.next_node(depth, false)? {
+        while let Some(HclNode { span, value }) = self.next_node(depth)? {
             let key = match value {
                 HclValue::Text(text) => text,
                 HclValue::Int(_) | HclValue::Float(_) => span.source_text().to_owned(),
                 _ => return Err(error(&span, "a key must be a string")),
             };
-            let is_untyped = is_untyped || UNTYPED_FIELDS.contains(&&*key.to_ascii_lowercase());
             let node = self
-                .next_node(depth, is_untyped)?
+                .next_node(depth)?
                 .ok_or_else(|| error(&span, "the key has no value"))?;
             if key == "<<" {
                 merged.push(node);
-            } else if object.get(&key).is_some() {
+            } else if let Some(first) = object.get(&key) {
+                let lines = both_lines(&first.span, &span);
+                let advice = if depth == 1 {
+                    "; separate entries with a line \"---\""
+                } else {
+                    ""
+                };
                 return Err(error(
                     &span,
-                    &format!("{key:?} is set twice; separate entries with a line \"---\""),
+                    &format!("key {key:?} is set twice{lines}{advice}"),
                 ));
             } else {
                 object.push(HclEntry {
@@ -137,13 +203,16 @@ impl YamlReader<'_> {
                 });
             }
         }
-        for node in merged.iter().flat_map(super::files::one_or_many) {
+        for node in merged.iter().flat_map(HclNode::items) {
             let HclValue::Object(defaults) = &node.value else {
                 return Err(error(&node.span, "only maps can be merged with <<"));
             };
             for entry in defaults.entries() {
                 if object.get(&entry.key).is_none() {
-                    object.push(entry.clone());
+                    object.push(HclEntry {
+                        form: EntrySyntax::Inherited,
+                        ..entry.clone()
+                    });
                 }
             }
         }
@@ -172,9 +241,7 @@ impl YamlReader<'_> {
     }
 
     fn span(&self, marker: &Marker) -> SourceSpan {
-        let line = self.line_starts.get(marker.line().saturating_sub(1));
-        let start = line.and_then(|line| self.byte_offsets.get(line + marker.col()));
-        let start = start.copied().unwrap_or(self.source.text.len());
+        let start = self.offsets.of(marker).unwrap_or(self.source.text.len());
         SourceSpan {
             source: Arc::clone(self.source),
             start,
@@ -184,11 +251,9 @@ impl YamlReader<'_> {
 }
 
 /// A number stays text if converting it would change its spelling, as for the version `1.10`. Numeric fields accept text.
-fn plain_scalar(text: String, is_untyped: bool) -> HclValue {
+fn plain_scalar(text: String) -> HclValue {
     match (text.as_str(), text.parse::<i64>(), text.parse::<f64>()) {
         ("" | "~" | "null" | "Null" | "NULL", ..) => HclValue::Null,
-        ("true" | "True" | "TRUE", ..) if is_untyped => HclValue::Bool(true),
-        ("false" | "False" | "FALSE", ..) if is_untyped => HclValue::Bool(false),
         (_, Ok(number), _) if number.to_string() == text => HclValue::Int(number),
         (.., Ok(number)) if number.is_finite() && format!("{number:?}") == text => {
             HclValue::Float(number)
@@ -225,13 +290,29 @@ mod tests {
     }
 
     #[test]
+    fn tab_may_follow_a_colon_and_is_kept_in_strings() {
+        let text = "ä:\tb\nc:\t\t{d:\te}\nf: \"g:\th\"\ni: |\n  j:\tk\n";
+        let documents = read(&SourceText::text("a.yaml", text)).unwrap();
+        let expected = json!({"ä": "b", "c": {"d": "e"}, "f": "g:\th", "i": "j:\tk\n"});
+        assert_eq!(documents[0].to_json(), expected);
+    }
+
+    #[test]
+    fn aliased_value_gets_the_type_of_the_field_that_uses_it() {
+        let text = "x-a: &a {b: true}\nConfig: *a\nMeta: *a\n";
+        let documents = read(&SourceText::text("a.yaml", text)).unwrap();
+        let expected = json!({"Config": {"b": true}, "Meta": {"b": "true"}});
+        assert_eq!(documents[0].to_json(), expected);
+    }
+
+    #[test]
     fn ambiguous_and_unbounded_input_is_refused() {
         let doubled = Vec::from_iter((1..40).map(|n| format!("- &a{n} [*a{0}, *a{0}]", n - 1)));
         for (text, expected) in [
             (format!("- &a0 x\n{}", doubled.join("\n")), "too much data"),
             ("- ".repeat(1_000), "nested too deeply"),
             ("&a [*a]".to_owned(), "contains it"),
-            ("a: 1\na: 2".to_owned(), "set twice"),
+            ("a: 1\na: 2".to_owned(), "set twice, in lines 1 and 2"),
             ("a: !env HOME".to_owned(), "!env"),
         ] {
             let error = read(&SourceText::text("a.yaml", text)).unwrap_err();

@@ -1,0 +1,369 @@
+//! Reads the forms in which a file may contain config entries, for every command that reads entries.
+//!
+//! A document is one entry, one intention, a consul-k8s resource, or named blocks. This module does not validate the
+//! fields of an entry.
+
+use serde_json::{Map, Value, json};
+use weft_catalog::config_entry::form::{FieldSchema, same_name};
+use weft_catalog::config_entry::{self, Kind, ParsedConfigEntry};
+use weft_config::hcl::tree::{HclEntry, HclNode, SourceSpan};
+use weft_config::stderr::note;
+use weft_config::{AgentConfigProblem, ProblemCode, resolve_fields};
+use weft_proto::service_name::{ServiceName, is_default};
+
+use super::files::{EntryDocument, EntryFiles, nearest_kind};
+use super::problems::{self, ProblemList};
+use super::resource::{self, ResourceEntry};
+use crate::client::AgentHttpClient;
+use crate::config_entry::place_entry;
+use crate::failure::{CliExit, CliFailure};
+use crate::intention::sources::INTENTIONS;
+use crate::object_file::member_text;
+use crate::service_names::{KnownNamespaces, empty_entry, set_reference};
+
+/// A config entry or an intention from a file.
+pub(crate) struct WrittenEntry {
+    /// In the form of the HTTP API.
+    pub(crate) entry: Value,
+    /// The entry has one source, which is added to the stored sources instead of replacing them.
+    pub(super) is_intention: bool,
+    /// Position of its file or directory on the command line.
+    pub(crate) input: usize,
+    /// The fields with their positions.
+    pub(super) body: HclNode,
+    pub(super) span: SourceSpan,
+}
+
+impl WrittenEntry {
+    /// Reads the entries for the `weft config` commands, which send them to the servers for validation. Prints warnings.
+    pub(crate) async fn read_all(
+        client: &AgentHttpClient,
+        files: EntryFiles,
+    ) -> Result<Vec<Self>, CliFailure> {
+        let known = KnownNamespaces::read(client).await;
+        let (entries, mut problems) = read_entries(files, client.namespace(), Some(&known));
+        if let Some(intention) = entries.iter().find(|entry| entry.is_intention) {
+            let problem = AgentConfigProblem::new(
+                ProblemCode::BadValue,
+                "a single intention is not a config entry",
+            );
+            let hint = "use weft apply, or write a service-intentions entry with all callers";
+            problems.push(problem.at(&intention.span).hint(hint));
+        }
+        for warning in problems.into_warnings(CliExit::Negative)? {
+            note!("{}", problems::describe(&warning));
+        }
+        if entries.is_empty() {
+            let message = "the input contains no config entries";
+            return Err(CliFailure::new(CliExit::Negative, message));
+        }
+        Ok(entries)
+    }
+
+    /// The file and line of the first mistake that can be found without a cluster.
+    pub(crate) fn position_of_mistake(&self) -> Option<String> {
+        let error = ParsedConfigEntry::parse(&self.entry).err()?;
+        problems::locate(&error, &self.body, &self.span)
+            .first()?
+            .position()
+    }
+}
+
+/// Puts entries without a namespace into `namespace`. If `known` is `None`, every namespace is assumed to exist.
+pub(super) fn read_entries(
+    files: EntryFiles,
+    namespace: &str,
+    known: Option<&KnownNamespaces>,
+) -> (Vec<WrittenEntry>, ProblemList) {
+    let mut reader = EntryReader {
+        namespace,
+        known,
+        input: 0,
+        entries: Vec::new(),
+        problems: ProblemList::default(),
+        has_skipped_resource: false,
+    };
+    reader.problems.extend(files.problems);
+    for EntryDocument { input, node } in &files.documents {
+        reader.input = *input;
+        reader.document(node);
+    }
+    if reader.has_skipped_resource && reader.entries.is_empty() && !reader.problems.has_errors() {
+        let message = "the input has Kubernetes resources, but no config entries";
+        let problem = AgentConfigProblem::new(ProblemCode::BadValue, message);
+        reader.problems.push(problem.hint("use kubectl apply"));
+    }
+    (reader.entries, reader.problems)
+}
+
+struct EntryReader<'a> {
+    namespace: &'a str,
+    known: Option<&'a KnownNamespaces>,
+    input: usize,
+    entries: Vec<WrittenEntry>,
+    problems: ProblemList,
+    has_skipped_resource: bool,
+}
+
+impl EntryReader<'_> {
+    fn document(&mut self, node: &HclNode) {
+        if node.as_object().is_none() {
+            let message = format!("expected a config entry, found {}", node.type_name());
+            self.refuse(&node.span, message);
+        } else if let Some(items) = resource::list_items(node) {
+            items.iter().for_each(|item| self.document(item));
+        } else if node.member("apiVersion").is_some() {
+            self.resource(node);
+        } else if let Some(header) = node.member("Kind") {
+            if let Some(word) = self.text(node, "Kind")
+                && let Some(kind) = self.kind(&word, &header.node.span)
+                && let Some(name) = self.text(node, "Name")
+            {
+                self.entry(kind, &name, node, &header.span);
+            }
+        } else if let Some(header) = node.member("SourceName") {
+            self.intention_of_api(node, &header.span);
+        } else if let Some(name) = node.member("Name") {
+            let message = "the entry has no Kind, such as \"service-defaults\"";
+            self.refuse(&name.span, message);
+        } else {
+            node.members()
+                .for_each(|blocks| self.blocks_of_one_type(blocks));
+        }
+    }
+
+    fn resource(&mut self, node: &HclNode) {
+        let mut resource = match resource::convert(node) {
+            Ok(resource) => resource,
+            Err(problem) => {
+                self.has_skipped_resource |= problem.code.is_warning();
+                return self.problems.push(problem);
+            }
+        };
+        self.use_kubernetes_namespace(&mut resource);
+        self.entry(
+            resource.kind,
+            &resource.name,
+            &resource.body,
+            &resource.span,
+        );
+    }
+
+    /// Kubernetes namespaces are mirrored under the same name, so an entry belongs to that namespace if it exists.
+    fn use_kubernetes_namespace(&mut self, resource: &mut ResourceEntry) {
+        let namespace = &resource.kubernetes_namespace;
+        if is_default(namespace)
+            || !resource.kind.has_namespaces()
+            || resource.body.member("Namespace").is_some()
+        {
+            return;
+        }
+        let service = ServiceName::new(namespace, &resource.name);
+        if self.known.is_none_or(|known| known.has(service)) {
+            resource.name = with_namespace(namespace, &resource.name);
+        } else {
+            let own = ServiceName::new(self.namespace, "").namespace();
+            let message = format!(
+                "metadata.namespace {namespace:?} is not a namespace of this cluster, so the entry is in {own:?}"
+            );
+            let warning = AgentConfigProblem::new(ProblemCode::Advice, message);
+            self.problems.push(warning.at(&resource.span));
+        }
+    }
+
+    fn blocks_of_one_type(
+        &mut self,
+        HclEntry {
+            key, span, node, ..
+        }: &HclEntry,
+    ) {
+        if key != "intention" {
+            let Some(kind) = self.kind(&key.replace('_', "-"), span) else {
+                return;
+            };
+            let example = kind.fixed_name().unwrap_or("NAME");
+            let usage = format!("{key} needs a name: {key} \"{example}\" {{ … }}");
+            for (label, body) in self.labelled(node, &usage) {
+                self.check_agrees_with_label(body, "Kind", kind.as_str());
+                self.check_agrees_with_label(body, "Name", &label.key);
+                self.entry(kind, &label.key, body, &body.span);
+            }
+            return;
+        }
+        let usage = "intention needs two names: intention \"SOURCE\" \"DESTINATION\" { … }";
+        for (source, destinations) in self.labelled(node, usage) {
+            for (destination, body) in self.labelled(destinations, usage) {
+                self.check_agrees_with_label(body, "Name", &source.key);
+                let body = self.resolve(body, source_schema());
+                let namespace = self.text(&body, "Namespace").unwrap_or_default();
+                let names = [source, destination].map(|name| with_namespace(&namespace, &name.key));
+                let fields = fields_except(&body, &["Namespace", "Name"]);
+                let span = body.span.clone();
+                self.intention(&names, fields, body, &span);
+            }
+        }
+    }
+
+    /// The labels in `node`, each with the body of its block.
+    fn labelled<'n>(&mut self, node: &'n HclNode, usage: &str) -> Vec<(&'n HclEntry, &'n HclNode)> {
+        let mut all = Vec::new();
+        for group in node.items() {
+            let blocks: Vec<_> = group
+                .members()
+                .flat_map(|label| label.node.items().iter().map(move |body| (label, body)))
+                .collect();
+            if blocks.is_empty() || blocks.iter().any(|(_, body)| body.as_object().is_none()) {
+                self.refuse(&group.span, usage);
+            } else {
+                all.extend(blocks);
+            }
+        }
+        all
+    }
+
+    /// The header of a block determines its kind and name, so a different value in the block could have no effect.
+    fn check_agrees_with_label(&mut self, body: &HclNode, field: &str, label: &str) {
+        if let Some(entry) = body.member(field)
+            && let Some(value) = self.text(body, field)
+            && value != label
+        {
+            let message = format!("{} {value:?} contradicts the block's {label:?}", entry.key);
+            let problem = AgentConfigProblem::new(ProblemCode::Conflict, message);
+            self.problems
+                .push(problem.at(&entry.span).hint("remove this key"));
+        }
+    }
+
+    fn kind(&mut self, word: &str, span: &SourceSpan) -> Option<Kind> {
+        let problem =
+            |text: String| AgentConfigProblem::new(ProblemCode::UnknownKey, text).at(span);
+        self.problems
+            .push(match (Kind::parse(word), nearest_kind(word)) {
+                (Ok(kind), _) => return Some(kind),
+                _ if matches!(word, "service" | "services") => {
+                    problem("a service definition is not a config entry".to_owned())
+                        .hint("move it to its own file for weft services register, or use weft run")
+                }
+                (Err(why), Some(near)) if near != word => {
+                    problem(why.to_string()).hint(format!("did you mean {near:?}?"))
+                }
+                (Err(why), _) => problem(why.to_string()),
+            });
+        None
+    }
+
+    fn entry(&mut self, kind: Kind, name: &str, body: &HclNode, span: &SourceSpan) {
+        let name = kind
+            .fixed_name()
+            .filter(|_| name.is_empty())
+            .unwrap_or(name);
+        let body = self.resolve(body, config_entry::fields(kind));
+        let mut entry = Value::Object(fields_except(&body, &["Kind", "Name", "Meta"]));
+        entry["Kind"] = kind.as_str().into();
+        entry["Name"] = name.into();
+        if let Some(meta) = body.member("Meta") {
+            entry["Meta"] = match meta.node.items() {
+                [block] => block.to_json(),
+                _ => meta.node.to_json(),
+            };
+        }
+        let assumed = KnownNamespaces(vec![ServiceName::parse(name).namespace().to_owned()]);
+        place_entry(&mut entry, self.namespace, self.known.unwrap_or(&assumed));
+        self.add(entry, false, body, span);
+    }
+
+    /// Reads an intention in the form of `/v1/connect/intentions`.
+    fn intention_of_api(&mut self, node: &HclNode, span: &SourceSpan) {
+        const NAME_FIELDS: [&str; 4] =
+            ["SourceNS", "SourceName", "DestinationNS", "DestinationName"];
+        let body = self.resolve(node, source_schema());
+        let [source_namespace, source, destination_namespace, destination] =
+            NAME_FIELDS.map(|field| self.text(&body, field).unwrap_or_default());
+        let names = [
+            with_namespace(&source_namespace, &source),
+            with_namespace(&destination_namespace, &destination),
+        ];
+        self.check_agrees_with_label(&body, "Name", &source);
+        let mut fields = fields_except(&body, &NAME_FIELDS);
+        for (written, field) in [("SourcePeer", "Peer"), ("SourceType", "Type")] {
+            if let Some(entry) = body.member(written) {
+                fields.remove(&entry.key);
+                fields.insert(field.to_owned(), entry.node.to_json());
+            }
+        }
+        fields.retain(|key, _| !same_name(key, "Name"));
+        self.intention(&names, fields, body, span);
+    }
+
+    fn intention(
+        &mut self,
+        names: &[String; 2],
+        fields: Map<String, Value>,
+        body: HclNode,
+        span: &SourceSpan,
+    ) {
+        let [from, to] = names
+            .each_ref()
+            .map(|name| ServiceName::parse_in(self.namespace, name));
+        let mut source = Value::Object(fields);
+        if body.member("Action").is_none() && body.member("Permissions").is_none() {
+            source["Action"] = "allow".into();
+        }
+        set_reference(&mut source, to.namespace(), from);
+        let mut entry = empty_entry(INTENTIONS, to);
+        entry["Sources"] = json!([source]);
+        self.add(entry, true, body, span);
+    }
+
+    fn add(&mut self, entry: Value, is_intention: bool, body: HclNode, span: &SourceSpan) {
+        self.problems.extend(problems::missing_units(&body));
+        self.entries.push(WrittenEntry {
+            entry,
+            is_intention,
+            input: self.input,
+            body,
+            span: span.clone(),
+        });
+    }
+
+    fn resolve(&mut self, body: &HclNode, schema: &[FieldSchema]) -> HclNode {
+        let resolved = resolve_fields(body, schema);
+        self.problems.add_duplicates(&resolved.duplicates);
+        resolved.node
+    }
+
+    /// Returns `None` after reporting a value of the wrong type.
+    fn text(&mut self, node: &HclNode, name: &str) -> Option<String> {
+        member_text(node, name)
+            .map_err(|problem| self.problems.push(problem))
+            .ok()
+    }
+
+    fn refuse(&mut self, span: &SourceSpan, message: impl Into<String>) {
+        self.problems
+            .push(AgentConfigProblem::new(ProblemCode::BadValue, message).at(span));
+    }
+}
+
+/// The fields of one source of a `service-intentions` entry.
+fn source_schema() -> &'static [FieldSchema] {
+    let mut fields = config_entry::fields(Kind::ServiceIntentions).iter();
+    let sources = fields.find(|field| field.key == "Sources");
+    sources.map_or(&[], |field| field.members)
+}
+
+/// `name` with the namespace that is written beside it, unless the name has a namespace itself.
+fn with_namespace(namespace: &str, name: &str) -> String {
+    if namespace.is_empty() {
+        return name.to_owned();
+    }
+    let name = ServiceName::parse_in(namespace, name);
+    format!("{}/{}", name.namespace(), name.name())
+}
+
+fn fields_except(node: &HclNode, omitted: &[&str]) -> Map<String, Value> {
+    node.members()
+        .filter(|entry| !omitted.iter().any(|name| same_name(&entry.key, name)))
+        .map(|entry| (entry.key.clone(), entry.node.to_json()))
+        .collect()
+}
