@@ -22,4 +22,4 @@ pub use backoff::{Backoff, jittered};
 pub use excerpt::excerpt;
 pub use log_throttle::LogThrottle;
 pub use nearest_name::{edit_distance, likely_edits, nearest_name};
-pub use shell::shell_word;
+pub use shell::{ShellCommand, shell_comment, shell_word};

@@ -1,13 +1,243 @@
-//! Words of commands that users paste into a shell.
+//! Builds the commands that messages suggest and that users paste into a shell.
+//!
+//! Names, ids and paths come from other users. Each must reach the program as one unchanged argument: the shell must
+//! not expand it, and the program must not take it for a flag.
 
 use std::borrow::Cow;
+use std::fmt::{self, Display, Write as _};
 
-/// A word for the shell, quoted if necessary.
+/// A command line for a POSIX shell. [`Display`] prints it on one line, without control characters.
+///
+/// `ShellCommand::new("weft tap").arg("db").flag("from", "my app")` is `weft tap db -from='my app'`. The parts keep
+/// their order, unless a positional argument begins with a dash: then all positional arguments follow `--`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use]
+pub struct ShellCommand {
+    program: &'static str,
+    parts: Vec<Part>,
+    comment: Option<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Part {
+    /// A flag and its value, already quoted.
+    Flag(String),
+    /// A positional argument, not yet quoted.
+    Positional(String),
+}
+
+impl ShellCommand {
+    /// Starts a command. `program` is printed as it is, so it may include subcommands and constant flags.
+    pub const fn new(program: &'static str) -> Self {
+        Self {
+            program,
+            parts: Vec::new(),
+            comment: None,
+        }
+    }
+
+    /// Adds a positional argument.
+    pub fn arg(mut self, value: impl Display) -> Self {
+        self.parts.push(Part::Positional(value.to_string()));
+        self
+    }
+
+    /// Adds `-name=value`.
+    pub fn flag(mut self, name: &'static str, value: impl Display) -> Self {
+        let flag = format!("-{name}={}", shell_word(&value.to_string()));
+        self.parts.push(Part::Flag(flag));
+        self
+    }
+
+    /// Adds `-name value`, or `-name=value` if the value begins with a dash. Not for boolean flags.
+    pub fn spaced_flag(mut self, name: &'static str, value: impl Display) -> Self {
+        let value = value.to_string();
+        if value.starts_with('-') {
+            return self.flag(name, value);
+        }
+        let flag = format!("-{name} {}", shell_word(&value));
+        self.parts.push(Part::Flag(flag));
+        self
+    }
+
+    /// Adds `-name`, a flag without a value.
+    pub fn switch(mut self, name: &'static str) -> Self {
+        self.parts.push(Part::Flag(format!("-{name}")));
+        self
+    }
+
+    /// Ends the line with `# text`. Line breaks in the text are escaped, because they would end the comment.
+    pub fn comment(mut self, text: impl Display) -> Self {
+        self.comment = Some(shell_comment(&text.to_string()));
+        self
+    }
+}
+
+impl Display for ShellCommand {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let looks_like_flag =
+            |part: &Part| matches!(part, Part::Positional(value) if value.starts_with('-'));
+        let needs_separator = self.parts.iter().any(looks_like_flag);
+        let mut after_separator = Vec::new();
+        f.write_str(self.program)?;
+        for part in &self.parts {
+            match part {
+                Part::Flag(flag) => write!(f, " {flag}")?,
+                Part::Positional(value) if needs_separator => {
+                    after_separator.push(shell_word(value));
+                }
+                Part::Positional(value) => write!(f, " {}", shell_word(value))?,
+            }
+        }
+        if needs_separator {
+            write!(f, " -- {}", after_separator.join(" "))?;
+        }
+        match &self.comment {
+            Some(comment) => write!(f, " {comment}"),
+            None => Ok(()),
+        }
+    }
+}
+
+impl From<ShellCommand> for String {
+    fn from(command: ShellCommand) -> Self {
+        command.to_string()
+    }
+}
+
+/// Quotes one word for the shell, if necessary. For the arguments of a command, use [`ShellCommand`], which also handles
+/// a leading dash.
 #[must_use]
 pub fn shell_word(text: &str) -> Cow<'_, str> {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c);
-    match !text.is_empty() && text.chars().all(is_plain) {
-        true => text.into(),
-        false => format!("'{}'", text.replace('\'', r"'\''")).into(),
+    // zsh expands `=name` to the path of a program.
+    if !text.is_empty() && !text.starts_with('=') && text.chars().all(is_plain) {
+        text.into()
+    } else if text.chars().any(is_terminal_control) {
+        dollar_quoted(text).into()
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''")).into()
+    }
+}
+
+/// `# text`, with escapes for the characters that would end the comment or control the terminal.
+#[must_use]
+pub fn shell_comment(text: &str) -> String {
+    let mut comment = String::from("# ");
+    for c in text.chars() {
+        if is_terminal_control(c) {
+            comment.extend(c.escape_default());
+        } else {
+            comment.push(c);
+        }
+    }
+    comment
+}
+
+/// `$'…'` (POSIX.1-2024, "Dollar-Single-Quotes"), the only quoting that spells control characters visibly.
+fn dollar_quoted(text: &str) -> String {
+    let mut word = String::from("$'");
+    for c in text.chars() {
+        match c {
+            '\n' => word.push_str(r"\n"),
+            '\t' => word.push_str(r"\t"),
+            '\\' => word.push_str(r"\\"),
+            // No argument can contain NUL. The shell would cut the word there, and the rest could be another name.
+            '\0' => word.push_str(r"\\0"),
+            // An older shell reads the word as single-quoted, and `\'` would end the quotes there.
+            c if c == '\'' || is_terminal_control(c) => {
+                for byte in c.encode_utf8(&mut [0; 4]).bytes() {
+                    let _ = write!(word, "\\{byte:03o}");
+                }
+            }
+            c => word.push(c),
+        }
+    }
+    word.push('\'');
+    word
+}
+
+/// Whether a terminal obeys the character instead of showing it: C0 and C1 controls, line and paragraph separators, and
+/// the controls of bidirectional text.
+pub(crate) fn is_terminal_control(c: char) -> bool {
+    c.is_control()
+        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The arguments that bash passes to `program`.
+    fn arguments(command: &ShellCommand) -> Vec<String> {
+        let script = format!("program() {{ printf '%s\\0' \"$@\"; }}\n{command}");
+        let mut bash = std::process::Command::new("bash");
+        let output = bash.args(["-c", &script]).output().unwrap();
+        assert!(output.status.success(), "{command}: {output:?}");
+        let words = String::from_utf8(output.stdout).unwrap();
+        words.split_terminator('\0').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn ordinary_names_are_not_quoted() {
+        let command = ShellCommand::new("weft tap")
+            .arg("shop/db")
+            .flag("from", "web")
+            .spaced_flag("datacenter", "dc1")
+            .switch("failures")
+            .comment("on n1");
+        assert_eq!(
+            command.to_string(),
+            "weft tap shop/db -from=web -datacenter dc1 -failures # on n1"
+        );
+    }
+
+    #[test]
+    fn a_leading_dash_does_not_make_a_flag() {
+        let command = ShellCommand::new("weft intention create")
+            .arg("web")
+            .arg("-rfm")
+            .switch("allow")
+            .spaced_flag("meta", "-a=b");
+        assert_eq!(
+            command.to_string(),
+            "weft intention create -allow -meta=-a=b -- web -rfm"
+        );
+    }
+
+    #[test]
+    fn the_shell_passes_every_name_unchanged() {
+        for name in [
+            "",
+            "a b",
+            "it's",
+            "*",
+            "~",
+            "=ls",
+            "#a",
+            "{a,b}",
+            "$(echo a)`echo b`$HOME",
+            "a;b|c&d>e",
+            "back\\slash\"",
+            "line\nbreak\t'\\n\n",
+            "\x1b[2J1\u{9b}\u{202e}é",
+        ] {
+            let command = ShellCommand::new("program")
+                .flag("a", name)
+                .spaced_flag("b", name)
+                .arg(name)
+                .comment(name);
+            assert_eq!(
+                arguments(&command),
+                [&format!("-a={name}"), "-b", name, name]
+            );
+            assert!(!command.to_string().contains(is_terminal_control));
+        }
+    }
+
+    #[test]
+    fn nul_does_not_shorten_a_name() {
+        let command = ShellCommand::new("program").arg("db\0old");
+        assert_eq!(arguments(&command), [r"db\0old"]);
     }
 }
