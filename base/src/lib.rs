@@ -8,18 +8,24 @@ compile_error!(
     "weft runs only on Linux. Elsewhere, build its image: docker build -f deploy/image/Dockerfile -t weft ."
 );
 
+pub mod address;
 mod backoff;
+mod boolean;
 pub mod durable_file;
 mod excerpt;
 pub mod file_limit;
+mod hcl_string;
 pub mod json_keys;
 mod log_throttle;
 mod nearest_name;
 mod shell;
+pub mod terminal;
 pub mod url;
 
 pub use backoff::{Backoff, jittered};
+pub use boolean::{BOOLEAN_VALUES, parse_bool};
 pub use excerpt::excerpt;
+pub use hcl_string::hcl_string;
 pub use log_throttle::LogThrottle;
 pub use nearest_name::{edit_distance, likely_edits, nearest_name};
 pub use shell::{ShellCommand, shell_comment, shell_word};

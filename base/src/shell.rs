@@ -6,6 +6,8 @@
 use std::borrow::Cow;
 use std::fmt::{self, Display, Write as _};
 
+use crate::terminal::is_terminal_control;
+
 /// A command line for a POSIX shell. [`Display`] prints it on one line, without control characters.
 ///
 /// `ShellCommand::new("weft tap").arg("db").flag("from", "my app")` is `weft tap db -from='my app'`. The parts keep
@@ -155,13 +157,6 @@ fn dollar_quoted(text: &str) -> String {
     }
     word.push('\'');
     word
-}
-
-/// Whether a terminal obeys the character instead of showing it: C0 and C1 controls, line and paragraph separators, and
-/// the controls of bidirectional text.
-pub(crate) fn is_terminal_control(c: char) -> bool {
-    c.is_control()
-        || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 #[cfg(test)]
