@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use serde_json::Value;
-use weft_base::shell_word;
+use weft_base::ShellCommand;
 
 use self::limits::USED_MAX_PERCENT;
 use super::diagnostic_check::DiagnosticCheck;
@@ -409,7 +409,7 @@ fn checks(facts: &CheckFacts) -> CheckResult {
         match check.service_id.as_str() {
             "" => CheckProblem::new(format!("the node check {name:?} is {status}")),
             instance => CheckProblem::new(format!("the check {name:?} of {instance} is {status}"))
-                .with_remedy(format!("weft explain health {}", shell_word(service)))
+                .with_remedy(ShellCommand::new("weft explain health").arg(service))
                 .about("service", service)
                 .suspecting("service", service.trim_end_matches(SIDECAR_SUFFIX))
                 .suspecting("node", &check.node),

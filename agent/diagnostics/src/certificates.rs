@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use weft_base::shell_word;
+use weft_base::ShellCommand;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 
@@ -189,8 +189,8 @@ fn acme(facts: &CheckFacts) -> CheckResult {
             let problem =
                 CheckProblem::new(format!("{name}: {}", field_text(condition, "Message")))
                     .with_remedy(format!(
-                        "fix the cause, then run weft acme renew {}",
-                        shell_word(&name)
+                        "fix the cause, then run {}",
+                        ShellCommand::new("weft acme renew").arg(&name)
                     ))
                     .about("entry", &format!("acme-certificate/{name}"));
             problems.push((condition["Type"] == "Issued", problem));
@@ -364,7 +364,7 @@ fn gateways(facts: &CheckFacts) -> CheckResult {
             rfc3339(UnixMillis(end))
         );
         let remedy = match source.strip_prefix("acme-certificate ") {
-            Some(name) => format!("weft acme renew {}", shell_word(name)),
+            Some(name) => ShellCommand::new("weft acme renew").arg(name).into(),
             None => format!("put a new certificate into the {source}"),
         };
         let problem = CheckProblem::new(text).with_remedy(remedy);

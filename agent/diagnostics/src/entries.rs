@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use weft_base::shell_word;
+use weft_base::ShellCommand;
 use weft_catalog::intention::is_wildcard;
 use weft_config::definition::LABELS_MARK;
 
@@ -256,10 +256,10 @@ fn status(facts: &CheckFacts) -> CheckResult {
             field_text(condition, "Message"),
             field_text(condition, "Reason")
         );
-        let remedy = format!(
-            "weft config read -kind {kind} -name {} # correct the entry, then write it again",
-            shell_word(&name)
-        );
+        let remedy = ShellCommand::new("weft config read")
+            .spaced_flag("kind", &kind)
+            .spaced_flag("name", &name)
+            .comment("correct the entry, then write it again");
         Some((
             true,
             CheckProblem::new(text)

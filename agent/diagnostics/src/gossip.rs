@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::{Map, Value};
-use weft_base::shell_word;
+use weft_base::ShellCommand;
 use weft_proto::duration;
 use weft_proto::migration::AGENT_CHECK;
 
@@ -179,8 +179,8 @@ fn failed(facts: &CheckFacts) -> CheckResult {
             ),
         )
         .with_remedy(format!(
-            "run weft check on {name}; if the machine is gone permanently, run weft force-leave {}",
-            shell_word(&name)
+            "run weft check on {name}; if the machine is gone permanently, run {}",
+            ShellCommand::new("weft force-leave").arg(&name)
         ))
     });
     pass_without(problems, CheckVerdict::Warning)
@@ -250,8 +250,11 @@ fn clocks(facts: &CheckFacts) -> CheckResult {
             duration::format(size)
         ))
         .about("node", &name);
-        (size > SKEW_MAX)
-            .then(|| problem.with_remedy(format!("timedatectl set-ntp true # on {name}")))
+        (size > SKEW_MAX).then(|| {
+            problem.with_remedy(
+                ShellCommand::new("timedatectl set-ntp true").comment(format_args!("on {name}")),
+            )
+        })
     });
     pass_without(skewed, CheckVerdict::Failed)
 }

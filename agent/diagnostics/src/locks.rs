@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_base::ShellCommand;
 use weft_proto::duration;
 
 use super::diagnostic_check::DiagnosticCheck;
@@ -71,8 +72,8 @@ fn failed_nodes(facts: &CheckFacts) -> CheckResult {
             "{subject} of the failed node {node} still holds its locks"
         ))
         .with_remedy(format!(
-            "make sure that the program has stopped, then run weft session destroy {}",
-            field_text(session, "ID")
+            "make sure that the program has stopped, then run {}",
+            ShellCommand::new("weft session destroy").arg(field_text(session, "ID"))
         ))
         .about("node", &node)
         .suspecting("node", &node)
@@ -93,7 +94,14 @@ fn endless(facts: &CheckFacts) -> CheckResult {
         });
     let endless = endless.map(|(session, _)| {
         let (subject, node) = (describe_session(session), field_text(session, "Node"));
-        CheckProblem::new(format!("{subject} of {node} has no TTL and no checks, so it never expires"))
-.with_remedy(format!("create sessions with a TTL; to release the locks of this one, run weft session destroy {}", field_text(session, "ID"))).about("node", &node) });
+        CheckProblem::new(format!(
+            "{subject} of {node} has no TTL and no checks, so it never expires"
+        ))
+        .with_remedy(format!(
+            "create sessions with a TTL; to release the locks of this one, run {}",
+            ShellCommand::new("weft session destroy").arg(field_text(session, "ID"))
+        ))
+        .about("node", &node)
+    });
     pass_without(endless, CheckVerdict::Warning)
 }

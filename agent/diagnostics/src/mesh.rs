@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde_json::Value;
-use weft_base::shell_word;
+use weft_base::ShellCommand;
 use weft_proto::service_name::ServiceName;
 
 use super::diagnostic_check::DiagnosticCheck;
@@ -445,11 +445,9 @@ pub(crate) fn upstreams_of(facts: &CheckFacts, proxies: &[&Value]) -> CheckResul
             }
             let shown = KnownServices::read(facts)
                 .map_or_else(|_| name.clone(), |known| known.with_correction(&name));
-            let remedy = format!(
-                "weft explain call {} {}",
-                shell_word(&field_text(proxy, "Service")),
-                shell_word(&name)
-            );
+            let remedy = ShellCommand::new("weft explain call")
+                .arg(field_text(proxy, "Service"))
+                .arg(&name);
             let problem = proxy_problem(
                 proxy,
                 &format!("has no healthy instance of its upstream {shown}"),
@@ -482,8 +480,8 @@ fn sidecars(facts: &CheckFacts) -> CheckResult {
                 "{id} belongs to {service}, which is not registered"
             ))
             .with_remedy(format!(
-                "register {service}, or run weft services deregister -id={}",
-                shell_word(&id)
+                "register {service}, or run {}",
+                ShellCommand::new("weft services deregister").flag("id", &id)
             ))
             .about(
                 "service",

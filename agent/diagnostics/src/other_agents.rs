@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::Value;
+use weft_base::{ShellCommand, shell_comment};
 use weft_proto::v1;
 
 use super::diagnostic_check::DiagnosticCheck;
@@ -49,7 +50,7 @@ fn silent(facts: &CheckFacts) -> CheckResult {
     };
     let missing = named("Missing").into_iter().map(|node| {
         let text = format!("the agent on {node} does not report, although it is an alive member: it has just stopped, or it cannot reach a server");
-        (true, CheckProblem::new(text).with_remedy(format!("weft check # on {node}")).about("node", node).suspecting("node", node))
+        (true, CheckProblem::new(text).with_remedy(ShellCommand::new("weft check").comment(format_args!("on {node}"))).about("node", node).suspecting("node", node))
     });
     let pending = named("Pending").into_iter().map(|node| {
         (
@@ -87,7 +88,7 @@ fn findings(facts: &CheckFacts, status: &str) -> CheckResult {
     let found = merged.into_values().map(|mut one| {
         let (nodes, finding) = (listed(&one.nodes), &mut one.finding);
         if !finding.hint.contains("# on ") {
-            finding.hint = format!("{} # on {nodes}", finding.hint);
+            finding.hint = format!("{} {}", finding.hint, shell_comment(&format!("on {nodes}")));
         }
         let problem = CheckProblem::new(format!("{nodes}: {} ({})", finding.detail, finding.id))
             .with_remedy(&finding.hint);

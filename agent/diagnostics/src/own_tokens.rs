@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use weft_base::shell_word;
+use weft_base::{ShellCommand, shell_word};
 
 use crate::diagnostic_check::DiagnosticCheck;
 use crate::facts::{AgentCheck, CheckFacts, OWN_TOKENS, SELF};
@@ -55,10 +55,9 @@ pub(crate) fn problem(token: &Value, node: &str, fault: &str) -> CheckProblem {
     let (subject, remedy) = match usage.as_str() {
         "service" => {
             let text = format!("the token with which {service} is registered {fault}");
-            let remedy = format!(
-                "weft acl token create -for-service={} # then register the service with this token",
-                shell_word(&service)
-            );
+            let remedy = ShellCommand::new("weft acl token create")
+                .flag("for-service", &service)
+                .comment("then register the service with this token");
             return CheckProblem::new(text)
                 .with_remedy(remedy)
                 .about("service", &service);

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use serde_json::{Map, Value};
-use weft_base::shell_word;
+use weft_base::ShellCommand;
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CONFIRMED_READ, CheckFacts, LEADER, MEMBERS, SELF, SERVERS};
@@ -301,7 +301,7 @@ fn healthy(facts: &CheckFacts) -> CheckResult {
             let (name, status) = (field_text(server, "Name"), field_text(server, "NodeStatus"));
             let contact = field_text(server, "LastContact");
             CheckProblem::new(format!("the server {name} is unhealthy: its status is {status}, and its last contact with the leader was {contact} ago"))
-.with_remedy(format!("journalctl -u weft # on {}", shell_word(&name))).about("node", &name).suspecting("node", &name) });
+.with_remedy(ShellCommand::new("journalctl -u weft").comment(format_args!("on {name}"))).about("node", &name).suspecting("node", &name) });
     pass_without(ill, CheckVerdict::Failed)
 }
 

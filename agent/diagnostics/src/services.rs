@@ -4,7 +4,7 @@ pub(crate) mod changes;
 
 use std::collections::BTreeSet;
 
-use weft_base::shell_word;
+use weft_base::ShellCommand;
 use weft_proto::migration::AGENT_CHECK;
 use weft_proto::service_name::ServiceName;
 
@@ -178,7 +178,7 @@ fn healthy(facts: &CheckFacts) -> CheckResult {
     let problems = down.iter().map(|service| {
         let name = service.name;
         let problem = CheckProblem::new(format!("{name} has no healthy instance"))
-            .with_remedy(format!("weft explain health {}", shell_word(name)))
+            .with_remedy(ShellCommand::new("weft explain health").arg(name))
             .about("service", name.trim_end_matches(SIDECAR_SUFFIX))
             .suspecting("service", name.trim_end_matches(SIDECAR_SUFFIX));
         let nodes: BTreeSet<_> = service
@@ -205,12 +205,14 @@ fn maintenance(facts: &CheckFacts) -> CheckResult {
             &check.node,
             ServiceName::new(&check.namespace, &check.service_id).key(),
         );
-        let (subject, flag) = match check.service_id.is_empty() {
-            true => (format!("the node {node}"), String::new()),
-            false => (
+        let disable = ShellCommand::new("weft maint -disable").comment(format_args!("on {node}"));
+        let (subject, remedy) = if check.service_id.is_empty() {
+            (format!("the node {node}"), disable)
+        } else {
+            (
                 format!("{instance} on {node}"),
-                format!(" -service={}", shell_word(&instance)),
-            ),
+                disable.flag("service", &instance),
+            )
         };
         let text = format!(
             "{} has no healthy instance, because {subject} is in maintenance: {}",
@@ -218,7 +220,7 @@ fn maintenance(facts: &CheckFacts) -> CheckResult {
         );
         Some(
             CheckProblem::new(text)
-                .with_remedy(format!("weft maint -disable{flag} # on {node}"))
+                .with_remedy(remedy)
                 .about("service", service.name),
         )
     });

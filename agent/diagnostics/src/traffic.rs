@@ -5,7 +5,7 @@ pub(crate) mod anomalies;
 pub(crate) mod gone_services;
 mod recent_call;
 
-use weft_base::shell_word;
+use weft_base::ShellCommand;
 use weft_proto::traffic_names::{OUTSIDE, UNKNOWN_DESTINATION, is_service};
 
 use self::anomalies::ReportedAnomaly;
@@ -93,11 +93,9 @@ fn call_problem(
             reason => problem.with_remedy(format!("weft explain {reason}")),
         };
     }
-    let remedy = format!(
-        "weft explain call {} {}",
-        shell_word(source),
-        shell_word(destination)
-    );
+    let remedy = ShellCommand::new("weft explain call")
+        .arg(source)
+        .arg(destination);
     let problem = problem
         .with_remedy(remedy)
         .about_call(source.to_owned(), destination.to_owned());
@@ -208,10 +206,11 @@ fn retried(facts: &CheckFacts) -> CheckResult {
             call.percent(call.retries),
             describe_call(call)
         );
-        call_problem(call, None, &calls, text).with_remedy(format!(
-            "weft tap {} -failures",
-            shell_word(&call.destination)
-        ))
+        call_problem(call, None, &calls, text).with_remedy(
+            ShellCommand::new("weft tap")
+                .arg(&call.destination)
+                .switch("failures"),
+        )
     });
     pass_without(retried, CheckVerdict::Warning)
 }

@@ -3,6 +3,7 @@
 //! Owns: the causes of empty responses, with the reason ids of the DNS server, and the name that was probably meant.
 //! Never: sends a query; an agent does, for [`crate::dns_probe`].
 
+use weft_base::ShellCommand;
 use weft_catalog::{InstanceHealth, ReadTrace, prepared_query};
 use weft_dns::{MeshLookup, QueriedName};
 
@@ -10,7 +11,7 @@ use crate::counted_noun::counted;
 use crate::explanation::{ExplainStep, Explanation, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::instance_fault;
-use crate::remedy::{on_node, shell_word};
+use crate::remedy::on_node;
 use crate::similar;
 use crate::step_kind::{ANSWER, INSTANCES, NAME, RESOLVER, TARGET};
 
@@ -190,7 +191,7 @@ fn imported(facts: &DnsFacts<'_>, peer: &str, target: &QueriedName) -> Vec<Expla
         ));
         return vec![
             step.because("dns.unknown_service")
-                .mended_by(format!("weft peering doctor -name={}", shell_word(peer))),
+                .mended_by(ShellCommand::new("weft peering doctor").flag("name", peer)),
         ];
     }
     // The names that are proposed instead end in the peer, too.
@@ -266,7 +267,13 @@ fn name_of(facts: &DnsFacts<'_>, key: &str, kind: &str) -> String {
 /// The query for a better name. Agents answer at port 8600 on every machine.
 fn dig(name: &str) -> String {
     let name = name.trim_end_matches('.');
-    format!("dig @127.0.0.1 -p 8600 {}", shell_word(name))
+    let dig = ShellCommand::new("dig @127.0.0.1 -p 8600");
+    // dig has no `--`, and takes such a word for an option or a server unless its first character is escaped.
+    if name.starts_with(['-', '+', '@']) {
+        dig.arg(format_args!("\\{name}")).into()
+    } else {
+        dig.arg(name).into()
+    }
 }
 
 fn foreign_name(facts: &DnsFacts<'_>) -> ExplainStep {
@@ -317,10 +324,10 @@ fn unknown_service(facts: &DnsFacts<'_>, name: &str, kind: &str) -> ExplainStep 
     };
     let remedy = match similar.first() {
         Some(meant) => dig(&name_of(facts, meant, kind)),
-        None => format!(
-            "weft services register -name={} # on its machine, with -port",
-            shell_word(name)
-        ),
+        None => ShellCommand::new("weft services register")
+            .flag("name", name)
+            .comment("on its machine, with -port")
+            .into(),
     };
     TARGET
         .failed(text)
@@ -412,7 +419,10 @@ fn healthy(
         let (why, remedy) = fault.map_or_else(
             || {
                 let why = "dns_config.only_passing leaves out instances with a warning";
-                (why.to_owned(), format!("weft explain health {name}"))
+                (
+                    why.to_owned(),
+                    ShellCommand::new("weft explain health").arg(name).into(),
+                )
             },
             |fault| (fault.text, fault.remedy),
         );

@@ -3,6 +3,7 @@
 //! Owns: the description of each instance with its checks.
 //! Never: decides which check explains the others; [`crate::instance_fault`] does.
 
+use weft_base::ShellCommand;
 use weft_catalog::InstanceHealth;
 use weft_proto::v1;
 
@@ -12,7 +13,6 @@ use crate::facts::ClusterFacts;
 use crate::history;
 use crate::instance_fault::{self, short_output};
 use crate::presence::ServicePresence;
-use crate::remedy::shell_word;
 use crate::step_kind::{DNS, INSTANCE, MESH, TARGET};
 
 /// Maximum number of instances that are described, unhealthy ones first.
@@ -66,11 +66,10 @@ fn unknown(cluster: &ClusterFacts<'_>, name: &str) -> ExplainStep {
         ),
     });
     let remedy = match similar.first() {
-        Some(meant) => format!("weft explain health {}", shell_word(meant)),
-        None => format!(
-            "weft services register -name={} # on its machine, with -port",
-            shell_word(name)
-        ),
+        Some(meant) => ShellCommand::new("weft explain health").arg(meant),
+        None => ShellCommand::new("weft services register")
+            .flag("name", name)
+            .comment("on its machine, with -port"),
     };
     step.because("call.unknown_service").mended_by(remedy)
 }

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Deserialize;
+use weft_base::ShellCommand;
 use weft_cluster::{CatalogChange, ChangedKind};
 
 use crate::explanation::ExplainStep;
 use crate::facts::ClusterFacts;
 use crate::instance_fault::short_output;
 use crate::presence::ServicePresence;
-use crate::remedy::{on_node, shell_word};
+use crate::remedy::on_node;
 use crate::step_kind::{STABILITY, StepKind};
 
 /// A check is flapping if it has turned critical so many times within [`FLAP_WINDOW_MILLIS`].
@@ -97,10 +98,15 @@ pub(crate) fn deregistered(
             removal.index, removal.summary
         ),
     };
-    Some(kind.failed(text).mended_by(format!(
-        "weft changes -name={} # then see in the log of {service} on {node} whether it has exited",
-        shell_word(service)
-    )))
+    Some(
+        kind.failed(text).mended_by(
+            ShellCommand::new("weft changes")
+                .flag("name", service)
+                .comment(format_args!(
+                    "then see in the log of {service} on {node} whether it has exited"
+                )),
+        ),
+    )
 }
 
 /// The step for a check that keeps turning critical. It fails if no other instance can take over.
@@ -143,8 +149,13 @@ pub(crate) fn flapping(
         true => STABILITY.failed(text).observed().partly(true),
         false => STABILITY.warning(text),
     };
-    Some(step.because("instance.flapping").mended_by(format!(
-        "weft changes -kind=check -name={} # compare the times with the log of {id} on {node}",
-        shell_word(&service.name)
-    )))
+    Some(
+        step.because("instance.flapping").mended_by(
+            ShellCommand::new("weft changes -kind=check")
+                .flag("name", &service.name)
+                .comment(format_args!(
+                    "compare the times with the log of {id} on {node}"
+                )),
+        ),
+    )
 }

@@ -3,13 +3,13 @@
 //! Owns: the cause behind critical checks, and what makes the instance healthy again.
 //! Never: decides which instances are called; the proxies' compiler does.
 
+use weft_base::ShellCommand;
 use weft_catalog::InstanceHealth;
 use weft_proto::{duration, v1};
 
 use crate::facts::ClusterFacts;
 use crate::presence::{RegisteredProxy, ServicePresence};
-use crate::remedy::nomad_allocation;
-use crate::remedy::{on_node, shell_word};
+use crate::remedy::{agent_url, nomad_allocation, on_node};
 
 /// Maximum length of a check's output in an explanation.
 const OUTPUT_CHARS_MAX: usize = 200;
@@ -145,8 +145,8 @@ pub(crate) fn of_external_proxy(
             format!("start this program, or remove builtin_proxy = false from the settings of {id}")
         }
         (None, false) => {
-            let url = format!("http://127.0.0.1:8500/v1/agent/connect/proxies/hold/{id}");
-            on_node(&format!("curl -X DELETE {}", shell_word(&url)), &node)
+            let url = agent_url("/v1/agent/connect/proxies/hold", id);
+            on_node(ShellCommand::new("curl -X DELETE").arg(url), &node)
         }
     };
     Some(InstanceFault::new("call.external_proxy", text, remedy))
@@ -192,15 +192,15 @@ fn of_check(check: &v1::Check, owner: &str) -> InstanceFault {
     if check.id == NODE_MAINTENANCE || check.short_id().starts_with(SERVICE_MAINTENANCE) {
         let text = format!("{owner} is in maintenance: {}", short_output(&check.notes));
         let command = match service {
-            "" => "weft maint -disable".to_owned(),
-            id => format!("weft maint -disable -service={}", shell_word(id)),
+            "" => ShellCommand::new("weft maint -disable"),
+            id => ShellCommand::new("weft maint -disable").flag("service", id),
         };
-        return InstanceFault::new("instance.maintenance", text, on_node(&command, node));
+        return InstanceFault::new("instance.maintenance", text, on_node(command, node));
     }
     if has("TTL expired") {
         let text = format!("{owner}: the application did not report to check {name:?} in time");
-        let url = format!("http://127.0.0.1:8500/v1/agent/check/pass/{}", check.id);
-        let remedy = on_node(&format!("curl -X PUT {}", shell_word(&url)), node);
+        let url = agent_url("/v1/agent/check/pass", &check.id);
+        let remedy = on_node(ShellCommand::new("curl -X PUT").arg(url), node);
         return InstanceFault::new("instance.ttl", text, remedy);
     }
     if check.r#type == "alias" && has("could not be found") {

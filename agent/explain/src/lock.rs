@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use weft_base::ShellCommand;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 use weft_proto::{duration, v1};
@@ -12,7 +13,6 @@ use weft_proto::{duration, v1};
 use crate::explanation::{ExplainStep, Explanation};
 use crate::facts::ClusterFacts;
 use crate::instance_fault::NODE_HEALTH;
-use crate::remedy::shell_word;
 use crate::step_kind::{DELAY, KEY, LOCK, NODE, SERVERS, SESSION};
 
 /// `weft lock PREFIX` locks the key with this name below the prefix.
@@ -143,13 +143,11 @@ impl<'a> LockCase<'a> {
                 session.node
             ),
         };
-        let destroy = format!("weft session destroy {}", shell_word(id));
+        let destroy = ShellCommand::new("weft session destroy").arg(id);
         let step = LOCK.failed(text).because("lock.held");
         match self.node_status() {
             Some("critical") => step.mended_by(destroy),
-            _ => step.mended_by(format!(
-                "{destroy} # only if its holder does not run any more"
-            )),
+            _ => step.mended_by(destroy.comment("only if its holder does not run any more")),
         }
     }
 

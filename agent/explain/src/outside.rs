@@ -14,7 +14,7 @@ use weft_proto::v1;
 
 use crate::explanation::{ExplainStep, Explanation};
 use crate::facts::ClusterFacts;
-use crate::remedy::{set_field, shell_word};
+use crate::remedy::{set_field, write_entry};
 use crate::step_kind::{DESTINATION, MESH};
 
 /// Port of a host that is given without one.
@@ -130,10 +130,7 @@ fn destination(
             "{service} has {target} as Destination, but no terminating gateway is linked to it"
         ))
         .because("egress.no_gateway")
-        .mended_by(format!(
-            "echo {} | weft config write -",
-            shell_word(&link.to_string())
-        ))
+        .mended_by(write_entry(&link.to_string()))
 }
 
 /// Whether calls to hosts without a `Destination` are denied.

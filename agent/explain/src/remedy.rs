@@ -3,8 +3,11 @@
 //! Owns: their exact form, so that they can be pasted into a shell.
 //! Never: decides which one is right.
 
+use std::fmt::Display;
+
 use serde_json::{Value, json};
-pub(crate) use weft_base::shell_word;
+
+use weft_base::{ShellCommand, shell_comment};
 use weft_catalog::StateReader;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_proto::json::JsonWriter;
@@ -14,8 +17,23 @@ use weft_proto::service_name::ServiceName;
 const ENTRY_CHARS_MAX: usize = 4_000;
 
 /// A command for the machine of a node. The name is a comment of the shell, so the line can be pasted as it is.
-pub(crate) fn on_node(command: &str, node: &str) -> String {
-    format!("{command} # on {node}")
+pub(crate) fn on_node(command: impl Display, node: &str) -> String {
+    format!("{command} {}", shell_comment(&format!("on {node}")))
+}
+
+/// The URL of the object `id` below a route of the local agent.
+pub(crate) fn agent_url(route: &str, id: &str) -> String {
+    let mut url = format!("http://127.0.0.1:8500{route}/");
+    for byte in id.bytes() {
+        // Besides the delimiters of URLs, curl interprets braces and brackets.
+        if byte.is_ascii_alphanumeric() || b"-._~:/".contains(&byte) {
+            url.push(char::from(byte));
+        } else {
+            url.push_str(&format!("%{byte:02X}"));
+        }
+    }
+    // curl resolves `..`, which would lead to another route.
+    url.replace("/..", "%2F..")
 }
 
 /// The first characters of the allocation's id, if a service belongs to a Nomad job.
@@ -31,22 +49,22 @@ pub(crate) fn nomad_allocation(id: &str) -> Option<String> {
 
 /// Allows calls, whatever less specific intentions deny. `replaces`: there is an intention for these two services.
 pub(crate) fn allow(source: &str, destination: &str, replaces: bool) -> String {
-    let replace = if replaces { "-replace " } else { "" };
-    format!(
-        "weft intention create {replace}-allow {}",
-        two_services(source, destination)
-    )
+    let mut command = ShellCommand::new("weft intention create");
+    if replaces {
+        command = command.switch("replace");
+    }
+    with_two_services(command.switch("allow"), source, destination).into()
 }
 
-/// Two keys as arguments. Beside another namespace, `default` is spelled out: the shell may have `WEFT_NAMESPACE`.
-pub(crate) fn two_services(first: &str, second: &str) -> String {
+/// Adds two keys as arguments. Beside another namespace, `default` is spelled out: the shell may have `WEFT_NAMESPACE`.
+pub(crate) fn with_two_services(command: ShellCommand, first: &str, second: &str) -> ShellCommand {
     let names = [first, second].map(ServiceName::parse);
     let are_in_default = names.iter().all(|name| name.is_in_default());
     let words = names.map(|name| match are_in_default {
         true => name.to_string(),
         false => format!("{}/{}", name.namespace(), name.name()),
     });
-    words.map(|word| shell_word(&word).to_string()).join(" ")
+    words.into_iter().fold(command, ShellCommand::arg)
 }
 
 /// Writes a config entry that differs from the present one only by `change`, which gets the stored form, with keys.
@@ -68,18 +86,24 @@ pub(crate) fn change_entry(
     }
     let text = value.to_string();
     if text.len() > ENTRY_CHARS_MAX {
-        let name = shell_word(name);
-        return format!(
-            "weft config read -kind {kind} -name {name} >entry.json # correct it, then: weft config write entry.json"
-        );
+        let read = read_entry(kind, name);
+        return format!("{read} >entry.json # correct it, then: weft config write entry.json");
     }
+    write_entry(&text)
+}
+
+/// Writes a config entry that is given as JSON.
+pub(crate) fn write_entry(text: &str) -> String {
     // Some shells replace backslashes in the arguments of echo.
     let print = if text.contains('\\') {
         "printf %s"
     } else {
         "echo"
     };
-    format!("{print} {} | weft config write -", shell_word(&text))
+    format!(
+        "{} | weft config write -",
+        ShellCommand::new(print).arg(text)
+    )
 }
 
 /// An entry in the stored form, as users write it.
@@ -103,7 +127,16 @@ pub(crate) fn set_field(
 }
 
 pub(crate) fn delete_entry(kind: Kind, name: &str) -> String {
-    format!("weft config delete -kind {kind} -name {}", shell_word(name))
+    ShellCommand::new("weft config delete")
+        .spaced_flag("kind", kind)
+        .spaced_flag("name", name)
+        .into()
+}
+
+pub(crate) fn read_entry(kind: impl Display, name: &str) -> ShellCommand {
+    ShellCommand::new("weft config read")
+        .spaced_flag("kind", kind)
+        .spaced_flag("name", name)
 }
 
 #[cfg(test)]
@@ -123,6 +156,22 @@ mod tests {
         assert_eq!(
             on_node("weft maint -disable", "n2"),
             "weft maint -disable # on n2"
+        );
+    }
+
+    #[test]
+    fn names_cannot_become_flags_or_commands() {
+        assert_eq!(
+            allow("web", "-rfm", false),
+            "weft intention create -allow -- web -rfm"
+        );
+        assert_eq!(
+            on_node("weft check", "n1\nreboot"),
+            r"weft check # on n1\nreboot"
+        );
+        assert_eq!(
+            agent_url("/v1/agent/check/pass", "service:a b?{1}/../x"),
+            "http://127.0.0.1:8500/v1/agent/check/pass/service:a%20b%3F%7B1%7D%2F../x"
         );
     }
 }

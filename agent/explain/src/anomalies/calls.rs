@@ -1,6 +1,6 @@
 //! Anomalies of a call between two services: another status, slow responses, or no requests any more.
 
-use weft_base::shell_word;
+use weft_base::ShellCommand;
 use weft_proto::duration_histogram::REQUEST_BOUNDS_MICROS;
 use weft_proto::v1;
 
@@ -19,11 +19,10 @@ pub(super) fn of_call(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Optio
 }
 
 fn tap_command(call: &CallHistory<'_>) -> String {
-    format!(
-        "weft tap {} -from={}",
-        shell_word(call.destination),
-        shell_word(call.source)
-    )
+    ShellCommand::new("weft tap")
+        .arg(call.destination)
+        .flag("from", call.source)
+        .into()
 }
 
 fn other_status(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<TrafficAnomaly> {

@@ -3,7 +3,7 @@
 //! Some clients on the internet always fail. That is a finding only if their requests were forwarded before, or if no client
 //! is served and the reason points to the gateway's configuration.
 
-use weft_base::shell_word;
+use weft_base::ShellCommand;
 use weft_proto::traffic_names::{CLIENTS, UNKNOWN_DESTINATION, is_service};
 
 use super::history::{CallHistory, HISTORY_STEPS, most_frequent, redirects};
@@ -164,7 +164,7 @@ fn taken_over(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<Traffi
         Some(TrafficAnomaly {
             is_outage: !is_own_route,
             detail: format!("the gateway {gateway} now sends the requests for {service} to {winner}, whose route takes precedence"),
-            remedy: facts.review_command(call, shift.onset).unwrap_or_else(|| format!("weft explain call {} {}", shell_word(gateway), shell_word(service))),
+            remedy: facts.review_command(call, shift.onset).unwrap_or_else(|| ShellCommand::new("weft explain call").arg(gateway).arg(service).into()),
             ..facts.anomaly(AnomalyKind::Routing, call, Some(shift.onset))
         })
     })

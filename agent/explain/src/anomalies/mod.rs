@@ -15,6 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_base::ShellCommand;
 use weft_cluster::{CatalogChange, ChangedKind};
 use weft_proto::traffic_names::is_service;
 use weft_proto::v1;
@@ -303,14 +304,13 @@ impl<'a> TrafficFacts<'a> {
             .filter(|change| change.kind == ChangedKind::ConfigEntry && !change.after.is_empty())?;
         let (kind, name) = change.name.split_once('/')?;
         let name = weft_proto::service_name::ServiceName::parse(name);
-        let namespace = match name.is_in_default() {
-            true => String::new(),
-            false => format!(" -namespace={}", name.namespace()),
-        };
-        Some(format!(
-            "weft config read -kind={kind} -name={}{namespace}",
-            weft_base::shell_word(name.name())
-        ))
+        let mut command = ShellCommand::new("weft config read")
+            .flag("kind", kind)
+            .flag("name", name.name());
+        if !name.is_in_default() {
+            command = command.flag("namespace", name.namespace());
+        }
+        Some(command.into())
     }
 }
 

@@ -4,6 +4,7 @@
 //! Never: trusts a failure that the catalog has outdated.
 
 use serde_json::{Value, json};
+use weft_base::ShellCommand;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 
 use super::answer::{has_limits, not_listening};
@@ -13,7 +14,7 @@ use crate::explanation::{ExplainStep, StepVerdict};
 use crate::failure_cause::status_text;
 use crate::instance_fault;
 use crate::observed::ObservedFailure;
-use crate::remedy::{change_entry, on_node, set_field, shell_word};
+use crate::remedy::{change_entry, on_node, read_entry, set_field};
 use crate::step_kind::{
     ANSWER, APPLICATION, CERTIFICATE, CONNECTION, INSTANCES, LIMITS, PROXIES, UPSTREAM,
 };
@@ -185,11 +186,11 @@ fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) 
 /// Shows each failed request with its cause.
 pub(super) fn watch_failures(case: &CallCase<'_>) -> String {
     let (caller, destination) = (&case.caller.name, &case.destination.name);
-    format!(
-        "weft tap {} -from={} -failures",
-        shell_word(destination),
-        shell_word(caller)
-    )
+    ShellCommand::new("weft tap")
+        .arg(destination)
+        .flag("from", caller)
+        .switch("failures")
+        .into()
 }
 
 /// The proxy's own text, or its reason id.
@@ -251,7 +252,9 @@ fn bad_instance(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<Ex
         case.destination.name
     );
     // The others get its requests until it is repaired.
-    let command = format!("weft maint -enable -service={}", shell_word(instance));
+    let command = ShellCommand::new("weft maint -enable")
+        .flag("service", instance)
+        .to_string();
     Some(
         ANSWER
             .failed(text)
@@ -525,16 +528,14 @@ fn limit_reached(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
             .because(&*request.reason)
             .mended_by(format!("raise {place} of {caller}, and register it again"));
     }
-    let name = shell_word(service);
+    let command = read_entry(Kind::ServiceDefaults, service);
     LIMITS
         .failed(format!(
             "{caller} has more calls to {destination} open than {limit} of {service} allows"
         ))
         .because(&*request.reason)
         .decided_by(entry)
-        .mended_by(format!(
-            "raise {limit}: weft config read -kind service-defaults -name {name}"
-        ))
+        .mended_by(format!("raise {limit}: {command}"))
 }
 
 fn certificate_refused(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {

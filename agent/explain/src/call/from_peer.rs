@@ -2,6 +2,7 @@
 //!
 //! Owns: what this side knows: the export, the intention, and what the called proxies observe.
 
+use weft_base::ShellCommand;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::intention::requests::RequestRules;
 use weft_catalog::intention::{CallingService, decide};
@@ -10,7 +11,7 @@ use super::{CallFacts, probe};
 use crate::explanation::{COUNTED_FAILURES, Explanation};
 use crate::failure_cause;
 use crate::observed::{CalledPair, ObservedTraffic};
-use crate::remedy::{change_entry, shell_word};
+use crate::remedy::change_entry;
 use crate::step_kind::{ANSWER, CALLER, DESTINATION, INTENTION};
 
 /// `None`: the caller does not have the form `service.peer-name.peer`.
@@ -39,11 +40,11 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
         false => DESTINATION
             .failed(format!("{destination} is not exported to {peer}"))
             .because("proxy.not_exported")
-            .mended_by(format!(
-                "weft services export -name={} -consumer-peers={}",
-                shell_word(destination),
-                shell_word(peer)
-            )),
+            .mended_by(
+                ShellCommand::new("weft services export")
+                    .flag("name", destination)
+                    .flag("consumer-peers", peer),
+            ),
     });
     let found = reader.intentions_of(destination);
     let entries = found.rows.map(|entry| entry.map(|entry| &**entry));
@@ -92,7 +93,13 @@ false => INTENTION
         let step = ANSWER
             .failed(failure_cause(failure.request))
             .because(reason.unwrap_or(COUNTED_FAILURES));
-        Some(step.mended_by(format!("weft tap {} -failures", shell_word(destination))))
+        Some(
+            step.mended_by(
+                ShellCommand::new("weft tap")
+                    .arg(destination)
+                    .switch("failures"),
+            ),
+        )
     }));
     let question = format!("{} calls {destination}", facts.caller);
     let success = format!(

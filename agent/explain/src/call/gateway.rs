@@ -5,7 +5,7 @@ use weft_catalog::config_entry::Kind;
 use super::CallCase;
 use crate::explanation::ExplainStep;
 use crate::observed::ObservedFailure;
-use crate::remedy::{on_node, shell_word};
+use crate::remedy::{on_node, read_entry};
 use crate::step_kind::{ANSWER, LIMITS, PROXIES, UPSTREAM};
 
 /// Reason id: a gateway has a configuration, but cannot use one of its ports.
@@ -100,11 +100,9 @@ pub(super) fn own_response(
         (
             "jwt.issuer" | "jwt.audience" | "jwt.signature" | "jwt.keys_unavailable",
             Some(provider),
-        ) => format!(
-            "weft config read -kind {} -name {} # compare its issuer, audiences and keys with the tokens",
-            Kind::JwtProvider,
-            shell_word(&provider)
-        ),
+        ) => read_entry(Kind::JwtProvider, &provider)
+            .comment("compare its issuer, audiences and keys with the tokens")
+            .into(),
         ("proxy.rate", _) => format!(
             "if these requests are legitimate, raise the rate limit of {gateway} or of its route"
         ),

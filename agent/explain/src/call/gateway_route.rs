@@ -13,7 +13,7 @@ use weft_proto::service_name::ServiceName;
 use super::CallFacts;
 use super::rewrite::PathChange;
 use crate::explanation::{ExplainStep, StepVerdict};
-use crate::remedy::shell_word;
+use crate::remedy::read_entry;
 use crate::step_kind::ROUTE;
 
 /// Reason id: another route takes precedence.
@@ -429,10 +429,10 @@ impl<'a> RouteSearch<'a> {
             .reader
             .config_entry(Kind::HttpRoute, name)
             .rows;
-        step.decided_by(entry.map(|entry| &**entry)).mended_by(format!(
-            "weft config read -kind http-route -name {} # if this is not intended, change its Hostnames or Rules",
-            shell_word(name)
-        ))
+        step.decided_by(entry.map(|entry| &**entry)).mended_by(
+            read_entry(Kind::HttpRoute, name)
+                .comment("if this is not intended, change its Hostnames or Rules"),
+        )
     }
 }
 

@@ -1,5 +1,6 @@
 //! Causes that look like a fault of the application or of a firewall.
 
+use weft_base::ShellCommand;
 use weft_proto::traffic_names::is_service;
 use weft_proto::v1;
 
@@ -7,7 +8,7 @@ use super::CallCase;
 use crate::explanation::{COUNTED_FAILURES, ExplainStep};
 use crate::failure_cause::{exhausted_resource, failure_cause};
 use crate::observed::STEP_MILLIS;
-use crate::remedy::{on_node, shell_word};
+use crate::remedy::on_node;
 use crate::step_kind::{ANSWER, CONNECTION, LIMITS};
 
 /// Age up to which a failure counts.
@@ -76,11 +77,10 @@ pub(super) fn failing_dependency(case: &CallCase<'_>, symptom: &str) -> Option<E
         latest.destination,
         failure_cause(latest)
     );
-    let command = format!(
-        "weft explain call {} {}",
-        shell_word(name),
-        shell_word(&latest.destination)
-    );
+    let command = ShellCommand::new("weft explain call")
+        .arg(name)
+        .arg(&latest.destination)
+        .to_string();
     Some(
         ANSWER
             .failed(text)

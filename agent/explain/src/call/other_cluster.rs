@@ -3,6 +3,7 @@
 //! Owns: what the local cluster knows about it: the peering, what is imported, and what the proxies of the caller observe.
 //! Never: knows the intentions of the other cluster; if they deny the call, it says where they are.
 
+use weft_base::ShellCommand;
 use weft_catalog::ReadTrace;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::mesh::registration::RegisteredUpstream;
@@ -211,7 +212,7 @@ impl RemoteCall<'_, '_> {
                 ))
                 .because("proxy.no_endpoint")
                 .mended_by(format!(
-                    "in the cluster of {place}: weft explain health {service}"
+                    "in the cluster of {place}: {}", ShellCommand::new("weft explain health").arg(service)
                 )),
             count => INSTANCES.ok(format!("{} can be called", counted(count, "instance"))),
         });
@@ -295,8 +296,10 @@ impl RemoteCall<'_, '_> {
                 reason => reason,
             })
             .mended_by(format!(
-                "{there}: weft tap {} -failures",
-                crate::remedy::shell_word(service)
+                "{there}: {}",
+                ShellCommand::new("weft tap")
+                    .arg(service)
+                    .switch("failures")
             ))
     }
 }

@@ -1,5 +1,6 @@
 //! Whether the proxies of both services run, with certificates and the newest configuration.
 
+use weft_base::ShellCommand;
 use weft_proto::v1;
 
 use super::upstream::{free_port, listen_fault};
@@ -8,7 +9,7 @@ use crate::explanation::{ExplainStep, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::instance_fault;
 use crate::presence::{RegisteredProxy, ServicePresence};
-use crate::remedy::{on_node, shell_word};
+use crate::remedy::on_node;
 use crate::step_kind::{CERTIFICATE, PROXIES};
 
 /// Problems of proxies that concern certificates.
@@ -136,10 +137,10 @@ fn certificate(
 fn certificate_remedy(service: &str, detail: &str, node: &str) -> String {
     let detail = detail.to_ascii_lowercase();
     if detail.contains("permission denied") || detail.contains("acl") {
-        format!(
-            "weft acl token create -for-service={} # then register the service with this token",
-            shell_word(service)
-        )
+        ShellCommand::new("weft acl token create")
+            .flag("for-service", service)
+            .comment("then register the service with this token")
+            .into()
     } else if detail.contains("clock") {
         on_node("timedatectl set-ntp true", node)
     } else {

@@ -1,5 +1,6 @@
 //! Whether both services are registered, each with a proxy.
 
+use weft_base::ShellCommand;
 use weft_catalog::ReadTrace;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::mesh::CONNECT_PROXY;
@@ -11,7 +12,7 @@ use crate::explanation::{ExplainStep, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::history;
 use crate::presence::ServicePresence;
-use crate::remedy::{shell_word, two_services};
+use crate::remedy::with_two_services;
 use crate::similar;
 use crate::step_kind::{CALLER, DESTINATION, SERVERS, StepKind};
 
@@ -167,7 +168,9 @@ fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainSt
             .because("proxy.local_service_port")
             .mended_by(format!("add -port to the weft run command of {name}"));
     }
-    let create_token = format!("weft acl token create -for-service={}", shell_word(name));
+    let create_token = ShellCommand::new("weft acl token create")
+        .flag("for-service", name)
+        .to_string();
     if let Some(node) = cluster.node_with_proxy_of(name) {
         let text = format!(
             "{name} is registered with the agent on {}, but the catalog refuses it",
@@ -207,7 +210,7 @@ fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainSt
             .filter(|_| service.is_absent())
             .unwrap_or(&service.name)
     });
-    let remedy = format!("weft explain call {}", two_services(caller, destination));
+    let remedy = with_two_services(ShellCommand::new("weft explain call"), caller, destination);
     kind.failed(text)
         .because("call.unknown_service")
         .mended_by(remedy)

@@ -4,7 +4,7 @@ use weft_catalog::config_entry::Kind;
 
 use super::{CallCase, CallFacts};
 use crate::explanation::ExplainStep;
-use crate::remedy::shell_word;
+use crate::remedy::read_entry;
 use crate::step_kind::REWRITE;
 
 /// Maximum number of routes that are tried with an example path.
@@ -81,12 +81,14 @@ fn described(
     let text = format!("{kind} {name} rewrites the path {sent} to {path}");
     let step = match path.contains("//") && !sent.contains("//") {
         true => REWRITE
-            .warning(format!("{text}, with a double slash that many applications answer with status 404"))
+            .warning(format!(
+                "{text}, with a double slash that many applications answer with status 404"
+            ))
             .because("call.double_slash")
-            .mended_by(format!(
-                "weft config read -kind {kind} -name {} # end both the prefix and its replacement with a slash, or neither",
-                shell_word(name)
-            )),
+            .mended_by(
+                read_entry(kind, name)
+                    .comment("end both the prefix and its replacement with a slash, or neither"),
+            ),
         false => REWRITE.ok(text),
     };
     let entry = case.facts.cluster.reader.config_entry(*kind, name).rows;

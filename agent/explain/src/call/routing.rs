@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use weft_base::ShellCommand;
 use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use weft_mesh::{CHAIN_NOT_DESCRIBED, CHAIN_TOO_LARGE, ChainShare, ChainTarget};
@@ -12,7 +13,7 @@ use crate::counted_noun::counted;
 use crate::explanation::ExplainStep;
 use crate::instance_fault::{self, InstanceFault};
 use crate::presence::ServicePresence;
-use crate::remedy::shell_word;
+use crate::remedy::read_entry;
 use crate::step_kind::{INSTANCES, PROTOCOL, ROUTE};
 
 pub(super) fn protocol(case: &CallCase<'_>) -> ExplainStep {
@@ -122,8 +123,14 @@ fn too_large(case: &CallCase<'_>) -> Option<ExplainStep> {
     let step = problems.find_map(|problem| match problem.reason {
         CHAIN_TOO_LARGE => {
             let entry = chain_entry(case)?;
-            let remedy = format!("weft config read -kind {} -name {} # and write it with fewer routes, splits or failover targets", entry.kind, shell_word(&entry.name));
-            Some(ROUTE.failed(&problem.detail).because(problem.reason).mended_by(remedy))
+            let remedy = read_entry(entry.kind, &entry.name)
+                .comment("and write it with fewer routes, splits or failover targets");
+            Some(
+                ROUTE
+                    .failed(&problem.detail)
+                    .because(problem.reason)
+                    .mended_by(remedy),
+            )
         }
         CHAIN_NOT_DESCRIBED => Some(ROUTE.unknown(&problem.detail)),
         _ => None,
@@ -294,7 +301,7 @@ pub(super) fn instances(case: &CallCase<'_>) -> ExplainStep {
                     "no instance of {name}{subset} passes all of its checks, as its resolver requires (OnlyPassing)"
                 ))
                 .because("proxy.no_endpoint")
-                .mended_by(format!("weft explain health {}", shell_word(&target.service))),
+                .mended_by(ShellCommand::new("weft explain health").arg(&target.service)),
         };
         return step.partly(others);
     }

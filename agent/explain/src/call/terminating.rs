@@ -2,13 +2,14 @@
 //!
 //! Owns: the steps that differ for such a service, because it has no proxies.
 
+use weft_base::ShellCommand;
 use weft_catalog::InstanceHealth;
 
 use super::CallCase;
 use crate::counted_noun::counted;
 use crate::explanation::ExplainStep;
 use crate::observed::ObservedFailure;
-use crate::remedy::{on_node, shell_word};
+use crate::remedy::on_node;
 use crate::step_kind::{APPLICATION, DESTINATION, INSTANCES, PROXIES};
 
 /// Reason id: no terminating gateway leads to the service.
@@ -84,7 +85,7 @@ pub(super) fn instances(case: &CallCase<'_>) -> Option<ExplainStep> {
         return Some(INSTANCES.ok(format!("{} can be called", counted(healthy, "gateway"))));
     }
     let text = format!("no terminating gateway for {} is healthy", service.name);
-    let remedy = format!("weft explain health {}", shell_word(&first.service.name));
+    let remedy = ShellCommand::new("weft explain health").arg(&first.service.name);
     Some(INSTANCES.failed(text).because(NO_GATEWAY).mended_by(remedy))
 }
 

@@ -3,6 +3,7 @@
 
 use std::net::IpAddr;
 
+use weft_base::hcl_string;
 use weft_catalog::mesh::registration::{LocalSocket, ProxyRegistration, RegisteredUpstream};
 use weft_mesh::{ChainSummary, summarize_chain, upstream_label};
 use weft_proto::service_name::ServiceName;
@@ -315,13 +316,16 @@ fn missing(
     let port = ports
         .max()
         .map_or(FIRST_PORT, |port| port.saturating_add(1));
-    let name = called.name();
+    let name = hcl_string(called.name());
     let namespace = match called.is_in(ServiceName::parse(caller).namespace()) {
         true => String::new(),
-        false => format!(", destination_namespace = {:?}", called.namespace()),
+        false => format!(
+            ", destination_namespace = {}",
+            hcl_string(called.namespace())
+        ),
     };
     let remedy = format!(
-        "add {{ destination_name = {name:?}{namespace}, local_bind_port = {port} }} to proxy.upstreams of {caller}, and register it again"
+        "add {{ destination_name = {name}{namespace}, local_bind_port = {port} }} to proxy.upstreams of {caller}, and register it again"
     );
     UPSTREAM
         .failed(format!("{caller} on {node} has no upstream {destination}"))
