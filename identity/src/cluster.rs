@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use weft_base::hcl_string;
 use weft_proto::ids::UnixMillis;
 
 use crate::cluster_ca::{create_server_signer, server_signer_files};
@@ -379,7 +380,7 @@ fn gossip_key() -> Result<Secret<String>, InitError> {
 fn configuration(request: &InitRequest, plan: &ServerFiles, gossip_key: &Secret<String>) -> String {
     let installed = |path: &Path| {
         let name = path.file_name().map(PathBuf::from).unwrap_or_default();
-        quoted(&request.install_directory.join(name).to_string_lossy())
+        hcl_string(&request.install_directory.join(name).to_string_lossy())
     };
     let mut text = String::new();
     let mut line = |indent: usize, content: &str| {
@@ -392,24 +393,24 @@ fn configuration(request: &InitRequest, plan: &ServerFiles, gossip_key: &Secret<
     );
     line(
         0,
-        &format!("node_name        = {}", quoted(&plan.server.name)),
+        &format!("node_name        = {}", hcl_string(&plan.server.name)),
     );
     line(
         0,
-        &format!("datacenter       = {}", quoted(&request.datacenter)),
+        &format!("datacenter       = {}", hcl_string(&request.datacenter)),
     );
     line(
         0,
         &format!(
             "domain           = {}",
-            quoted(request.domain.trim_matches('.'))
+            hcl_string(request.domain.trim_matches('.'))
         ),
     );
     line(
         0,
         &format!(
             "data_dir         = {}",
-            quoted(&request.data_dir.to_string_lossy())
+            hcl_string(&request.data_dir.to_string_lossy())
         ),
     );
     line(0, "server           = true");
@@ -417,7 +418,7 @@ fn configuration(request: &InitRequest, plan: &ServerFiles, gossip_key: &Secret<
     if let Some(address) = plan.server.address {
         line(
             0,
-            &format!("bind_addr        = {}", quoted(&address.to_string())),
+            &format!("bind_addr        = {}", hcl_string(&address.to_string())),
         );
     }
     let others = request
@@ -435,14 +436,14 @@ fn configuration(request: &InitRequest, plan: &ServerFiles, gossip_key: &Secret<
     let known: Vec<String> = known
         .iter()
         .filter_map(|s| s.address)
-        .map(|a| quoted(&a.to_string()))
+        .map(|a| hcl_string(&a.to_string()))
         .collect();
     if request.servers.len() > 1 {
         line(0, &format!("retry_join       = [{}]", known.join(", ")));
     }
     line(
         0,
-        &format!("encrypt          = {}", quoted(gossip_key.reveal())),
+        &format!("encrypt          = {}", hcl_string(gossip_key.reveal())),
     );
     line(0, "");
     line(
@@ -484,20 +485,6 @@ fn configuration(request: &InitRequest, plan: &ServerFiles, gossip_key: &Secret<
     line(2, &format!("key_file  = {}", installed(&plan.signer.1)));
     line(0, "}");
     text
-}
-
-/// An HCL1 string; `${` has no escape there and needs none.
-fn quoted(text: &str) -> String {
-    let mut quoted = String::from("\"");
-    for c in text.chars() {
-        match c {
-            '"' | '\\' => quoted.extend(['\\', c]),
-            '\n' => quoted.push_str("\\n"),
-            c => quoted.push(c),
-        }
-    }
-    quoted.push('"');
-    quoted
 }
 
 #[cfg(test)]
@@ -661,6 +648,6 @@ mod tests {
 
     #[test]
     fn strings_are_quoted_for_hcl() {
-        assert_eq!(quoted("a\"b\\c${d}"), "\"a\\\"b\\\\c${d}\"");
+        assert_eq!(hcl_string("a\"b\\c${d}"), "\"a\\\"b\\\\c${d}\"");
     }
 }

@@ -4,6 +4,8 @@ use std::fs::{DirBuilder, File};
 use std::io::{self, ErrorKind, Read as _};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
+
+use weft_base::ShellCommand;
 /// Mode of files with private keys.
 pub const PRIVATE_FILE: u32 = 0o600;
 /// Mode of files without secrets.
@@ -30,8 +32,8 @@ impl FileError {
     pub(crate) fn new(action: &'static str, path: &Path, cause: io::Error) -> Self {
         let remedy = match cause.kind() {
             ErrorKind::PermissionDenied => format!(
-                ": permission denied; make it accessible to the user weft runs as (chown weft {})",
-                path.display()
+                ": permission denied; make it accessible to the user weft runs as ({})",
+                ShellCommand::new("chown weft").arg(path.display())
             ),
             ErrorKind::NotFound => {
                 ": no such file or directory; check the path in the configuration".to_owned()

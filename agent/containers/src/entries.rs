@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use weft_base::ShellCommand;
 use weft_config::definition::{LABELS_GATEWAY, LABELS_MARK, PROJECT_META};
 use weft_proto::service_name::{ServiceName, WILDCARD};
 
@@ -91,9 +92,10 @@ pub(crate) async fn write(
         let mut same = routes.filter(|route| route["Meta"][ROUTE_META] == declaration.as_str());
         conflict = same.find_map(|route| {
             Some(format!(
-                "the project {} has the same route: choose another weft.route, or run weft config delete -kind http-route -name {}",
+                "the project {} has the same route: choose another weft.route, or run {}",
                 wanted.other_owner(route)?,
-                key_of(route, "")
+                ShellCommand::new("weft config delete -kind http-route")
+                    .spaced_flag("name", key_of(route, ""))
             ))
         });
         gateway = gateway.filter(|_| conflict.is_none());

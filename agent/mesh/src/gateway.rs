@@ -26,6 +26,7 @@ use std::time::Duration;
 
 use serde_json::{Map, Value};
 use tokio::sync::Notify;
+use weft_base::ShellCommand;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::gateway::GatewayCondition;
 use weft_catalog::intention::CallingService;
@@ -377,7 +378,10 @@ fn refusing_services(known: &GatewayInputs<'_>, reader: &GatewayReader<'_>) -> V
     let refusing = services.into_iter().filter(refuses);
     let problems = refusing.map(|service| {
         let what = format!(
-            "{service} refuses requests of {gateway}: allow them with weft intention create {gateway} {service}"
+            "{service} refuses requests of {gateway}: allow them with {}",
+            ShellCommand::new("weft intention create")
+                .arg(gateway)
+                .arg(service)
         );
         ProxyProblem::new("gateway.intention", what)
     });

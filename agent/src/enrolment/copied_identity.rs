@@ -6,6 +6,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
+use weft_base::ShellCommand;
 use weft_config::{ConfigSources, MachineFacts, RuntimeConfig};
 
 use super::IdentityFiles;
@@ -51,11 +52,11 @@ impl CopiedIdentity {
     /// Why the agent does not start without a usable join token.
     pub(super) fn refusal(&self) -> String {
         format!(
-            "{} has the identity of the node {:?}, but node_name is {:?}. Start the agent with a join token of its own (`weft join-token create -node={}`), or restore the earlier node_name (join.copied_identity)",
+            "{} has the identity of the node {:?}, but node_name is {:?}. Start the agent with a join token of its own (`{}`), or restore the earlier node_name (join.copied_identity)",
             self.data_dir.display(),
             self.node,
             self.configured_node,
-            self.configured_node
+            ShellCommand::new("weft join-token create").flag("node", &self.configured_node)
         )
     }
 

@@ -18,6 +18,7 @@ use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::registry::Registry;
 use tokio::sync::Semaphore;
+use weft_base::ShellCommand;
 use weft_catalog::machine::MACHINES_MIN_VERSION;
 use weft_catalog::revocation::{CREDENTIALS_MIN_VERSION, CertificateRefusal};
 use weft_cluster::{JoinTicket, OperatorError};
@@ -627,8 +628,8 @@ fn check_previous_identity(
         return Ok(());
     }
     let text = format!(
-        "this data directory belongs to the revoked machine {previous:?}; to admit a machine with it, use a token for that node (`weft join-token create -node={}`)",
-        request.node
+        "this data directory belongs to the revoked machine {previous:?}; to admit a machine with it, use a token for that node (`{}`)",
+        ShellCommand::new("weft join-token create").flag("node", &request.node)
     );
     Err(EnrolmentRefusal::new("join.revoked", text))
 }

@@ -12,6 +12,7 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
+use weft_base::terminal::printable_line;
 use weft_proto::clock::Clock;
 use weft_proxy::process::{FIELDS, packed_fields};
 
@@ -58,8 +59,7 @@ pub(crate) fn text_line(time: &str, level: Level, module: &str, fields: &LogFiel
         // Writing to a String cannot fail.
         let _ = write!(line, "{colon} {name}={}", quoted(value));
     }
-    line.push('\n');
-    line
+    printable_line(&line) + "\n"
 }
 
 pub(crate) fn json_line(time: &str, level: Level, module: &str, fields: &LogFields) -> String {
@@ -71,7 +71,7 @@ pub(crate) fn json_line(time: &str, level: Level, module: &str, fields: &LogFiel
     for (name, value) in &fields.rest {
         object.insert(name.to_string(), value.as_str().into());
     }
-    format!("{}\n", serde_json::Value::Object(object))
+    printable_line(&serde_json::Value::Object(object).to_string()) + "\n"
 }
 
 pub(crate) fn module(target: &str) -> &str {

@@ -3,6 +3,7 @@
 //! Owns: the HCL form of a rule.
 //! Never: parses rules; `weft-config` does.
 
+use weft_base::hcl_string;
 use weft_proto::v1::{self, AclRuleAccess};
 
 use super::AclResource;
@@ -30,14 +31,8 @@ fn text(rule: &v1::AclRule, spacing: BlockSpacing) -> String {
     let ([open, _, close], inner) = (spacing, inner.replace('\n', "\n\t"));
     format!(
         "namespace{kind} {} {{{open}{inner}{close}}}",
-        quoted(&rule.namespace)
+        hcl_string(&rule.namespace)
     )
-}
-
-/// JSON's escapes are HCL's too, but `${` would begin an interpolation.
-fn quoted(label: &str) -> String {
-    let label = serde_json::Value::from(label);
-    label.to_string().replace("${", "\\u0024{")
 }
 
 fn text_without_namespace(rule: &v1::AclRule, [open, between, close]: BlockSpacing) -> String {
@@ -49,7 +44,7 @@ fn text_without_namespace(rule: &v1::AclRule, [open, between, close]: BlockSpaci
         return format!("{name} = \"{access}\"");
     }
     let kind = if rule.prefix { "_prefix" } else { "" };
-    let label = quoted(&rule.label);
+    let label = hcl_string(&rule.label);
     let intentions = match rule.intentions() {
         AclRuleAccess::Unspecified => String::new(),
         access => format!("{between}intentions = \"{}\"", access_text(access)),

@@ -4,6 +4,7 @@
 //! Never: sees a secret: only hashes are compared. They are hashes of 32 random bytes, so a comparison that takes
 //! varying time reveals nothing useful.
 
+use weft_base::ShellCommand;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{self, join_token_command::Op};
 
@@ -203,7 +204,8 @@ fn use_for_group(
     };
     if change.state.revocation(node).is_some_and(predates) {
         let text = format!(
-            "the machine {node:?} was revoked, and this join token for a group cannot admit that name: create a new token for the group, or use `weft join-token create -node={node}`"
+            "the machine {node:?} was revoked, and this join token for a group cannot admit that name: create a new token for the group, or use `{}`",
+            ShellCommand::new("weft join-token create").flag("node", node)
         );
         return Err(conflict("join.revoked", text));
     }

@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use weft_base::ShellCommand;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
@@ -91,7 +92,8 @@ fn check_not_revoked(state: &CatalogState, node: &str) -> Result<(), v1::Refusal
         return Ok(());
     }
     let text = format!(
-        "the machine {node:?} was revoked: admit a new machine with a join token, or run `weft revoke -undo {node}`"
+        "the machine {node:?} was revoked: admit a new machine with a join token, or run `{}`",
+        ShellCommand::new("weft revoke -undo").arg(node)
     );
     Err(invalid("catalog.node.revoked", text))
 }

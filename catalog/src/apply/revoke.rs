@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
+use weft_base::ShellCommand;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
@@ -218,8 +219,10 @@ pub(super) fn note_leaf(
     {
         return Ok(());
     }
-    let text =
-        format!("too many leaf certificates are recorded, so `weft revoke {node}` may miss one");
+    let text = format!(
+        "too many leaf certificates are recorded, so `{}` may miss one",
+        ShellCommand::new("weft revoke").arg(node)
+    );
     Err(conflict("revoke.untracked_leaf", text))
 }
 

@@ -3,6 +3,7 @@
 //! Owns: which changes are possible in which state.
 //! Never: writes the entry.
 
+use weft_base::ShellCommand;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
@@ -37,8 +38,9 @@ pub fn change_canary(
 ) -> Result<CanaryEntry, v1::Refusal> {
     if !canary.is_active() {
         let text = format!(
-            "the canary of {service} has ended: {}. Start another one with `weft canary start {service}`",
-            canary.message
+            "the canary of {service} has ended: {}. Start another one with `{}`",
+            canary.message,
+            ShellCommand::new("weft canary start").arg(service)
         );
         return Err(conflict("canary.ended", text));
     }

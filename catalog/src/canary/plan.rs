@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
+use weft_base::ShellCommand;
 use weft_proto::clock::rfc3339;
 use weft_proto::duration;
 use weft_proto::ids::UnixMillis;
@@ -215,8 +216,9 @@ fn check_running(reader: StateReader<'_>, service: &str) -> Result<(), v1::Refus
     let mut same = running.iter();
     if let Some((_, canary)) = same.find(|(name, _)| name.eq_ignore_ascii_case(service)) {
         let text = format!(
-            "a canary of {service} runs already, to {}: wait for its end, or end it with `weft canary abort {service}`",
-            canary.target.label(service)
+            "a canary of {service} runs already, to {}: wait for its end, or end it with `{}`",
+            canary.target.label(service),
+            ShellCommand::new("weft canary abort").arg(service)
         );
         return Err(conflict("canary.running", text));
     }

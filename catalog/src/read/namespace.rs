@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use weft_base::ShellCommand;
 use weft_proto::service_name::{ServiceName, is_default};
 use weft_proto::v1;
 
@@ -28,7 +29,8 @@ impl CatalogState {
         Err(invalid(
             "namespace.unknown",
             format!(
-                "Namespace not found: {name:?}. Create it with `weft namespace create -name {name}`"
+                "Namespace not found: {name:?}. Create it with `{}`",
+                ShellCommand::new("weft namespace create").spaced_flag("name", name)
             ),
         ))
     }

@@ -5,9 +5,10 @@
 
 use std::fmt::Write as _;
 
+use weft_base::hcl_string;
 use weft_proto::ids::new_uuid;
 
-use super::{PlannedServer, quoted};
+use super::PlannedServer;
 use crate::enrolment::secret_hash;
 use crate::secret::Secret;
 
@@ -33,9 +34,9 @@ impl TokenWithSecret {
         let hash = hex::encode(secret_hash(self.secret.reveal().as_bytes()));
         let mut text = String::from("    {\n");
         let fields = [
-            format!("accessor_id   = {}", quoted(&self.accessor_id)),
-            format!("description   = {}", quoted(description)),
-            format!("secret_sha256 = {}", quoted(&hash)),
+            format!("accessor_id   = {}", hcl_string(&self.accessor_id)),
+            format!("description   = {}", hcl_string(description)),
+            format!("secret_sha256 = {}", hcl_string(&hash)),
         ];
         let fields = fields.iter().map(String::as_str);
         for line in fields.chain(grants.iter().copied()) {
@@ -69,7 +70,7 @@ impl FirstTokens {
     /// DNS, like that of a machine that joins with a token.
     pub(super) fn configuration(&self, server: &str) -> String {
         let own = self.servers.iter().find(|(name, _)| name == server);
-        let own = quoted(own.map_or("", |(_, token)| token.secret.reveal().as_str()));
+        let own = hcl_string(own.map_or("", |(_, token)| token.secret.reveal().as_str()));
         let mut text = format!(
             r#"
 # Requests need a token. The first one was in the output of `weft init`: here is only its hash.
@@ -88,7 +89,7 @@ acl {{
         let grants = [r#"policies = ["global-management"]"#];
         text += &self.management.entry("Initial Management Token", &grants);
         for (name, token) in &self.servers {
-            let node = format!("node_identities = [{{ node_name = {} }}]", quoted(name));
+            let node = format!("node_identities = [{{ node_name = {} }}]", hcl_string(name));
             let grants = [node.as_str(), r#"templated_policies = ["builtin/dns"]"#];
             text += &token.entry(&format!("Agent token of {name}"), &grants);
         }

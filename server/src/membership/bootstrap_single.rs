@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 
+use weft_base::ShellCommand;
 use weft_gossip::{GossipError, JoinOutcome};
 use weft_proto::v1;
 use weft_raft::RaftId;
@@ -111,8 +112,10 @@ fn next_bootstrap_step(
     let lost = |s: &&PoolServer| !s.alive && !s.left && s.raft_id != me && s.name != name;
     if let Some(lost) = pool.iter().find(lost) {
         return BootstrapStep::Wait(format!(
-            "formation.unsure: {} ({}) is known to the pool and does not answer; it may have a cluster already: start it, or run `weft force-leave {}` if it is gone for good",
-            lost.name, lost.address, lost.name
+            "formation.unsure: {} ({}) is known to the pool and does not answer; it may have a cluster already: start it, or run `{}` if it is gone for good",
+            lost.name,
+            lost.address,
+            ShellCommand::new("weft force-leave").arg(&lost.name)
         ));
     }
     let mut others = Vec::new();

@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_base::ShellCommand;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::revocation::{CREDENTIALS_MIN_VERSION, CertificateRefusal, MachineCertificate};
 use weft_catalog::{CatalogState, TableTopic, TopicSet, WatchTopic};
@@ -153,8 +154,10 @@ impl AgentAdmission {
             self.is_from_here(certificate) && certificate.node.eq_ignore_ascii_case(claimed_node);
         (!is_own).then(|| {
             format!(
-                "the agent {claimed_node:?} has the certificate of {:?} in datacenter {:?}; start it with a join token of its own (`weft join-token create -node={claimed_node}`)",
-                certificate.node, certificate.datacenter
+                "the agent {claimed_node:?} has the certificate of {:?} in datacenter {:?}; start it with a join token of its own (`{}`)",
+                certificate.node,
+                certificate.datacenter,
+                ShellCommand::new("weft join-token create").flag("node", claimed_node)
             )
         })
     }

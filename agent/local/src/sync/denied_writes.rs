@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use weft_base::Backoff;
+use weft_base::ShellCommand;
 use weft_proto::v1;
 
 use super::plan::WrittenEntries;
@@ -80,15 +81,20 @@ fn help(table: &LocalTable, sent: &WrittenEntries) -> String {
     let entries = services.iter().filter_map(|id| table.services.get(id));
     match entries.map(|entry| &entry.local.service.name).next() {
         Some(name) => format!(
-            "create a token with `weft acl token create -for-service {name}`, and register the service with it; or, if the machine has joined with a token, run `weft machine services -add={name} {}`",
-            table.node.name
+            "create a token with `{}`, and register the service with it; or, if the machine has joined with a token, run `{}`",
+            ShellCommand::new("weft acl token create").spaced_flag("for-service", name),
+            ShellCommand::new("weft machine services")
+                .flag("add", name)
+                .arg(&table.node.name)
         ),
         None => {
             let v1::Node {
                 name, datacenter, ..
             } = &table.node;
             format!(
-                "create a token with `weft acl token create -node-identity {name}:{datacenter}`, and set it with `weft acl set-agent-token agent`; or restart the agent with a new join token"
+                "create a token with `{}`, and set it with `weft acl set-agent-token agent`; or restart the agent with a new join token",
+                ShellCommand::new("weft acl token create")
+                    .spaced_flag("node-identity", format_args!("{name}:{datacenter}"))
             )
         }
     }

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use weft_base::ShellCommand;
 use weft_catalog::acl::{AclAccess, AclResource, Authorizer as _, MatchedRule, TokenAuthorizer};
 use weft_catalog::{ReadTrace, StateReader};
 use weft_proto::clock::rfc3339;
@@ -70,7 +71,9 @@ fn expired(facts: &DecisionFacts<'_>) -> AccessExplanation {
     let reader = facts.state.read(&trace);
     let fix = match facts.token.auth_method.as_str() {
         "" => create_again(reader, &facts.token.accessor_id),
-        method => format!("weft login -method={method}"),
+        method => ShellCommand::new("weft login")
+            .flag("method", method)
+            .into(),
     };
     AccessExplanation {
         cause: format!("The token expired at {at}."),

@@ -2,6 +2,7 @@
 //!
 //! Never: runs one.
 
+use weft_base::ShellCommand;
 use weft_catalog::StateReader;
 use weft_catalog::acl::identity::rules_text;
 use weft_catalog::acl::{AclAccess, AclResource, MatchedRule, identity};
@@ -15,6 +16,25 @@ pub(super) const USE_A_TOKEN: &str = "export CONSUL_HTTP_TOKEN=SECRET_ID";
 /// Maximum length of the part of a suggested policy name that comes from the resource's name.
 const SLUG_CHARS_MAX: usize = 64;
 
+/// The flags that give one kind of grant to a new token, and to an existing token.
+struct GrantFlags {
+    create: &'static str,
+    append: &'static str,
+}
+
+const SERVICE_FLAGS: GrantFlags = GrantFlags {
+    create: "service-identity",
+    append: "append-service-identity",
+};
+const NODE_FLAGS: GrantFlags = GrantFlags {
+    create: "node-identity",
+    append: "append-node-identity",
+};
+const POLICY_FLAGS: GrantFlags = GrantFlags {
+    create: "policy-name",
+    append: "append-policy-name",
+};
+
 /// Gives a right to the token with this accessor id, or to a new token. `service_access`: what a rule for intentions
 /// gives on the service itself.
 pub(super) fn grant(
@@ -27,10 +47,10 @@ pub(super) fn grant(
     let is_write = right.access == AclAccess::Write;
     match right.resource {
         AclResource::Service if is_write && is_service_identity_name(name) => {
-            token_command(accessor, &format!("service-identity {name}"))
+            token_command(accessor, SERVICE_FLAGS, name)
         }
         AclResource::Node if is_write && is_identity_name(name) => {
-            token_command(accessor, &format!("node-identity {name}:{datacenter}"))
+            token_command(accessor, NODE_FLAGS, &format!("{name}:{datacenter}"))
         }
         _ => {
             let rule = needed_rule(right, service_access);
@@ -58,17 +78,22 @@ fn with_new_policy(accessor: Option<&str>, policy: &str, rule: v1::AclRule) -> S
         role: String::new(),
         rule,
     };
-    let rules = quoted(&rule.text());
-    let link = token_command(accessor, &format!("policy-name {policy}"));
-    format!("weft acl policy create -name {policy} -rules {rules} && {link}")
+    let create = ShellCommand::new("weft acl policy create")
+        .spaced_flag("name", policy)
+        .spaced_flag("rules", rule.text());
+    let link = token_command(accessor, POLICY_FLAGS, policy);
+    format!("{create} && {link}")
 }
 
 /// Adds a grant to an existing token, or creates a token with it.
-fn token_command(accessor: Option<&str>, grant: &str) -> String {
+fn token_command(accessor: Option<&str>, flags: GrantFlags, grant: &str) -> String {
     match accessor {
-        Some(accessor) => format!("weft acl token update -accessor-id {accessor} -append-{grant}"),
-        None => format!("weft acl token create -{grant}"),
+        Some(accessor) => ShellCommand::new("weft acl token update")
+            .spaced_flag("accessor-id", accessor)
+            .spaced_flag(flags.append, grant),
+        None => ShellCommand::new("weft acl token create").spaced_flag(flags.create, grant),
     }
+    .into()
 }
 
 /// The rule that gives a right.
@@ -156,10 +181,14 @@ pub(super) fn remove_rule(reader: StateReader<'_>, found: &MatchedRule) -> Optio
     let others: Vec<_> = others.cloned().collect();
     let id = &policy.id;
     Some(if others.is_empty() {
-        format!("weft acl policy delete -id {id}")
+        ShellCommand::new("weft acl policy delete")
+            .spaced_flag("id", id)
+            .into()
     } else {
-        let rules = quoted(&rules_text(&others));
-        format!("weft acl policy update -id {id} -rules {rules}")
+        ShellCommand::new("weft acl policy update")
+            .spaced_flag("id", id)
+            .spaced_flag("rules", rules_text(&others))
+            .into()
     })
 }
 
@@ -170,25 +199,26 @@ pub(super) fn add_datacenter(
     datacenter: &str,
 ) -> Option<String> {
     let policy = policy_of(reader, source)?;
-    let mut command = format!("weft acl policy update -id {}", policy.id);
+    let mut command = ShellCommand::new("weft acl policy update").spaced_flag("id", &policy.id);
     for valid in policy
         .datacenters
         .iter()
         .map(String::as_str)
         .chain([datacenter])
     {
-        command += &format!(" -valid-datacenter {valid}");
+        command = command.spaced_flag("valid-datacenter", valid);
     }
-    Some(command)
+    Some(command.into())
 }
 
 /// Creates a token with the same grants as an existing one.
 pub(super) fn create_again(reader: StateReader<'_>, accessor: &str) -> String {
-    let mut command = "weft acl token create".to_owned();
+    let command = ShellCommand::new("weft acl token create");
     let Some(token) = reader.acl_token(accessor).rows else {
-        return command;
+        return command.into();
     };
-    let mut add = |flag: &str, value: &str| command += &format!(" -{flag} {}", quoted(value));
+    let mut flags = Vec::new();
+    let mut add = |flag: &'static str, value: &str| flags.push((flag, value.to_owned()));
     add("description", &token.description);
     for id in &token.policy_ids {
         add("policy-id", id);
@@ -214,17 +244,12 @@ pub(super) fn create_again(reader: StateReader<'_>, accessor: &str) -> String {
             add("var", &format!("name:{}", one.variable_name));
         }
     }
-    command
-}
-
-/// The text as one argument of a POSIX shell.
-fn quoted(text: &str) -> String {
-    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_./:,@".contains(&byte);
-    if !text.is_empty() && text.bytes().all(is_plain) {
-        text.to_owned()
-    } else {
-        format!("'{}'", text.replace('\'', r"'\''"))
-    }
+    flags
+        .into_iter()
+        .fold(command, |command, (flag, value)| {
+            command.spaced_flag(flag, value)
+        })
+        .into()
 }
 
 #[cfg(test)]

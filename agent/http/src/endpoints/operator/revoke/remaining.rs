@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use weft_base::ShellCommand;
 use weft_catalog::revocation::{CREDENTIALS_MIN_VERSION, identity_node};
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_proto::v1;
@@ -89,8 +90,8 @@ impl<'a> RevokedMachine<'a> {
         let earlier = state.revocation(self.node);
         if earlier.is_some_and(|earlier| !earlier.successor_key.is_empty()) {
             steps.push(format!(
-                "A new machine had joined under this name since the last revocation, and is now revoked as well. If it is not lost, start it with a new join token (`weft join-token create -node={}`).",
-                self.node
+                "A new machine had joined under this name since the last revocation, and is now revoked as well. If it is not lost, start it with a new join token (`{}`).",
+                ShellCommand::new("weft join-token create").flag("node", &self.node)
             ));
         }
         steps.extend(self.join_token_step(state));
