@@ -58,9 +58,17 @@ pub(crate) fn follow(
         };
         let api = with_token(own, TokenSlot::ConfigFileServiceRegistration);
         let of_variable = || {
-            Some(PathBuf::from(
-                std::env::var("DOCKER_HOST").ok()?.strip_prefix("unix://")?,
-            ))
+            let host = std::env::var("DOCKER_HOST")
+                .ok()
+                .filter(|host| !host.is_empty())?;
+            let path = host.strip_prefix("unix://").filter(|path| !path.is_empty());
+            if path.is_none() {
+                tracing::warn!(
+                    socket = ENGINE_SOCKET,
+                    "DOCKER_HOST is not unix:///path, so the default socket is used"
+                );
+            }
+            path.map(PathBuf::from)
         };
         let helper_socket = docker
             .capture_socket

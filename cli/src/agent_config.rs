@@ -31,12 +31,17 @@ pub fn load_agent_config(request: &ConfigSources) -> Result<RuntimeConfig, Agent
     weft_config::load(request, &local_machine())
 }
 
-/// The variables of this process that may set a key. Those of weft are always valid Unicode.
+/// The variables of this process that may set a key. A value that is not UTF-8 is kept, so that its check reports it.
 #[must_use]
 pub fn environment() -> Vec<(String, String)> {
     let all = std::env::vars_os();
-    all.filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect()
+    all.filter_map(|(name, value)| {
+        Some((
+            name.into_string().ok()?,
+            value.to_string_lossy().into_owned(),
+        ))
+    })
+    .collect()
 }
 
 /// Facts about this machine that a configuration may refer to.

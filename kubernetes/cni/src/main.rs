@@ -20,6 +20,8 @@ use weft_pod_records::node_files::{
 
 use crate::input::PluginInput;
 
+/// The error code for an invalid environment variable.
+const INVALID_VARIABLE: u32 = 4;
 /// The error code on which the runtime tries again.
 const TRY_AGAIN: u32 = 11;
 const MESH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -79,7 +81,15 @@ fn main() -> ExitCode {
             }
         },
         "DEL" => call.delete(),
-        _ => {}
+        "CHECK" | "GC" | "STATUS" => {}
+        _ => {
+            let message = "CNI_COMMAND must be ADD, DEL, CHECK, GC, STATUS or VERSION";
+            println!(
+                "{}",
+                json!({"cniVersion": version, "code": INVALID_VARIABLE, "msg": message})
+            );
+            return ExitCode::FAILURE;
+        }
     }
     ExitCode::SUCCESS
 }

@@ -55,9 +55,17 @@ enum KubernetesCommand {
 async fn main() -> ExitCode {
     let command = KubernetesCommand::parse();
     weft_base::file_limit::raise();
+    let filter = EnvFilter::try_from_env("WEFT_LOG").unwrap_or_else(|error| {
+        if std::env::var_os("WEFT_LOG").is_some() {
+            eprintln!(
+                "warning: WEFT_LOG is not a log filter such as debug, so info is used: {error}"
+            );
+        }
+        "info".into()
+    });
     tracing_subscriber::fmt()
         .with_ansi(false)
-        .with_env_filter(EnvFilter::try_from_env("WEFT_LOG").unwrap_or_else(|_| "info".into()))
+        .with_env_filter(filter)
         .init();
     // Only fails if one is installed already.
     let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();

@@ -1,5 +1,8 @@
 //! Settings of the controller.
 
+use weft_base::address::ServerAddress;
+use weft_base::{BOOLEAN_VALUES, parse_bool};
+
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ControllerOptions {
     /// weft's own namespace
@@ -14,7 +17,7 @@ pub(crate) struct ControllerOptions {
     #[arg(long)]
     pub(crate) datacenter: String,
     /// HOST:PORT of the servers' HTTPS API; may be repeated
-    #[arg(long = "server", required = true)]
+    #[arg(long = "server", required = true, value_parser = server)]
     pub(crate) servers: Vec<String>,
     /// The Secret for servers outside the cluster; without it, keys for servers inside are made
     #[arg(long)]
@@ -32,9 +35,34 @@ pub(crate) struct ControllerOptions {
     #[arg(long)]
     pub(crate) sync_to_kubernetes: bool,
     /// Label the namespaces whose new pods the admission policies keep off nodes without weft
-    #[arg(long, env = "WEFT_HOLD_PODS")]
+    #[arg(long, env = "WEFT_HOLD_PODS", value_parser = hold_pods)]
     pub(crate) hold_pods: bool,
     /// The image for the pods of Gateways; without it, the Gateway API is ignored
     #[arg(long)]
     pub(crate) gateway_image: Option<String>,
+}
+
+fn hold_pods(text: &str) -> Result<bool, String> {
+    parse_bool(text).ok_or_else(|| format!("WEFT_HOLD_PODS must be {BOOLEAN_VALUES}"))
+}
+
+fn server(text: &str) -> Result<String, String> {
+    let address = ServerAddress::parse(text).map_err(|why| why.to_string())?;
+    if address.scheme.is_some() || address.host.is_empty() || text.contains('/') {
+        return Err("it must be HOST:PORT, without a scheme or a path".to_owned());
+    }
+    Ok(text.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_server_is_a_host_and_a_port() {
+        assert_eq!(server("[::1]:8501").as_deref(), Ok("[::1]:8501"));
+        for invalid in ["https://s1:8501", "s1:8501/a", "u@s1:8501", "s1:x", ":8501"] {
+            assert!(server(invalid).is_err(), "{invalid}");
+        }
+    }
 }

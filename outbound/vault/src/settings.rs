@@ -7,6 +7,7 @@ use std::path::PathBuf;
 
 use http::Uri;
 use serde_json::{Map, Value};
+use weft_base::address::ServerAddress;
 use weft_identity::Secret;
 
 use crate::login::VaultLogin;
@@ -45,15 +46,10 @@ impl VaultSettings {
     /// Takes its keys out of `fields`.
     pub(crate) fn take(fields: &mut SettingFields) -> Result<Self, String> {
         let address = fields.required("address")?;
-        let uri: Option<Uri> = address.parse().ok();
-        let is_url = uri.is_some_and(|uri| {
-            let has_host = uri
-                .authority()
-                .is_some_and(|host| !host.as_str().contains('@'));
-            has_host && matches!(uri.scheme_str(), Some("http" | "https"))
-        });
-        if !is_url {
-            return Err("address must be a URL like https://vault.example:8200".to_owned());
+        let expected = "address must be a URL like https://vault.example:8200";
+        let parsed = ServerAddress::parse(&address).map_err(|why| format!("{expected}: {why}"))?;
+        if parsed.scheme.is_none() {
+            return Err(expected.to_owned());
         }
         let token = fields
             .text("token")?

@@ -3,6 +3,7 @@
 //! Source: AWS docs, "Use the Instance Metadata Service to access instance metadata" (version 2).
 
 use http::{Request, StatusCode};
+use weft_base::{BOOLEAN_VALUES, excerpt, parse_bool};
 
 use crate::context::DiscoveryContext;
 use crate::error::DiscoveryError;
@@ -19,18 +20,29 @@ pub(super) struct InstanceMetadata<'a> {
 
 impl<'a> InstanceMetadata<'a> {
     pub(super) fn new(context: &'a DiscoveryContext) -> Result<Self, DiscoveryError> {
-        let mode = context.variable(&["AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE"]);
-        let usual = match mode.is_some_and(|mode| mode.eq_ignore_ascii_case("ipv6")) {
-            true => &context.endpoints.aws_metadata_ipv6,
-            false => &context.endpoints.aws_metadata,
+        let is_ipv6 = switch(
+            context,
+            "AWS_EC2_METADATA_SERVICE_ENDPOINT_MODE",
+            parse_is_ipv6,
+            "IPv4 or IPv6",
+        )?;
+        let usual = if is_ipv6 {
+            &context.endpoints.aws_metadata_ipv6
+        } else {
+            &context.endpoints.aws_metadata
         };
-        let disabled = context.variable(&["AWS_EC2_METADATA_DISABLED"]);
+        let is_disabled = switch(
+            context,
+            "AWS_EC2_METADATA_DISABLED",
+            parse_bool,
+            BOOLEAN_VALUES,
+        )?;
         Ok(Self {
             client: CloudHttpClient::for_metadata()?,
             base: context
                 .variable(&["AWS_EC2_METADATA_SERVICE_ENDPOINT"])
                 .map_or(usual, |url| url.trim_end_matches('/')),
-            is_disabled: disabled.is_some_and(|value| value.eq_ignore_ascii_case("true")),
+            is_disabled,
         })
     }
 
@@ -55,5 +67,31 @@ impl<'a> InstanceMetadata<'a> {
             return Err(response.refused(OPERATION, shortened(&response.text()), remedy));
         }
         Ok(response.text())
+    }
+}
+
+/// Reads a variable with two values, in any case as AWS's SDKs do. An unset variable is `false`.
+fn switch(
+    context: &DiscoveryContext,
+    name: &str,
+    parse: fn(&str) -> Option<bool>,
+    accepted: &str,
+) -> Result<bool, DiscoveryError> {
+    let Some(value) = context.variable(&[name]) else {
+        return Ok(false);
+    };
+    parse(&value.to_ascii_lowercase()).ok_or_else(|| {
+        DiscoveryError::Setting(format!(
+            "{name} is {:?}, but must be {accepted}",
+            excerpt(value)
+        ))
+    })
+}
+
+fn parse_is_ipv6(mode: &str) -> Option<bool> {
+    match mode {
+        "ipv4" => Some(false),
+        "ipv6" => Some(true),
+        _ => None,
     }
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Map, Value};
+use weft_base::{excerpt, likely_edits, nearest_name};
 use weft_proto::{duration, v1};
 
 use crate::error::LoginError;
@@ -67,7 +68,7 @@ impl<'m> SettingsReader<'m> {
                 .iter()
                 .find(|(known, _)| known.eq_ignore_ascii_case(&name));
             match setting {
-                None => unknown.push(name),
+                None => unknown.push(with_closest_setting(&name)),
                 Some((name, types)) if types.contains(&method_type) => {
                     if !value.is_null() {
                         values.insert(*name, value);
@@ -191,4 +192,14 @@ fn is_unset(value: &Value) -> bool {
 
 fn wrong_type(name: &str, wanted: &str) -> LoginError {
     LoginError::invalid_method(format!("error decoding config: '{name}' must be {wanted}"))
+}
+
+fn with_closest_setting(name: &str) -> String {
+    let known = SETTINGS
+        .iter()
+        .map(|(known, _)| (known.to_lowercase(), known));
+    match nearest_name(&name.to_lowercase(), known, likely_edits(name)) {
+        Some(closest) => format!("{name} (did you mean {closest}?)"),
+        None => excerpt(name).into_owned(),
+    }
 }

@@ -72,7 +72,7 @@ fn wrong_settings_are_named() {
         (
             "jwt",
             json!({"JWKSURL": KEYS_URL, "JWKSUrls": 1}),
-            "invalid keys: JWKSUrls",
+            "invalid keys: JWKSUrls (did you mean JWKSURL?)",
         ),
         (
             "jwt",
