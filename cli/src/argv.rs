@@ -29,11 +29,7 @@ pub fn accept_go_booleans(command: Command) -> Command {
 }
 
 pub(crate) fn go_bool(text: &str) -> Result<bool, String> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err("expected true or false".into()),
-    }
+    weft_base::parse_bool(text).ok_or_else(|| "expected true or false".into())
 }
 
 /// The only one-letter flag with a value; all commands have it.
@@ -43,7 +39,7 @@ const SHORT_WITH_VALUE: &str = "-o";
 /// argument: in Go's syntax flags end there, so they are values (`kv put k -v`).
 pub fn normalize_flags(command: &Command, argv: Vec<String>) -> Vec<String> {
     let mut out = Vec::with_capacity(argv.len());
-    let mut input = argv.into_iter();
+    let mut input = argv.into_iter().peekable();
     out.extend(input.next());
     let mut current = command;
     let mut first = true;
@@ -82,7 +78,10 @@ pub fn normalize_flags(command: &Command, argv: Vec<String>) -> Vec<String> {
                 out.push(format!("--{bare}"));
             }
             None => out.push(word),
-            Some(true) if !bare.contains('=') => match input.next() {
+            // In `-reason $EMPTY -service=web` the value is missing, and clap reports that.
+            Some(true) if !bare.contains('=') => match input
+                .next_if(|next| takes_any_value(current, name) || !is_known_flag(current, next))
+            {
                 // Joined with `=`, so that a value that starts with a dash is not parsed as a flag.
                 Some(value) => out.push(format!("--{bare}={value}")),
                 None => out.push(format!("--{bare}")),
@@ -92,6 +91,19 @@ pub fn normalize_flags(command: &Command, argv: Vec<String>) -> Vec<String> {
     }
     out.extend(input);
     out
+}
+
+/// Whether a word is one of the command's flags, with or without a value.
+fn is_known_flag(command: &Command, word: &str) -> bool {
+    let name = word.trim_start_matches('-').split('=').next();
+    word.starts_with('-') && name.is_some_and(|name| flag_takes_value(command, name).is_some())
+}
+
+/// Whether even another flag counts as the value of the flag `name`.
+fn takes_any_value(command: &Command, name: &str) -> bool {
+    command
+        .get_arguments()
+        .any(|arg| arg.get_long() == Some(name) && arg.is_allow_hyphen_values_set())
 }
 
 /// Whether the flag `name` needs a value; `None` if there is no such flag.
@@ -154,6 +166,10 @@ mod tests {
         check(
             "weft kv put -token -abc k v",
             "weft kv put --token=-abc k v",
+        );
+        check(
+            "weft kv put -token -recurse k",
+            "weft kv put --token --recurse k",
         );
         check("weft kv put -tok=x k", "weft kv put --tok=x k");
         check("weft kv put k -5", "weft kv put k -5");

@@ -5,11 +5,13 @@
 use std::time::Duration;
 
 use serde_json::{Map, Value, json};
+use weft_base::ShellCommand;
+use weft_base::terminal::printable_line;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::observation;
-use super::output::{self, OutputFormat, field_text, row, short_millis};
+use super::output::{self, OutputFormat, field_text, note, row, short_millis};
 
 /// Time between two reads of `status -watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
@@ -190,8 +192,10 @@ async fn start(client: AgentHttpClient, args: &CanaryStartArgs) -> CliResult {
         ))?;
     }
     output::line(format!("Started: {}", summary(&canary)))?;
-    weft_config::stderr::note!(
-        "To follow it until {version} gets all requests or has failed:\n  weft canary status -watch {service}"
+    note!("To follow it until {version} gets all requests or has failed:");
+    note!(
+        "  {}",
+        ShellCommand::new("weft canary status -watch").arg(service)
     );
     Ok(())
 }
@@ -255,7 +259,7 @@ async fn watch(client: &AgentHttpClient, path: &str) -> CliResult {
         let canary = client.get(path, &[]).await?;
         let text = match client.format() {
             OutputFormat::Json => canary.to_string(),
-            OutputFormat::Table => progress(&canary),
+            OutputFormat::Table => printable_line(&progress(&canary)),
         };
         if text != printed && !output::bytes_while_read(format!("{text}\n").as_bytes())? {
             return Ok(());
@@ -293,7 +297,10 @@ fn summary(canary: &Value) -> String {
                 waits(canary)
             )
         }
-        "paused" => format!("{split}; paused: `weft canary resume {}`", text("Service")),
+        "paused" => format!(
+            "{split}; paused: `{}`",
+            ShellCommand::new("weft canary resume").arg(text("Service"))
+        ),
         _ => format!("{state}: {}", text("Message")),
     }
 }

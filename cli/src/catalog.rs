@@ -5,7 +5,7 @@ use weft_proto::service_name::WILDCARD;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, row};
+use super::output::{self, OutputFormat, field_text, note, row};
 use super::service_names::{key_of, locate};
 
 /// List nodes, services and datacenters in the catalog
@@ -113,7 +113,7 @@ async fn datacenters(client: AgentHttpClient) -> CliResult {
         .flatten()
         .filter_map(Value::as_str)
         .collect();
-    output::line(names.join("\n"))
+    output::lines(names)
 }
 
 async fn nodes(client: AgentHttpClient, args: &CatalogNodesArgs) -> CliResult {
@@ -144,7 +144,7 @@ async fn nodes(client: AgentHttpClient, args: &CatalogNodesArgs) -> CliResult {
     }
     if nodes.is_empty() {
         // No failure in Consul, and scripts rely on that.
-        weft_config::stderr::note!("No nodes match the given query - try expanding your search.");
+        note!("No nodes match the given query - try expanding your search.");
         return Ok(());
     }
     output::table(&if args.detailed {
@@ -232,9 +232,7 @@ async fn services(client: AgentHttpClient, args: &CatalogServicesArgs) -> CliRes
         });
     }
     if rows.is_empty() {
-        weft_config::stderr::note!(
-            "No services match the given query - try expanding your search."
-        );
+        note!("No services match the given query - try expanding your search.");
         return Ok(());
     }
     output::table_with_gap(&rows, 6)

@@ -8,6 +8,7 @@ use http::Method;
 use weft_proto::service_name::{ServiceName, WILDCARD};
 
 use super::client::AgentHttpClient;
+use crate::output::note;
 
 /// Warns about each service that is not in the catalog, on standard error. Prints nothing if the catalog cannot be read, or
 /// if the token may not see all services. `services` are keys.
@@ -41,7 +42,7 @@ async fn warn_if_unknown_in(client: &AgentHttpClient, services: &[&str]) {
     let services = services.iter().map(|key| ServiceName::parse(key));
     let services = services.filter(|service| service.is_in(client.namespace()));
     for warning in services.filter_map(|service| warning(service, &known)) {
-        weft_config::stderr::note!("warning: {warning}");
+        note!("warning: {warning}");
     }
 }
 

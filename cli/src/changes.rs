@@ -9,7 +9,7 @@ use weft_proto::ids::UnixMillis;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, fixed_columns, row};
+use super::output::{self, OutputFormat, field_text, fixed_columns, note, row};
 
 const CHANGES: &str = "/v1/internal/ui/changes";
 /// Time between two reads with `-follow`.
@@ -134,7 +134,7 @@ fn note_unknown(page: &Value, index: Option<u64>) {
         None => newest_last(page, 0).is_empty() && known_after > 0,
     };
     if is_missing {
-        weft_config::stderr::note!("note: changes up to index {known_after} are not known");
+        note!("note: changes up to index {known_after} are not known");
     }
 }
 

@@ -15,6 +15,7 @@ use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::failure::{CliExit, CliFailure};
+use crate::output::note;
 
 /// Time for a child to exit after SIGTERM.
 const STOP_GRACE_PERIOD: Duration = Duration::from_secs(5);
@@ -127,7 +128,7 @@ impl ChildProcess {
             .await
             .is_err()
         {
-            weft_config::stderr::note!(
+            note!(
                 "Child did not exit after {} s, killing it",
                 STOP_GRACE_PERIOD.as_secs()
             );

@@ -38,8 +38,7 @@ pub(super) fn has_namespaces(kind: &str) -> bool {
     Kind::parse(kind).ok().is_none_or(Kind::has_namespaces)
 }
 
-/// Writes an entry; with an index, only if the stored one has it still (0: if there is none). Prints warnings about settings
-/// without effect.
+/// Writes an entry; with an index, only if the stored one has it still (0: if there is none).
 pub(super) async fn put_entry(
     client: &AgentHttpClient,
     entry: &Value,
@@ -59,7 +58,6 @@ pub(super) async fn put_entry(
     if outcome.result != "true" {
         return Err(cas_failure(&format!("Config entry not updated: {what}")));
     }
-    print_warnings(&answer);
     Ok(outcome.proxies)
 }
 
@@ -72,13 +70,9 @@ pub(super) fn entry_name(entry: &Value) -> String {
     }
 }
 
-/// Prints the agent's warnings about settings without effect. They go to standard error, because standard output has
-/// the entry.
+/// Prints the agent's warnings about an entry that was read. The client prints those of all other responses.
 pub(super) fn print_warnings(answer: &AgentResponse) {
-    let warnings = answer.headers.get_all("x-weft-warnings").iter();
-    for warning in warnings.filter_map(|warning| warning.to_str().ok()) {
-        weft_config::stderr::note!("warning: {warning}");
-    }
+    super::client::print_warning_headers(&answer.headers);
 }
 
 pub(super) fn cas_failure(message: &str) -> CliFailure {

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use weft_base::terminal::printable_lines;
 use weft_proto::service_name::ServiceName;
 
 use super::client::{AgentHttpClient, ClientArgs};
@@ -76,9 +77,10 @@ async fn expose(client: AgentHttpClient, args: &ExposeArgs) -> CliResult {
         false => format!("The intention {gateway} => {service} exists already"),
     };
     let port = args.port;
-    output::print_result(
+    let exposed = format!("Exposed: {service} at port {port} of {gateway}");
+    output::print_report(
         client.format(),
-        format!("Exposed: {service} at port {port} of {gateway}\n{intention}"),
+        printable_lines([exposed, intention]).trim_end(),
         json!({"service": service, "gateway": gateway, "port": port, "intention_created": is_new}),
     )
 }

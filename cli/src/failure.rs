@@ -7,6 +7,7 @@
 use std::process::ExitCode;
 
 use serde_json::json;
+use weft_base::terminal::printable_line;
 
 use super::output::OutputFormat;
 
@@ -129,7 +130,7 @@ impl CliFailure {
             OutputFormat::Table => {
                 weft_config::stderr::note!("{}", self.message);
                 if let Some(hint) = &self.hint {
-                    weft_config::stderr::note!("  hint: {hint}");
+                    weft_config::stderr::note!("  hint: {}", printable_line(hint));
                 }
             }
         }

@@ -5,6 +5,7 @@
 //! Source: hashicorp/hcl (version 1), "Syntax".
 
 use serde_json::{Map, Value};
+use weft_base::hcl_string;
 
 /// Maximum length of a line with several values.
 const LINE_CHARS_MAX: usize = 100;
@@ -72,8 +73,8 @@ fn inline(value: &Value) -> String {
                 members.map(|(name, member)| format!("{} = {}", key(name), inline(member)));
             format!("{{ {} }}", members.collect::<Vec<_>>().join(", "))
         }
-        // JSON's escapes are HCL's too, but `${` would begin an interpolation.
-        scalar => scalar.to_string().replace("${", "\\u0024{"),
+        Value::String(text) => hcl_string(text),
+        scalar => scalar.to_string(),
     }
 }
 
@@ -90,7 +91,7 @@ fn key(name: &str) -> String {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
     match is_plain {
         true => name.to_owned(),
-        false => Value::from(name).to_string(),
+        false => hcl_string(name),
     }
 }
 
@@ -126,7 +127,7 @@ Sources = [{ Name = \"web\", Action = \"allow\" }]
         let permissions: Vec<Value> = ["/a", "/b\"\\", "/${c", "/é\n"].map(permission).into();
         let value = json!({
             "Kind": "service-intentions", "Name": "db", "Empty": {}, "Numbers": [1, -2.5, true],
-            "Meta": {"a b": "", "1": "x", "ü": "y"},
+            "Meta": {"a b": "", "1": "x", "ü": "y", "${k\"": "\u{202e}\u{8}"},
             "Sources": [{"Name": "web", "Permissions": permissions}, {"Name": "*", "Action": "deny"}],
         });
         let text = printed(&value);

@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Value, json};
+use weft_base::{ShellCommand, shell_word};
 use weft_identity::cluster::{self, InitRequest, InitSummary, PlannedServer};
 use weft_identity::files::{self, PRIVATE_FILE};
 use weft_proto::clock::{Clock, SystemClock};
@@ -148,14 +149,12 @@ fn print_summary(request: &InitRequest, summary: &InitSummary, sink: Option<&Pat
     ))?;
     output::line(format!(
         "  CA key   {}   keep it off the servers",
-        summary.ca_key_file.display()
+        shell_path(&summary.ca_key_file)
     ))?;
-    output::line(format!("  CLI      {}", summary.cli.0.display()))?;
+    output::line(format!("  CLI      {}", shell_path(&summary.cli.0)))?;
     for server in &summary.servers {
-        let (from, to) = (
-            server.directory.display(),
-            request.install_directory.display(),
-        );
+        let from = shell_path(&server.directory);
+        let to = shell_path(&request.install_directory);
         let copy = if server.directory == request.install_directory {
             String::new()
         } else {
@@ -170,21 +169,29 @@ fn print_summary(request: &InitRequest, summary: &InitSummary, sink: Option<&Pat
         ))?;
     }
     if let Some(token) = &summary.management_token {
-        output::line(match sink {
-            Some(sink) => format!(
-                "Requests need a token. To use the initial management token:\n  export CONSUL_HTTP_TOKEN_FILE={}",
-                sink.display()
+        let (heading, variable, value) = match sink {
+            Some(sink) => (
+                "To use the initial management token",
+                "CONSUL_HTTP_TOKEN_FILE",
+                shell_path(sink),
             ),
-            None => format!(
-                "Requests need a token. This is the initial management token; it is not shown again:\n  export CONSUL_HTTP_TOKEN={}",
-                token.secret.reveal()
+            None => (
+                "This is the initial management token; it is not shown again",
+                "CONSUL_HTTP_TOKEN",
+                token.secret.reveal().clone(),
             ),
-        })?;
+        };
+        output::line(format!("Requests need a token. {heading}:"))?;
+        output::line(format!("  export {variable}={value}"))?;
     }
-    output::line(format!(
-        "Next: weft agent -config-dir={}",
-        request.install_directory.display()
-    ))
+    let start =
+        ShellCommand::new("weft agent").flag("config-dir", request.install_directory.display());
+    output::line(format!("Next: {start}"))
+}
+
+/// A path as users paste it into a shell.
+fn shell_path(path: &Path) -> String {
+    shell_word(&path.to_string_lossy()).into_owned()
 }
 
 #[cfg(test)]
@@ -224,5 +231,25 @@ mod tests {
         let own = acl.tokens.agent.unwrap();
         assert_eq!(agent.secret_hash[..], secret_hash(own.reveal()));
         assert_eq!(acl.tokens.dns, Some(own));
+    }
+
+    #[test]
+    fn paths_keep_their_value_in_the_configuration() {
+        let root = tempfile::tempdir().unwrap();
+        let server = PlannedServer {
+            name: "s1".to_owned(),
+            address: Some(IpAddr::from([127, 0, 0, 1])),
+        };
+        let request = InitRequest {
+            data_dir: "/srv/${a\"b\\\r".into(),
+            ..InitRequest::new(&root.path().join("it's ${open"), vec![server])
+        };
+        let summary = cluster::init(&request, SystemClock::new().wall()).unwrap();
+        let sources = ConfigSources {
+            paths: vec![summary.servers[0].config.clone()],
+            ..ConfigSources::default()
+        };
+        let config = crate::agent_config::load_agent_config(&sources).unwrap();
+        assert_eq!(config.data_dir, Some(request.data_dir));
     }
 }

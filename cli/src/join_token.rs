@@ -7,7 +7,7 @@ use weft_proto::service_name::is_default;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, row};
+use super::output::{self, OutputFormat, field_text, note, row};
 
 /// Manage join tokens, which let a new agent request its certificate
 #[derive(clap::Args)]
@@ -125,10 +125,11 @@ async fn create(client: AgentHttpClient, args: &JoinTokenCreateArgs) -> CliResul
             "that",
         ),
     };
-    weft_config::stderr::note!(
-        "The token can be used {users} until {}. On {machine} machine, with the token in a file:\n  weft agent -data-dir=/var/lib/weft -join-token-file=FILE",
+    note!(
+        "The token can be used {users} until {}. On {machine} machine, with the token in a file:",
         field_text(&answer, "ExpiresAt")
     );
+    note!("  weft agent -data-dir=/var/lib/weft -join-token-file=FILE");
     Ok(())
 }
 

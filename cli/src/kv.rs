@@ -5,11 +5,15 @@ use std::io::Read;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{Method, StatusCode};
+use clap::ArgMatches;
+use clap::parser::ValueSource;
+use http::Method;
 use serde_json::{Value, json};
+use weft_base::terminal::printable_line;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
+use super::input::decode_base64;
 use super::kv_file::{self, KvExportArgs, KvImportArgs};
 use super::output::{self, OutputFormat, field_text, row};
 
@@ -150,6 +154,29 @@ pub fn run(args: KvArgs) -> CliResult {
     }
 }
 
+/// Refuses `kv put KEY -flag` without a value. Consul stores such a word as the value, and parsing it as a flag would
+/// replace the value with an empty one. `matches` is the whole command line.
+pub fn refuse_flag_in_place_of_value(matches: &ArgMatches) -> Result<(), String> {
+    let kv = matches.subcommand_matches("kv");
+    let Some(put) = kv.and_then(|kv| kv.subcommand_matches("put")) else {
+        return Ok(());
+    };
+    let is_given = |id: &str| put.value_source(id) == Some(ValueSource::CommandLine);
+    // Locks often have no value.
+    let is_lock = is_given("session") && (is_given("acquire") || is_given("release"));
+    if is_given("value") || is_lock {
+        return Ok(());
+    }
+    let follows_key = |id: &&str| is_given(id) && put.index_of(id) > put.index_of("key");
+    match put.ids().map(clap::Id::as_str).find(follows_key) {
+        Some(id) => Err(format!(
+            "the key is followed by the flag -{}, but not by a value\n  hint: put flags before the key; to store a value that looks like a flag, write weft kv put -- KEY VALUE",
+            id.replace('_', "-")
+        )),
+        None => Ok(()),
+    }
+}
+
 /// Removes a leading slash: Consul's keys have none, although their API path does.
 pub(super) fn without_leading_slash(key: &str) -> &str {
     key.strip_prefix('/').unwrap_or(key)
@@ -183,14 +210,14 @@ async fn get(client: AgentHttpClient, args: &KvGetArgs) -> CliResult {
     let answer = client
         .send(Method::GET, &format!("/v1/kv/{key}"), query, Bytes::new())
         .await?;
-    if answer.status == StatusCode::NOT_FOUND && args.recurse {
+    if answer.is_missing_key() && args.recurse {
         return if client.format() == OutputFormat::Json {
             output::line("[]")
         } else {
             Ok(())
         };
     }
-    if answer.status == StatusCode::NOT_FOUND {
+    if answer.is_missing_key() {
         return Err(CliFailure::new(
             CliExit::Negative,
             format!("Error! No key exists at: {key}"),
@@ -235,7 +262,7 @@ async fn keys(client: AgentHttpClient, prefix: &str, separator: &str) -> CliResu
         )
         .await?;
     let keys = match answer.status {
-        StatusCode::NOT_FOUND => Value::Array(Vec::new()),
+        _ if answer.is_missing_key() => Value::Array(Vec::new()),
         status if status.is_success() => answer.json()?,
         _ => return Err(answer.failure_of_status()),
     };
@@ -246,7 +273,7 @@ async fn keys(client: AgentHttpClient, prefix: &str, separator: &str) -> CliResu
         .into_iter()
         .flatten()
         .filter_map(Value::as_str)
-        .try_for_each(output::line)
+        .try_for_each(|key| output::data(format!("{key}\n").as_bytes()))
 }
 
 /// The value of a key, decoded unless `base64` is set.
@@ -274,7 +301,7 @@ fn details(pair: &Value, base64: bool) -> CliResult {
     let rows = [
         row(["CreateIndex", &text("CreateIndex")]),
         row(["Flags", &text("Flags")]),
-        row(["Key", &text("Key")]),
+        row(["Key", &printable_line(&text("Key"))]),
         row(["LockIndex", &text("LockIndex")]),
         row(["ModifyIndex", &text("ModifyIndex")]),
         row(["Session", session]),
@@ -282,7 +309,7 @@ fn details(pair: &Value, base64: bool) -> CliResult {
     ];
     // Consul aligns the values in a fixed column.
     rows.iter()
-        .try_for_each(|row| output::line(format!("{:<16} {}", row[0], row[1]).trim_end()))
+        .try_for_each(|row| output::text(format!("{:<16} {}", row[0], row[1]).trim_end()))
 }
 
 async fn put(client: AgentHttpClient, args: &KvPutArgs) -> CliResult {
@@ -364,7 +391,7 @@ pub(super) fn read_value_argument(text: &str) -> Result<Vec<u8>, CliFailure> {
 }
 
 fn decoded(data: &[u8]) -> Result<Vec<u8>, CliFailure> {
-    STANDARD.decode(data.trim_ascii()).map_err(|error| {
+    decode_base64(data).map_err(|error| {
         CliFailure::new(
             CliExit::Negative,
             format!("Error! Cannot base 64 decode data: {error}"),

@@ -2,24 +2,33 @@
 //!
 //! Owns: the format, `[{"key", "flags", "value"}]` with values in base64. Also accepts the API's format
 //! (`/v1/kv/?recurse`), with capitalized names and additional fields.
-//! Never: writes a key before the whole file was parsed.
+//! Never: writes a key before the whole file was validated.
 //! Source: Consul docs, "Commands: KV Export", "Commands: KV Import".
 
+use std::collections::BTreeMap;
 use std::fmt;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::{Method, StatusCode};
+use http::Method;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use weft_base::excerpt;
+use weft_base::terminal::printable_line;
+use weft_catalog::{KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
 use weft_proto::service_name::is_default;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::client::{AgentHttpClient, ClientArgs, escaped_path_length};
 use super::failure::{CliExit, CliFailure, CliResult};
+use super::input::{closest_name, decode_base64, refuse_duplicate_keys, unknown_field};
 use super::kv::{read_value_argument, without_leading_slash};
-use super::output::{self, OutputFormat, field_text};
+use super::output::{self, OutputFormat, field_text, note};
+
+const FIELDS: [&str; 3] = ["key", "flags", "value"];
+/// Maximum number of unknown fields that are named.
+const WARNINGS_MAX: usize = 10;
+/// Keys up to this length fit into the request line of any agent and reverse proxy.
+const SHORT_KEY_BYTES_MAX: usize = 1_024;
 
 #[derive(clap::Args)]
 pub(super) struct KvExportArgs {
@@ -50,12 +59,19 @@ pub(super) struct KvImportArgs {
     pub(super) client: ClientArgs,
 }
 
-/// A key in the file.
+/// The validated content of a file.
+#[derive(Debug)]
+struct KvFile {
+    entries: Vec<KvFileEntry>,
+    warnings: Vec<String>,
+}
+
+/// A key in the file, with the prefix of the import.
 #[derive(Debug, PartialEq, Eq)]
 struct KvFileEntry {
     key: String,
     flags: u64,
-    value: Vec<u8>,
+    value: Bytes,
 }
 
 pub(super) async fn export(client: AgentHttpClient, args: &KvExportArgs) -> CliResult {
@@ -64,7 +80,7 @@ pub(super) async fn export(client: AgentHttpClient, args: &KvExportArgs) -> CliR
         .send(Method::GET, &path, &[("recurse", "")], Bytes::new())
         .await?;
     let pairs = match answer.status {
-        StatusCode::NOT_FOUND => Value::Array(Vec::new()),
+        _ if answer.is_missing_key() => Value::Array(Vec::new()),
         status if status.is_success() => answer.json()?,
         _ => return Err(answer.failure_of_status()),
     };
@@ -73,7 +89,7 @@ pub(super) async fn export(client: AgentHttpClient, args: &KvExportArgs) -> CliR
     if entries.is_empty() {
         return output::line("[]");
     }
-    output::line(format!("[\n{}\n]", entries.join(",\n")))
+    output::data(format!("[\n{}\n]\n", entries.join(",\n")).as_bytes())
 }
 
 /// Consul's field order and indentation, because users keep exports under version control.
@@ -87,30 +103,78 @@ fn entry_text(pair: &Value) -> String {
 }
 
 pub(super) async fn import(client: AgentHttpClient, args: &KvImportArgs) -> CliResult {
-    let entries = entries(&read_value_argument(&args.data)?)?;
+    let file = KvFile::parse(&read_value_argument(&args.data)?, &args.prefix)?;
+    for warning in &file.warnings {
+        note!("warning: {warning}");
+    }
+    check_size_limits(&client, &file.entries).await?;
     let mut imported = Vec::new();
-    for entry in entries {
-        let (key, flags) = (joined(&args.prefix, &entry.key), entry.flags.to_string());
-        let query: &[(&str, &str)] = &[("flags", &flags)];
-        let query = if entry.flags == 0 { &[] } else { query };
-        let answer = client
-            .put(&format!("/v1/kv/{key}"), query, entry.value)
-            .await?;
-        if answer.text() != "true" {
-            return Err(CliFailure::new(
-                CliExit::Negative,
-                format!("Error! Did not write to {key}"),
-            ));
-        }
+    for entry in &file.entries {
+        write(&client, entry).await.map_err(|failure| {
+            failure.context(&format!(
+                "Error! Did not write to {}, after {} of {} keys",
+                shown_key(&entry.key),
+                imported.len(),
+                file.entries.len()
+            ))
+        })?;
         if client.format() == OutputFormat::Table {
-            output::line(format!("Imported: {key}"))?;
+            output::line(format!("Imported: {}", entry.key))?;
         }
-        imported.push(json!(key));
+        imported.push(&entry.key);
     }
     if client.format() == OutputFormat::Json {
         output::json(&json!({"keys": imported, "done": "imported"}))?;
     }
     Ok(())
+}
+
+/// Asks the agent whether it accepts the largest value and the longest key, with writes whose index cannot match. The limit
+/// for values is configurable, and a token that may write keys often may not read the configuration.
+async fn check_size_limits(client: &AgentHttpClient, entries: &[KvFileEntry]) -> CliResult {
+    // The first write is its own check.
+    if entries.len() < 2 {
+        return Ok(());
+    }
+    let largest = entries.iter().max_by_key(|entry| entry.value.len());
+    let long_keys = entries
+        .iter()
+        .filter(|entry| entry.key.len() > SHORT_KEY_BYTES_MAX);
+    let longest = long_keys.max_by_key(|entry| escaped_path_length(&entry.key));
+    let index = u64::MAX.to_string();
+    for entry in largest.into_iter().chain(longest) {
+        let path = format!("/v1/kv/{}", entry.key);
+        let answer = client
+            .put(&path, &[("cas", &index)], entry.value.clone())
+            .await;
+        answer.map_err(|failure| {
+            failure.context(&format!(
+                "Error! Nothing was imported: cannot write {} bytes to {}",
+                entry.value.len(),
+                shown_key(&entry.key)
+            ))
+        })?;
+    }
+    Ok(())
+}
+
+async fn write(client: &AgentHttpClient, entry: &KvFileEntry) -> CliResult {
+    let flags = entry.flags.to_string();
+    let query: &[(&str, &str)] = &[("flags", &flags)];
+    let query = if entry.flags == 0 { &[] } else { query };
+    let path = format!("/v1/kv/{}", entry.key);
+    let answer = client.put(&path, query, entry.value.clone()).await?;
+    if answer.text() != "true" {
+        return Err(CliFailure::new(
+            CliExit::Negative,
+            "the agent has refused the write",
+        ));
+    }
+    Ok(())
+}
+
+fn shown_key(key: &str) -> String {
+    printable_line(&excerpt(key))
 }
 
 /// Joins prefix and key with exactly one slash. A trailing slash of the key stays, because it marks a folder.
@@ -125,14 +189,51 @@ fn refused(why: impl fmt::Display) -> CliFailure {
     CliFailure::new(CliExit::Negative, format!("Cannot unmarshal data: {why}"))
 }
 
-fn entries(data: &[u8]) -> Result<Vec<KvFileEntry>, CliFailure> {
-    let text = decoded(data)?;
-    let items: Vec<&RawValue> =
-        serde_json::from_str(&text).map_err(|error| refused(unreadable(&text, &error)))?;
-    let numbered = items.iter().zip(1_usize..);
-    numbered
-        .map(|(item, number)| entry(item.get(), number))
-        .collect()
+impl KvFile {
+    /// Parses and validates a whole file. `prefix` is added to every key.
+    fn parse(data: &[u8], prefix: &str) -> Result<Self, CliFailure> {
+        let text = decoded(data)?;
+        let items: Vec<&RawValue> =
+            serde_json::from_str(&text).map_err(|error| refused(unreadable(&text, &error)))?;
+        refuse_duplicate_keys(&text).map_err(refused)?;
+        let mut entries: Vec<KvFileEntry> = Vec::new();
+        // The position and the line of each key, and the first line of each unknown field.
+        let (mut keys, mut unknown_fields) = (BTreeMap::new(), BTreeMap::new());
+        let (mut line, mut counted) = (1, 0);
+        for (position, item) in items.iter().enumerate() {
+            // Each item is a slice of the text.
+            let offset = item.get().as_ptr().addr() - text.as_ptr().addr();
+            line += text[counted..offset].matches('\n').count();
+            counted = offset;
+            let in_line = |why: String| refused(format!("line {line}: {why}"));
+            let (entry, unknown) = entry(item.get(), position + 1, prefix).map_err(in_line)?;
+            let (first, first_line) = *keys.entry(entry.key.clone()).or_insert((position, line));
+            if entries.get(first).is_some_and(|first| *first != entry) {
+                return Err(in_line(format!(
+                    "{} is already set to another value in line {first_line}; remove one of the entries",
+                    shown_key(&entry.key)
+                )));
+            }
+            for name in unknown {
+                unknown_fields.entry(name).or_insert(line);
+            }
+            entries.push(entry);
+        }
+        let mut warnings: Vec<String> = unknown_fields
+            .iter()
+            .take(WARNINGS_MAX)
+            .map(|(name, line)| {
+                format!("line {line}: ignoring the {}", unknown_field(name, &FIELDS))
+            })
+            .collect();
+        if unknown_fields.len() > WARNINGS_MAX {
+            warnings.push(format!(
+                "ignoring {} more unknown fields",
+                unknown_fields.len() - WARNINGS_MAX
+            ));
+        }
+        Ok(Self { entries, warnings })
+    }
 }
 
 /// Decodes the text by its byte order mark; without one it is UTF-8.
@@ -178,69 +279,113 @@ fn unreadable(text: &str, error: &serde_json::Error) -> String {
     format!("{error}: {shown}")
 }
 
-fn entry(item: &str, number: usize) -> Result<KvFileEntry, CliFailure> {
+/// Parses one entry. Also returns the names of its unknown fields.
+fn entry(item: &str, number: usize, prefix: &str) -> Result<(KvFileEntry, Vec<String>), String> {
     let Ok(OrderedFields(fields)) = serde_json::from_str(item) else {
         let why = "is not an object with key and value; use /v1/kv/?recurse instead of ?keys";
-        return Err(refused(format!("entry {number} {why}")));
+        return Err(format!("entry {number} {why}"));
     };
-    let (mut key, mut flags, mut value, mut other) = (None, None, None, None);
+    let quoted = |value: &Value| excerpt(&value.to_string()).into_owned();
+    let (mut key, mut flags, mut value, mut unknown) = (None, None, None, Vec::new());
     for (name, field) in fields {
         let place = match name.to_ascii_lowercase().as_str() {
             "key" => &mut key,
             "flags" => &mut flags,
             "value" => &mut value,
             "namespace" | "partition" if !field.as_str().is_none_or(is_default) => {
-                return Err(refused(format!(
-                    "entry {number} has the {name} {field}, but keys exist only in default: remove the field, and use -prefix"
-                )));
+                return Err(format!(
+                    "entry {number} has the {name} {}, but keys exist only in default: remove the field, and use -prefix",
+                    quoted(&field)
+                ));
             }
             "createindex" | "modifyindex" | "lockindex" | "session" | "namespace" | "partition" => {
                 continue;
             }
             _ => {
-                other = Some(name);
+                unknown.push(name);
                 continue;
             }
         };
         if place.replace(field).is_some() {
-            return Err(refused(format!("entry {number} has {name:?} twice")));
+            return Err(format!("entry {number} has {name:?} twice"));
         }
     }
+    // The unknown field that most likely is a misspelling of a missing field.
+    let instead_of = |missing: &str| {
+        let closest = unknown
+            .iter()
+            .find(|name| closest_name(name, &FIELDS) == Some(missing));
+        Some(unknown_field(closest.or(unknown.first())?, &FIELDS))
+    };
     let key = match key.unwrap_or_default() {
-        Value::String(key) if !without_leading_slash(&key).is_empty() => key,
+        Value::String(key) if !without_leading_slash(&key).is_empty() => joined(prefix, &key),
         Value::Null | Value::String(_) => {
-            return Err(refused(format!("entry {number} has no key")));
+            let other = instead_of("key").map(|other| format!(", but the {other}"));
+            return Err(format!(
+                "entry {number} has no key{}",
+                other.unwrap_or_default()
+            ));
         }
         odd => {
-            return Err(refused(format!(
-                "the key of entry {number} is {odd}, not text"
-            )));
+            return Err(format!(
+                "the key of entry {number} is {}, not text",
+                quoted(&odd)
+            ));
         }
     };
-    let value = match (value, other) {
+    let shown = shown_key(&key);
+    check_key(&key).map_err(|why| format!("the key \"{shown}\" {why}"))?;
+    let value = match (value, instead_of("value")) {
         // A missing value may have a misspelled name, so it does not count as empty.
-        (None, Some(other)) => {
-            return Err(refused(format!("{key} has {other:?} and no \"value\"")));
-        }
+        (None, Some(other)) => return Err(format!("{shown} has no value, but the {other}")),
         (None | Some(Value::Null), _) => Vec::new(),
-        (Some(Value::String(text)), _) => STANDARD
-            .decode(text)
-            .map_err(|_| refused(format!("the value of {key} is not base64")))?,
+        (Some(Value::String(text)), _) => decode_base64(text.as_bytes())
+            .map_err(|_| format!("the value of {shown} is not base64"))?,
         (Some(odd), _) => {
-            return Err(refused(format!(
-                "the value of {key} is {odd}, not text in base64"
-            )));
+            return Err(format!(
+                "the value of {shown} is {}, not text in base64",
+                quoted(&odd)
+            ));
         }
     };
+    if value.len() > KV_VALUE_BYTES_MAX {
+        return Err(format!(
+            "the value of {shown} has {} bytes; servers store at most {KV_VALUE_BYTES_MAX}",
+            value.len()
+        ));
+    }
     let flags = match flags.unwrap_or_default() {
         Value::Null => 0,
         flags => flags.as_u64().ok_or_else(|| {
-            refused(format!(
-                "the flags of {key} are {flags}, not a whole number"
-            ))
+            format!(
+                "the flags of {shown} are {}, not a whole number",
+                quoted(&flags)
+            )
         })?,
     };
-    Ok(KvFileEntry { key, flags, value })
+    Ok((
+        KvFileEntry {
+            key,
+            flags,
+            value: value.into(),
+        },
+        unknown,
+    ))
+}
+
+/// Refuses the keys that `PUT /v1/kv/` refuses.
+fn check_key(key: &str) -> Result<(), String> {
+    if key.len() > KV_KEY_BYTES_MAX {
+        Err(format!("is longer than {KV_KEY_BYTES_MAX} bytes"))
+    } else if key.contains(|c: char| c.is_ascii_control()) {
+        Err("has an unprintable character".to_owned())
+    } else if key.split('/').any(|segment| segment == "..") {
+        Err("has a \"..\" segment".to_owned())
+    } else if key.starts_with(' ') || key.ends_with(' ') {
+        Err("begins or ends with a space".to_owned())
+    } else {
+        Ok(())
+    }
 }
 
 /// An object's fields in their order, including duplicates.
@@ -274,9 +419,13 @@ impl<'de> Deserialize<'de> for OrderedFields {
 mod tests {
     use super::*;
 
+    fn entries(data: &[u8]) -> Result<Vec<KvFileEntry>, CliFailure> {
+        Ok(KvFile::parse(data, "")?.entries)
+    }
+
     fn read(data: &[u8]) -> Vec<(String, u64, Vec<u8>)> {
         let entries = entries(data).unwrap_or_else(|error| panic!("{error:?}"));
-        let parts = |entry: KvFileEntry| (entry.key, entry.flags, entry.value);
+        let parts = |entry: KvFileEntry| (entry.key, entry.flags, entry.value.to_vec());
         entries.into_iter().map(parts).collect()
     }
 
@@ -328,7 +477,7 @@ mod tests {
             (r#"[{"key":"a","value":1234}]"#, "is 1234, not text"),
             (
                 r#"[{"key":"a","val":"b25l"}]"#,
-                r#"a has "val" and no "value""#,
+                r#"a has no value, but the unknown field "val""#,
             ),
             (
                 r#"[{"key":"a","Key":"b","value":""}]"#,
@@ -336,7 +485,15 @@ mod tests {
             ),
             (
                 r#"[{"key":"a","value":"","value":"b25l"}]"#,
-                r#"has "value" twice"#,
+                r#"value" is set twice in line 1"#,
+            ),
+            (r#"[{"kye":"a"}]"#, r#"did you mean "key"?"#),
+            (r#"[{"key":"a/../b"}]"#, r#""a/../b" has a ".." segment"#),
+            (r#"[{"key":"a "}]"#, "ends with a space"),
+            (r#"[{"key":"a\n"}]"#, "unprintable"),
+            (
+                "[{\"key\":\"a\"},\n\n{\"key\":\"/a\",\"flags\":1}]",
+                "line 3: a is already set to another value in line 1",
             ),
             (
                 r#"[{"key":"a","value":"","flags":-1}]"#,
@@ -369,5 +526,17 @@ mod tests {
         ] {
             assert_eq!(joined(prefix, key), wanted, "{prefix:?} and {key:?}");
         }
+    }
+
+    #[test]
+    fn an_unknown_field_is_reported_once_with_the_closest_name() {
+        let text = b"[\n{\"key\":\"a\",\"value\":\"b2\\n5l\",\"flag\":1},\n{\"key\":\"b\",\"value\":\"\",\"flag\":1}]";
+        let file = KvFile::parse(text, "copy").unwrap();
+        assert_eq!(
+            file.warnings,
+            [r#"line 2: ignoring the unknown field "flag" (did you mean "flags"?)"#]
+        );
+        assert_eq!(file.entries[0].key, "copy/a");
+        assert_eq!(file.entries[0].value, "one");
     }
 }

@@ -40,6 +40,7 @@ pub mod force_leave;
 mod hcl_text;
 pub mod info;
 pub mod init;
+pub mod input;
 pub mod intention;
 pub mod join;
 pub mod join_token;

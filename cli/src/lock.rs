@@ -16,7 +16,7 @@ use weft_proto::duration;
 use super::child::{ChildCommand, ChildInput, ChildProcess, ForwardedSignals};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, field_text};
+use super::output::{self, field_text, note};
 use contender::LockContender;
 
 /// Consul's exit code for a failed child with `-child-exit-code`.
@@ -253,14 +253,14 @@ async fn run_with_lock(
 }
 
 async fn stop_after_lock_loss(child: &mut ChildProcess) -> Result<u8, CliFailure> {
-    weft_config::stderr::note!("Lock lost, killing child");
+    note!("Lock lost, killing child");
     child.stop().await;
     Err(CliFailure::new(CliExit::Negative, "Lock lost"))
 }
 
 fn exit_result(code: u8, reports: bool) -> CliResult {
     if code != 0 {
-        weft_config::stderr::note!("Error running handler: exit status {code}");
+        note!("Error running handler: exit status {code}");
     }
     if code != 0 && reports {
         Err(CliFailure::exit_with(CHILD_FAILED_EXIT_CODE))

@@ -7,7 +7,8 @@ use serde_json::json;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat};
+use super::input::closest_name;
+use super::output::{self, OutputFormat, note};
 
 /// Manage machines that have joined with a join token
 #[derive(clap::Args)]
@@ -95,6 +96,17 @@ async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliRes
         }
         (Method::PUT, Bytes::from(body.to_string()))
     };
+    let removals = [
+        &args.remove,
+        &args.remove_gateway,
+        &args.remove_read_namespace,
+    ];
+    let before = if removals.iter().all(|names| names.is_empty()) {
+        None
+    } else {
+        // If the machine is unknown, the write explains that.
+        client.get(&path, &[]).await.ok()
+    };
     let answer = client.send(method, &path, &[], body).await?;
     let answer = match answer.status {
         StatusCode::NOT_FOUND => {
@@ -106,6 +118,11 @@ async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliRes
         status if !status.is_success() => return Err(answer.failure_of_status()),
         _ => answer.json()?,
     };
+    if let Some(before) = before.and_then(|before| AllowedServices::deserialize(before).ok()) {
+        for warning in removals_without_effect(args, &before) {
+            note!("warning: {warning}");
+        }
+    }
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
@@ -128,4 +145,65 @@ async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliRes
         "Further namespaces: {}",
         list(&allowed.read_namespaces)
     ))
+}
+
+/// Describes each name to remove that the machine did not have. That is no error, so that scripts can repeat a removal.
+fn removals_without_effect(args: &MachineServicesArgs, before: &AllowedServices) -> Vec<String> {
+    let mut warnings = Vec::new();
+    for (noun, removed, allowed) in [
+        ("service", &args.remove, &before.services),
+        ("gateway", &args.remove_gateway, &before.gateways),
+        (
+            "further namespace",
+            &args.remove_read_namespace,
+            &before.read_namespaces,
+        ),
+    ] {
+        let allowed: Vec<&str> = allowed.iter().map(String::as_str).collect();
+        for name in removed {
+            if allowed.iter().any(|known| known.eq_ignore_ascii_case(name)) {
+                continue;
+            }
+            let closest =
+                closest_name(name, &allowed).map(|known| format!("; did you mean {known:?}?"));
+            warnings.push(format!(
+                "{} has no {noun} {name:?} to remove{}",
+                args.node,
+                closest.unwrap_or_default()
+            ));
+        }
+    }
+    warnings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn removing_a_name_that_the_machine_lacks_is_reported() {
+        let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
+        let args = MachineServicesArgs {
+            add: Vec::new(),
+            remove: names(&["web"]),
+            add_gateway: Vec::new(),
+            remove_gateway: names(&["web"]),
+            add_read_namespace: Vec::new(),
+            remove_read_namespace: names(&["shpo"]),
+            node: "n1".to_owned(),
+            client: ClientArgs::default(),
+        };
+        let before = AllowedServices {
+            services: names(&["web"]),
+            gateways: Vec::new(),
+            read_namespaces: names(&["shop"]),
+        };
+        assert_eq!(
+            removals_without_effect(&args, &before),
+            [
+                r#"n1 has no gateway "web" to remove"#,
+                r#"n1 has no further namespace "shpo" to remove; did you mean "shop"?"#
+            ]
+        );
+    }
 }

@@ -96,11 +96,12 @@ async fn show(client: AgentHttpClient) -> CliResult {
         } else {
             ("Service", "ID", key_of(check, "ServiceID"))
         };
-        output::line(format!(
-            "{head}:\n  {:<7} {name}\n  Reason: {}\n",
-            format!("{label}:"),
-            field_text(check, "Notes")
-        ))?;
+        output::lines([
+            format!("{head}:"),
+            format!("  {:<7} {name}", format!("{label}:")),
+            format!("  Reason: {}", field_text(check, "Notes")),
+            String::new(),
+        ])?;
     }
     Ok(())
 }

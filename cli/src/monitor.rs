@@ -6,7 +6,7 @@ use http_body_util::BodyExt;
 
 use super::client::{self, AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output;
+use super::output::{self, note};
 
 /// Stream the agent's log until Ctrl-C
 #[derive(clap::Args)]
@@ -53,6 +53,6 @@ async fn monitor(client: AgentHttpClient, args: &MonitorArgs) -> CliResult {
         }
     }
     // Printed on standard error, because a program may read the log lines.
-    weft_config::stderr::note!("The agent has stopped");
+    note!("The agent has stopped");
     Ok(())
 }

@@ -195,7 +195,7 @@ fn show(
         let answer = request(&client.without_namespace()).await?;
         match client.format() {
             OutputFormat::Json => output::json(&answer),
-            OutputFormat::Table => output::line(text(&answer, with_indexes)),
+            OutputFormat::Table => output::text(text(&answer, with_indexes)),
         }
     })
 }

@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::client::{AgentHttpClient, QueryParameters};
 use super::failure::CliFailure;
-use super::output::field_text;
+use super::output::{field_text, note};
 
 /// Maximum number of reads until all agents have reported: three seconds.
 pub(crate) const READS_MAX: usize = 12;
@@ -44,7 +44,7 @@ pub(crate) fn is_complete(answer: &Value) -> bool {
 /// Prints what is missing in the observations, on standard error.
 pub(crate) fn note_missing(answer: &Value) {
     for note in missing(answer) {
-        weft_config::stderr::note!("note: {note}");
+        note!("note: {note}");
     }
 }
 

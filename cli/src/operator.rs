@@ -188,7 +188,7 @@ async fn state(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         output::json(&answer)?;
     } else {
-        output::line(format!(
+        output::text(format!(
             "Healthy:           {}\nFailure tolerance: {}\n",
             answer["Healthy"], answer["FailureTolerance"]
         ))?;

@@ -1,14 +1,26 @@
 //! Standard output: tables with Consul's alignment, or JSON.
 //!
-//! Owns: column widths, and ignoring a closed pipe instead of panicking.
+//! Everything that commands print passes through this module, which escapes control characters. [`line`], [`table`] and
+//! [`note!`] also escape line breaks, so that a name cannot start a line of its own. Data for programs stays exact unless
+//! it goes to a terminal. A closed pipe is not an error.
 
 use std::io::IsTerminal as _;
 use std::io::Write;
 
 use serde_json::Value;
-use weft_config::stderr::{printable, printable_line};
+use weft_base::terminal::{printable, printable_line, printable_lines};
 
 use super::failure::{CliExit, CliFailure, CliResult};
+
+/// Writes one line to standard error.
+#[macro_export]
+macro_rules! note_line {
+    ($($words:tt)*) => {
+        weft_config::stderr::note!("{}", weft_base::terminal::printable_line(&format!($($words)*)))
+    };
+}
+
+pub use note_line as note;
 
 /// Output format (`-format`, `-o`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
@@ -44,7 +56,15 @@ pub fn print_result(format: OutputFormat, text: impl AsRef<str>, object: Value) 
     }
 }
 
-/// Writes a text, with visible escapes for control characters.
+/// As [`print_result`], for a text of several lines.
+pub fn print_report(format: OutputFormat, report: impl AsRef<str>, object: Value) -> CliResult {
+    match format {
+        OutputFormat::Json => json(&object),
+        OutputFormat::Table => text(report),
+    }
+}
+
+/// Writes a text, with visible escapes for control characters other than line breaks and tabs.
 pub fn bytes(data: &[u8]) -> CliResult {
     bytes_while_read(data).map(drop)
 }
@@ -77,14 +97,24 @@ pub(crate) fn unchanged(data: &[u8]) -> Result<bool, CliFailure> {
     }
 }
 
-/// Writes one line.
+/// Writes one line. Line breaks in the text are escaped.
 pub fn line(text: impl AsRef<str>) -> CliResult {
+    lines([text])
+}
+
+/// Writes each item as with [`line`].
+pub fn lines(lines: impl IntoIterator<Item = impl AsRef<str>>) -> CliResult {
+    unchanged(printable_lines(lines).as_bytes()).map(drop)
+}
+
+/// Writes a text of several lines, and a final line break. The caller escapes the values in it with [`printable_line`].
+pub fn text(text: impl AsRef<str>) -> CliResult {
     bytes(format!("{}\n", text.as_ref()).as_bytes())
 }
 
 /// Writes indented JSON.
 pub fn json(value: &Value) -> CliResult {
-    line(format!("{value:#}"))
+    data(format!("{value:#}\n").as_bytes())
 }
 
 /// Writes rows with two spaces between columns; the last column is not padded.
@@ -161,7 +191,7 @@ pub(crate) fn short_millis(millis: f64) -> String {
 pub(crate) fn fixed_columns(cells: &[String], widths: &[usize]) -> String {
     let mut line = String::new();
     for (at, cell) in cells.iter().enumerate() {
-        let cell = if cell.is_empty() { "-" } else { cell.as_str() };
+        let cell = printable_line(if cell.is_empty() { "-" } else { cell });
         let width = widths.get(at).copied().unwrap_or_default();
         line.push_str(&format!("{cell:<width$}  "));
     }
@@ -194,6 +224,7 @@ mod tests {
     fn a_growing_table_keeps_its_columns() {
         let line = |cells: [&str; 3]| fixed_columns(&row(cells), &[4, 3]);
         assert_eq!(line(["a", "b", "c"]), "a     b    c");
+        assert_eq!(line(["a\nb", "c", "d"]), "a\\nb  c    d");
         assert_eq!(line(["longer", "", "c d"]), "longer  -    c d");
         assert_eq!(
             [1.25, 40.0, 2_500.0].map(short_millis),

@@ -1,6 +1,7 @@
 //! Describes the effects of a change of config entries, as the servers have planned them.
 
 use serde_json::Value;
+use weft_base::terminal::printable_line;
 
 use super::output::field_text;
 
@@ -37,7 +38,7 @@ pub(super) fn effects(plan: &Value) -> Vec<String> {
         lines.extend(added.map(|route| format!("    + {route}")));
     }
     lines.extend(items("Decisions").map(|decision| format!("  {}", decided(decision))));
-    lines
+    lines.iter().map(|line| printable_line(line)).collect()
 }
 
 /// A service and its callers: `db, called by web, api`.
@@ -53,7 +54,7 @@ fn called_by(service: &Value) -> String {
 
 pub(super) fn routes(routes: &Value) -> Vec<String> {
     let routes = routes.as_array().into_iter().flatten();
-    routes.map(route).collect()
+    routes.map(|one| printable_line(&route(one))).collect()
 }
 
 /// A route in one line: `path /api*: 80 % db v1 (n1/db-1), 20 % db v2 (n1/db-2); timeout 5s`.

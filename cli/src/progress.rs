@@ -5,6 +5,7 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
+use crate::output::note;
 use indicatif::{HumanBytes, ProgressBar, ProgressStyle};
 use weft_proto::clock::{Clock, SystemClock};
 
@@ -50,7 +51,7 @@ impl TransferProgress {
                 .total
                 .map(|total| format!(" of {}", HumanBytes(total)))
                 .unwrap_or_default();
-            weft_config::stderr::note!(
+            note!(
                 "{}: {}{of}, {:.1} MiB/s",
                 self.what,
                 HumanBytes(self.done),
@@ -115,7 +116,7 @@ impl TimedProgress {
         if elapsed >= self.next_line {
             self.next_line = elapsed + LINE_EVERY;
             let (elapsed, total) = (elapsed.as_secs(), self.total.as_secs());
-            weft_config::stderr::note!("{}: {elapsed} of {total} s, {}", self.what, done());
+            note!("{}: {elapsed} of {total} s, {}", self.what, done());
         }
     }
 

@@ -4,6 +4,7 @@
 //! Never: waits itself: the servers do.
 
 use serde_json::{Value, json};
+use weft_base::terminal::printable_line;
 
 use super::client::AgentResponse;
 use super::failure::{CliExit, CliFailure, CliResult};
@@ -101,10 +102,10 @@ pub(crate) fn print_change(
     proxies: Option<&ProxyRollout>,
 ) -> CliResult {
     let Some(proxies) = proxies else {
-        return output::print_result(format, text, object);
+        return output::print_report(format, text, object);
     };
     object["proxies"] = proxies.json();
-    output::print_result(format, format!("{text}\n{}", proxies.text()), object)?;
+    output::print_report(format, format!("{text}\n{}", proxies.text()), object)?;
     proxies.conclude()
 }
 
@@ -120,7 +121,7 @@ impl ProxyRollout {
             ),
         }];
         for proxy in self.behind.iter().take(LISTED_MAX) {
-            lines.push(format!("  {}", describe(proxy)));
+            lines.push(format!("  {}", printable_line(&describe(proxy))));
         }
         match self.behind.len().saturating_sub(LISTED_MAX) {
             0 => {}

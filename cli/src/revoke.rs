@@ -4,6 +4,7 @@ use bytes::Bytes;
 use http::Method;
 use serde::Deserialize;
 use serde_json::json;
+use weft_base::ShellCommand;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
@@ -76,7 +77,8 @@ impl RevocationResult {
                 self.datacenter
             ));
             lines.push(format!(
-                "If the name is misspelled, run `weft revoke -undo {node}`, and look it up with `weft members`."
+                "If the name is misspelled, run `{}`, and look it up with `weft members`.",
+                ShellCommand::new("weft revoke -undo").arg(node)
             ));
         } else {
             lines.push(format!(
@@ -133,7 +135,10 @@ async fn revoke(client: AgentHttpClient, node: &str, names_datacenter: bool) -> 
         let text =
             format!("{node} is a machine of the datacenter {other}, and is not locked out there");
         return Err(CliFailure::new(CliExit::NotFound, text).hint(format!(
-            "if you meant that machine, run `weft revoke -datacenter={other} {node}`"
+            "if you meant that machine, run `{}`",
+            ShellCommand::new("weft revoke")
+                .flag("datacenter", other)
+                .arg(node)
         )));
     }
     Ok(())

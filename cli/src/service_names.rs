@@ -3,10 +3,11 @@
 //! Owns: the conversion between both, and whether `team/api` is in a namespace or is a name with a slash in `default`.
 
 use serde_json::Value;
+use weft_base::ShellCommand;
 use weft_proto::service_name::{ServiceName, WILDCARD, is_default};
 
 use super::client::AgentHttpClient;
-use super::output::{field_in_any_case, field_text};
+use super::output::{field_in_any_case, field_text, note};
 
 /// The key of the name or id in `field` of a record or an entry.
 #[must_use]
@@ -86,9 +87,10 @@ impl KnownNamespaces {
             return name;
         }
         if !self.0.iter().all(|known| is_default(known)) {
-            weft_config::stderr::note!(
-                "warning: {text} is taken as a name in default, because there is no namespace {0}; see weft namespace create -name {0}",
-                name.namespace()
+            note!(
+                "warning: {text} is taken as a name in default, because there is no namespace {}; see {}",
+                name.namespace(),
+                ShellCommand::new("weft namespace create").spaced_flag("name", name.namespace())
             );
         }
         ServiceName::new("", text)

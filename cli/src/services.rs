@@ -144,10 +144,8 @@ async fn register(client: AgentHttpClient, args: &ServiceRegisterArgs) -> CliRes
             &[],
             service.registration.to_string(),
         );
-        let answer = sent
-            .await
+        sent.await
             .map_err(|failure| with_registered_services(failure, &done))?;
-        super::config_entry::print_warnings(&answer);
         if client.format() == OutputFormat::Table {
             output::line(format!("Registered service: {}", service.name))?;
         }

@@ -13,7 +13,7 @@ use weft_proto::ids::UnixMillis;
 use super::child::ForwardedSignals;
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::CliResult;
-use super::output::{self, OutputFormat, field_text, fixed_columns, row};
+use super::output::{self, OutputFormat, field_text, fixed_columns, note, row};
 use super::request_tap::RequestTapReader;
 use super::{catalog_names, observation};
 
@@ -123,7 +123,7 @@ async fn tap(client: AgentHttpClient, args: &TapArgs) -> CliResult {
         };
     }
     if log.skipped > 0 {
-        weft_config::stderr::note!(
+        note!(
             "{} more requests were skipped: each proxy records ten a second",
             log.skipped
         );

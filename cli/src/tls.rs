@@ -8,7 +8,7 @@ use weft_identity::pki::{self, CaRequest, CertKind, CertRequest};
 use weft_proto::clock::{Clock, SystemClock};
 
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, FormatArgs, OutputFormat};
+use super::output::{self, FormatArgs, OutputFormat, note};
 
 /// Create CAs and certificates for RPC and HTTPS
 #[derive(clap::Args)]
@@ -170,11 +170,11 @@ fn create_cert(args: TlsCertArgs) -> CliResult {
     let path = |text: &str| PathBuf::from(text.replace("#DOMAIN#", args.domain.trim_matches('.')));
     let (ca, key) = (path(&args.ca), path(&args.key));
     if kind == CertKind::Server {
-        weft_config::stderr::note!(
+        note!(
             "==> WARNING: a server certificate allows its owner to act as a server and read everything; protect it like the CA key"
         );
     }
-    weft_config::stderr::note!("==> Using {} and {}", ca.display(), key.display());
+    note!("==> Using {} and {}", ca.display(), key.display());
     let now = SystemClock::new().wall();
     let written = pki::write_cert(Path::new(""), &request, (&ca, &key), now);
     saved(args.format, &written.map_err(refused)?)

@@ -14,7 +14,7 @@ use weft_proto::clock::{Clock, SystemClock};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::migrate::IGNORE_CONSUL;
-use super::output::{self, OutputFormat, row};
+use super::output::{self, OutputFormat, note, row};
 
 const PATH: &str = "/v1/operator/tls/ca";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -185,7 +185,7 @@ async fn replace(client: AgentHttpClient, args: &ReplaceCaArgs) -> CliResult {
             .await?
             .json()?;
         if let Some(reminder) = reminder.take() {
-            weft_config::stderr::note!("{reminder}");
+            note!("{reminder}");
         }
         let mut progress = CaProgress::of(&status)?;
         if progress.has_signer && args.force {
@@ -215,7 +215,7 @@ async fn replace(client: AgentHttpClient, args: &ReplaceCaArgs) -> CliResult {
             request["Force"] = true.into();
             deadline += args.timeout;
         } else if shown != awaited {
-            weft_config::stderr::note!("Waiting for {awaited}");
+            note!("Waiting for {awaited}");
             shown = awaited;
         }
         tokio::time::sleep(POLL_INTERVAL).await;

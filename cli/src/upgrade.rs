@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::Method;
 use serde_json::Value;
+use weft_base::terminal::printable_line;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::CliResult;
@@ -63,7 +64,7 @@ async fn status(client: AgentHttpClient) -> CliResult {
             &version,
         ]));
     }
-    output::line(summary(&status) + "\n")?;
+    output::text(summary(&status) + "\n")?;
     output::table(&rows)
 }
 
@@ -77,7 +78,7 @@ fn summary(status: &Value) -> String {
     let next = match status["FinalizeAt"].as_str() {
         Some(at) => format!("begins at {at}, or with `weft operator upgrade finalize`"),
         None if obstacles.is_empty() => "begins with `weft operator upgrade finalize`".to_owned(),
-        None => format!("has to wait: {}", obstacles.join(", ")),
+        None => format!("has to wait: {}", printable_line(&obstacles.join(", "))),
     };
     format!(
         "The cluster is at version {version}, and every machine can still go back.\nVersion {target} {next}."

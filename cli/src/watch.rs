@@ -13,7 +13,7 @@ use weft_config::watch::{
 use super::child::{ChildCommand, ChildInput, ChildProcess, ForwardedSignals};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output;
+use super::output::{self, note};
 use super::service_names::locate;
 
 /// Show current data of the cluster, or run a command whenever it changes
@@ -128,7 +128,7 @@ async fn watch(client: AgentHttpClient, args: &WatchArgs, plan: WatchPlan) -> Cl
                 follower.failed();
                 let pause = backoff.pause();
                 failure.report(client.format());
-                weft_config::stderr::note!("Retrying in {:.1} s", pause.as_secs_f64());
+                note!("Retrying in {:.1} s", pause.as_secs_f64());
                 tokio::select! {
                     () = tokio::time::sleep(pause) => {}
                     _ = signals.stop_requested() => return Ok(()),
@@ -179,7 +179,7 @@ async fn handle_change(
     signals: &mut ForwardedSignals,
 ) -> Result<AfterHandler, CliFailure> {
     if args.handler().is_empty() {
-        output::bytes(&indented(&update.json)?)?;
+        output::data(&indented(&update.json)?)?;
         return Ok(AfterHandler::Stop);
     }
     let index = update.index.to_string();

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap_complete::Shell;
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
-use weft_cli::output;
+use weft_cli::output::{self, note};
 
 /// Shells for which completions are installed.
 const SHELLS: [Shell; 3] = [Shell::Bash, Shell::Zsh, Shell::Fish];
@@ -87,7 +87,7 @@ impl AutocompleteAction {
         }
         if self == Self::Install {
             let functions = homes.data.join("zsh/site-functions");
-            weft_config::stderr::note!(
+            note!(
                 "zsh needs this in .zshrc, before compinit: fpath+=({})",
                 functions.display()
             );

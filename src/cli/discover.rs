@@ -41,7 +41,7 @@ pub(crate) fn run(args: DiscoverArgs) -> CliResult {
             "Provider": query.provider().name(),
             "Addresses": addresses,
         })),
-        OutputFormat::Table => output::line(addresses.join("\n")),
+        OutputFormat::Table => output::lines(addresses),
     }
 }
 

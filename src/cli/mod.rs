@@ -191,7 +191,7 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
         Err(error)
             if error.kind() == ErrorKind::DisplayVersion && program == ProgramName::Consul =>
         {
-            Invocation::Finished(exit_code(output::line(program.as_text()), format))
+            Invocation::Finished(exit_code(output::text(program.as_text()), format))
         }
         Err(error) if !error.use_stderr() => {
             // Help and version go to standard output.
@@ -255,6 +255,8 @@ fn parse_command_line(
     argv: &[String],
 ) -> Result<TopLevelCommand, clap::Error> {
     let matches = command.try_get_matches_from_mut(argv)?;
+    kv::refuse_flag_in_place_of_value(&matches)
+        .map_err(|why| clap::Error::raw(ErrorKind::ArgumentConflict, why))?;
     CommandLine::<TopLevelCommand>::from_arg_matches(&matches).map(|cli| cli.command)
 }
 

@@ -95,7 +95,7 @@ async fn config(client: AgentHttpClient, args: &ProxyConfigArgs) -> CliResult {
     let lines = difference(&answer["Before"], &answer["Config"]);
     match client.format() {
         OutputFormat::Json => output::json(&serde_json::json!(lines)),
-        OutputFormat::Table => output::bytes((lines.join("\n") + "\n").as_bytes()),
+        OutputFormat::Table => output::lines(lines),
     }
 }
 
@@ -187,7 +187,10 @@ async fn status(client: AgentHttpClient) -> CliResult {
     let datacenter = field_text(&about["Config"], "Datacenter");
     let ignored = warnings_without_proxy(&proxies, settings_without_effect(&entries, &datacenter));
     if !ignored.is_empty() {
-        output::line("\nConfig entries without effect, or with settings that have none:")?;
+        output::lines([
+            "",
+            "Config entries without effect, or with settings that have none:",
+        ])?;
     }
     ignored.into_iter().try_for_each(output::line)
 }

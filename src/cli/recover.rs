@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde_json::{Value, json};
+use weft_base::terminal::printable_line;
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, FormatArgs, OutputFormat};
 use weft_config::{ConfigSources, FlagSetting, RuntimeConfig};
@@ -237,6 +238,7 @@ fn read_survivor_reports(files: &[PathBuf]) -> Result<Vec<SurvivorLog>, CliFailu
         let text = weft_config::read_value(file).map_err(|cause| wrong(cause.to_string()))?;
         let report: Value =
             serde_json::from_str(&text).map_err(|cause| wrong(cause.to_string()))?;
+        weft_cli::input::refuse_duplicate_keys(&text).map_err(wrong)?;
         let number = |name: &str| report[name].as_u64();
         let message = |name: &str| report[name].as_str().map(str::to_owned);
         let tail = || {
@@ -368,7 +370,7 @@ impl RecoveryReport {
                 if refused.is_some() {
                     return Ok(());
                 }
-                output::line(self.outcome(done))
+                output::text(self.outcome(done))
             }
         }
     }
@@ -408,7 +410,7 @@ impl RecoveryReport {
             "Log      ends at entry {} of term {}; {} known to be committed; snapshot at {}",
             survey.last_index, survey.last_term, survey.committed, survey.snapshot
         ))?;
-        output::line(format!(
+        output::text(format!(
             "Holds    {} keys, {} nodes, {} service instances, {} checks, {} sessions, {} config entries\n",
             counts.kv_entries,
             counts.nodes,
@@ -441,10 +443,10 @@ impl RecoveryReport {
     }
 
     fn outcome(&self, done: Option<&str>) -> String {
-        let name = &self.place.node;
+        let name = printable_line(&self.place.node);
         let others = self.members.iter().filter(|m| m.state != "this server");
         let others = others
-            .map(|m| m.name.as_str())
+            .map(|m| printable_line(&m.name))
             .collect::<Vec<_>>()
             .join(", ");
         match done {

@@ -43,7 +43,7 @@ pub(super) fn is_called_envoy(argv: &[String]) -> bool {
 pub(super) fn run(arguments: &[String]) -> CliResult {
     let has = |option: &str| arguments.iter().any(|word| word == option);
     if has("--help") || has("-h") {
-        return output::line(USAGE);
+        return output::text(USAGE);
     }
     if has("--version") {
         return output::line(format!("weft v{WEFT_VERSION}"));

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use weft_cli::client::{self, AgentHttpClient, ClientArgs, RequestBody};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
-use weft_cli::output::{self, FormatArgs, OutputFormat, row};
+use weft_cli::output::{self, FormatArgs, OutputFormat, note, row};
 use weft_cli::progress::TransferProgress;
 use weft_proto::clock::{Clock, SystemClock, rfc3339};
 use weft_server::{
@@ -255,7 +255,7 @@ async fn save_to_output(client: &AgentHttpClient, must_restore: bool) -> CliResu
         .and_then(|()| io::copy(&mut copy, &mut out))
         .and_then(|_| io::Write::flush(&mut out))
         .map_err(|error| failed("writing", Path::new("standard output"), &error))?;
-    weft_config::stderr::note!("Saved and verified snapshot to index {}", meta.index);
+    note!("Saved and verified snapshot to index {}", meta.index);
     Ok(())
 }
 
@@ -427,7 +427,7 @@ async fn restore(client: AgentHttpClient, file: &Path, without_keys: bool) -> Cl
         .filter_map(|text| text.as_str())
         .collect();
     for warning in &warnings {
-        weft_config::stderr::note!("Warning: {warning}");
+        note!("Warning: {warning}");
     }
     output::print_result(
         client.format(),

@@ -1,3 +1,5 @@
+use weft_base::ShellCommand;
+
 use super::*;
 
 #[test]
@@ -290,4 +292,91 @@ fn each_command_supports_json() {
         without,
         ["agent", "capture", "completion", "man", "proxy run"]
     );
+}
+
+#[test]
+fn a_flag_is_not_taken_for_a_missing_value() {
+    for line in [
+        "weft kv put k -stale",
+        "weft kv put k -flags=3",
+        "weft kv put -cas k -token t",
+        "weft kv put k -o json",
+        "weft kv put k -release",
+    ] {
+        let error = parsed(line).err().unwrap_or_default();
+        assert!(error.contains("but not by a value"), "{line}: {error}");
+    }
+    let error = parsed("weft maint -enable -reason -service=web")
+        .err()
+        .unwrap_or_default();
+    assert!(
+        error.contains("a value is required for '--reason"),
+        "{error}"
+    );
+    for line in [
+        "weft kv put -stale k",
+        "weft kv put k v -stale",
+        "weft kv put k -- -stale",
+        "weft kv put k -release -session=s",
+        "weft maint -enable -reason=-service",
+    ] {
+        assert_eq!(parsed(line).err(), None, "{line}");
+    }
+}
+
+/// The values of the arguments `ids`, after bash has split a suggested command and weft has parsed it.
+fn values_after_the_shell(suggested: &ShellCommand, ids: &[&str]) -> Vec<String> {
+    let script = format!("weft() {{ printf '%s\\0' weft \"$@\"; }}\n{suggested}");
+    let output = std::process::Command::new("bash")
+        .args(["-c", &script])
+        .output()
+        .unwrap();
+    let words = String::from_utf8(output.stdout).unwrap();
+    let words = words.split_terminator('\0').map(str::to_owned).collect();
+    let mut command = built_command();
+    let words = argv::normalize_flags(&command, words);
+    let matches = command
+        .try_get_matches_from_mut(words)
+        .unwrap_or_else(|error| panic!("{suggested}\n{error}"));
+    let mut leaf = &matches;
+    while let Some((_, subcommand)) = leaf.subcommand() {
+        leaf = subcommand;
+    }
+    let values = ids.iter().flat_map(|id| leaf.get_raw(id).unwrap());
+    values
+        .map(|value| value.to_str().unwrap().to_owned())
+        .collect()
+}
+
+#[test]
+fn suggested_commands_pass_any_name_to_the_parser() {
+    for name in [
+        "db",
+        "-rfm",
+        "-stale",
+        "--help",
+        "--",
+        "-",
+        "-o",
+        "it's $(a) *",
+        "a\nb\x1b",
+    ] {
+        let create = ShellCommand::new("weft intention create")
+            .arg("web")
+            .arg(name)
+            .switch("allow")
+            .comment(name);
+        assert_eq!(
+            values_after_the_shell(&create, &["what", "allow"]),
+            ["web", name, "true"]
+        );
+        let tap = ShellCommand::new("weft tap")
+            .arg(name)
+            .flag("from", name)
+            .spaced_flag("datacenter", name);
+        assert_eq!(
+            values_after_the_shell(&tap, &["service", "from", "datacenter"]),
+            [name; 3]
+        );
+    }
 }

@@ -19,7 +19,7 @@ pub(crate) struct VersionArgs {
 pub(crate) fn run(args: VersionArgs, program: ProgramName) -> CliResult {
     match args.format.output {
         OutputFormat::Json => output::json(&program.as_json()),
-        OutputFormat::Table => output::line(program.as_text()),
+        OutputFormat::Table => output::text(program.as_text()),
     }
 }
 

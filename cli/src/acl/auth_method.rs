@@ -184,6 +184,8 @@ fn parse_config(text: &str) -> Result<Value, CliFailure> {
             "Error parsing JSON for auth method config: {error}"
         ))
     })?;
+    crate::input::refuse_duplicate_keys(text)
+        .map_err(|why| CliFailure::usage(format!("-config: {why}")))?;
     Ok(config.into())
 }
 
@@ -303,5 +305,11 @@ mod tests {
             let refused = apply(wrong).unwrap_err().to_string();
             assert!(refused.starts_with("Error parsing JSON"), "{refused}");
         }
+    }
+
+    #[test]
+    fn a_repeated_key_in_the_configuration_is_refused() {
+        let error = parse_config("{\"BoundIssuer\": \"a\",\n\"BoundIssuer\": \"\"}").unwrap_err();
+        assert!(error.message().contains("in lines 1 and 2"), "{error}");
     }
 }

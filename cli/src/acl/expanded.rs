@@ -7,6 +7,7 @@
 use std::fmt::{Display, Write as _};
 
 use serde_json::Value;
+use weft_base::terminal::printable_line;
 use weft_catalog::acl::identity::{node_rules, rules_text, service_rules, template_rules};
 
 use super::text::{datacenters, items, node_identity, service_identity, token_head, variable_name};
@@ -39,6 +40,7 @@ struct ExpandedText<'a> {
 
 impl ExpandedText<'_> {
     fn line(&mut self, depth: usize, content: impl Display) {
+        let content = printable_line(&content.to_string());
         // Writing into a String cannot fail.
         let _ = writeln!(self.text, "{}{content}", "\t".repeat(depth));
     }
@@ -118,7 +120,8 @@ impl ExpandedText<'_> {
         self.line(depth, format_args!("Description: {description}"));
         self.line(depth, "Rules:");
         for rule in rules.lines() {
-            self.line(depth + 1, rule);
+            // Rules keep their tabs.
+            let _ = writeln!(self.text, "{}{rule}", "\t".repeat(depth + 1));
         }
         self.text.push('\n');
     }
@@ -140,19 +143,22 @@ impl ExpandedText<'_> {
             "=== Start of Authorizer Layer 2: Agent Configuration Defaults (Inherited) ===",
         );
         let agent = text("ResolvedByAgent");
-        self.line(0, format_args!("Resolved By Agent: {agent:?}\n"));
+        self.line(0, format_args!("Resolved By Agent: {agent:?}"));
+        self.line(0, "");
         let default_policy = text("AgentACLDefaultPolicy");
         self.line(0, format_args!("Default Policy: {default_policy}"));
         self.line(
             1,
-            "Description: applies if no rule above matches (acl.default_policy)\n",
+            "Description: applies if no rule above matches (acl.default_policy)",
         );
+        self.line(0, "");
         let down_policy = text("AgentACLDownPolicy");
         self.line(0, format_args!("Down Policy: {down_policy}"));
         self.line(
             1,
-            "Description: applies while no server can resolve the token (acl.down_policy)\n",
+            "Description: applies while no server can resolve the token (acl.down_policy)",
         );
+        self.line(0, "");
     }
 }
 

@@ -62,6 +62,9 @@ pub(super) struct TemplatedPolicyArgs {
 
 impl TemplatedPolicyArgs {
     pub(super) fn list(&self) -> Result<Vec<Value>, CliFailure> {
+        if self.templated_policy.is_none() && !self.variables.var.is_empty() {
+            return Err(CliFailure::usage("-var needs -templated-policy"));
+        }
         let file = self.templated_policy_file.as_deref();
         templated_policies(self.templated_policy.as_deref(), file, &self.variables)
     }
@@ -140,15 +143,33 @@ pub(super) fn templated_policies(
         policies.push(json!({"TemplateName": name, "TemplateVariables": variables}));
     }
     if let Some(file) = file {
-        policies.extend(policies_of_file(&object_file::read(file, CliExit::Usage)?));
+        let content = object_file::read(file, CliExit::Usage)?;
+        policies.extend(
+            policies_of_file(&content)
+                .map_err(|why| CliFailure::usage(format!("{file}: {why}")))?,
+        );
     }
     Ok(policies)
 }
 
 /// The templated policies in a parsed file: each template with the variables of one policy, or of several.
-fn policies_of_file(content: &Value) -> Vec<Value> {
-    let templates = content["TemplatedPolicy"].as_object().into_iter().flatten();
-    let policies = templates.flat_map(|(name, found)| {
+fn policies_of_file(content: &Value) -> Result<Vec<Value>, String> {
+    const FIELD: &str = "TemplatedPolicy";
+    let mut templates = Vec::new();
+    for (name, value) in content.as_object().into_iter().flatten() {
+        if name != FIELD {
+            return Err(crate::input::unknown_field(name, &[FIELD]));
+        }
+        let blocks = value
+            .as_array()
+            .map_or(std::slice::from_ref(value), Vec::as_slice);
+        for block in blocks {
+            templates.extend(block.as_object().ok_or_else(|| {
+                format!("{FIELD} must be a block, as in {FIELD} \"builtin/dns\" {{}}")
+            })?);
+        }
+    }
+    let policies = templates.into_iter().flat_map(|(name, found)| {
         let found = match found {
             Value::Array(several) => several.clone(),
             one => vec![one.clone()],
@@ -157,7 +178,7 @@ fn policies_of_file(content: &Value) -> Vec<Value> {
             |variables: Value| json!({"TemplateName": name, "TemplateVariables": variables});
         found.into_iter().map(named).collect::<Vec<_>>()
     });
-    policies.collect()
+    Ok(policies.collect())
 }
 
 /// Adds `new` grants to those of a token or role. An identity replaces that of the same service; the servers remove other
@@ -247,5 +268,16 @@ mod tests {
                 "Policies": [{"Name": "kv"}],
             })
         );
+    }
+
+    #[test]
+    fn a_file_of_templated_policies_has_no_other_content() {
+        let error =
+            policies_of_file(&json!({"TemplatedPolicies": {"builtin/dns": {}}})).unwrap_err();
+        assert!(
+            error.contains("did you mean \"TemplatedPolicy\""),
+            "{error}"
+        );
+        assert!(policies_of_file(&json!({"TemplatedPolicy": "builtin/dns"})).is_err());
     }
 }

@@ -260,7 +260,7 @@ pub(super) fn print(
     }
     match text(record) {
         nothing if nothing.is_empty() => Ok(()),
-        text => output::line(text),
+        text => output::text(text),
     }
 }
 

@@ -9,6 +9,7 @@ use std::fmt::{Display, Write as _};
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
+use weft_base::terminal::printable_line;
 
 use crate::output::field_text;
 
@@ -49,6 +50,7 @@ impl RecordText {
 
     fn line(&mut self, content: impl Display) {
         // Writing into a String cannot fail.
+        let content = printable_line(&content.to_string());
         let _ = writeln!(self.text, "{:1$}{content}", "", self.indent);
     }
 

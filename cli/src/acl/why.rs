@@ -6,6 +6,7 @@
 use std::fmt::Write as _;
 
 use serde_json::Value;
+use weft_base::terminal::printable_line;
 
 use super::record::{TOKENS, print};
 use super::text::items;
@@ -103,11 +104,11 @@ fn describe(answer: &Value) -> String {
     let (resource, access) = (text("Resource"), text("Access"));
     let mut lines = format!(
         "{decision}: {resource}:{access}{name}\n{}\n\n",
-        text("Cause")
+        printable_line(&text("Cause"))
     );
     // Writing into a String cannot fail.
     let mut fact = |name: &str, value: String| {
-        let _ = writeln!(lines, "  {name:<9}  {value}");
+        let _ = writeln!(lines, "  {name:<9}  {}", printable_line(&value));
     };
     let accessor = text("AccessorID");
     if !accessor.is_empty() {
@@ -120,7 +121,7 @@ fn describe(answer: &Value) -> String {
         fact("overruled", describe_rule(rule));
     }
     fact("default", text("DefaultPolicy"));
-    let command = text("Fix");
+    let command = printable_line(&text("Fix"));
     if !command.is_empty() {
         let _ = writeln!(lines, "\nTo change it:\n  {command}");
     }

@@ -7,6 +7,7 @@
 
 mod settings;
 mod tls;
+mod warnings;
 
 use std::time::Duration;
 
@@ -19,6 +20,7 @@ use hyper_util::rt::TokioIo;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::io::{AsyncRead, AsyncWrite};
+use weft_base::terminal::printable_line;
 use weft_proto::migration::CLUSTER_HEADER;
 use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, WILDCARD, is_default};
 
@@ -26,6 +28,7 @@ pub(crate) use settings::AgentAddress;
 pub use settings::ClientArgs;
 use settings::ClientSettings;
 pub(crate) use tls::{AgentTlsConnector, TlsFiles};
+pub(crate) use warnings::print_warning_headers;
 
 use super::failure::{CliExit, CliFailure};
 use super::output::OutputFormat;
@@ -74,8 +77,10 @@ pub type QueryParameters<'a> = &'a [(&'a str, &'a str)];
 
 impl AgentHttpClient {
     pub(crate) fn new(args: &ClientArgs) -> Result<Self, CliFailure> {
+        // A value that is not UTF-8 must fail its check instead of counting as unset.
+        let variable = |name: &str| Some(std::env::var_os(name)?.to_string_lossy().into_owned());
         Ok(Self {
-            settings: ClientSettings::resolve(args, &|name| std::env::var(name).ok())?,
+            settings: ClientSettings::resolve(args, &variable)?,
             cluster: None,
         })
     }
@@ -145,6 +150,11 @@ impl AgentHttpClient {
         &self.settings.target
     }
 
+    /// Whether the address has a path, so that its host is a reverse proxy and not the agent.
+    pub fn is_behind_reverse_proxy(&self) -> bool {
+        !self.settings.target.path_prefix().is_empty()
+    }
+
     pub fn format(&self) -> OutputFormat {
         self.settings.format
     }
@@ -153,6 +163,7 @@ impl AgentHttpClient {
     pub fn is_on_this_machine(&self) -> bool {
         match &self.settings.target {
             AgentAddress::Unix(_) => true,
+            AgentAddress::Tcp { .. } if self.is_behind_reverse_proxy() => false,
             // Only an address of this machine can be bound.
             AgentAddress::Tcp { host, .. } => std::net::UdpSocket::bind((host.as_str(), 0)).is_ok(),
         }
@@ -260,6 +271,7 @@ impl AgentHttpClient {
         query: QueryParameters<'_>,
         body: RequestBody,
     ) -> Result<Response<Incoming>, CliFailure> {
+        let prints_warnings = !warnings::describes_stored_entries(&method, path);
         let request = self.request(method, path, query, body)?;
         let connecting = async {
             match &self.settings.target {
@@ -267,20 +279,26 @@ impl AgentHttpClient {
                     host,
                     port,
                     tls: None,
+                    ..
                 } => send_over(tcp(host, *port).await?, request).await,
                 AgentAddress::Tcp {
                     host,
                     port,
                     tls: Some(tls),
+                    ..
                 } => send_over(tls.connect(tcp(host, *port).await?).await?, request).await,
                 AgentAddress::Unix(path) => {
                     send_over(tokio::net::UnixStream::connect(path).await?, request).await
                 }
             }
         };
-        connecting
+        let response = connecting
             .await
-            .map_err(|error: std::io::Error| self.connection_failure(&error_with_causes(&error)))
+            .map_err(|error: std::io::Error| self.connection_failure(&error_with_causes(&error)))?;
+        if prints_warnings {
+            print_warning_headers(response.headers());
+        }
+        Ok(response)
     }
 
     fn request(
@@ -291,7 +309,8 @@ impl AgentHttpClient {
         body: RequestBody,
     ) -> Result<Request<RequestBody>, CliFailure> {
         let common = self.settings.query();
-        let mut uri = utf8_percent_encode(path, ESCAPED_IN_PATH).to_string();
+        let mut uri = self.settings.target.path_prefix().to_owned();
+        uri.extend(utf8_percent_encode(path, ESCAPED_IN_PATH));
         let all = query
             .iter()
             .copied()
@@ -337,6 +356,13 @@ impl AgentHttpClient {
         };
         CliFailure::new(CliExit::Unreachable, message).hint(hint)
     }
+}
+
+/// The number of bytes that a path has in a request.
+pub(crate) fn escaped_path_length(path: &str) -> usize {
+    utf8_percent_encode(path, ESCAPED_IN_PATH)
+        .map(str::len)
+        .sum()
 }
 
 /// A body that is complete already.
@@ -407,6 +433,12 @@ impl AgentResponse {
         String::from_utf8_lossy(&self.body).trim().to_owned()
     }
 
+    /// Whether a read of the key-value store found nothing. A 404 with a body is about the route, for example because the
+    /// path in the agent's address is wrong.
+    pub(crate) fn is_missing_key(&self) -> bool {
+        self.status == StatusCode::NOT_FOUND && self.body.is_empty()
+    }
+
     /// Converts the response to an error.
     pub fn failure_of_status(&self) -> CliFailure {
         failure(self.status, &self.text(), self.sent_token)
@@ -427,6 +459,16 @@ fn failure(status: StatusCode, text: &str, sent_token: bool) -> CliFailure {
         status.canonical_reason().unwrap_or("no reason given")
     } else {
         text
+    };
+    // Only Consul's list of several errors has lines of its own. Any other line break comes from a name.
+    let is_list = shown
+        .lines()
+        .next()
+        .is_some_and(|line| line.ends_with(" occurred:"));
+    let shown = if is_list {
+        shown.to_owned()
+    } else {
+        printable_line(shown)
     };
     let failure = CliFailure::new(
         exit,
@@ -455,7 +497,7 @@ fn remedy(status: StatusCode, text: &str, sent_token: bool) -> Option<&'static s
         )
     } else if text.starts_with(UNKNOWN_PATH) {
         Some(
-            "the agent, or the server that it asked, is older than this command: upgrade all servers, then this agent",
+            "the agent, or the server that it asked, is older than this command: upgrade all servers, then this agent; if the address has a path, check that too",
         )
     } else if denied && !sent_token && !text.contains("CONSUL_HTTP_TOKEN") {
         Some("the request had no token: export CONSUL_HTTP_TOKEN=SECRET, or use -token-file")

@@ -6,10 +6,14 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use weft_base::address::{AddressError, AddressScheme, ServerAddress};
+use weft_base::{BOOLEAN_VALUES, excerpt, parse_bool};
 
 use super::tls::{self, AgentTlsConnector, TlsFiles};
 use crate::failure::CliFailure;
 use crate::output::{FormatArgs, OutputFormat};
+
+const ADDRESS_FORMS: &str = "write HOST:PORT, http://HOST:PORT/PATH, https://HOST:PORT/PATH or unix:///PATH; port and path are optional";
 
 /// Flags of every command that calls an agent.
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -65,11 +69,20 @@ pub(crate) enum AgentAddress {
         host: String,
         port: u16,
         tls: Option<Arc<AgentTlsConnector>>,
+        /// The path below which a reverse proxy serves the API; empty without one.
+        path_prefix: String,
     },
     Unix(PathBuf),
 }
 
 impl AgentAddress {
+    pub(crate) fn path_prefix(&self) -> &str {
+        match self {
+            Self::Tcp { path_prefix, .. } => path_prefix,
+            Self::Unix(_) => "",
+        }
+    }
+
     pub(crate) fn host(&self) -> String {
         match self {
             Self::Tcp { host, port, .. } if host.contains(':') => format!("[{host}]:{port}"),
@@ -82,8 +95,10 @@ impl AgentAddress {
 impl fmt::Display for AgentAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Tcp { tls: None, .. } => write!(f, "http://{}", self.host()),
-            Self::Tcp { .. } => write!(f, "https://{}", self.host()),
+            Self::Tcp { tls: None, .. } => {
+                write!(f, "http://{}{}", self.host(), self.path_prefix())
+            }
+            Self::Tcp { .. } => write!(f, "https://{}{}", self.host(), self.path_prefix()),
             Self::Unix(path) => write!(f, "unix://{}", path.display()),
         }
     }
@@ -109,13 +124,16 @@ impl ClientSettings {
         args: &ClientArgs,
         env: EnvironmentLookup<'_>,
     ) -> Result<Self, CliFailure> {
-        let twin = |name: &str| env_variable(env, name);
-        let address = args
-            .http_addr
-            .clone()
-            .or_else(|| twin("HTTP_ADDR"))
-            .unwrap_or_else(|| "127.0.0.1:8500".into());
-        let ssl = twin("HTTP_SSL").is_some_and(|text| is_true(&text));
+        let twin = |name: &str| env_variable(env, name).map(|(_, value)| value);
+        let (source, address) = match &args.http_addr {
+            Some(address) => (
+                "the address on the command line".to_owned(),
+                address.clone(),
+            ),
+            None => env_variable(env, "HTTP_ADDR")
+                .unwrap_or_else(|| (String::new(), "127.0.0.1:8500".to_owned())),
+        };
+        let ssl = env_bool(env, "HTTP_SSL")?.unwrap_or(false);
         let path =
             |flag: &Option<PathBuf>, name| flag.clone().or_else(|| twin(name).map(PathBuf::from));
         let files = TlsFiles {
@@ -127,13 +145,13 @@ impl ClientSettings {
                 .tls_server_name
                 .clone()
                 .or_else(|| twin("TLS_SERVER_NAME")),
-            verify: twin("HTTP_SSL_VERIFY").is_none_or(|text| is_true(&text)),
+            verify: env_bool(env, "HTTP_SSL_VERIFY")?.unwrap_or(true),
         };
-        let basic_auth = twin("HTTP_AUTH").map(|pair| format!("Basic {}", STANDARD.encode(pair)));
+
         Ok(Self {
-            target: target(&address, ssl, files)?,
+            target: target(&source, &address, ssl, files)?,
             token: token(args, &twin)?,
-            basic_auth,
+            basic_auth: twin("HTTP_AUTH").map(basic_auth),
             format: args.format.output,
             datacenter: args.datacenter.clone(),
             namespace: args.namespace.clone().or_else(|| twin("NAMESPACE")),
@@ -161,15 +179,34 @@ impl ClientSettings {
     }
 }
 
-/// `WEFT_<name>`, otherwise `CONSUL_<name>`. An empty variable counts as unset.
-fn env_variable(env: EnvironmentLookup<'_>, name: &str) -> Option<String> {
-    ["WEFT_", "CONSUL_"]
-        .iter()
-        .find_map(|prefix| env(&format!("{prefix}{name}")).filter(|text| !text.is_empty()))
+/// The full name and the value of `WEFT_<name>`, otherwise of `CONSUL_<name>`. An empty variable counts as unset.
+fn env_variable(env: EnvironmentLookup<'_>, name: &str) -> Option<(String, String)> {
+    ["WEFT_", "CONSUL_"].iter().find_map(|prefix| {
+        let name = format!("{prefix}{name}");
+        let value = env(&name).filter(|text| !text.is_empty())?;
+        Some((name, value))
+    })
 }
 
-fn is_true(text: &str) -> bool {
-    matches!(text, "1" | "t" | "T" | "true" | "TRUE" | "True")
+/// Refuses every value that is not a boolean: to guess could turn off TLS or its verification.
+fn env_bool(env: EnvironmentLookup<'_>, name: &str) -> Result<Option<bool>, CliFailure> {
+    let parse = |(name, value): (String, String)| {
+        parse_bool(&value).ok_or_else(|| {
+            CliFailure::usage(format!(
+                "{name} is {:?}, but must be {BOOLEAN_VALUES}",
+                excerpt(&value)
+            ))
+        })
+    };
+    env_variable(env, name).map(parse).transpose()
+}
+
+/// The `Authorization` header for `USER` or `USER:PASSWORD`.
+fn basic_auth(mut credentials: String) -> String {
+    if !credentials.contains(':') {
+        credentials.push(':');
+    }
+    format!("Basic {}", STANDARD.encode(credentials))
 }
 
 /// The ACL token. Precedence as in Consul: `-token-file`, `-token`, then the file and the token of the environment.
@@ -190,6 +227,15 @@ fn token(
         Some(file) => Some(read_token(&file)?),
         None => flag.or_else(|| twin("HTTP_TOKEN")),
     };
+    if token
+        .as_ref()
+        .is_some_and(|token| token.contains(char::is_control))
+    {
+        return Err(CliFailure::usage(
+            "the ACL token contains a line break or another control character",
+        )
+        .hint("check -token, -token-file, CONSUL_HTTP_TOKEN and CONSUL_HTTP_TOKEN_FILE"));
+    }
     Ok(token.filter(|token| !token.is_empty()))
 }
 
@@ -209,51 +255,51 @@ fn read_token(file: &Path) -> Result<String, CliFailure> {
     Ok(text.trim().to_owned())
 }
 
-fn target(address: &str, ssl: bool, files: TlsFiles) -> Result<AgentAddress, CliFailure> {
+/// Parses the agent's address. `source` is the flag or the variable that has it.
+fn target(
+    source: &str,
+    address: &str,
+    ssl: bool,
+    files: TlsFiles,
+) -> Result<AgentAddress, CliFailure> {
+    let invalid = |why: &dyn fmt::Display| CliFailure::usage(format!("{source} is invalid: {why}"));
     if let Some(path) = address.strip_prefix("unix://") {
+        if path.is_empty() {
+            return Err(invalid(&"it has no path").hint(ADDRESS_FORMS));
+        }
         return Ok(AgentAddress::Unix(path.into()));
     }
-    let (secure, rest) = match address.split_once("://") {
-        Some(("http", rest)) => (ssl, rest),
-        Some(("https", rest)) => (true, rest),
-        Some((scheme, _)) => {
-            return Err(CliFailure::usage(format!(
-                "address {address:?}: {scheme}:// is not supported; use http, https or unix"
-            )));
+    let parsed = ServerAddress::parse(address).map_err(|error| match error {
+        AddressError::UserInfo => {
+            invalid(&error).hint("set CONSUL_HTTP_AUTH=USER:PASSWORD instead")
         }
-        None => (ssl, address),
+        _ => invalid(&error).hint(ADDRESS_FORMS),
+    })?;
+    // As in Consul, `http://` does not turn off the TLS that the environment asks for.
+    let secure = ssl || parsed.scheme == Some(AddressScheme::Https);
+    // An address with a path belongs to a reverse proxy, not to an agent.
+    let default_port = match (secure, parsed.path.is_empty()) {
+        (false, true) => 8500,
+        (true, true) => 8501,
+        (false, false) => 80,
+        (true, false) => 443,
     };
-    let rest = rest.split('/').next().unwrap_or(rest);
-    let default_port = if secure { 8501 } else { 8500 };
-    let (host, port) = host_and_port(rest, default_port)
-        .ok_or_else(|| CliFailure::usage(format!("address {address:?} is not host:port")))?;
+    let host = if parsed.host.is_empty() {
+        "127.0.0.1".to_owned()
+    } else {
+        parsed.host
+    };
     let tls = if secure {
         Some(Arc::new(tls::AgentTlsConnector::new(&host, files)?))
     } else {
         None
     };
-    Ok(AgentAddress::Tcp { host, port, tls })
-}
-
-/// Parses `host`, `host:port`, `[v6]`, `[v6]:port` or `:port`.
-fn host_and_port(text: &str, default_port: u16) -> Option<(String, u16)> {
-    if let Some(inner) = text.strip_prefix('[') {
-        let (host, rest) = inner.split_once(']')?;
-        let port = if rest.is_empty() {
-            default_port
-        } else {
-            rest.strip_prefix(':')?.parse().ok()?
-        };
-        return Some((host.to_owned(), port));
-    }
-    match text.split_once(':') {
-        None => (!text.is_empty()).then(|| (text.to_owned(), default_port)),
-        Some((_, port)) if port.contains(':') => None,
-        Some((host, port)) => {
-            let host = if host.is_empty() { "127.0.0.1" } else { host };
-            Some((host.to_owned(), port.parse().ok()?))
-        }
-    }
+    Ok(AgentAddress::Tcp {
+        host,
+        port: parsed.port.unwrap_or(default_port),
+        tls,
+        path_prefix: parsed.path,
+    })
 }
 
 #[cfg(test)]
@@ -338,6 +384,8 @@ mod tests {
             ("127.0.0.9", "http://127.0.0.9:8500"),
             (":9500", "http://127.0.0.1:9500"),
             ("http://h:1/", "http://h:1"),
+            ("http://h:1/a/b/", "http://h:1/a/b"),
+            ("http://h/staging", "http://h:80/staging"),
             ("[::1]:7", "http://[::1]:7"),
             ("[::1]", "http://[::1]:8500"),
             ("unix:///run/w.sock", "unix:///run/w.sock"),
@@ -348,7 +396,9 @@ mod tests {
             };
             assert_eq!(resolve(args, &[]).target.to_string(), expected);
         }
-        for bad in ["ftp://x", "a:b", "::1", ""] {
+        for bad in [
+            "ftp://x", "a:b", "::1", "", "unix://", "h:0", "h?dc=2", "u:p@h",
+        ] {
             let args = ClientArgs {
                 http_addr: Some(bad.into()),
                 ..ClientArgs::default()
@@ -368,5 +418,37 @@ mod tests {
             resolve(args, &[]).query(),
             [("dc", "dc2".into()), ("stale", String::new())]
         );
+    }
+
+    fn error_of(variable: &str, value: &str) -> String {
+        let lookup = |name: &str| (name == variable).then(|| value.to_owned());
+        let result = ClientSettings::resolve(&ClientArgs::default(), &lookup);
+        result.err().unwrap().to_string()
+    }
+
+    #[test]
+    fn an_invalid_boolean_is_an_error_that_names_the_variable() {
+        for variable in ["CONSUL_HTTP_SSL", "WEFT_HTTP_SSL", "CONSUL_HTTP_SSL_VERIFY"] {
+            for value in ["yes", "on", "true "] {
+                assert_eq!(
+                    error_of(variable, value),
+                    format!("{variable} is {value:?}, but must be {BOOLEAN_VALUES}")
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn an_invalid_address_names_the_variable_but_no_password() {
+        assert_eq!(
+            error_of("CONSUL_HTTP_ADDR", "https://me:secret@h"),
+            "CONSUL_HTTP_ADDR is invalid: it must not contain a user name or a password"
+        );
+    }
+
+    #[test]
+    fn basic_authentication_without_a_password_keeps_the_colon() {
+        let settings = resolve(ClientArgs::default(), &[("CONSUL_HTTP_AUTH", "me")]);
+        assert_eq!(settings.basic_auth.as_deref(), Some("Basic bWU6"));
     }
 }

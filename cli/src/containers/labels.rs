@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
-use weft_config::stderr::note;
 use weft_proto::clock::{Clock as _, SystemClock};
 use weft_proto::service_name::WILDCARD;
 
@@ -15,6 +14,7 @@ use super::override_file::{ComposeProject, ObservedCall};
 use crate::child::ForwardedSignals;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::output::note;
 use crate::progress::TimedProgress;
 use crate::{observation, output};
 
@@ -64,7 +64,7 @@ pub(super) async fn print(client: AgentHttpClient, args: &ContainerLabelsArgs) -
         }
         project.enforcing_file(&calls?)
     };
-    output::print_result(client.format(), file.yaml(), json!(file))
+    output::print_report(client.format(), file.yaml(), json!(file))
 }
 
 /// The calls to the project. They are collected, because a proxy forgets them when it is replaced.

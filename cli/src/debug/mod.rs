@@ -24,7 +24,7 @@ use weft_proto::duration;
 use super::child::ForwardedSignals;
 use super::client::{self, AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text};
+use super::output::{self, OutputFormat, field_text, note};
 use super::progress::TimedProgress;
 use bundle::DebugBundle;
 use redact::SecretRedactor;
@@ -333,7 +333,7 @@ impl DebugCapture<'_> {
         {
             return;
         }
-        weft_config::stderr::note!("{} is left out: {reason}", target.name());
+        note!("{} is left out: {reason}", target.name());
         self.missing
             .push(json!({"Target": target.name(), "Reason": reason}));
     }
@@ -416,7 +416,7 @@ impl DebugCapture<'_> {
             }
             Err(why) => {
                 if self.failed.number == 0 {
-                    weft_config::stderr::note!("a sample of the metrics failed: {why}");
+                    note!("a sample of the metrics failed: {why}");
                 }
                 self.failed.number += 1;
                 self.failed.last_reason = Some(why.to_string());

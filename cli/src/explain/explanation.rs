@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
-use weft_config::stderr::printable_line;
+use weft_base::terminal::printable_line;
 
 use crate::client::{AgentHttpClient, QueryParameters};
 use crate::failure::{CliExit, CliFailure, CliResult};
@@ -100,9 +100,7 @@ pub(super) fn text(explanation: &Value) -> String {
     let remedy = field("Remedy");
     if !remedy.is_empty() {
         text.push_str("\nSuggested fix:\n");
-        for line in remedy.lines() {
-            let _ = writeln!(text, "  {line}");
-        }
+        let _ = writeln!(text, "  {}", printable_line(&remedy));
     }
     text
 }

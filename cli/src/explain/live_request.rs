@@ -3,7 +3,6 @@
 //! Owns: the request, and its output.
 //! Never: sends the request a second time, or follows a redirect.
 
-use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -12,6 +11,8 @@ use bytes::Bytes;
 use http::{Request, Uri, header};
 use http_body_util::BodyExt as _;
 use serde_json::{Value, json};
+use weft_base::ShellCommand;
+use weft_base::terminal::printable_lines;
 use weft_proto::clock::{Clock as _, SystemClock};
 use weft_proto::traffic_names::UNKNOWN_DESTINATION;
 
@@ -19,7 +20,7 @@ use super::explanation;
 use crate::client::{self, AgentHttpClient, AgentTlsConnector, TlsFiles};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::observation;
-use crate::output::{self, OutputFormat, field_text};
+use crate::output::{self, OutputFormat, field_text, note};
 use crate::request_tap::RequestTapReader;
 
 /// The header by which proxies recognize the request; its value is the id of the tap.
@@ -283,7 +284,7 @@ pub(super) async fn explain(
         Some(called) => match explain_call(client, request, &host, called).await {
             Ok(explanation) => explanation,
             Err(failure) => {
-                weft_config::stderr::note!("cannot explain the call: {failure}");
+                note!("cannot explain the call: {failure}");
                 Value::Null
             }
         },
@@ -302,18 +303,21 @@ pub(super) async fn explain(
         }))?,
         OutputFormat::Table => {
             let outcome = outcome(status, &format!("{reason}{error}"), took);
-            output::line(format!("{} {}: {outcome}\n", request.method, request.url))?;
+            output::line(format!("{} {}: {outcome}", request.method, request.url))?;
+            output::line("")?;
             if is_loop {
                 output::line(format!(
-                    "Redirect loop: the response redirects to the same URL, {location}. If a load balancer terminates TLS, it must set X-Forwarded-Proto and be in the gateway's trusted_proxies.\n"
+                    "Redirect loop: the response redirects to the same URL, {location}. If a load balancer terminates TLS, it must set X-Forwarded-Proto and be in the gateway's trusted_proxies."
                 ))?;
+                output::line("")?;
             } else if !location.is_empty() {
-                output::line(format!("The response redirects to {location}\n"))?;
+                output::line(format!("The response redirects to {location}"))?;
+                output::line("")?;
             }
             match recorded.is_empty() {
                 true if error.starts_with(HANDSHAKE_FAILED) => {}
-                true => output::line(unrecorded_text(status, reason))?,
-                false => output::line(recorded_text(&recorded))?,
+                true => output::text(unrecorded_text(status, reason))?,
+                false => output::text(recorded_text(&recorded))?,
             }
             if !explanation.is_null() {
                 output::bytes(explanation::text(&explanation).as_bytes())?;
@@ -405,13 +409,13 @@ fn unrecorded_text(status: u16, reason: &str) -> String {
     match (status, reason) {
 (0, _) => "No proxy reported the request. If the port is open, check whether it expects TLS, a client certificate or the PROXY protocol.\n".to_owned(),
 (_, "") => "No proxy reported the request. Either the URL does not lead to a proxy, or that proxy does not record requests: its protocol is tcp, it is Envoy, or it is a gateway of an older version.\n".to_owned(),
-_ => format!("A proxy sent this response, but did not report the request. See: weft explain {reason}\n"),
+_ => format!("A proxy sent this response, but did not report the request. See: {}\n", ShellCommand::new("weft explain").arg(reason)),
 }
 }
 
 /// One paragraph for each proxy, with its decisions.
 fn recorded_text(recorded: &[Value]) -> String {
-    let mut text = String::new();
+    let mut lines = Vec::new();
     for row in recorded {
         let [node, source, destination] =
             ["Node", "Source", "Destination"].map(|name| field_text(row, name));
@@ -429,24 +433,22 @@ fn recorded_text(recorded: &[Value]) -> String {
             .and_then(|status| u16::try_from(status).ok());
         let took = Duration::from_micros(row["TookMicros"].as_u64().unwrap_or_default());
         let outcome = outcome(status.unwrap_or_default(), &field_text(row, "Reason"), took);
-        // Writing into a String cannot fail.
-        let _ = writeln!(text, "{call}: {outcome}");
+        lines.push(format!("{call}: {outcome}"));
         if recorded
             .first()
             .is_some_and(|first| first["Path"] != row["Path"])
         {
-            let _ = writeln!(
-                text,
+            lines.push(format!(
                 "  path after the rewrite: {}",
                 field_text(row, "Path")
-            );
+            ));
         }
         let steps = row["Trail"].as_array().into_iter().flatten();
         for step in steps.filter_map(Value::as_str) {
-            let _ = writeln!(text, "  {step}");
+            lines.push(format!("  {step}"));
         }
     }
-    text
+    printable_lines(lines)
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value, json};
+use weft_base::terminal::printable_line;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 
@@ -91,8 +92,9 @@ impl EgressSuggestion {
             false => format!("# Hosts called{since}; link the services to a terminating gateway\n"),
         };
         let entries = self.entries.iter();
-        let entries =
-            entries.map(|(comment, entry)| format!("# {comment}\n{}", hcl_text::entry(entry)));
+        let entries = entries.map(|(comment, entry)| {
+            format!("# {}\n{}", printable_line(comment), hcl_text::entry(entry))
+        });
         text.push_str(&entries.collect::<Vec<_>>().join("\n"));
         text
     }

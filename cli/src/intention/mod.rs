@@ -4,6 +4,7 @@
 mod audit;
 mod egress;
 mod enforce;
+mod file;
 pub(crate) mod sources;
 mod suggest;
 mod suggestion;
@@ -16,7 +17,6 @@ use weft_proto::service_name::ServiceName;
 use super::catalog_names;
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::object_file;
 use super::output::{self, OutputFormat, field_text, row};
 use super::proxy_wait::{self, ProxyWaitArgs};
 use super::service_names::set_reference;
@@ -206,7 +206,7 @@ const BY_ID: &str = "/v1/connect/intentions";
 
 async fn create(client: AgentHttpClient, args: &IntentionCreateArgs) -> CliResult {
     let wanted = if args.file {
-        let files = args.what.iter().map(|path| intention_from_file(path));
+        let files = args.what.iter().map(|path| file::read(path));
         files.collect::<Result<Vec<_>, _>>()?
     } else {
         vec![intention_from_arguments(args)?]
@@ -282,17 +282,6 @@ fn intention_from_arguments(args: &IntentionCreateArgs) -> Result<Value, CliFail
     }
     if !meta.is_empty() {
         intention["Meta"] = Value::Object(meta);
-    }
-    Ok(intention)
-}
-
-fn intention_from_file(path: &str) -> Result<Value, CliFailure> {
-    let refuse = |why: String| CliFailure::new(CliExit::Usage, format!("{path}: {why}"));
-    let intention = object_file::read(path, CliExit::Usage)?;
-    for name in ["SourceName", "DestinationName"] {
-        if field_text(&intention, name).is_empty() {
-            return Err(refuse(format!("{name} is missing")));
-        }
     }
     Ok(intention)
 }

@@ -8,7 +8,7 @@ use super::egress::EgressSuggestion;
 use super::suggestion::{self, SeenCalls, SuggestedEntry};
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::output::{self, OutputFormat};
+use crate::output::{self, OutputFormat, note};
 use crate::proxy_wait::ProxyWaitArgs;
 use crate::{config_entry, hcl_text, observation};
 
@@ -69,7 +69,7 @@ pub(super) async fn suggest(client: AgentHttpClient, args: &IntentionSuggestArgs
     let suggestion = suggestion::suggest(&calls, stored, args.l7)
         .map_err(|error| CliFailure::new(CliExit::Internal, error.to_string()))?;
     for denied in &suggestion.denied {
-        weft_config::stderr::note!("note: stays denied: {denied}");
+        note!("note: stays denied: {denied}");
     }
     if args.apply {
         return apply(&client, &suggestion.entries).await;

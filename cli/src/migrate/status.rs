@@ -57,13 +57,13 @@ pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
             } else {
                 "does not run; it last ran"
             };
-            output::line(format!(
+            output::text(format!(
                 "The bridge {state} on {}. Hosts left in Consul: {}; in weft: {}.\n",
                 report.host,
                 left.len(),
                 moved.len()
             ))?;
-            output::line(if phase.is_owned_by_consul() {
+            output::text(if phase.is_owned_by_consul() {
                 "Consul owns keys, sessions, ACLs and config entries; weft forwards requests for them.\n"
             } else {
                 "Each cluster has keys and sessions of its own; no bridge of this version has started.\n"
@@ -96,7 +96,7 @@ pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
                 ("Problems", &problems),
             ] {
                 if !lines.is_empty() {
-                    output::line(format!("\n{title}:\n  {}", lines.join("\n  ")))?;
+                    output::text(format!("\n{title}:\n  {}", lines.join("\n  ")))?;
                 }
             }
         }

@@ -175,7 +175,7 @@ async fn establish(client: AgentHttpClient, args: &EstablishArgs) -> CliResult {
         token => token.to_owned(),
     };
     let body = json!({
-        "PeerName": name, "PeeringToken": token.trim(), "Meta": metadata(&args.meta)?,
+        "PeerName": name, "PeeringToken": crate::input::unwrapped_base64(&token), "Meta": metadata(&args.meta)?,
     });
     let body = Bytes::from(body.to_string());
     let sent = client.call(Method::POST, "/v1/peering/establish", &[], body);

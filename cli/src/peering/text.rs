@@ -1,6 +1,7 @@
 //! Text output of `weft peering`, with Consul's labels.
 
 use serde_json::Value;
+use weft_base::terminal::{printable_line, printable_lines};
 
 use crate::output::{field_text, row};
 
@@ -81,9 +82,8 @@ pub(super) fn peering(peering: &Value) -> String {
         String::new(),
         format!("Create Index: {}", field_text(peering, "CreateIndex")),
         format!("Modify Index: {}", field_text(peering, "ModifyIndex")),
-        String::new(),
     ]);
-    lines.join("\n")
+    printable_lines(lines)
 }
 
 fn labelled(label: &str, width: usize, value: &str) -> String {
@@ -107,8 +107,8 @@ pub(super) fn findings(steps: &[Value]) -> String {
         let parts = ["Step", "Detail"].map(|name| field_text(step, name));
         let parts = parts.iter().filter(|part| !part.is_empty());
         let parts: Vec<&str> = parts.map(String::as_str).collect();
-        text.push_str(&format!("{mark}  {}", parts.join(": ")));
-        let remedy = field_text(step, "Remedy");
+        text.push_str(&format!("{mark}  {}", printable_line(&parts.join(": "))));
+        let remedy = printable_line(&field_text(step, "Remedy"));
         if !remedy.is_empty() {
             text.push_str(&format!("; {remedy}"));
         }

@@ -13,7 +13,7 @@ use weft_proto::service_name::ServiceName;
 use super::{RedirectArgs, RedirectPorts, comma_separated};
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::output::field_text;
+use crate::output::{field_text, note};
 use crate::service_names::{key_of, referenced_key};
 
 /// Sockets of the machine, as a table.
@@ -56,9 +56,7 @@ impl OutsideTargets {
             Ok(destinations) => destinations,
             Err(why) => {
                 let why = why.message();
-                weft_config::stderr::note!(
-                    "note: destinations that are IP addresses are not redirected: {why}"
-                );
+                note!("note: destinations that are IP addresses are not redirected: {why}");
                 BTreeSet::new()
             }
         };

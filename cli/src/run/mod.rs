@@ -12,7 +12,6 @@ mod upstream;
 use std::cell::Cell;
 use std::time::Duration;
 
-use weft_config::stderr::note;
 use weft_proto::service_name::ServiceName;
 
 use self::program::{ProgramEvent, RunningProgram};
@@ -22,6 +21,7 @@ use self::upstream::{LocalUpstream, RequestedUpstream};
 use super::child::ForwardedSignals;
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
+use crate::output::note;
 
 /// Interval of the short waits during a start or a stop.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);

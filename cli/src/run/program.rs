@@ -10,13 +10,13 @@ use std::time::Duration;
 
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
 use tokio::time::{Instant, timeout};
-use weft_config::stderr::note;
 
 use super::process_tree::{ProcessInfo, ProcessTree};
 use super::upstream::LocalUpstream;
 use super::{POLL_INTERVAL, RunArgs, listeners};
 use crate::child::{ForwardedSignals, is_terminal_signal};
 use crate::failure::{CliExit, CliFailure};
+use crate::output::note;
 
 /// A program that exits later than this, with no listener on its port, has finished; it has not daemonized.
 const DAEMONIZE_WITHIN: Duration = Duration::from_secs(60);

@@ -14,17 +14,18 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, timeout};
+use weft_base::ShellCommand;
 use weft_config::definition::sidecar;
 use weft_config::definition::supervised::{
     HeartbeatResponse, RUN_CHECK, STOPPING, WORKER_META, is_drain_reason,
 };
-use weft_config::stderr::note;
 use weft_proto::service_name::{ServiceName, key_in};
 
 use super::upstream::LocalUpstream;
 use super::{POLL_INTERVAL, RunArgs, listeners};
 use crate::client::{AgentHttpClient, AgentResponse, QueryParameters};
 use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::output::note;
 
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -243,8 +244,9 @@ impl<'a> ServiceRegistration<'a> {
     pub(super) async fn finish(&self) -> CliResult {
         if self.is_in_maintenance().await? {
             note!(
-                "weft run: {0} stays registered in maintenance mode; to end that, run weft maint -disable -service={0}",
-                self.id
+                "weft run: {} stays registered in maintenance mode; to end that, run {}",
+                self.id,
+                ShellCommand::new("weft maint -disable").flag("service", &self.id)
             );
             return require_success(self.register_with(&[]).await?);
         }

@@ -8,8 +8,8 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use tokio::time::Instant;
+use weft_base::ShellCommand;
 use weft_config::definition::supervised::{HeartbeatResponse, RUN_CHECK, STARTING};
-use weft_config::stderr::note;
 
 use super::listeners;
 use super::process_tree::ProcessTree;
@@ -17,6 +17,7 @@ use super::registration::{
     CheckState, HEARTBEAT_INTERVAL, QUIET_START, ServiceRegistration, require_success,
 };
 use crate::failure::CliFailure;
+use crate::output::note;
 
 const INTERVAL_MIN: Duration = Duration::from_millis(250);
 /// The output of an HTTP check contains the body of the response.
@@ -172,7 +173,10 @@ impl<'a> MeshStatusReporter<'a> {
             .filter(|it| !self.unavailable_upstreams.contains(it))
         {
             note!(
-                "warning: upstream {upstream} has no healthy instance; check its name, or run weft explain call {name} {upstream}"
+                "warning: upstream {upstream} has no healthy instance; check its name, or run {}",
+                ShellCommand::new("weft explain call")
+                    .arg(name)
+                    .arg(upstream)
             );
         }
         for upstream in self

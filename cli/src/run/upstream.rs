@@ -5,11 +5,11 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use serde::Serialize;
-use weft_config::stderr::note;
 
 use super::{POLL_INTERVAL, listeners};
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::output::note;
 
 /// Time for the proxy of a previous run to release a port, and for the agent to look one up.
 const PORT_TIMEOUT: Duration = Duration::from_secs(3);

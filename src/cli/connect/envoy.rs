@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 use weft_agent::ENVOY_CA_SECRET;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
-use weft_cli::output::{self, field_text};
+use weft_cli::output::{self, field_text, note};
 use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName};
 
 use super::envoy_bootstrap::{EnvoyBootstrap, GrpcTarget, GrpcTrust};
@@ -116,7 +116,7 @@ pub(super) fn run(
         let given = args.given().into_iter().filter(|(_, is_given)| *is_given);
         let names: Vec<&str> = given.map(|(name, _)| name).collect();
         if !names.is_empty() {
-            weft_config::stderr::note!(
+            note!(
                 "weft runs its own proxy and ignores {}; -envoy-binary runs Envoy",
                 names.join(", ")
             );
@@ -240,6 +240,11 @@ async fn agent_address(
     if let Some(address) = args.grpc_addr.clone().or_else(|| variable("GRPC_ADDR")) {
         return GrpcTarget::parse(&address, roots);
     }
+    if client.is_behind_reverse_proxy() {
+        // The same port of the reverse proxy's host could belong to another cluster, which would get the token.
+        let text = "the agent's HTTP address has a path, so its gRPC address is unknown";
+        return Err(CliFailure::usage(text).hint("set -grpc-addr or CONSUL_GRPC_ADDR"));
+    }
     let ports = grpc_ports(client, roots.is_some()).await?;
     let port = |name: &str| ports[name].as_u64().filter(|port| *port > 0);
     let host = client.host().unwrap_or("127.0.0.1");
@@ -308,8 +313,9 @@ fn unreadable(path: &Path, error: &impl std::fmt::Display) -> CliFailure {
 /// An environment variable with weft's or Consul's prefix.
 fn variable(name: &str) -> Option<String> {
     let found = ["WEFT_", "CONSUL_"].into_iter();
-    let mut found = found.filter_map(|prefix| std::env::var(format!("{prefix}{name}")).ok());
-    found.find(|text| !text.is_empty())
+    let mut found = found.filter_map(|prefix| std::env::var_os(format!("{prefix}{name}")));
+    let value = found.find(|text| !text.is_empty())?;
+    Some(value.to_string_lossy().into_owned())
 }
 
 /// The gRPC ports that the agent reports. The token of a service may not read them: then the usual one, as in Consul.
@@ -318,7 +324,7 @@ async fn grpc_ports(client: &AgentHttpClient, has_tls: bool) -> Result<Value, Cl
     let about = about.await?;
     if about.status == StatusCode::FORBIDDEN {
         let (kind, port) = if has_tls { USUAL_TLS_PORT } else { USUAL_PORT };
-        weft_config::stderr::note!(
+        note!(
             "note: the token may not read the agent's gRPC port, so Envoy will use {port}; set -grpc-addr for another"
         );
         return Ok(json!({kind: port}));

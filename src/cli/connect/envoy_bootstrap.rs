@@ -7,6 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde_json::{Value, json};
 use weft_agent::ENVOY_CA_SECRET;
+use weft_base::address::{AddressScheme, ServerAddress};
 use weft_cli::failure::CliFailure;
 
 /// Name of the cluster with the agent, as in Consul.
@@ -76,28 +77,26 @@ impl GrpcTarget {
                 tls: roots,
             });
         }
-        let (is_secure, rest) = match text.split_once("://") {
-            Some(("https", rest)) => (true, rest),
-            Some(("http", rest)) => (false, rest),
-            _ => (roots.is_some(), text),
+        let invalid = |why: &dyn std::fmt::Display| {
+            CliFailure::usage(format!("the gRPC address is invalid: {why}"))
+                .hint("set -grpc-addr or CONSUL_GRPC_ADDR to an address with a port, as in 127.0.0.1:8502")
         };
-        let wrong = || {
-            let text =
-                format!("-grpc-addr {text:?} is not an address with a port, as in 127.0.0.1:8502");
-            CliFailure::usage(text)
-        };
-        let (host, port) = rest
-            .trim_end_matches('/')
-            .rsplit_once(':')
-            .ok_or_else(wrong)?;
-        let port: u16 = port.parse().map_err(|_| wrong())?;
-        let host = host.trim_matches(['[', ']']);
-        let address = match host {
+        let parsed = ServerAddress::parse(text).map_err(|error| invalid(&error))?;
+        if !parsed.path.is_empty() {
+            return Err(invalid(&"it must not have a path"));
+        }
+        let port = parsed.port.ok_or_else(|| invalid(&"it has no port"))?;
+        let is_secure = parsed
+            .scheme
+            .map_or(roots.is_some(), |scheme| scheme == AddressScheme::Https);
+        let address = match parsed.host.as_str() {
             // The name can stand for an address at which the agent does not listen.
             "" | "localhost" => GrpcTargetAddress::Ip((Ipv4Addr::LOCALHOST, port).into()),
             host => match host.parse::<IpAddr>() {
                 Ok(ip) => GrpcTargetAddress::Ip(SocketAddr::new(ip, port)),
-                Err(_) if host.contains(':') => return Err(wrong()),
+                Err(_) if host.contains(':') => {
+                    return Err(invalid(&"its IPv6 address must not have a zone"));
+                }
                 Err(_) => GrpcTargetAddress::Name(host.to_owned(), port),
             },
         };
@@ -242,7 +241,16 @@ mod tests {
             let target = GrpcTarget::parse(text, roots).unwrap();
             assert_eq!((target.address, target.tls.is_some()), (address, has_tls));
         }
-        for bad in ["127.0.0.1", "a:b", "::1", "https://10.0.0.1:8503"] {
+        for bad in [
+            "127.0.0.1",
+            "a:b",
+            "::1",
+            "https://10.0.0.1:8503",
+            "u@h:1",
+            "h:0",
+            "h:1/a",
+            "h/a:1",
+        ] {
             assert!(GrpcTarget::parse(bad, None).is_err(), "{bad}");
         }
     }

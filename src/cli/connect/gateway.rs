@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use weft_cli::child::ForwardedSignals;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
-use weft_cli::output::{self, field_text};
+use weft_cli::output::{self, field_text, note};
 use weft_cli::service_names::key_of;
 use weft_config::{address_template, interfaces};
 use weft_proto::service_name::ServiceName;
@@ -151,7 +151,7 @@ pub(crate) fn run(args: ConnectEnvoyArgs) -> CliResult {
     }
     let ignored = args.ignored.given(&args.sidecar.given());
     if !ignored.is_empty() {
-        weft_config::stderr::note!(
+        note!(
             "weft runs the gateway without Envoy and ignores {}",
             ignored.join(", ")
         );
@@ -276,7 +276,7 @@ async fn report_state(client: &AgentHttpClient, id: &str) -> CliResult {
             let problems = items("Problems").map(|problem| field_text(problem, "Detail"));
             let problems: BTreeSet<String> = problems.collect();
             for problem in problems.difference(&known) {
-                weft_config::stderr::note!("{id}: {problem}");
+                note!("{id}: {problem}");
             }
             known = problems;
         }

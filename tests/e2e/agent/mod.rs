@@ -5,6 +5,7 @@ mod bad_starts;
 mod check;
 mod checks;
 mod cli;
+mod cli_input;
 mod client_agents;
 mod cloud_join;
 mod config_entries;

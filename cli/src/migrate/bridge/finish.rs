@@ -79,7 +79,7 @@ pub(super) async fn run(args: &MigrateBridgeArgs, agent: &AgentHttpClient) -> Cl
         "{}The move is finished; {removed} copies of nodes were removed. Stop or move Consul's servers now: their data is no longer used.",
         taken.unwrap_or_default()
     );
-    output::print_result(
+    output::print_report(
         weft.format(),
         text,
         json!({"Removed": removed, "TakenOver": summary}),

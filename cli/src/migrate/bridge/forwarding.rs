@@ -103,6 +103,11 @@ async fn consul_servers(
             "-from must be an address that all of weft's servers can reach, not a socket",
         ));
     };
+    if bridge.consul.is_behind_reverse_proxy() {
+        return Err(refusal(
+            "-from must be the address of a Consul server, without a path",
+        ));
+    }
     let members: Vec<ListedMember> = get(&bridge.consul, ListedMember::PATH, &[]).await?;
     let first = bridge.consul.address().host();
     let all = ListedMember::server_addresses(&members)

@@ -121,7 +121,7 @@ pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
                 plan.node,
                 plan.services.len()
             );
-            return output::print_result(
+            return output::print_report(
                 agent.format(),
                 text,
                 json!({"Node": plan.node, "Command": command, "Unit": plan.weft.unit}),
@@ -245,7 +245,7 @@ why.context(&format!("{} runs weft, but Consul's hosts do not see it", plan.node
             command_line(plan)
         ));
     }
-    output::print_result(
+    output::print_report(
         agent.format(),
         text,
         json!({"Node": plan.node, "Runs": "weft", "Services": plan.services, "Seconds": seconds, "Command": command_line(plan), "Unit": plan.weft.unit}),

@@ -107,7 +107,7 @@ pub(super) async fn run(
         ));
     }
     text.extend(warnings.iter().map(|why| format!("\nwarning: {why}")));
-    output::print_result(
+    output::print_report(
         agent.format(),
         text,
         json!({"Node": plan.node, "Runs": "consul", "OnlyInWeft": lost, "Warnings": warnings}),

@@ -1,0 +1,67 @@
+//! Rules that the readers of arguments and files share: base64, repeated keys, and unknown fields.
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use weft_base::json_keys::duplicate_keys;
+use weft_base::{excerpt, likely_edits, nearest_name};
+
+/// Decodes base64. Like Go, ignores the line breaks that `base64` and `openssl` insert.
+pub(crate) fn decode_base64(text: &[u8]) -> Result<Vec<u8>, base64::DecodeError> {
+    STANDARD.decode(unwrapped_base64(&String::from_utf8_lossy(text)))
+}
+
+/// Joins the lines of base64 text, and removes the whitespace around each line.
+pub(crate) fn unwrapped_base64(text: &str) -> String {
+    text.split(['\r', '\n']).map(str::trim_ascii).collect()
+}
+
+/// Refuses valid JSON in which an object has a key twice. The error has both line numbers.
+pub fn refuse_duplicate_keys(json: &str) -> Result<(), String> {
+    match duplicate_keys(json).first() {
+        Some(duplicate) => Err(format!("{duplicate}; remove one of them")),
+        None => Ok(()),
+    }
+}
+
+/// The known name that `written` probably means, regardless of case.
+pub(crate) fn closest_name<'k>(written: &str, known: &[&'k str]) -> Option<&'k str> {
+    let known = known.iter().map(|name| (name.to_lowercase(), *name));
+    nearest_name(&written.to_lowercase(), known, likely_edits(written))
+}
+
+/// Describes an unknown field, with the closest known name, or else with all of them.
+pub(crate) fn unknown_field(written: &str, known: &[&str]) -> String {
+    let shown = excerpt(written);
+    match closest_name(written, known) {
+        Some(name) => format!("unknown field {shown:?} (did you mean {name:?}?)"),
+        None => format!("unknown field {shown:?} (known: {})", known.join(", ")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn base64_may_have_line_breaks() {
+        for text in ["b25lIHR3bw==", "b25l\nIHR3bw==\n", "b2\r\n  5lIHR3bw=\r\n="] {
+            assert_eq!(decode_base64(text.as_bytes()).unwrap(), b"one two");
+        }
+        for text in [&b"some text"[..], b"b25", b"b25l\xff"] {
+            assert!(decode_base64(text).is_err(), "{text:?}");
+        }
+    }
+
+    #[test]
+    fn an_unknown_field_names_the_closest_known_one() {
+        let known = ["Action", "Meta"];
+        assert_eq!(
+            unknown_field("actoin", &known),
+            r#"unknown field "actoin" (did you mean "Action"?)"#
+        );
+        assert_eq!(
+            unknown_field("x", &known),
+            r#"unknown field "x" (known: Action, Meta)"#
+        );
+    }
+}

@@ -1,0 +1,123 @@
+//! Reads the files of `weft intention create -file`.
+
+use serde_json::Value;
+use weft_proto::service_name::is_default;
+
+use crate::failure::{CliExit, CliFailure};
+use crate::input::{closest_name, unknown_field};
+use crate::object_file;
+use crate::output::{field_text, note};
+
+/// The fields that take effect if the source is in a peered cluster.
+const PEER_FIELDS: [&str; 9] = [
+    "SourceName",
+    "SourceNS",
+    "SourcePeer",
+    "SourceType",
+    "DestinationName",
+    "DestinationNS",
+    "Action",
+    "Permissions",
+    "Description",
+];
+/// The fields that servers add, which a saved response contains.
+const SERVER_FIELDS: [&str; 7] = [
+    "ID",
+    "Precedence",
+    "Hash",
+    "CreatedAt",
+    "UpdatedAt",
+    "CreateIndex",
+    "ModifyIndex",
+];
+/// The fields that would restrict an intention, so that ignoring them would allow too much.
+const NARROWING_FIELDS: [&str; 6] = [
+    "JWT",
+    "SourcePartition",
+    "DestinationPartition",
+    "SourceSamenessGroup",
+    "SamenessGroup",
+    "Namespace",
+];
+
+pub(super) fn read(path: &str) -> Result<Value, CliFailure> {
+    let intention = object_file::read(path, CliExit::Usage)?;
+    let warnings =
+        check_fields(&intention).map_err(|why| CliFailure::usage(format!("{path}: {why}")))?;
+    for warning in warnings {
+        note!("warning: {path}: {warning}");
+    }
+    Ok(intention)
+}
+
+/// Returns warnings about the fields that the agent will not see. The agent reports unknown fields itself, but an
+/// intention with a peer reaches it only as a part of a config entry.
+fn check_fields(intention: &Value) -> Result<Vec<String>, String> {
+    let fields = || intention.as_object().into_iter().flatten();
+    for required in ["SourceName", "DestinationName"] {
+        if field_text(intention, required).is_empty() {
+            let misspelt = fields().map(|(name, _)| name).find(|name| {
+                *name != required && closest_name(name, &PEER_FIELDS) == Some(required)
+            });
+            return Err(match misspelt {
+                Some(name) => format!(
+                    "{required} is missing: {}",
+                    unknown_field(name, &PEER_FIELDS)
+                ),
+                None => format!("{required} is missing"),
+            });
+        }
+    }
+    if field_text(intention, "SourcePeer").is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut warnings = Vec::new();
+    for (name, value) in fields() {
+        if PEER_FIELDS.contains(&name.as_str()) || SERVER_FIELDS.contains(&name.as_str()) {
+            continue;
+        }
+        if !NARROWING_FIELDS
+            .iter()
+            .any(|field| field.eq_ignore_ascii_case(name))
+        {
+            warnings.push(format!(
+                "an intention with SourcePeer ignores the {}",
+                unknown_field(name, &PEER_FIELDS)
+            ));
+        } else if !value.is_null() && !value.as_str().is_some_and(is_default) {
+            return Err(format!(
+                "{name} is not supported in an intention with SourcePeer: remove the field"
+            ));
+        }
+    }
+    Ok(warnings)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_misspelt_required_field_is_named() {
+        let error = check_fields(&json!({"SorceName": "web", "DestinationName": "db"}));
+        assert_eq!(
+            error.unwrap_err(),
+            r#"SourceName is missing: unknown field "SorceName" (did you mean "SourceName"?)"#
+        );
+    }
+
+    #[test]
+    fn no_field_of_an_intention_with_a_peer_is_dropped_silently() {
+        let with = |name: &str, value: Value| {
+            check_fields(
+                &json!({"SourceName": "web", "SourcePeer": "west", "DestinationName": "db", name: value}),
+            )
+        };
+        assert!(with("Permisions", json!([])).unwrap()[0].contains("did you mean \"Permissions\""));
+        assert!(with("JWT", json!({})).unwrap_err().contains("JWT"));
+        assert_eq!(with("SourcePartition", json!("default")), Ok(Vec::new()));
+        assert_eq!(with("CreateIndex", json!(7)), Ok(Vec::new()));
+    }
+}
