@@ -23,7 +23,7 @@ use crate::revocation::CREDENTIALS_MIN_VERSION;
 /// intentions, and Vault as the CA. Version 6 adds the cluster's CA, prepared queries for a peer,
 /// allowed client networks, migrations from Consul, namespaces, virtual addresses that services get back,
 /// join tokens for groups, and records of machines. Version 7 adds the credentials in the record of a revoked machine,
-/// records of leaf certificates, and further namespaces in join tokens.
+/// records of leaf certificates, further namespaces in join tokens, and the profile of an ACME certificate.
 /// To add a command: raise this number, and set the command's version in [`required_cluster_version`].
 ///
 /// The same applies to a new field of a command or of a record in it. An older server would drop the field when it
@@ -65,6 +65,19 @@ pub(super) const NODE_WITHOUT_ADDRESS_MIN_VERSION: u32 = 5;
 /// Lowest cluster version with config entries of the kind `acme-certificate`. Servers of a lower version refuse the kind,
 /// so that their state would differ.
 const ACME_MIN_VERSION: u32 = 4;
+
+/// Lowest cluster version in which the state of an `acme-certificate` records the profile that was ordered.
+pub const ACME_PROFILE_MIN_VERSION: u32 = 7;
+
+fn records_acme_profile(command: &v1::AcmeCommand) -> bool {
+    command.wanted.iter().any(|state| {
+        state.order.iter().any(|order| order.profile.is_some())
+            || state
+                .certificate
+                .iter()
+                .any(|issued| issued.profile.is_some())
+    })
+}
 
 /// Lowest cluster version in which a leader may replace a node by registering its successor.
 pub const NODE_REPLACEMENT_MIN_VERSION: u32 = 2;
@@ -213,6 +226,7 @@ pub fn required_cluster_version(command: &Command) -> u32 {
         | Command::JoinToken(_)
         | Command::MeshCa(_) => 1,
         Command::Acl(_) => ACL_MIN_VERSION,
+        Command::Acme(command) if records_acme_profile(command) => ACME_PROFILE_MIN_VERSION,
         Command::Acme(_) => ACME_MIN_VERSION,
         Command::Peering(v1::PeeringCommand {
             change: Some(v1::peering_command::Change::Import(import)),

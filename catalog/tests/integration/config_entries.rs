@@ -177,6 +177,33 @@ fn the_state_of_a_certificate_is_apart_from_its_entry() {
 }
 
 #[test]
+fn recording_an_acme_profile_needs_cluster_version_7() {
+    let default_profile = || Some(String::new());
+    for (of_order, of_certificate, expected) in [
+        (None, None, 4),
+        (default_profile(), None, 7),
+        (None, default_profile(), 7),
+    ] {
+        let state = v1::AcmeState {
+            order: Some(v1::AcmeOrder {
+                profile: of_order,
+                ..v1::AcmeOrder::default()
+            }),
+            certificate: Some(v1::AcmeIssuedCertificate {
+                profile: of_certificate,
+                ..v1::AcmeIssuedCertificate::default()
+            }),
+            ..v1::AcmeState::default()
+        };
+        let command = Command::Acme(v1::AcmeCommand {
+            wanted: Some(state),
+            ..v1::AcmeCommand::default()
+        });
+        assert_eq!(weft_catalog::required_cluster_version(&command), expected);
+    }
+}
+
+#[test]
 fn compare_and_set_needs_the_current_index() {
     let mut log = Log::default();
     let at = |text: &str, modify_index| v1::ConfigEntry {
