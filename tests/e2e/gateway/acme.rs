@@ -18,6 +18,7 @@ use weft_harness::{Api, World, cannot_run};
 const HOST: &str = "api.shop.example";
 /// The gateway's name in the DNS of its own agent.
 const DNS_HOST: &str = "edge.service.consul";
+const OVERDUE: &str = r#"weft_acme_renewal_overdue_seconds{certificate="shop"}"#;
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 
 /// A service behind a gateway that serves the certificate `shop`, at the agent `n`. `listeners`: further ones.
@@ -147,6 +148,48 @@ fn a_certificate_is_issued_and_renewed_while_requests_are_served() {
         .ok();
     let expected = r#"weft_acme_certificate_expires_seconds{certificate="shop"}"#;
     assert!(metrics.text().contains(expected));
+    w.until("the renewal to be reported as overdue", || {
+        w.at(1).metric(OVERDUE).filter(|seconds| *seconds > 0.0)
+    });
+}
+
+#[test]
+fn a_changed_profile_orders_a_new_certificate() {
+    let w = World::servers(1).clients(1).start();
+    let at = w.at(11);
+    let authority = TestAuthority::start(&w.address(11));
+    let _application = serve_shop(&w, 11, &[plain()]);
+    let address = format!("{}:8443", w.address(11));
+    let mut entry = authority.entry("shop", HOST);
+    let mut served = Vec::new();
+    for profile in ["", "shortlived", ""] {
+        entry["Profile"] = profile.into();
+        at.write_entry(&entry);
+        served = w.until("the gateway to serve a new certificate", || {
+            let certificate = visit(&address, HOST, &authority.root()).ok();
+            certificate.filter(|certificate| *certificate != served)
+        });
+    }
+    w.until("no order to be due", || {
+        w.at(1).metric(OVERDUE).filter(|seconds| *seconds == 0.0)
+    });
+    assert_eq!(authority.ordered_profiles(), ["", "shortlived", ""]);
+}
+
+#[test]
+fn the_authority_can_postpone_a_renewal() {
+    let w = World::servers(1).clients(1).start();
+    let at = w.at(11);
+    let authority = TestAuthority::start(&w.address(11));
+    // The certificate is valid from 2020 to 2090, so weft itself would renew it in 2066.
+    authority.suggest_renewal("2075-03-01T00:00:00Z", "2075-03-02T00:00:00Z");
+    let _application = serve_shop(&w, 11, &[plain()]);
+    at.write_entry(&authority.entry("shop", HOST));
+    w.until("the renewal to move into the window", || {
+        let listed = at.try_json("/v1/acme/certificates")?;
+        let renewal = listed[0]["RenewalAt"].as_str()?;
+        renewal.starts_with("2075-03-01T").then_some(())
+    });
 }
 
 #[test]

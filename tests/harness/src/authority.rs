@@ -50,11 +50,14 @@ struct AuthorityState {
     is_slow: bool,
     /// New orders are refused because there were too many.
     is_busy: bool,
+    /// Start and end of the suggested renewal window (RFC 9773); `None`: the authority has no renewal information.
+    renewal_window: Option<[&'static str; 2]>,
 }
 
 #[derive(Default)]
 struct TestOrder {
     hostname: String,
+    profile: String,
     /// The check that the client has requested.
     requested: String,
     /// The result of the check: why it failed.
@@ -82,6 +85,7 @@ impl TestAuthority {
             accounts: 0,
             is_slow: false,
             is_busy: false,
+            renewal_window: None,
         }));
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let key = PrivatePkcs8KeyDer::from(served.signing_key.serialize_der());
@@ -121,6 +125,21 @@ impl TestAuthority {
     pub fn counts(&self) -> (usize, usize) {
         let state = self.lock();
         (state.orders.len(), state.accounts)
+    }
+
+    /// The profile of each order; empty if the order named none.
+    pub fn ordered_profiles(&self) -> Vec<String> {
+        let state = self.lock();
+        state
+            .orders
+            .iter()
+            .map(|order| order.profile.clone())
+            .collect()
+    }
+
+    /// Suggests this renewal window for every certificate. The times are in the format of RFC 3339.
+    pub fn suggest_renewal(&self, start: &'static str, end: &'static str) {
+        self.lock().renewal_window = Some([start, end]);
     }
 
     /// Whether checks of host names wait.
@@ -165,13 +184,14 @@ fn serve(
     let payload = serde_json::from_slice(&payload.unwrap_or_default()).unwrap_or_default();
     let path = first.split(' ').nth(1).unwrap_or_default();
     let (status, location, body) = state.lock().unwrap().answer(path, &payload);
-    let busy = if status == 429 {
-        "retry-after: 7200\r\n"
+    // 34 hours, in which Let's Encrypt allows one more certificate for the same names.
+    let retry_after = if status == 429 || path.starts_with("/renewal-info/") {
+        "retry-after: 122400\r\n"
     } else {
         ""
     };
     let head = format!(
-        "HTTP/1.1 {status} Answer\r\nreplay-nonce: nonce\r\nlocation: {location}\r\n{busy}connection: close\r\ncontent-length: {}\r\n\r\n",
+        "HTTP/1.1 {status} Answer\r\nreplay-nonce: nonce\r\nlocation: {location}\r\n{retry_after}connection: close\r\ncontent-length: {}\r\n\r\n",
         body.len()
     );
     let is_head = first.starts_with("HEAD ");
@@ -196,8 +216,17 @@ impl AuthorityState {
                 200,
                 String::new(),
                 json!({"newNonce": format!("{url}/nonce"), "newAccount": format!("{url}/account"),
-                    "newOrder": format!("{url}/order")}),
+                    "newOrder": format!("{url}/order"),
+                    "renewalInfo": self.renewal_window.map(|_| format!("{url}/renewal-info"))}),
             ),
+            ("renewal-info", _) => {
+                let [start, end] = self.renewal_window.unwrap_or_default();
+                json(
+                    200,
+                    String::new(),
+                    json!({"suggestedWindow": {"start": start, "end": end}}),
+                )
+            }
             ("nonce", _) => json(200, String::new(), Value::Null),
             ("account", _) => {
                 self.accounts += 1;
@@ -213,6 +242,7 @@ impl AuthorityState {
                 let hostname = payload["identifiers"][0]["value"].as_str();
                 self.orders.push(TestOrder {
                     hostname: hostname.unwrap_or_default().to_owned(),
+                    profile: payload["profile"].as_str().unwrap_or_default().to_owned(),
                     ..TestOrder::default()
                 });
                 let at = self.orders.len() - 1;

@@ -6,23 +6,25 @@
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::header::RETRY_AFTER;
+use http::header::{DATE, RETRY_AFTER};
 use http::uri::Scheme;
-use http::{Request, Response, StatusCode};
+use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use parking_lot::Mutex;
+use weft_proto::clock::Clock;
+use weft_proto::ids::UnixMillis;
 
 use super::metrics::AcmeMetrics;
 
 /// Time for a response.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest pause that an authority can impose.
-const RETRY_AFTER_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// Longest pause that an authority can impose. The rate limits of Let's Encrypt cover up to seven days.
+const RETRY_AFTER_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// Sends requests to certificate authorities.
 #[async_trait]
@@ -45,26 +47,49 @@ pub(crate) struct AcmeClient {
     pub(crate) metrics: AcmeMetrics,
 }
 
-/// Calls one certificate authority.
+/// Calls one certificate authority during one attempt.
 #[derive(Clone)]
 pub(super) struct DirectoryClient {
     transport: Arc<dyn AcmeTransport>,
+    clock: Arc<dyn Clock>,
     ca_certificates: Arc<str>,
-    retry_after: Arc<Mutex<Option<Duration>>>,
+    /// `None`: the last request got no response.
+    last_response: Arc<Mutex<Option<LastResponse>>>,
+}
+
+#[derive(Clone, Copy)]
+struct LastResponse {
+    status: StatusCode,
+    retry_after: Option<Duration>,
 }
 
 impl DirectoryClient {
-    pub(super) fn new(transport: Arc<dyn AcmeTransport>, ca_certificates: &str) -> Self {
+    pub(super) fn new(
+        transport: Arc<dyn AcmeTransport>,
+        clock: Arc<dyn Clock>,
+        ca_certificates: &str,
+    ) -> Self {
         Self {
             transport,
+            clock,
             ca_certificates: ca_certificates.into(),
-            retry_after: Arc::default(),
+            last_response: Arc::default(),
         }
     }
 
-    /// The pause that the authority requested in its last response.
+    /// The pause that the authority requested when it refused the last request because of a rate limit or an outage.
     pub(super) fn retry_after(&self) -> Option<Duration> {
-        *self.retry_after.lock()
+        let last = (*self.last_response.lock())?;
+        let is_busy = matches!(
+            last.status,
+            StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
+        );
+        last.retry_after.filter(|_| is_busy)
+    }
+
+    /// `None`: the last request got no response.
+    pub(super) fn last_status(&self) -> Option<StatusCode> {
+        self.last_response.lock().map(|last| last.status)
     }
 
     async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
@@ -79,13 +104,29 @@ impl DirectoryClient {
             Err(never) => match never {},
         };
         let host = head.uri.host().unwrap_or_default().to_owned();
+        // Some steps fall back to another request after an error. That request must respect the pause, too.
+        if self.retry_after().is_some() {
+            return Err(failed(format!(
+                "{host} is busy, and has asked for a pause with Retry-After"
+            )));
+        }
+        *self.last_response.lock() = None;
         let request = Request::from_parts(head, body);
         let sending = self.transport.send(request, &self.ca_certificates);
         let response = tokio::time::timeout(REQUEST_TIMEOUT, sending).await;
         let late = |_| failed(format!("{host} did not respond within 30 seconds"));
         let response = response.map_err(late)?.map_err(failed)?;
-        *self.retry_after.lock() = requested_pause(&response);
-        let (parts, body) = response.into_parts();
+        let (mut parts, body) = response.into_parts();
+        let retry_after = parse_retry_after(&parts.headers, self.clock.wall());
+        // instant-acme reads the header too, and panics if adding the value to the current time overflows.
+        match retry_after {
+            Some(pause) => parts.headers.insert(RETRY_AFTER, pause.as_secs().into()),
+            None => parts.headers.remove(RETRY_AFTER),
+        };
+        *self.last_response.lock() = Some(LastResponse {
+            status: parts.status,
+            retry_after,
+        });
         Ok(BytesResponse {
             parts,
             body: Box::new(body),
@@ -103,25 +144,85 @@ impl HttpClient for DirectoryClient {
     }
 }
 
-fn requested_pause(response: &Response<Bytes>) -> Option<Duration> {
-    let busy = [
-        StatusCode::TOO_MANY_REQUESTS,
-        StatusCode::SERVICE_UNAVAILABLE,
-    ];
-    let header = response.headers().get(RETRY_AFTER);
-    let header = header.filter(|_| busy.contains(&response.status()))?;
-    let date = |header: &http::HeaderValue| httpdate::parse_http_date(header.to_str().ok()?).ok();
-    // A date is compared with the authority's own clock.
-    let until_date = || {
-        date(header)?
-            .duration_since(date(response.headers().get(http::header::DATE)?)?)
-            .ok()
+/// `Retry-After` as seconds or as a date (RFC 9110 §10.2.3), limited to [`RETRY_AFTER_MAX`].
+fn parse_retry_after(headers: &HeaderMap, now: UnixMillis) -> Option<Duration> {
+    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
+    let pause = if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
+        text.parse().map_or(Duration::MAX, Duration::from_secs)
+    } else {
+        // A date is compared with the authority's own clock, if the response has it.
+        let sent = headers.get(DATE).and_then(|date| date.to_str().ok());
+        let sent = sent.and_then(|date| httpdate::parse_http_date(date).ok());
+        let sent = sent.unwrap_or(UNIX_EPOCH + Duration::from_millis(now.get()));
+        let until = httpdate::parse_http_date(text).ok()?;
+        until.duration_since(sent).unwrap_or_default()
     };
-    let seconds = header.to_str().ok()?.trim().parse().ok();
-    Some(
-        seconds
-            .map(Duration::from_secs)
-            .or_else(until_date)?
-            .min(RETRY_AFTER_MAX),
-    )
+    Some(pause.min(RETRY_AFTER_MAX))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use weft_proto::clock::SystemClock;
+
+    use super::*;
+
+    const HOUR: u64 = 3_600;
+
+    #[test]
+    fn retry_after_may_be_days_in_seconds_or_as_a_date() {
+        let in_two_days = "Sat, 03 Jan 1970 00:00:00 GMT";
+        for (value, date, expected) in [
+            ("122400", None, Some(34 * HOUR)),
+            ("604800", None, Some(168 * HOUR)),
+            ("99999999999999999999999", None, Some(720 * HOUR)),
+            (
+                in_two_days,
+                Some("Thu, 01 Jan 1970 14:00:00 GMT"),
+                Some(34 * HOUR),
+            ),
+            (in_two_days, None, Some(47 * HOUR)),
+            (in_two_days, Some("Sun, 04 Jan 1970 00:00:00 GMT"), Some(0)),
+            ("soon", None, None),
+            ("", None, None),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert(RETRY_AFTER, value.parse().unwrap());
+            headers.extend(date.map(|date| (DATE, date.parse().unwrap())));
+            let pause = parse_retry_after(&headers, UnixMillis(HOUR * 1_000));
+            assert_eq!(pause, expected.map(Duration::from_secs), "{value} {date:?}");
+        }
+    }
+
+    /// Counts requests, and refuses them with the largest `Retry-After` that fits into 64 bits.
+    #[derive(Default)]
+    struct BusyAuthority(AtomicUsize);
+
+    #[async_trait]
+    impl AcmeTransport for BusyAuthority {
+        async fn send(&self, _: Request<Bytes>, _: &str) -> Result<Response<Bytes>, String> {
+            self.0.fetch_add(1, Ordering::Relaxed);
+            let response = Response::builder()
+                .status(503)
+                .header(RETRY_AFTER, u64::MAX);
+            Ok(response.body(Bytes::new()).unwrap())
+        }
+    }
+
+    #[tokio::test]
+    async fn a_busy_authority_gets_no_further_request() {
+        let authority = Arc::new(BusyAuthority::default());
+        let client = DirectoryClient::new(authority.clone(), Arc::new(SystemClock::new()), "");
+        let request = || {
+            Request::get("https://ca.example/order")
+                .body(BodyWrapper::default())
+                .unwrap()
+        };
+        let response = client.send(request()).await.unwrap();
+        assert_eq!(response.parts.headers[RETRY_AFTER], "2592000");
+        assert!(client.send(request()).await.is_err());
+        assert_eq!(authority.0.load(Ordering::Relaxed), 1);
+        assert_eq!(client.retry_after(), Some(RETRY_AFTER_MAX));
+    }
 }

@@ -1,6 +1,7 @@
 //! Metrics of the certificates that the leader orders.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use prometheus_client::encoding::EncodeLabelSet;
@@ -13,9 +14,17 @@ use prometheus_client::registry::Registry;
 #[derive(Default)]
 pub(crate) struct AcmeMetrics {
     expires: Family<CertificateLabel, Gauge>,
+    overdue: Family<CertificateLabel, Gauge>,
     attempts: Family<AttemptLabel, Counter>,
-    /// Certificates with a value in `expires`.
+    /// Certificates with values in `expires` and `overdue`.
     known: Mutex<BTreeSet<String>>,
+}
+
+/// The values of the gauges of one certificate.
+pub(super) struct CertificateTimes {
+    pub(super) name: String,
+    pub(super) validity_left: Duration,
+    pub(super) overdue: Duration,
 }
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -36,6 +45,11 @@ impl AcmeMetrics {
             self.expires.clone(),
         );
         registry.register(
+            "weft_acme_renewal_overdue_seconds",
+            "Time since a certificate should have been issued or renewed, on the leader; 0: no order is due",
+            self.overdue.clone(),
+        );
+        registry.register(
             "weft_acme_attempts",
             "Attempts of this server to get or renew a certificate, by result",
             self.attempts.clone(),
@@ -46,18 +60,28 @@ impl AcmeMetrics {
         self.attempts.get_or_create(&AttemptLabel { result }).inc();
     }
 
-    /// Sets the remaining validity of all certificates. Others are removed.
-    pub(super) fn set_validity(&self, all: impl Iterator<Item = (String, i64)>) {
+    /// Sets the gauges of these certificates, and removes those of all others.
+    pub(super) fn set_certificates(&self, all: Vec<CertificateTimes>) {
+        let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         let mut known = self.known.lock();
         let mut gone = std::mem::take(&mut *known);
-        for (certificate, seconds) in all {
-            gone.remove(&certificate);
-            known.insert(certificate.clone());
-            let label = CertificateLabel { certificate };
-            self.expires.get_or_create(&label).set(seconds);
+        for times in all {
+            gone.remove(&times.name);
+            known.insert(times.name.clone());
+            let label = CertificateLabel {
+                certificate: times.name,
+            };
+            self.overdue
+                .get_or_create(&label)
+                .set(seconds(times.overdue));
+            self.expires
+                .get_or_create(&label)
+                .set(seconds(times.validity_left));
         }
         for certificate in gone {
-            self.expires.remove(&CertificateLabel { certificate });
+            let label = CertificateLabel { certificate };
+            self.expires.remove(&label);
+            self.overdue.remove(&label);
         }
     }
 }

@@ -16,7 +16,9 @@ mod gateways;
 mod metrics;
 mod order;
 mod record;
+mod renewal_info;
 mod schedule;
+mod tracked;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
@@ -26,9 +28,9 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
-use weft_catalog::ReadTrace;
 use weft_catalog::config_entry::acme::AcmeCertificate;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
+use weft_catalog::{ACME_PROFILE_MIN_VERSION, ReadTrace};
 use weft_identity::server_request::KEY_PURPOSE;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
@@ -42,14 +44,14 @@ pub use client::AcmeTransport;
 use client::DirectoryClient;
 use failure::{AcmeFailure, KeptProgress};
 use gateways::HostnameCheck;
+use metrics::CertificateTimes;
 use record::CertificateRecord;
+use tracked::TrackedCertificate;
 
 /// Pause between two looks at all certificates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of certificates that are ordered at the same time.
 const ORDERS_MAX: usize = 8;
-/// Time after which an authority is asked again when it wants a certificate to be renewed.
-const ADVICE_INTERVAL: Duration = Duration::from_secs(6 * 3_600);
 /// Maximum size of a file with CA certificates.
 const CA_FILE_BYTES_MAX: usize = 1 << 20;
 
@@ -59,8 +61,8 @@ struct CertificateOrders<'a> {
     ca: &'a CertificateAuthority,
     client: &'a AcmeClient,
     creating_account: tokio::sync::Mutex<()>,
-    /// When the authority is asked for advice again, on the monotonic clock, by certificate.
-    next_advice: Mutex<BTreeMap<String, Duration>>,
+    /// By the name of the entry.
+    tracked: Mutex<BTreeMap<String, TrackedCertificate>>,
 }
 
 /// What there is to do for a certificate.
@@ -70,8 +72,10 @@ enum CertificateTask {
     Order,
     /// Seal its keys for the current servers.
     Seal,
-    /// Find out whether the authority wants it to be renewed earlier.
-    Advice,
+    /// Add the profile to a record from before cluster version 7.
+    RecordProfile,
+    /// Ask the authority when to renew the certificate.
+    RenewalInfo,
 }
 
 pub(super) async fn run(server: &ServerCore, ca: &CertificateAuthority, client: &AcmeClient) {
@@ -81,12 +85,12 @@ pub(super) async fn run(server: &ServerCore, ca: &CertificateAuthority, client: 
         ca,
         client,
         creating_account: tokio::sync::Mutex::default(),
-        next_advice: Mutex::default(),
+        tracked: Mutex::default(),
     };
     let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
     loop {
         let entries = duty.entries();
-        duty.update_metrics(&entries);
+        duty.track(&entries);
         for entry in entries {
             if running.len() >= ORDERS_MAX {
                 break;
@@ -115,7 +119,7 @@ struct ClearMetricsOnDrop<'a>(&'a AcmeClient);
 
 impl Drop for ClearMetricsOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.metrics.set_validity(std::iter::empty());
+        self.0.metrics.set_certificates(Vec::new());
     }
 }
 
@@ -133,31 +137,75 @@ impl CertificateOrders<'_> {
         found.rows.into_iter().cloned().collect()
     }
 
-    fn update_metrics(&self, entries: &[Arc<ParsedConfigEntry>]) {
+    /// Brings `tracked` and the metrics in line with the entries.
+    fn track(&self, entries: &[Arc<ParsedConfigEntry>]) {
         let now = self.server.clock.wall().get();
-        let validity = entries.iter().map(|entry| {
-            let state = entry.acme.as_ref();
-            let issued = state.and_then(|state| state.certificate.as_ref());
-            let left = issued.map_or(0, |issued| issued.not_after_millis.saturating_sub(now));
-            let seconds = i64::try_from(left / 1_000).unwrap_or(i64::MAX);
-            (entry.name.clone(), seconds)
-        });
-        self.client.metrics.set_validity(validity);
+        let no_state = v1::AcmeState::default();
+        let mut all = self.tracked.lock();
+        let mut previous = std::mem::take(&mut *all);
+        let mut times = Vec::new();
+        for entry in entries {
+            let Some(settings) = settings_of(entry) else {
+                continue;
+            };
+            let state = entry.acme.as_deref().unwrap_or(&no_state);
+            let tracked = previous.remove(&entry.name);
+            let mut tracked = tracked.unwrap_or_else(|| TrackedCertificate::new(settings));
+            let issued = state.certificate.as_ref();
+            let not_after = issued.map_or(0, |issued| issued.not_after_millis);
+            let overdue = tracked.update_overdue(settings, state, now);
+            times.push(CertificateTimes {
+                name: entry.name.clone(),
+                validity_left: Duration::from_millis(not_after.saturating_sub(now)),
+                overdue: overdue.unwrap_or_default(),
+            });
+            all.insert(entry.name.clone(), tracked);
+        }
+        self.client.metrics.set_certificates(times);
     }
 
     fn task(&self, entry: &ParsedConfigEntry) -> Option<CertificateTask> {
         let settings = settings_of(entry)?;
+        let Some(state) = entry.acme.as_deref() else {
+            return Some(CertificateTask::Order);
+        };
         let now = self.server.clock.wall().get();
-        if schedule::is_due(settings, entry.acme.as_deref(), now) {
+        let assumed_profile = self.assumed_profile(&entry.name, settings);
+        if now >= state.retry_at_millis
+            && schedule::needs_order(settings, state, &assumed_profile, now)
+        {
             return Some(CertificateTask::Order);
         }
-        let state = entry.acme.as_ref()?;
         if !sealed(state).all(|(_, keys)| self.ca.is_sealed_for_servers(keys)) {
             return Some(CertificateTask::Seal);
         }
-        let next = self.next_advice.lock().get(&entry.name).copied();
-        let is_requested = next.is_some_and(|next| self.server.clock.monotonic() < next);
-        (state.certificate.is_some() && !is_requested).then_some(CertificateTask::Advice)
+        let issued = state.certificate.as_ref()?;
+        if issued.profile.is_none() && self.can_record_profiles() {
+            return Some(CertificateTask::RecordProfile);
+        }
+        // Only the issuer has renewal information, and only until the expiry (RFC 9773 §4.3).
+        let has_renewal_info =
+            issued.directory == settings.directory && now < issued.not_after_millis;
+        let timer = self.tracked.lock().get(&entry.name)?.renewal_info;
+        (has_renewal_info && timer.is_due(self.server.clock.monotonic()))
+            .then_some(CertificateTask::RenewalInfo)
+    }
+
+    /// See [`TrackedCertificate::assumed_profile`].
+    fn assumed_profile(&self, name: &str, settings: &AcmeCertificate) -> String {
+        let all = self.tracked.lock();
+        let assumed = all.get(name).map(|tracked| &tracked.assumed_profile);
+        assumed.unwrap_or(&settings.profile).clone()
+    }
+
+    /// Servers of an earlier release would drop the field, and their state would differ.
+    fn can_record_profiles(&self) -> bool {
+        self.server.state().cluster_version() >= ACME_PROFILE_MIN_VERSION
+    }
+
+    /// The value of the field `profile` for a new order or certificate.
+    fn profile_field(&self, settings: &AcmeCertificate) -> Option<String> {
+        self.can_record_profiles().then(|| settings.profile.clone())
     }
 
     /// Performs a task and returns the name of the certificate.
@@ -174,11 +222,15 @@ impl CertificateOrders<'_> {
                     tracing::debug!(acme.certificate = %name, error = %why.message, "cannot seal the keys of a certificate for the current servers");
                 }
             }
-            CertificateTask::Advice => {
-                if let Err(why) = self.take_advice(settings, &mut record).await {
-                    tracing::debug!(acme.certificate = %name, error = %why.message, "no renewal information");
+            CertificateTask::RecordProfile => {
+                if let Some(issued) = &mut record.state.certificate {
+                    issued.profile = Some(self.assumed_profile(&name, settings));
+                }
+                if let Err(why) = record.save().await {
+                    tracing::debug!(acme.certificate = %name, error = %why.message, "cannot record the profile of a certificate");
                 }
             }
+            CertificateTask::RenewalInfo => self.update_renewal_time(settings, &mut record).await,
         }
         name
     }
@@ -188,7 +240,8 @@ impl CertificateOrders<'_> {
         let failure = match self.obtain(settings, record).await {
             Ok(until) => {
                 self.client.metrics.count_attempt("issued");
-                self.next_advice.lock().remove(&record.name);
+                let tracked = TrackedCertificate::new(settings);
+                self.tracked.lock().insert(record.name.clone(), tracked);
                 tracing::info!(acme.certificate = %record.name, valid_until = %until, "a certificate authority has issued a certificate");
                 return;
             }
@@ -242,9 +295,14 @@ impl CertificateOrders<'_> {
         let transport = self.client.transport.get().cloned();
         let transport =
             transport.ok_or_else(|| failed("this server is still starting".to_owned()))?;
+        let clock = self.server.clock.clone();
         let path = &settings.directory_ca_file;
         if path.is_empty() {
-            return Ok(DirectoryClient::new(transport, &settings.directory_ca));
+            return Ok(DirectoryClient::new(
+                transport,
+                clock,
+                &settings.directory_ca,
+            ));
         }
         let read = tokio::fs::read_to_string(path).await;
         let certificates = read.map_err(|why| {
@@ -257,7 +315,7 @@ impl CertificateOrders<'_> {
             let why = format!("DirectoryCAFile {path} has more than {CA_FILE_BYTES_MAX} bytes");
             return Err(failed(why));
         }
-        Ok(DirectoryClient::new(transport, &certificates))
+        Ok(DirectoryClient::new(transport, clock, &certificates))
     }
 
     /// Seals all keys again after servers have joined or left.
@@ -284,38 +342,6 @@ impl CertificateOrders<'_> {
             true => record.save().await,
             false => Ok(()),
         }
-    }
-
-    /// Renews earlier if the authority wants it, for example because it will revoke the certificate.
-    async fn take_advice(
-        &self,
-        settings: &AcmeCertificate,
-        record: &mut CertificateRecord<'_>,
-    ) -> Result<(), AcmeFailure> {
-        let next = self.server.clock.monotonic() + ADVICE_INTERVAL;
-        self.next_advice.lock().insert(record.name.clone(), next);
-        let issued = record.state.certificate.as_ref();
-        let chain = issued.map_or_else(String::new, |issued| issued.chain.clone());
-        let Some(id) = order::certificate_id(&chain) else {
-            return Ok(());
-        };
-        let client = self.directory_client(settings).await?;
-        let account = self.known_account(settings, &client, &record.state).await?;
-        let Some(account) = account else {
-            return Ok(());
-        };
-        let (advice, _) = account.renewal_info(&id).await?;
-        let window = advice.suggested_window;
-        let [start, end] = [window.start, window.end]
-            .map(|time| u64::try_from(time.unix_timestamp()).unwrap_or_default() * 1_000);
-        let at = schedule::time_in_window((start, end), &chain);
-        if at >= record.state.renew_at_millis {
-            return Ok(());
-        }
-        record.state.renew_at_millis = at;
-        record.save().await?;
-        tracing::info!(acme.certificate = %record.name, renewal = %rfc3339(UnixMillis(at)), "the certificate authority wants an earlier renewal");
-        Ok(())
     }
 }
 

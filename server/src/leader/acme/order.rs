@@ -56,7 +56,10 @@ impl CertificateOrders<'_> {
         }
         let chain = order.poll_certificate(&POLLING).await?;
         let keys = record.state.order.take().unwrap_or_default().keys;
-        issued(settings, &chain, &key, keys)
+        Ok(v1::AcmeIssuedCertificate {
+            profile: self.profile_field(settings),
+            ..issued(settings, &chain, &key, keys)?
+        })
     }
 
     /// The order that this or an earlier leader has begun, with the key of its certificate; `None`: there is none that can
@@ -68,7 +71,12 @@ impl CertificateOrders<'_> {
         record: &CertificateRecord<'_>,
     ) -> Option<(Order, Secret<String>)> {
         let open = record.state.order.as_ref()?;
-        if open.url.is_empty() || open.hostnames != settings.hostnames {
+        let assumed_profile = self.assumed_profile(&record.name, settings);
+        let profile = open.profile.as_ref().unwrap_or(&assumed_profile);
+        if open.url.is_empty()
+            || open.hostnames != settings.hostnames
+            || *profile != settings.profile
+        {
             return None;
         }
         let key = self.ca.open_secret(KEY_PURPOSE, &open.keys)?;
@@ -88,6 +96,7 @@ impl CertificateOrders<'_> {
         record.state.order = Some(v1::AcmeOrder {
             hostnames: settings.hostnames.clone(),
             keys: self.ca.seal_secret(KEY_PURPOSE, key.reveal().as_bytes())?,
+            profile: self.profile_field(settings),
             ..v1::AcmeOrder::default()
         });
         record.reserve().await?;
@@ -244,6 +253,7 @@ fn issued(
         not_before_millis: millis(fields.not_before),
         not_after_millis: millis(fields.not_after),
         directory: settings.directory.clone(),
+        profile: None,
     })
 }
 

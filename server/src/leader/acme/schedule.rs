@@ -1,6 +1,5 @@
-//! When a certificate is ordered, renewed, or tried again.
+//! When a certificate is ordered, renewed, or tried again. All functions are pure: the caller passes in the time.
 //!
-//! Owns: the times as pure functions. Never: reads a clock.
 //! Source: RFC 9773 (renewal information); rate limits of Let's Encrypt.
 
 use std::time::Duration;
@@ -14,25 +13,25 @@ const FIRST_PAUSE: Duration = Duration::from_secs(60);
 const PAUSE_GROWTH: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_secs(6 * 3_600);
 
-/// Whether there is something to do for a certificate at `now`, in Unix milliseconds.
-pub(super) fn is_due(settings: &AcmeCertificate, state: Option<&v1::AcmeState>, now: u64) -> bool {
-    let Some(state) = state else { return true };
-    if now < state.retry_at_millis {
-        return false;
-    }
+/// Whether a new certificate is needed at `now`, in Unix milliseconds, even if the next attempt has to wait.
+///
+/// `assumed_profile` is the profile of a certificate whose record has none.
+pub(super) fn needs_order(
+    settings: &AcmeCertificate,
+    state: &v1::AcmeState,
+    assumed_profile: &str,
+    now: u64,
+) -> bool {
+    let matches_entry = |issued: &v1::AcmeIssuedCertificate| {
+        issued.hostnames == settings.hostnames
+            && issued.directory == settings.directory
+            && issued.profile.as_deref().unwrap_or(assumed_profile) == settings.profile
+            && !issued.keys.is_empty()
+    };
     state.wants_renewal
         || state.order.is_some()
         || now >= state.renew_at_millis
-        || !is_wanted(settings, state.certificate.as_ref())
-}
-
-/// Whether a certificate is the one that the entry describes, and some server has its key.
-fn is_wanted(settings: &AcmeCertificate, found: Option<&v1::AcmeIssuedCertificate>) -> bool {
-    found.is_some_and(|found| {
-        found.hostnames == settings.hostnames
-            && found.directory == settings.directory
-            && !found.keys.is_empty()
-    })
+        || !state.certificate.as_ref().is_some_and(matches_entry)
 }
 
 /// Pause after this number of failures in a row.
@@ -46,51 +45,66 @@ pub(super) const fn renewal_time(not_before: u64, not_after: u64) -> u64 {
     not_after.saturating_sub(not_after.saturating_sub(not_before) / 3)
 }
 
-/// A time in the window that the authority suggests. It is the same for every leader, and different for each certificate.
-pub(super) fn time_in_window((start, end): (u64, u64), chain: &str) -> u64 {
-    let bytes = chain.bytes();
-    let seed = bytes.fold(0xcbf2_9ce4_8422_2325_u64, |seed, byte| {
-        (seed ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    });
-    start.saturating_add(seed % end.saturating_sub(start).max(1))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     const DAY: u64 = 86_400_000;
 
-    #[test]
-    fn a_certificate_is_due_for_a_reason_and_after_the_pause() {
-        let settings = AcmeCertificate {
+    fn settings(profile: &str) -> AcmeCertificate {
+        AcmeCertificate {
             hostnames: vec!["api.shop.example".to_owned()],
             directory: "https://ca.example/directory".to_owned(),
+            profile: profile.to_owned(),
             ..AcmeCertificate::default()
-        };
-        let issued = v1::AcmeState {
+        }
+    }
+
+    fn issued(profile: Option<&str>) -> v1::AcmeState {
+        let settings = settings("");
+        v1::AcmeState {
             certificate: Some(v1::AcmeIssuedCertificate {
-                hostnames: settings.hostnames.clone(),
-                directory: settings.directory.clone(),
+                hostnames: settings.hostnames,
+                directory: settings.directory,
                 keys: vec![v1::SealedKey::default()],
+                profile: profile.map(str::to_owned),
                 ..v1::AcmeIssuedCertificate::default()
             }),
             renew_at_millis: 60 * DAY,
             ..v1::AcmeState::default()
-        };
-        assert!(is_due(&settings, None, DAY));
-        assert!(!is_due(&settings, Some(&issued), DAY));
-        assert!(is_due(&settings, Some(&issued), 60 * DAY));
+        }
+    }
+
+    #[test]
+    fn an_order_is_needed_for_a_missing_old_or_different_certificate() {
+        let settings = settings("");
+        let issued = issued(Some(""));
+        assert!(needs_order(&settings, &v1::AcmeState::default(), "", DAY));
+        assert!(!needs_order(&settings, &issued, "", DAY));
+        assert!(needs_order(&settings, &issued, "", 60 * DAY));
         let mut other = settings.clone();
         other.hostnames.push("www.shop.example".to_owned());
-        assert!(is_due(&other, Some(&issued), DAY));
+        assert!(needs_order(&other, &issued, "", DAY));
         let unfinished = v1::AcmeState {
             order: Some(v1::AcmeOrder::default()),
-            retry_at_millis: 2 * DAY,
             ..issued
         };
-        assert!(!is_due(&settings, Some(&unfinished), DAY));
-        assert!(is_due(&settings, Some(&unfinished), 2 * DAY));
+        assert!(needs_order(&settings, &unfinished, "", DAY));
+    }
+
+    #[test]
+    fn a_changed_profile_needs_an_order_and_an_unrecorded_profile_does_not() {
+        for (recorded, assumed, wanted, expected) in [
+            (Some(""), "shortlived", "shortlived", true),
+            (Some("shortlived"), "", "", true),
+            (Some("shortlived"), "", "shortlived", false),
+            (None, "shortlived", "shortlived", false),
+            (None, "", "", false),
+            (None, "", "shortlived", true),
+        ] {
+            let found = needs_order(&settings(wanted), &issued(recorded), assumed, DAY);
+            assert_eq!(found, expected, "{recorded:?} {assumed:?} {wanted:?}");
+        }
     }
 
     #[test]
@@ -106,16 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn renewal_is_early_enough_and_within_the_window() {
+    fn renewal_is_planned_with_a_third_of_the_validity_left() {
         assert_eq!(renewal_time(0, 90 * DAY), 60 * DAY);
-        let window = (10 * DAY, 12 * DAY);
-        let [one, other] = ["one", "other"].map(|chain| time_in_window(window, chain));
-        assert!(
-            one != other
-                && [one, other]
-                    .iter()
-                    .all(|at| (window.0..window.1).contains(at))
-        );
-        assert_eq!(time_in_window((5, 5), "x"), 5);
     }
 }

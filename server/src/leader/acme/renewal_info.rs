@@ -1,0 +1,233 @@
+//! ACME Renewal Information (ARI): the certificate authority suggests when to renew, and when to ask again.
+//!
+//! Source: RFC 9773, §4.2 and §4.3.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use weft_base::Backoff;
+use weft_catalog::config_entry::acme::AcmeCertificate;
+use weft_proto::clock::rfc3339;
+use weft_proto::ids::UnixMillis;
+use weft_proto::v1;
+
+use super::CertificateOrders;
+use super::client::DirectoryClient;
+use super::failure::{AcmeFailure, KeptProgress};
+use super::order::certificate_id;
+use super::record::CertificateRecord;
+
+/// Limits of the interval that an authority can set with `Retry-After` (§4.3.2).
+const INTERVAL_MIN: Duration = Duration::from_secs(60);
+const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3_600);
+/// Interval after a long-term error, such as an authority without renewal information (§4.3.3).
+const INTERVAL_DEFAULT: Duration = Duration::from_secs(6 * 3_600);
+/// Number of retries after which a temporary error counts as a long-term error.
+const RETRIES_MAX: u32 = 4;
+const RETRY_BACKOFF: Backoff = Backoff::new(INTERVAL_MIN, INTERVAL_DEFAULT);
+/// A renewal is never postponed into the last tenth of the validity, which leaves time to retry and to alert.
+const VALIDITY_RESERVE_DIVISOR: u64 = 10;
+
+/// When the leader requests the renewal information of a certificate. The default is due at once.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct RenewalInfoTimer {
+    /// On the monotonic clock.
+    next_request: Duration,
+    retries: u32,
+}
+
+/// The result of a request for renewal information.
+#[derive(Clone, Copy, Debug)]
+enum RequestOutcome {
+    /// With the interval in `Retry-After`.
+    Success(Duration),
+    TemporaryError,
+    LongTermError,
+}
+
+impl RenewalInfoTimer {
+    pub(super) fn is_due(&self, now: Duration) -> bool {
+        now >= self.next_request
+    }
+
+    /// `busy_for` is the pause that an overloaded authority has requested.
+    fn restart(&mut self, outcome: RequestOutcome, busy_for: Option<Duration>, now: Duration) {
+        let retries = std::mem::take(&mut self.retries);
+        let interval = match outcome {
+            RequestOutcome::Success(interval) => interval,
+            RequestOutcome::TemporaryError if retries < RETRIES_MAX => {
+                self.retries = retries + 1;
+                RETRY_BACKOFF.pause_after(retries)
+            }
+            RequestOutcome::TemporaryError | RequestOutcome::LongTermError => INTERVAL_DEFAULT,
+        };
+        let interval = interval.max(busy_for.unwrap_or_default());
+        self.next_request = now + interval.clamp(INTERVAL_MIN, INTERVAL_MAX);
+    }
+}
+
+impl CertificateOrders<'_> {
+    /// Moves the renewal into the window that the authority suggests, and schedules the next request.
+    pub(super) async fn update_renewal_time(
+        &self,
+        settings: &AcmeCertificate,
+        record: &mut CertificateRecord<'_>,
+    ) {
+        let client = self.directory_client(settings).await;
+        let result = match &client {
+            Ok(client) => self.apply_renewal_info(settings, client, record).await,
+            Err(failure) => Err(failure.clone()),
+        };
+        let client = client.ok();
+        let outcome = result.unwrap_or_else(|failure| {
+            tracing::debug!(acme.certificate = %record.name, error = %failure.message, "no renewal information");
+            let status = client.as_ref().and_then(DirectoryClient::last_status);
+            let was_not_saved = failure.kept == KeptProgress::Elsewhere;
+            if was_not_saved || status.is_none_or(|status| status.is_server_error()) {
+                RequestOutcome::TemporaryError
+            } else {
+                RequestOutcome::LongTermError
+            }
+        });
+        let busy_for = client.as_ref().and_then(DirectoryClient::retry_after);
+        let now = self.server.clock.monotonic();
+        if let Some(tracked) = self.tracked.lock().get_mut(&record.name) {
+            tracked.renewal_info.restart(outcome, busy_for, now);
+        }
+    }
+
+    async fn apply_renewal_info(
+        &self,
+        settings: &AcmeCertificate,
+        client: &DirectoryClient,
+        record: &mut CertificateRecord<'_>,
+    ) -> Result<RequestOutcome, AcmeFailure> {
+        let Some(issued) = &record.state.certificate else {
+            return Ok(RequestOutcome::LongTermError);
+        };
+        let account = self.known_account(settings, client, &record.state).await?;
+        let (Some(account), Some(id)) = (account, certificate_id(&issued.chain)) else {
+            return Ok(RequestOutcome::LongTermError);
+        };
+        let (info, interval) = account.renewal_info(&id).await?;
+        let [start, end] = [info.suggested_window.start, info.suggested_window.end]
+            .map(|time| u64::try_from(time.unix_timestamp()).unwrap_or_default() * 1_000);
+        let planned = record.state.renew_at_millis;
+        let Some(suggested) = suggested_renewal(issued, start..end, planned, record.now()) else {
+            let why = "the suggested renewal window does not end after its start";
+            return Err(AcmeFailure::new("acme.refused", why, KeptProgress::Order));
+        };
+        if suggested != planned {
+            record.state.renew_at_millis = suggested;
+            record.save().await?;
+            tracing::info!(
+                acme.certificate = %record.name,
+                renewal = %rfc3339(UnixMillis(suggested)),
+                explanation = info.explanation_url.as_deref(),
+                "moved the renewal as the certificate authority suggests"
+            );
+        }
+        Ok(RequestOutcome::Success(interval))
+    }
+}
+
+/// The renewal time that replaces `planned`; `None` if the window is invalid. All times are in Unix milliseconds.
+fn suggested_renewal(
+    issued: &v1::AcmeIssuedCertificate,
+    window: Range<u64>,
+    planned: u64,
+    now: u64,
+) -> Option<u64> {
+    if window.is_empty() {
+        return None;
+    }
+    // A renewal that is already due is not postponed, because that would hide its failures.
+    if planned <= now {
+        return Some(planned);
+    }
+    // A hash of the certificate instead of a random number: every leader picks the same time, and certificates differ.
+    let hash = issued
+        .chain
+        .bytes()
+        .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
+            (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
+        });
+    let validity = issued
+        .not_after_millis
+        .saturating_sub(issued.not_before_millis);
+    let latest = issued.not_after_millis - validity / VALIDITY_RESERVE_DIVISOR;
+    Some((window.start + hash % (window.end - window.start)).min(latest))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DAY: u64 = 86_400_000;
+
+    /// The new renewal time of a certificate that is valid for 90 days, and whose renewal is planned for day 60.
+    fn renewal(chain: &str, days: Range<u64>, today: u64) -> Option<u64> {
+        let issued = v1::AcmeIssuedCertificate {
+            chain: chain.to_owned(),
+            not_after_millis: 90 * DAY,
+            ..v1::AcmeIssuedCertificate::default()
+        };
+        suggested_renewal(
+            &issued,
+            days.start * DAY..days.end * DAY,
+            60 * DAY,
+            today * DAY,
+        )
+    }
+
+    #[test]
+    fn renewal_moves_into_an_earlier_or_later_window() {
+        for days in [10..12, 70..72] {
+            let times = ["one", "other"].map(|chain| renewal(chain, days.clone(), 1).unwrap());
+            assert!(
+                times.iter().all(|time| days.contains(&(time / DAY))),
+                "{times:?}"
+            );
+            assert_ne!(times[0], times[1]);
+        }
+    }
+
+    #[test]
+    fn renewal_is_not_postponed_when_it_is_due_or_close_to_the_expiry() {
+        assert_eq!(renewal("one", 70..72, 61), Some(60 * DAY));
+        assert_eq!(renewal("one", 89..200, 1), Some(81 * DAY));
+    }
+
+    #[test]
+    fn a_window_that_does_not_end_after_its_start_is_invalid() {
+        for end in [9, 10] {
+            assert_eq!(renewal("one", 10..end, 1), None);
+        }
+    }
+
+    /// The seconds until the next request after each outcome.
+    fn intervals(outcomes: &[RequestOutcome], busy_for: Option<Duration>) -> Vec<u64> {
+        let mut timer = RenewalInfoTimer::default();
+        let restart = |outcome: &RequestOutcome| {
+            timer.restart(*outcome, busy_for, Duration::ZERO);
+            timer.next_request.as_secs()
+        };
+        outcomes.iter().map(restart).collect()
+    }
+
+    #[test]
+    fn retry_after_sets_the_interval_within_limits() {
+        let outcomes = [0, 600, 43_200, 900_000]
+            .map(|seconds| RequestOutcome::Success(Duration::from_secs(seconds)));
+        assert_eq!(intervals(&outcomes, None), [60, 600, 43_200, 86_400]);
+    }
+
+    #[test]
+    fn temporary_errors_are_retried_with_backoff() {
+        let outcomes = [RequestOutcome::TemporaryError; 6];
+        assert_eq!(intervals(&outcomes, None), [60, 120, 240, 480, 21_600, 60]);
+        let busy_for = Some(Duration::from_secs(900));
+        assert_eq!(intervals(&outcomes[..1], busy_for), [900]);
+        assert_eq!(intervals(&[RequestOutcome::LongTermError], None), [21_600]);
+    }
+}
