@@ -248,7 +248,35 @@ tests:
     eval_time: 20m
     exp_samples: [{labels: '{alertname="WeftRootExpires", datacenter="ill"}', value: 1}]
 
-# Another server leads after ten minutes.
+# Certificates of 160 hours, of 90 days and of one hour. In the last datacenter, an upgraded server leads after ten minutes.
+- interval: 1m
+  input_series:
+  - {series: 'weft_acme_certificate_expires_seconds{datacenter="short-lived", instance="s1", certificate="shop"}', values: '576000-60x20'}
+  - {series: 'weft_acme_renewal_overdue_seconds{datacenter="short-lived", instance="s1", certificate="shop"}', values: '0+0x20'}
+  - {series: 'weft_acme_certificate_expires_seconds{datacenter="retrying", instance="s1", certificate="shop"}', values: '192000-60x20'}
+  - {series: 'weft_acme_renewal_overdue_seconds{datacenter="retrying", instance="s1", certificate="shop"}', values: '0+60x20'}
+  - {series: 'weft_acme_certificate_expires_seconds{datacenter="short-lived-overdue", instance="s1", certificate="shop"}', values: '188000-60x20'}
+  - {series: 'weft_acme_renewal_overdue_seconds{datacenter="short-lived-overdue", instance="s1", certificate="shop"}', values: '4000+60x20'}
+  - {series: 'weft_acme_certificate_expires_seconds{datacenter="overdue", instance="s1", certificate="shop"}', values: '2588000-60x20'}
+  - {series: 'weft_acme_renewal_overdue_seconds{datacenter="overdue", instance="s1", certificate="shop"}', values: '4000+60x20'}
+  - {series: 'weft_acme_certificate_expires_seconds{datacenter="one-hour-overdue", instance="s1", certificate="shop"}', values: '600-60x10 0+0x9'}
+  - {series: 'weft_acme_renewal_overdue_seconds{datacenter="one-hour-overdue", instance="s1", certificate="shop"}', values: '600+60x20'}
+  - {series: 'weft_acme_certificate_expires_seconds{datacenter="never-issued", instance="s1", certificate="shop"}', values: '0+0x20'}
+  - {series: 'weft_acme_renewal_overdue_seconds{datacenter="never-issued", instance="s1", certificate="shop"}', values: '0+60x20'}
+  - {series: 'weft_acme_certificate_expires_seconds{datacenter="upgraded", instance="s1", certificate="shop"}', values: '1800000-60x10 stale'}
+  - {series: 'weft_acme_certificate_expires_seconds{datacenter="upgraded", instance="s2", certificate="shop"}', values: '_x10 1799400-60x10'}
+  - {series: 'weft_acme_renewal_overdue_seconds{datacenter="upgraded", instance="s2", certificate="shop"}', values: '_x10 792600+60x10'}
+  promql_expr_test:
+  - expr: count by (alertname, datacenter) (ALERTS{alertstate="firing"})
+    eval_time: 20m
+    exp_samples:
+    - {labels: '{alertname="WeftGatewayCertificateExpires", datacenter="short-lived-overdue"}', value: 1}
+    - {labels: '{alertname="WeftGatewayCertificateExpires", datacenter="overdue"}', value: 1}
+    - {labels: '{alertname="WeftGatewayCertificateExpires", datacenter="one-hour-overdue"}', value: 1}
+    - {labels: '{alertname="WeftGatewayCertificateExpires", datacenter="never-issued"}', value: 1}
+    - {labels: '{alertname="WeftGatewayCertificateExpires", datacenter="upgraded"}', value: 1}
+
+# Leaders before weft 0.3 report only the validity. Another server leads after ten minutes.
 - interval: 1m
   input_series:
   - {series: 'weft_acme_certificate_expires_seconds{datacenter="well", instance="s1", certificate="shop"}', values: '1900000-60x30'}

@@ -286,9 +286,15 @@ groups:
       runbook: docs/src/how-to/alerts.md#weftrootexpires
 
   - alert: WeftGatewayCertificateExpires
-    # A certificate that is valid for 90 days is renewed 30 days before its end. If yours are valid for a shorter time, use a
-    # quarter of it here. The metric is 0 until the first certificate is issued.
-    expr: min without (instance) (weft_acme_certificate_expires_seconds) < 21 * 86400
+    # A renewal is overdue by an hour, or by as much time as the certificate has left. The latter covers very short lifetimes,
+    # and a certificate that has expired or was never issued: both have 0 seconds left.
+    # A leader before weft 0.3 does not report overdue renewals. The last clause then assumes a lifetime of 90 days.
+    expr: >-
+      min without (instance) (
+        (weft_acme_certificate_expires_seconds and weft_acme_renewal_overdue_seconds > 3600)
+        or (weft_acme_certificate_expires_seconds <= weft_acme_renewal_overdue_seconds)
+        or (weft_acme_certificate_expires_seconds < 21 * 86400 unless weft_acme_renewal_overdue_seconds)
+      )
     for: 15m
     labels: {severity: warning}
     annotations:

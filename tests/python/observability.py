@@ -34,6 +34,7 @@ PATIENCE_SECONDS = 100
 # What nobody can see in this shop, and why.
 NOT_HERE = {
     "weft_acme_certificate_expires_seconds": "its gateways have no public certificates",
+    "weft_acme_renewal_overdue_seconds": "its gateways have no public certificates",
     "weft_tls_certificate_expires_seconds": "its agents use no TLS",
     "weft_tls_ca_expires_seconds": "its agents use no TLS",
     'weft_gateway_certificate_expires_seconds{source!~"the mesh certificate.*|acme-certificate.*"}': "its gateways were given no certificate",
