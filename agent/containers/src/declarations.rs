@@ -285,7 +285,7 @@ impl DeclarationWriter {
                 if self.written.get(&key) != Some(&wanted) {
                     self.written.remove(&key);
                     self.is_gateway_written = false;
-                    entries::write(&*self.api, &key, &wanted, self.acme.is_some()).await?;
+                    entries::write(&*self.api, &key, &wanted, self.acme.as_ref()).await?;
                     self.written.insert(key.clone(), wanted);
                 }
                 Ok::<_, String>(())

@@ -9,10 +9,11 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use weft_base::ShellCommand;
 use weft_config::definition::{LABELS_GATEWAY, LABELS_MARK, PROJECT_META};
+use weft_config::runtime::DockerAcmeConfig;
 use weft_proto::service_name::{ServiceName, WILDCARD};
 
 use crate::api::{AgentHttpApi, in_path, lacks_namespaces};
-use crate::https_gateway::listener_name;
+use crate::https_gateway::{listener_name, route_listener};
 use crate::labels::DeclaredEntries;
 
 /// Key and value in the metadata of an entry from labels.
@@ -49,18 +50,22 @@ impl WantedEntries {
     }
 }
 
-/// Brings the entries of the service with this key in line. `has_acme`: this agent runs [`LABELS_GATEWAY`].
+/// Brings the entries of the service with this key in line. With `acme`, this agent runs [`LABELS_GATEWAY`].
 pub(crate) async fn write(
     api: &dyn AgentHttpApi,
     service: &str,
     wanted: &WantedEntries,
-    has_acme: bool,
+    acme: Option<&DockerAcmeConfig>,
 ) -> Result<(), String> {
     let declared = &wanted.declared;
     let needs_nothing = *declared == DeclaredEntries::default();
     let mut gateway = match declared.route {
-        Some(_) => Some(find_gateway(api, wanted, has_acme).await?),
+        Some(_) => Some(find_gateway(api, wanted, acme.is_some()).await?),
         None => None,
+    };
+    let listener = match (&declared.route, gateway.as_deref()) {
+        (Some((host, _)), Some(LABELS_GATEWAY)) => route_listener(api, acme, host).await?,
+        _ => None,
     };
     let stored = EntriesOfService {
         intentions: read(
@@ -103,7 +108,13 @@ pub(crate) async fn write(
     send(
         api,
         service,
-        operations(service, wanted, gateway.as_deref(), &stored),
+        operations(
+            service,
+            wanted,
+            gateway.as_deref(),
+            listener.as_deref(),
+            &stored,
+        ),
     )
     .await?;
     // The name has changed hands. Other entries may need the old protocol, and that must not hold up the intentions.
@@ -272,10 +283,12 @@ struct EntriesOfService {
     route: Value,
 }
 
+/// `listener`: the only listener of the gateway that serves the route; `None`: all that fit.
 fn operations(
     service: &str,
     wanted: &WantedEntries,
     gateway: Option<&str>,
+    listener: Option<&str>,
     stored: &EntriesOfService,
 ) -> Vec<Value> {
     let ((key, value), declared) = (META_MARK, &wanted.declared);
@@ -339,14 +352,19 @@ fn operations(
             if let Some(owner) = wanted.owner() {
                 meta[PROJECT_META] = owner.into();
             }
-            if [ROUTE_META, PROJECT_META]
-                .iter()
-                .any(|key| stored.route["Meta"][key] != meta[key])
+            // The same labels lead to another listener after a change of the certificate authority.
+            let stored_listener = stored.route["Parents"][0]["SectionName"].as_str();
+            let is_generated =
+                stored_listener.is_none() || stored_listener == listener_name(host).as_deref();
+            if (is_generated && stored_listener != listener)
+                || [ROUTE_META, PROJECT_META]
+                    .iter()
+                    .any(|key| stored.route["Meta"][key] != meta[key])
             {
                 route["Meta"] = meta;
                 route["Parents"] = json!([reference(gateway, namespace)]);
                 // Not at port 80, where it would be served without TLS until there is a certificate.
-                if let Some(listener) = listener_name(host).filter(|_| gateway == LABELS_GATEWAY) {
+                if let Some(listener) = listener {
                     route["Parents"][0]["SectionName"] = listener.into();
                 }
                 route["Hostnames"] = [host]
@@ -502,7 +520,13 @@ mod tests {
             declared,
             ..WantedEntries::default()
         };
-        let written = operations("api", &declared, Some("edge"), &EntriesOfService::default());
+        let written = operations(
+            "api",
+            &declared,
+            Some("edge"),
+            None,
+            &EntriesOfService::default(),
+        );
         let [defaults, intentions, route] = [0, 1, 2].map(|at| written[at]["Entry"].clone());
         assert_eq!(
             (&defaults["Protocol"], &intentions["Sources"][0]["Name"]),
@@ -513,8 +537,8 @@ mod tests {
             defaults,
             route,
         };
-        assert!(operations("api", &declared, Some("edge"), &stored).is_empty());
-        let removed = operations("api", &WantedEntries::default(), None, &stored);
+        assert!(operations("api", &declared, Some("edge"), None, &stored).is_empty());
+        let removed = operations("api", &WantedEntries::default(), None, None, &stored);
         assert_eq!(
             removed.iter().map(|one| &one["Verb"]).collect::<Vec<_>>(),
             ["delete", "delete"]

@@ -8,18 +8,91 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use http::Uri;
 use serde_json::{Value, json};
 use weft_config::definition::LABELS_GATEWAY;
 use weft_config::runtime::DockerAcmeConfig;
 
-use crate::api::AgentHttpApi;
+use crate::api::{AgentHttpApi, in_path};
 use crate::entries::{META_MARK, is_from_labels, operation, read, send};
 
 const CERTIFICATE: &str = "acme-certificate";
 /// Key in the metadata of a certificate; the value is the settings that it was written with.
 const SETTINGS_META: &str = "weft-acme";
 
-/// The name of the listener and of the certificate for a host; `None`: no authority signs for it, so it is served by HTTP.
+/// Domains that are not in the public DNS, so that public authorities refuse their names: special-use domains (RFC 6761, 6762,
+/// 8375 and 9476), those that ICANN does not delegate, and customary ones of private networks (RFC 6762, appendix G).
+const PRIVATE_DOMAINS: [&str; 15] = [
+    "alt",
+    "consul",
+    "corp",
+    "home",
+    "home.arpa",
+    "internal",
+    "intranet",
+    "invalid",
+    "lan",
+    "local",
+    "localdomain",
+    "mail",
+    "private",
+    "svc",
+    "test",
+];
+/// Domains of the directories of public authorities. Any other directory may be a private authority.
+const PUBLIC_AUTHORITIES: [&str; 4] = ["letsencrypt.org", "pki.goog", "ssl.com", "zerossl.com"];
+
+/// The listener for HTTPS to which a route for `host` is bound; `None`: the host cannot get a certificate, and is served by HTTP.
+///
+/// `acme` is `None` on an agent that only uses the gateway of other agents.
+pub(crate) async fn route_listener(
+    api: &dyn AgentHttpApi,
+    acme: Option<&DockerAcmeConfig>,
+    host: &str,
+) -> Result<Option<String>, String> {
+    let Some(name) = listener_name(host) else {
+        return Ok(None);
+    };
+    let is_refused = acme.is_some_and(|acme| is_public_authority(&acme.directory))
+        && is_in_any_domain(host, &PRIVATE_DOMAINS);
+    if !is_refused || has_certificate_of_operator(api, &name).await? {
+        return Ok(Some(name));
+    }
+    tracing::warn!(
+        route.host = host,
+        "public certificate authorities refuse this host name, so its route is served without TLS; docker.acme_directory can name a private authority"
+    );
+    Ok(None)
+}
+
+/// Whether an operator has written the `acme-certificate` of this name, or has given the listener another certificate.
+async fn has_certificate_of_operator(api: &dyn AgentHttpApi, name: &str) -> Result<bool, String> {
+    let certificate = read(api, &format!("{CERTIFICATE}/{}", in_path(name)), false).await?;
+    if !certificate.is_null() && !is_from_labels(&certificate) {
+        return Ok(true);
+    }
+    let gateway = read(api, &format!("api-gateway/{LABELS_GATEWAY}"), false).await?;
+    Ok(items(&gateway["Listeners"])
+        .filter(|listener| listener["Name"] == name)
+        .flat_map(|listener| items(&listener["TLS"]["Certificates"]))
+        .any(|reference| reference["Kind"] != CERTIFICATE || reference["Name"] != name))
+}
+
+/// An empty `directory` is that of Let's Encrypt.
+fn is_public_authority(directory: &str) -> bool {
+    let url = directory.parse::<Uri>().ok();
+    let host = url.as_ref().and_then(Uri::host);
+    directory.is_empty() || host.is_some_and(|host| is_in_any_domain(host, &PUBLIC_AUTHORITIES))
+}
+
+fn is_in_any_domain(host: &str, domains: &[&str]) -> bool {
+    let host = format!(".{}", host.trim_end_matches('.').to_ascii_lowercase());
+    domains
+        .iter()
+        .any(|domain| host.ends_with(&format!(".{domain}")))
+}
+
+/// The name of the listener and of the certificate for a host; `None`: not even a private authority issues a certificate for the host.
 pub(crate) fn listener_name(host: &str) -> Option<String> {
     let host = host.to_ascii_lowercase();
     let is_local =

@@ -156,6 +156,19 @@ impl TestHost {
         host
     }
 
+    fn with_directory(api: Arc<FakeApi>, directory: &str) -> Self {
+        let mut host = Self::with_acme(api, "a@b");
+        host.writer.acme.as_mut().unwrap().directory = directory.to_owned();
+        host
+    }
+
+    /// The listener to which the route of `web` is bound; `None`: it is served by HTTP.
+    fn listener_of_web(&self) -> Option<String> {
+        let parent = &self.entry("http-route/web-labels")["Parents"][0];
+        assert_eq!(parent["Name"], "weft-edge");
+        parent["SectionName"].as_str().map(str::to_owned)
+    }
+
     fn https_hosts(&self) -> String {
         let gateway = self.entry("api-gateway/weft-edge");
         let listeners = gateway["Listeners"].as_array().unwrap().iter();
@@ -383,6 +396,60 @@ async fn a_host_name_has_a_certificate_while_any_agent_has_a_route_for_it() {
     other.run(&["live/api"]).await;
     assert_eq!(one.https_hosts(), "b.example");
     assert!(one.entry(certificate).is_null());
+}
+
+const PRIVATE_DIRECTORY: &str = "https://ca.corp.internal/acme/directory";
+
+#[tokio::test]
+async fn a_name_that_the_authority_refuses_is_served_by_http() {
+    let staging = "https://acme-staging-v02.api.letsencrypt.org/directory";
+    for (directory, name, has_https) in [
+        ("", "app.internal", false),
+        ("", "App.LAN", false),
+        ("", "nas.home.arpa", false),
+        (staging, "app.test", false),
+        ("", "internal.shop.example", true),
+        ("", "app.milan", true),
+        (PRIVATE_DIRECTORY, "app.internal", true),
+        (PRIVATE_DIRECTORY, "app.localhost", false),
+    ] {
+        let mut host = TestHost::with_directory(Arc::default(), directory);
+        host.run(&[&format!("live/web weft.route={name}")]).await;
+        assert_eq!(host.listener_of_web().is_some(), has_https, "{name}");
+        assert_eq!(host.https_hosts() == name, has_https, "{name}");
+    }
+}
+
+#[tokio::test]
+async fn a_stored_route_follows_a_change_of_the_authority() {
+    let api = Arc::<FakeApi>::default();
+    for (directory, has_https) in [
+        (PRIVATE_DIRECTORY, true),
+        ("", false),
+        (PRIVATE_DIRECTORY, true),
+    ] {
+        let mut host = TestHost::with_directory(api.clone(), directory);
+        host.run(&["live/web weft.route=app.internal"]).await;
+        let certificate = host.entry("acme-certificate/weft-edge-app.internal");
+        assert_eq!(host.listener_of_web().is_some(), has_https);
+        assert_eq!(certificate.is_object(), has_https);
+    }
+}
+
+#[tokio::test]
+async fn a_private_name_keeps_https_with_a_certificate_of_an_operator() {
+    const NAME: &str = "weft-edge-app.internal";
+    let tls = json!({"Certificates": [{"Kind": "inline-certificate", "Name": "own"}]});
+    for entry in [
+        json!({"Kind": "acme-certificate", "Name": NAME}),
+        json!({"Kind": "api-gateway", "Name": "weft-edge", "Listeners": [{"Name": NAME, "TLS": tls}]}),
+    ] {
+        let mut host = TestHost::with_directory(Arc::default(), "");
+        let [kind, name] = ["Kind", "Name"].map(|field| entry[field].as_str().unwrap());
+        host.store(&format!("{kind}/{name}"), &entry);
+        host.run(&["live/web weft.route=app.internal"]).await;
+        assert_eq!(host.listener_of_web().as_deref(), Some(NAME), "{kind}");
+    }
 }
 
 #[tokio::test]
