@@ -78,7 +78,10 @@ impl ClaimRules {
         let now_seconds = i64::try_from(now.get() / 1_000).unwrap_or(i64::MAX);
         let ago = now_seconds.saturating_sub(end);
         if ago > self.clock_skew_leeway {
-            let ago = duration::format(Duration::from_secs(ago.unsigned_abs()));
+            if expiry == 0 {
+                return Err(self.too_old_without_expiry(now_seconds.saturating_sub(issued)));
+            }
+            let ago = format_seconds(ago);
             return Err(LoginError::denied(
                 "login.token.expired",
                 format!(
@@ -90,7 +93,10 @@ impl ClaimRules {
         }
         let ahead = start.saturating_sub(now_seconds);
         if ahead > self.clock_skew_leeway {
-            let ahead = duration::format(Duration::from_secs(ahead.unsigned_abs()));
+            if issued == 0 {
+                return Err(self.too_early_without_start(expiry.saturating_sub(now_seconds)));
+            }
+            let ahead = format_seconds(ahead);
             return Err(LoginError::denied(
                 "login.token.not_yet_valid",
                 format!(
@@ -101,6 +107,26 @@ impl ClaimRules {
             ));
         }
         Ok(())
+    }
+
+    fn too_old_without_expiry(&self, age_seconds: i64) -> LoginError {
+        let message = format!(
+            "the token has no exp claim, so it is valid for only {}, and it is {} old: log in with a new one. Its issuer \
+             can add exp, or an operator can raise ExpirationLeeway",
+            format_seconds(self.expiration_leeway),
+            format_seconds(age_seconds)
+        );
+        LoginError::denied("login.token.expired", message)
+    }
+
+    fn too_early_without_start(&self, seconds_left: i64) -> LoginError {
+        let message = format!(
+            "the token has no iat or nbf claim, so it is valid only for the last {} before it expires, which is in {}. Its \
+             issuer must add iat; for an auth method of type jwt, an operator can raise NotBeforeLeeway instead",
+            format_seconds(self.not_before_leeway),
+            format_seconds(seconds_left)
+        );
+        LoginError::denied("login.token.not_yet_valid", message)
     }
 
     fn check_audience(&self, claims: &Value) -> Result<(), LoginError> {
@@ -123,6 +149,10 @@ pub(crate) fn check_audience(claims: &Value, accepted: &[String]) -> Result<(), 
     Err(wrong_audience(&format!(
         "aud claim does not match any bound audience: the token is for {found:?}, this auth method accepts {accepted:?}"
     )))
+}
+
+fn format_seconds(seconds: i64) -> String {
+    duration::format(Duration::from_secs(seconds.unsigned_abs()))
 }
 
 fn wrong_audience(message: &str) -> LoginError {

@@ -163,25 +163,31 @@ impl LoginVerifier {
             metadata.token_endpoint.as_deref(),
             "token_endpoint",
         )?;
-        let (id, secret) = (&settings.client_id, settings.client_secret.reveal());
+        let id = settings.client_id.as_str();
         let mut fields = fields.to_vec();
         let mut request = Request::builder()
             .method("POST")
             .header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        if metadata.wants_secret_in_form() {
-            fields.extend([
-                ("client_id", id.as_str()),
-                ("client_secret", secret.as_str()),
-            ]);
-        } else {
-            let credential = STANDARD.encode(format!("{}:{}", escape(id), escape(secret)));
-            request = request.header(AUTHORIZATION, format!("Basic {credential}"));
+        match &settings.client_secret {
+            // A public client only identifies itself (RFC 6749 §4.1.3).
+            None => fields.push(("client_id", id)),
+            Some(secret) if metadata.wants_secret_in_form() => {
+                fields.extend([
+                    ("client_id", id),
+                    ("client_secret", secret.reveal().as_str()),
+                ]);
+            }
+            Some(secret) => {
+                let credential =
+                    STANDARD.encode(format!("{}:{}", escape(id), escape(secret.reveal())));
+                request = request.header(AUTHORIZATION, format!("Basic {credential}"));
+            }
         }
         let connector = &self.providers.connector;
         let response = connector
             .call(&endpoint, request, form_encoded(&fields))
             .await?;
-        read_tokens(&endpoint, &response)
+        read_tokens(settings, &endpoint, &response)
     }
 
     async fn verify_id_token(
@@ -282,6 +288,7 @@ fn check_age(login: &BrowserLogin, now: UnixMillis) -> Result<(), LoginError> {
 }
 
 fn read_tokens(
+    settings: &OidcSettings,
     endpoint: &ProviderAddress,
     response: &Response<Bytes>,
 ) -> Result<TokenResponse, LoginError> {
@@ -300,8 +307,13 @@ fn read_tokens(
         ))),
         Some(error) => {
             let error: String = error.chars().take(ERROR_CHARS_MAX).collect();
+            let remedy = if settings.client_secret.is_none() {
+                ". The auth method has no OIDCClientSecret: set it, or register a public client"
+            } else {
+                ""
+            };
             Err(endpoint.unusable_response(&format!(
-                "it refuses the client of the auth method: {error:?} {description:?}"
+                "it refuses the client of the auth method: {error:?} {description:?}{remedy}"
             )))
         }
     }

@@ -61,7 +61,8 @@ pub(crate) enum KeySource {
 pub(crate) struct OidcSettings {
     pub(crate) discovery: ProviderAddress,
     pub(crate) client_id: String,
-    pub(crate) client_secret: Secret<String>,
+    /// `None`: a public client, whose codes are protected by PKCE alone (RFC 6749 §2.1).
+    pub(crate) client_secret: Option<Secret<String>>,
     pub(crate) scopes: Vec<String>,
     pub(crate) redirect_uris: Vec<String>,
     pub(crate) acr_values: Vec<String>,
@@ -151,7 +152,9 @@ fn oidc(reader: &SettingsReader<'_>) -> Result<OidcSettings, LoginError> {
     Ok(OidcSettings {
         discovery,
         client_id: reader.required("OIDCClientID")?,
-        client_secret: Secret::new(reader.required("OIDCClientSecret")?),
+        client_secret: Some(reader.text("OIDCClientSecret")?)
+            .filter(|secret| !secret.is_empty())
+            .map(Secret::new),
         scopes: reader.texts("OIDCScopes")?,
         redirect_uris,
         acr_values: reader.texts("OIDCACRValues")?,

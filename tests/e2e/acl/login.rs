@@ -96,9 +96,18 @@ fn parameter(url: &str, name: &str) -> String {
 
 #[test]
 fn a_browser_login_passes_the_provider_and_returns_with_a_code() {
+    check_browser_login(Some("of the client"));
+}
+
+#[test]
+fn a_public_client_logs_in_without_a_secret() {
+    check_browser_login(None);
+}
+
+fn check_browser_login(client_secret: Option<&str>) {
     let (w, provider) = (acl::denying(1).start(), TokenIssuer::start());
     let config = json!({
-        "OIDCDiscoveryURL": provider.url(), "OIDCClientID": "weft", "OIDCClientSecret": "of the client",
+        "OIDCDiscoveryURL": provider.url(), "OIDCClientID": "weft", "OIDCClientSecret": client_secret,
         "AllowedRedirectURIs": [REDIRECT], "ClaimMappings": {"svc": "service"},
     });
     let method = json!({"Name": "people", "Type": "oidc", "MaxTokenTTL": "1h", "Config": config});

@@ -159,6 +159,32 @@ async fn times_are_checked_with_consuls_leeways() {
 }
 
 #[tokio::test]
+async fn a_missing_time_claim_is_named_instead_of_the_clocks() {
+    let key = SigningKey::new("k1");
+    let login = TestLogin::new();
+    for (times, expected, setting) in [
+        (
+            json!({"iat": null, "exp": NOW + 3_600}),
+            "no iat or nbf claim, so it is valid only for the last 2m30s before it expires, which is in 1h0m0s",
+            "NotBeforeLeeway",
+        ),
+        (
+            json!({"iat": NOW - 3_600, "exp": null}),
+            "no exp claim, so it is valid for only 2m30s, and it is 1h0m0s old",
+            "ExpirationLeeway",
+        ),
+    ] {
+        let mut config = json!({"JWTValidationPubKeys": key.pem()});
+        let token = key.sign(&claims(&times));
+        let text = login.log_in(&config, &token).await.unwrap_err().to_string();
+        assert!(text.contains(expected) && text.contains(setting), "{text}");
+        assert!(!text.contains("clock"), "{text}");
+        config[setting] = json!("1h");
+        assert_eq!(login.refusal(&config, &token).await, "", "{setting}");
+    }
+}
+
+#[tokio::test]
 async fn issuer_and_audience_must_be_those_of_the_auth_method() {
     let key = SigningKey::new("k1");
     let login = TestLogin::new();

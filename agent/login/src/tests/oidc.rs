@@ -114,6 +114,43 @@ async fn a_user_logs_in_with_the_browser() {
 }
 
 #[tokio::test]
+async fn a_public_client_sends_its_id_and_the_code_verifier_but_no_secret() {
+    for secret in [json!(null), json!("")] {
+        let mut test = BrowserTest::new();
+        let mut config: Value = serde_json::from_str(&test.method.config_json).unwrap();
+        config["OIDCClientSecret"] = secret;
+        test.method = method("oidc", &config);
+        test.login.verifier.check_method(&test.method).unwrap();
+        let begun = test.begin().await;
+        test.answer_code(&id_token(&begun["nonce"], &json!({})));
+        test.complete(&begun["state"], CLIENT_NONCE).await.unwrap();
+        {
+            let requests = test.login.provider.requests.lock();
+            let request = requests
+                .iter()
+                .find(|request| request.uri() == TOKEN_URL)
+                .unwrap();
+            let sent = parameters(std::str::from_utf8(request.body()).unwrap());
+            assert_eq!(sent["client_id"], "weft");
+            assert_eq!(sent["code_verifier"].len(), 43);
+            assert!(!sent.contains_key("client_secret"));
+            assert!(!request.headers().contains_key("authorization"));
+        }
+
+        let refusal = json!({"error": "invalid_client"});
+        test.login.provider.answer(TOKEN_URL, 401, &refusal);
+        let error = test
+            .complete(&begun["state"], CLIENT_NONCE)
+            .await
+            .unwrap_err();
+        assert!(
+            error.to_string().contains("has no OIDCClientSecret"),
+            "{error}"
+        );
+    }
+}
+
+#[tokio::test]
 async fn a_login_that_was_changed_or_took_too_long_begins_again() {
     let test = BrowserTest::new();
     let received_requests = test.begin().await;

@@ -121,8 +121,8 @@ fn wrong_settings_are_named() {
         ),
         (
             "oidc",
-            without("OIDCClientSecret"),
-            "'OIDCClientSecret' must be set",
+            without("OIDCClientID"),
+            "'OIDCClientID' must be set",
         ),
         (
             "oidc",
