@@ -14,7 +14,8 @@ fi
 
 on() { ssh "root@$address" "$@"; }
 
-on 'cat >/var/tmp/weft.deb && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y /var/tmp/weft.deb >/dev/null' <"$package"
+# On a new machine, cloud-init or unattended upgrades may hold the lock of dpkg.
+on 'cat >/var/tmp/weft.deb && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y -o DPkg::Lock::Timeout=600 /var/tmp/weft.deb >/dev/null' <"$package"
 if [ -d "$settings" ]; then
   tar -C "$settings" -c . | on tar --no-same-owner --no-overwrite-dir -xC /etc/weft.d
 else

@@ -10,7 +10,8 @@ runcmd:
   - set -e
   - curl -fsS --retry 30 --retry-connrefused -o /var/tmp/weft.deb http://10.0.0.11:8000/weft.deb
   - echo "SHA256  /var/tmp/weft.deb" | sha256sum -c
-  - apt-get install -y /var/tmp/weft.deb
+  # At the first boot, unattended upgrades may hold the lock of dpkg.
+  - apt-get install -y -o DPkg::Lock::Timeout=600 /var/tmp/weft.deb
   - test -e /etc/weft.d/sealing.key || (umask 077; weft keygen >/etc/weft.d/sealing.key)
   - echo 'sealing_key_file = "/etc/weft.d/sealing.key"' >/etc/weft.d/sealing.hcl
   - install -D -m 644 /usr/share/weft/dns/systemd-resolved.conf /etc/systemd/resolved.conf.d/weft.conf
