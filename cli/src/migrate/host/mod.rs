@@ -21,6 +21,7 @@ use std::time::Duration;
 use rustix::fs::FlockOperation;
 
 use serde_json::json;
+use weft_base::{ShellCommand, shell_word};
 use weft_config::stderr::note;
 use weft_proto::clock::{Clock as _, SystemClock};
 use weft_proto::migration::{CONSUL, WEFT};
@@ -35,6 +36,9 @@ use crate::output;
 use plan::{SwitchPlan, consul_processes};
 use readiness::ExpectedNode;
 use stop::{leave, stop};
+
+/// Default of `-dir`.
+const DEFAULT_DIRECTORY: &str = "/var/lib/weft-host";
 
 /// Replace Consul's agent on this machine by weft's, with the same flags and configuration files
 ///
@@ -58,7 +62,7 @@ pub(super) struct MigrateHostArgs {
     #[arg(long)]
     force: bool,
     /// Directory for weft's data and for the way back
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/weft-host")]
+    #[arg(long, value_name = "DIR", default_value = DEFAULT_DIRECTORY)]
     dir: PathBuf,
     /// Address of a weft server, to migrate without a bridge; may be repeated
     #[arg(long, value_name = "ADDRESS")]
@@ -80,14 +84,19 @@ impl From<std::io::Error> for CliFailure {
 }
 
 /// The command of weft's agent, for a shell.
-fn command_line(plan: &SwitchPlan) -> String {
-    let words: Vec<_> = plan
-        .weft
-        .arguments
-        .iter()
-        .map(|word| weft_base::shell_word(word))
-        .collect();
-    format!("{} {}", plan.weft.program.display(), words.join(" "))
+fn command_line(program: &Path, arguments: &[String]) -> String {
+    let program = program.to_string_lossy();
+    let words = std::iter::once(&*program).chain(arguments.iter().map(String::as_str));
+    words.map(shell_word).collect::<Vec<_>>().join(" ")
+}
+
+/// The command that rolls back the switch whose plan is in `directory`.
+fn undo_command(directory: &Path) -> ShellCommand {
+    let command = ShellCommand::new("weft migrate host -undo");
+    if directory == Path::new(DEFAULT_DIRECTORY) {
+        return command;
+    }
+    command.flag("dir", directory.display())
 }
 
 pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
@@ -115,7 +124,7 @@ pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
             (several, _) => return Err(CliFailure::new(CliExit::Negative, format!("several agents of Consul run on this machine: {several:?}"))),
         };
         if args.dry_run {
-            let command = command_line(&plan);
+            let command = command_line(&plan.weft.program, &plan.weft.arguments);
             let text = format!(
                 "{} can move, with {} services. Its agent would be:\n{command}",
                 plan.node,
@@ -208,11 +217,16 @@ async fn switch(agent: &AgentHttpClient, plan: &SwitchPlan, timeout: Duration) -
     if let Err(failure) = started.await {
         let log = plan.weft.unit.as_ref().map_or_else(
             || plan.directory.join("weft.log").display().to_string(),
-            |name| format!("journalctl -u {name}"),
+            |name| {
+                ShellCommand::new("journalctl")
+                    .spaced_flag("u", name)
+                    .to_string()
+            },
         );
         // An earlier command has made the switch, and the host may have run weft for long.
         if running.is_empty() {
-            return Err(failure.hint(format!("see {log}; `weft migrate host -undo` goes back")));
+            let undo = undo_command(&plan.directory);
+            return Err(failure.hint(format!("see {log}; `{undo}` goes back")));
         }
         note!("weft's agent does not come up; going back to Consul");
         undo::go_back(agent, plan, timeout)
@@ -237,17 +251,37 @@ why.context(&format!("{} runs weft, but Consul's hosts do not see it", plan.node
         plan.services.len()
     );
     if is_bridged {
-        text.push_str(" `weft migrate host -undo` goes back.");
+        text.push_str(&format!(" `{}` goes back.", undo_command(&plan.directory)));
     }
+    let command = command_line(&plan.weft.program, &plan.weft.arguments);
     if plan.weft.unit.is_none() {
         text.push_str(&format!(
-            "\nConsul did not run as a systemd service: what starts it at boot must now run\n{}",
-            command_line(plan)
+            "\nConsul did not run as a systemd service: what starts it at boot must now run\n{command}"
         ));
     }
     output::print_report(
         agent.format(),
         text,
-        json!({"Node": plan.node, "Runs": "weft", "Services": plan.services, "Seconds": seconds, "Command": command_line(plan), "Unit": plan.weft.unit}),
+        json!({"Node": plan.node, "Runs": "weft", "Services": plan.services, "Seconds": seconds, "Command": command, "Unit": plan.weft.unit}),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggested_commands_quote_paths_and_arguments() {
+        let arguments = ["agent".to_owned(), "-node=$a".to_owned()];
+        assert_eq!(
+            command_line(Path::new("/opt/a b/weft"), &arguments),
+            "'/opt/a b/weft' agent '-node=$a'"
+        );
+        for (directory, expected) in [
+            (DEFAULT_DIRECTORY, "weft migrate host -undo"),
+            ("/srv/a b", "weft migrate host -undo -dir='/srv/a b'"),
+        ] {
+            assert_eq!(undo_command(Path::new(directory)).to_string(), expected);
+        }
+    }
 }
