@@ -6,9 +6,12 @@
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
+use http::Method;
 use serde_json::{Value, json};
 use weft_catalog::acl::ANONYMOUS_ACCESSOR;
+use weft_config::stderr::note;
 
+use super::api::{is_feature_absent, send};
 use crate::acl::record::{
     AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, RecordTable, TOKENS, is_built_in,
 };
@@ -75,6 +78,14 @@ pub(super) fn run(args: &MigrateAclsArgs) -> CliResult {
     };
     crate::with_client(&args.client, async |target: AgentHttpClient| {
         let source = AgentHttpClient::new(&source)?;
+        let policies = send(&source, Method::GET, "/v1/acl/policies", &[], &Value::Null).await?;
+        if is_feature_absent(&policies) {
+            note!(
+                "the cluster at {} has ACLs disabled, so there is nothing to copy",
+                args.from
+            );
+            return print_copied(target.format(), &[]);
+        }
         let (clusters, mut copied) = ((&source, &target), Vec::new());
         for table in [&POLICIES, &ROLES, &AUTH_METHODS, &BINDING_RULES, &TOKENS] {
             copy_table(table, clusters, &mut copied).await?;
@@ -98,10 +109,16 @@ async fn copy_table(
     (source, target): (&AgentHttpClient, &AgentHttpClient),
     copied: &mut Vec<CopiedRecord>,
 ) -> CliResult {
-    let known = table.list(target, &[]).await?;
+    let known = table
+        .list(target, &[])
+        .await
+        .map_err(|why| why.context("weft"))?;
     let known = known.as_array().into_iter().flatten();
     let known: BTreeSet<String> = known.map(identity).collect();
-    let rows = table.list(source, &[]).await?;
+    let rows = table
+        .list(source, &[])
+        .await
+        .map_err(|why| why.context("Consul"))?;
     for row in rows.as_array().into_iter().flatten() {
         let id = table.id_in(row);
         if is_built_in(&id) || is_login(row) || known.contains(&identity(row)) {

@@ -16,6 +16,13 @@ use crate::failure::{CliExit, CliFailure};
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
 /// Maximum number of lines in a list for the operator.
 const LISTED_MAX: usize = 50;
+/// Parts of the errors with which Consul answers for a feature that is disabled, or that its version lacks. Most have status 500.
+const ABSENT_FEATURE_ERRORS: [&str; 4] = [
+    "ACL support disabled",
+    "Connect must be enabled",
+    "peering must be enabled",
+    "invalid config entry kind",
+];
 
 /// Sends a request with a time limit. `body`: `null` for none.
 pub(super) async fn send(
@@ -49,6 +56,16 @@ pub(super) async fn send_bytes(
             format!("{host} has not answered {path} within {RESPONSE_TIMEOUT:?}"),
         )
     })?
+}
+
+/// Whether a request failed only because the cluster does not have the feature, so that there is nothing to migrate.
+pub(super) fn is_feature_absent(response: &AgentResponse) -> bool {
+    !response.status.is_success() && {
+        let text = response.text();
+        ABSENT_FEATURE_ERRORS
+            .iter()
+            .any(|error| text.contains(error))
+    }
 }
 
 /// The content of a successful response. Consul sends `null` for some empty lists.
@@ -169,20 +186,11 @@ pub(super) async fn has_all_rights(
     }
 }
 
-/// The token with this secret, or else the client's own; `None`: the cluster has no ACLs, or no such token.
-pub(super) async fn token(
+/// The client's own token; `None`: the cluster has no ACLs, or no such token.
+pub(super) async fn own_token(
     client: &AgentHttpClient,
-    secret: Option<&str>,
 ) -> Result<Option<TokenSummary>, CliFailure> {
-    let query = secret.map(|secret| ("token", secret));
-    let response = send(
-        client,
-        Method::GET,
-        "/v1/acl/token/self",
-        query.as_slice(),
-        &Value::Null,
-    )
-    .await?;
+    let response = send(client, Method::GET, "/v1/acl/token/self", &[], &Value::Null).await?;
     match response.status {
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Ok(None),
         _ => parse(&response),

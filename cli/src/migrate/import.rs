@@ -72,7 +72,9 @@ pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
             .iter()
             .filter(|(kind, _)| has_acls || !kind.is_acl())
         {
-            report.import_records(&weft, *kind, wanted).await?;
+            report
+                .import_records(&weft, &args.client, *kind, wanted)
+                .await?;
         }
         report.import_nodes(&weft, nodes_of(&registrations)).await?;
         take_step(&weft, Step::EndImport(Unit {})).await?;
@@ -255,17 +257,23 @@ async fn check_target(
 /// Accessor ids of the operator's token, and of weft's tokens whose secret Consul has under another accessor id.
 async fn tokens_in_use(
     weft: &AgentHttpClient,
+    weft_args: &ClientArgs,
     wanted: &RecordsById,
     stored: &RecordsById,
 ) -> Result<BTreeSet<String>, CliFailure> {
     let renamed = wanted.iter().filter(|(id, _)| !stored.contains_key(*id));
+    let secrets = renamed.filter_map(|(_, token)| token["SecretID"].as_str());
     let mut ids = BTreeSet::new();
-    for secret in renamed
-        .map(|(_, token)| token["SecretID"].as_str())
-        .chain([None])
-    {
+    ids.extend(api::own_token(weft).await?.map(|token| token.accessor_id));
+    for secret in secrets {
+        // The secret travels in the header. As a query parameter, which Consul has deprecated, it would end up in access logs.
+        let holder = AgentHttpClient::new(&ClientArgs {
+            token: Some(secret.to_owned()),
+            token_file: None,
+            ..weft_args.clone()
+        })?;
         ids.extend(
-            api::token(weft, secret)
+            api::own_token(&holder)
                 .await?
                 .map(|token| token.accessor_id),
         );
@@ -277,6 +285,7 @@ impl ImportReport {
     async fn import_records(
         &mut self,
         weft: &AgentHttpClient,
+        weft_args: &ClientArgs,
         kind: RecordKind,
         wanted: &RecordsById,
     ) -> CliResult {
@@ -286,7 +295,7 @@ impl ImportReport {
         let mut stored = kind.list(weft).await?;
         let mut equal = 0;
         let needed = if kind == RecordKind::Token {
-            tokens_in_use(weft, wanted, &stored).await?
+            tokens_in_use(weft, weft_args, wanted, &stored).await?
         } else {
             BTreeSet::new()
         };

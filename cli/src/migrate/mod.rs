@@ -11,6 +11,7 @@ mod gossip_keys;
 mod host;
 mod import;
 mod import_report;
+mod named_ports;
 mod nodes;
 mod portable;
 mod records;

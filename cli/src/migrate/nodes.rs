@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use weft_proto::migration::{AGENT_CHECK, MIRRORED_AGENT_CHECK};
 
 use super::api::{change, get, items};
+use super::named_ports::{self, NamedPortSupport};
 use super::portable::{contains, selected};
 use super::responses::ListedMember;
 use crate::client::AgentHttpClient;
@@ -115,6 +116,7 @@ impl CatalogNode {
             for map in ["Meta", "TaggedAddresses"] {
                 service[map] = without_reserved(&given[map]);
             }
+            named_ports::normalize(&mut service);
             (field_text(given, "ID"), service)
         });
         let checks = items(&node["Checks"]).iter().map(|given| {
@@ -158,7 +160,8 @@ impl CatalogNode {
         self.record["NodeMeta"].get(MIRROR_MARK).is_some() && !self.has_agent()
     }
 
-    pub(super) fn mirror(&self) -> Self {
+    /// The mirror of this node for a cluster with this support for named ports.
+    pub(super) fn mirror(&self, support: NamedPortSupport) -> Self {
         // Without the id, an agent can take over the name.
         let mut record = selected(
             &self.record,
@@ -166,7 +169,9 @@ impl CatalogNode {
         );
         record["NodeMeta"][MIRROR_MARK] = (if self.is_server { "server" } else { "host" }).into();
         let services = self.services.iter().map(|(id, given)| {
-            let mut service = selected(given, &[&CALLER_FIELDS[..], &["Connect"]].concat());
+            let mut service =
+                selected(given, &[&CALLER_FIELDS[..], &["Connect", "Ports"]].concat());
+            support.adapt(&mut service);
             service["Proxy"] = selected(&given["Proxy"], &PROXY_FIELDS);
             (id.clone(), service)
         });
@@ -349,10 +354,24 @@ mod tests {
     fn the_instances_of_a_dead_host_are_critical_on_its_mirror() {
         for status in ["passing", "critical"] {
             let checks = json!([{"CheckID": AGENT_CHECK, "Status": status}, {"CheckID": "http", "ServiceID": "web", "Status": "passing"}]);
-            let mirror = CatalogNode::of(&json!({"Node": "a", "Checks": checks})).mirror();
+            let mirror = CatalogNode::of(&json!({"Node": "a", "Checks": checks}))
+                .mirror(NamedPortSupport::AllServices);
             assert_eq!(mirror.checks["http"]["Status"], status);
             assert_eq!(mirror.checks[MIRRORED_AGENT_CHECK]["Status"], status);
             assert!(mirror.is_mirror());
         }
+    }
+
+    #[test]
+    fn a_mirror_has_the_named_ports_and_is_written_once() {
+        let ports =
+            json!([{"Name": "http", "Port": 80, "Default": true}, {"Name": "admin", "Port": 81}]);
+        let original = json!({"Node": "a", "Services": [{"ID": "web", "Ports": ports}]});
+        let mirror = CatalogNode::of(&original).mirror(NamedPortSupport::AllServices);
+        assert_eq!(mirror.services["web"]["Ports"], ports);
+        // The other cluster lists the default port, too.
+        let listed = json!({"Node": "a", "Meta": {MIRROR_MARK: "host"}, "Services": [{"ID": "web", "Port": 80, "Ports": ports}]});
+        let requests = mirror.requests(Some(&CatalogNode::of(&listed)));
+        assert!(requests.is_empty(), "{requests:?}");
     }
 }

@@ -104,6 +104,12 @@ impl ListedMember {
         self.status == 3
     }
 
+    /// Major and minor version of a member that runs Consul. The tag looks like `1.8.7:` or `1.22.0+ent:0a1b2c3d`.
+    pub(super) fn consul_version(&self) -> Option<(u32, u32)> {
+        let mut numbers = self.tags.build.split('.').map(str::parse);
+        Some((numbers.next()?.ok()?, numbers.next()?.ok()?))
+    }
+
     /// The gossip addresses of the live servers, sorted.
     pub(super) fn server_addresses(members: &[Self]) -> Vec<SocketAddr> {
         let servers = members

@@ -11,6 +11,7 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 
+use super::api::is_feature_absent;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat, field_text, row};
@@ -27,7 +28,7 @@ pub(super) struct ScanArgs {
     client: ClientArgs,
 }
 
-/// Consul's responses by path, without those that an older version does not have.
+/// Consul's responses by path, without those of features that are disabled or that its version lacks.
 type ConsulResponses = BTreeMap<String, Value>;
 
 const PATHS: [&str; 17] = [
@@ -49,8 +50,6 @@ const PATHS: [&str; 17] = [
     "/v1/peerings",
     "/v1/query",
 ];
-/// Error texts, with status 500, of a Consul that does not know a kind of config entry, or has no mesh.
-const NOT_IN_USE: [&str; 2] = ["invalid config entry kind", "Connect must be enabled"];
 /// The types of `auth_method` with which weft logs in to Vault.
 const VAULT_LOGINS: [&str; 4] = ["approle", "jwt", "kubernetes", "cert"];
 /// Names of all keys, without their values.
@@ -79,14 +78,17 @@ async fn scan(client: AgentHttpClient) -> CliResult {
             StatusCode::NOT_FOUND,
             StatusCode::UNAUTHORIZED,
         ];
-        let is_unknown = unknown.contains(&answer.status)
-            || NOT_IN_USE.iter().any(|text| answer.text().contains(text));
+        let is_unknown = unknown.contains(&answer.status) || is_feature_absent(&answer);
         if answer.status.is_success() {
             answers.extend(answer.json().ok().map(|value| (path, value)));
+        } else if answer.status == StatusCode::FORBIDDEN {
+            let hint =
+                format!("{path} was refused: the scan needs a token that may read everything");
+            return Err(answer.failure_of_status().hint(hint));
         } else if !is_unknown {
-            return Err(answer.failure_of_status().hint(format!(
-                "{path} was refused: the scan needs a leader, and a token that may read everything"
-            )));
+            return Err(answer
+                .failure_of_status()
+                .context(&format!("cannot read {path}")));
         }
     }
     print_findings(client.format(), &evaluate_responses(&answers))

@@ -19,6 +19,7 @@ mod early_signals;
 mod file_mutations;
 mod input_files;
 mod limits;
+mod migrate;
 mod prepared_queries;
 mod reload;
 mod restart;

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{ClusterBridge, RETRY_PAUSE, forwarding};
 use crate::client::AgentHttpClient;
 use crate::failure::{CliFailure, CliResult};
-use crate::migrate::api::{get, parse, send, write};
+use crate::migrate::api::{get, is_feature_absent, parse, send, write};
 use crate::migrate::gossip_keys;
 use crate::migrate::responses::{ListedMember, ListedRoots, ListedSession, RecordWithId};
 use crate::migrate::state::{BRIDGE_KEY, BridgeAnnouncement};
@@ -96,7 +96,7 @@ async fn shares_ca(bridge: &ClusterBridge) -> Result<bool, CliFailure> {
         &Value::Null,
     )
     .await?;
-    if response.text().contains("must be enabled") {
+    if is_feature_absent(&response) {
         return Ok(true);
     }
     let theirs: ListedRoots = parse(&response)?;

@@ -50,9 +50,7 @@ impl WatchedList {
         let rows: Vec<Value> = match response.status.as_u16() {
             200 => parse(&response)?,
             401 if self.kind.is_acl() => return Ok((self, None)),
-            400 | 500 if response.text().contains("invalid config entry kind") => {
-                return Ok((self, None));
-            }
+            _ if api::is_feature_absent(&response) => return Ok((self, None)),
             _ => return Err(response.failure_of_status().context("Consul")),
         };
         self.index = index_of(&response);
@@ -125,7 +123,7 @@ impl<'b> RecordFollower<'b> {
         bridge: &'b ClusterBridge,
     ) -> Result<(Self, Vec<WatchedList>), CliFailure> {
         let migration = state::read(&bridge.weft).await?;
-        let own_token = api::token(&bridge.weft, None)
+        let own_token = api::own_token(&bridge.weft)
             .await?
             .unwrap_or_default()
             .accessor_id;

@@ -19,6 +19,7 @@ use super::{ClusterBridge, WATCH_WAIT};
 use crate::client::AgentHttpClient;
 use crate::failure::CliFailure;
 use crate::migrate::api::{get, get_with_index};
+use crate::migrate::named_ports::NamedPortSupport;
 use crate::migrate::nodes::{CatalogNode, NODES_PATH, NodeRequest, NodesByName, send_all};
 use crate::migrate::responses::ListedMember;
 use crate::migrate::state;
@@ -125,10 +126,16 @@ impl<'b> NodeMirror<'b> {
             .chain(self.ledger.ids())
             .cloned()
             .collect();
+        let consul_ports = NamedPortSupport::of_consul(&members);
         let mut are_ends_checked = false;
         for name in names {
             let (their, our) = (theirs.get(&name), ours.get(&name));
-            let requests = requests(their, our, self.ledger.version(&name).is_some());
+            let requests = requests(
+                their,
+                our,
+                self.ledger.version(&name).is_some(),
+                consul_ports,
+            );
             let removes = requests
                 .consul
                 .iter()
@@ -219,16 +226,25 @@ async fn catalog(
 }
 
 /// What has to be done about one name. `is_copy`: weft's node was copied from one of Consul without an agent.
-fn requests(their: Option<&CatalogNode>, our: Option<&CatalogNode>, is_copy: bool) -> NodeRequests {
+fn requests(
+    their: Option<&CatalogNode>,
+    our: Option<&CatalogNode>,
+    is_copy: bool,
+    consul_ports: NamedPortSupport,
+) -> NodeRequests {
     let their_own = their.filter(|node| !node.is_mirror());
     let our_own = our.filter(|node| node.has_agent() || !(node.is_mirror() || is_copy));
     let removal = |node: Option<&CatalogNode>| node.map(CatalogNode::removal).into_iter().collect();
     let (consul, weft) = match (their_own, our_own) {
         (None, None) => (removal(their), removal(our)),
-        (None, Some(node)) => (node.mirror().requests(their), leftovers(node, None)),
-        (Some(node), None) if node.has_agent() => {
-            (leftovers(node, None), node.mirror().requests(our))
-        }
+        (None, Some(node)) => (
+            node.mirror(consul_ports).requests(their),
+            leftovers(node, None),
+        ),
+        (Some(node), None) if node.has_agent() => (
+            leftovers(node, None),
+            node.mirror(NamedPortSupport::AllServices).requests(our),
+        ),
         (Some(node), None) => (Vec::new(), node.requests(our)),
         // The import has copied it.
         (Some(node), Some(copy)) if !node.has_agent() && !copy.has_agent() => {
@@ -286,7 +302,7 @@ mod tests {
     #[test]
     fn consul_forgets_a_member_only_once_it_has_moved() {
         let alive = node("passing");
-        let mirror = alive.mirror();
+        let mirror = alive.mirror(NamedPortSupport::AllServices);
         let (member, left) = (Some(1), Some(3));
         for (status, their, our, expected) in [
             (left, &mirror, &alive, "prune"),
@@ -311,7 +327,7 @@ mod tests {
     #[test]
     fn only_copies_and_the_remains_of_moved_hosts_are_changed() {
         let (alive, failed, outside) = (node("passing"), node("critical"), node(""));
-        let mirror = alive.mirror();
+        let mirror = alive.mirror(NamedPortSupport::AllServices);
         for (their, our, is_copy, expected) in [
             (Some(&alive), None, false, ["", "register register"]),
             (Some(&alive), Some(&mirror), false, ["", ""]),
@@ -325,7 +341,8 @@ mod tests {
             (None, Some(&outside), true, ["", "deregister"]),
             (None, Some(&outside), false, ["register register", ""]),
         ] {
-            let NodeRequests { consul, weft } = requests(their, our, is_copy);
+            let NodeRequests { consul, weft } =
+                requests(their, our, is_copy, NamedPortSupport::NoServices);
             let verbs = [consul, weft].map(|all| verbs(&all));
             assert_eq!(verbs, expected, "{their:?} {our:?}");
         }

@@ -20,6 +20,7 @@ use crate::child::ForwardedSignals;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::migrate::api::{get, refusal, write};
+use crate::migrate::named_ports;
 use crate::migrate::responses::ServicesOfNode;
 use crate::migrate::state::{self, PhaseNotice, UNDO_REASON};
 use crate::output;
@@ -192,6 +193,7 @@ async fn restore_tags(
             continue;
         };
         service["Tags"] = json!(tags);
+        named_ports::normalize(&mut service);
         let body = json!({"Node": node, "SkipNodeUpdate": true, "Service": service});
         write(agent, Method::PUT, "/v1/catalog/register", &[], &body)
             .await
