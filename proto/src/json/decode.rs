@@ -1,14 +1,16 @@
 //! Decoding of JSON request bodies with Consul's leniency.
 //!
 //! Owns: [`JsonObject`], a cursor over parsed JSON. Member names match without regard to case and underscores
-//! (`ServiceID`, `service_id`), unknown members are ignored, and errors contain the path of the field with the wrong
-//! type.
+//! (`ServiceID`, `service_id`), and errors contain the path of the field with the wrong type. Unknown members are
+//! skipped here; the HTTP API reports them.
 //! Never: knows a record type.
 //! Source: Consul HTTP API ("Request decode failed"); Go documentation, `json.Unmarshal`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::{GeneralPurpose, general_purpose};
 use serde_json::{Map, Value};
 
 use crate::duration;
@@ -127,6 +129,15 @@ impl<'a> JsonObject<'a> {
         match self.get(name) {
             None => Ok(String::new()),
             Some(Value::String(text)) => Ok(text.clone()),
+            Some(other) => Err(self.wrong(name, other, "string")),
+        }
+    }
+
+    /// Bytes that are written in base64, empty when absent.
+    pub fn bytes(&self, name: &str) -> Result<Vec<u8>, DecodeError> {
+        match self.get(name) {
+            None => Ok(Vec::new()),
+            Some(Value::String(text)) => base64(text).map_err(|error| self.bad_value(name, error)),
             Some(other) => Err(self.wrong(name, other, "string")),
         }
     }
@@ -262,6 +273,18 @@ pub fn rows(value: &Value) -> Result<Vec<JsonObject<'_>>, DecodeError> {
     }
 }
 
+/// Decodes base64 as Go does: line breaks are skipped, and the unused bits of the last character can have any value.
+pub fn base64(text: &str) -> Result<Vec<u8>, base64::DecodeError> {
+    const ENGINE: GeneralPurpose = GeneralPurpose::new(
+        &base64::alphabet::STANDARD,
+        general_purpose::PAD.with_decode_allow_trailing_bits(true),
+    );
+    // Most values have no line breaks, and are decoded without a copy.
+    ENGINE
+        .decode(text)
+        .or_else(|_| ENGINE.decode(text.replace(['\r', '\n'], "")))
+}
+
 /// Clients with only one type of number write `8080.0`.
 #[must_use]
 pub fn whole_float(value: &Value) -> Option<i64> {
@@ -291,14 +314,19 @@ fn mismatch(field: String, found: &Value, wanted: &'static str) -> DecodeError {
 }
 
 /// Whether two names differ only in case and underscores: `ServiceID` and `service_id`.
-fn same_name(written: &str, wanted: &str) -> bool {
-    let fold = |text: &'_ str| {
-        text.bytes()
-            .filter(|byte| *byte != b'_')
-            .map(|byte| byte.to_ascii_lowercase())
-            .collect::<Vec<_>>()
-    };
-    written.len() >= wanted.len() && fold(written) == fold(wanted)
+#[must_use]
+pub fn same_name(written: &str, wanted: &str) -> bool {
+    fn folded(name: &str) -> impl Iterator<Item = u8> {
+        let letters = name.bytes().filter(|byte| *byte != b'_');
+        letters.map(|byte| byte.to_ascii_lowercase())
+    }
+    folded(written).eq(folded(wanted))
+}
+
+/// A name in lower case and without underscores. It is equal for all names for which [`same_name`] is true.
+#[must_use]
+pub fn folded_name(name: &str) -> String {
+    name.to_ascii_lowercase().replace('_', "")
 }
 
 #[cfg(test)]
@@ -327,6 +355,16 @@ mod tests {
         assert_eq!(object.duration("D").unwrap(), None);
         assert_eq!(object.duration_text("B").unwrap(), "1s");
         assert_eq!(object.duration_text("E").unwrap(), "10.0s");
+    }
+
+    #[test]
+    fn base64_can_have_line_breaks_but_no_spaces() {
+        for text in ["aGVsbG8=", "aGVs\nbG8=\n", "a\r\nGVsbG8\r\n=", "aGVsbG9="] {
+            assert_eq!(base64(text).unwrap(), b"hello", "{text:?}");
+        }
+        for text in ["aGVs bG8=", "aGVsbG8", "aGVs-G8="] {
+            assert!(base64(text).is_err(), "{text:?}");
+        }
     }
 
     #[test]

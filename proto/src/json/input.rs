@@ -119,8 +119,8 @@ pub fn service(object: &JsonObject<'_>, requested: &str) -> Result<v1::Service, 
             .object("Locality")?
             .map(|inner| locality(&inner))
             .transpose()?,
-        proxy_json: section(object, "Proxy"),
-        connect_json: section(object, "Connect"),
+        proxy_json: section(object, "Proxy")?,
+        connect_json: section(object, "Connect")?,
         create_index: object.unsigned("CreateIndex")?,
         modify_index: object.unsigned("ModifyIndex")?,
         namespace: String::new(),
@@ -173,13 +173,12 @@ fn locality(object: &JsonObject<'_>) -> Result<v1::Locality, DecodeError> {
 }
 
 /// An object kept as canonical JSON; empty when absent or without members.
-fn section(object: &JsonObject<'_>, name: &str) -> String {
-    match object.get(name) {
-        Some(Value::Object(map)) if !map.is_empty() => {
-            JsonWriter::text_of(&Value::Object(map.clone()))
-        }
+fn section(object: &JsonObject<'_>, name: &str) -> Result<String, DecodeError> {
+    let members = object.object(name)?.map(|inner| inner.map());
+    Ok(match members {
+        Some(map) if !map.is_empty() => JsonWriter::text_of(&Value::Object(map.clone())),
         _ => String::new(),
-    }
+    })
 }
 
 /// A check in the catalog's form. `CheckID` defaults to the name, the status to critical.
@@ -265,11 +264,13 @@ fn definition(object: &JsonObject<'_>) -> Result<String, DecodeError> {
             out.insert(name.to_owned(), duration::format(length).into());
         }
     }
-    if let Some(header) = inner
-        .get("Header")
-        .filter(|header| header.as_object().is_some_and(|map| !map.is_empty()))
+    if let Some(header) = inner.object("Header")?
+        && !header.map().is_empty()
     {
-        out.insert("Header".to_owned(), header.clone());
+        for name in header.map().keys() {
+            header.texts(name)?;
+        }
+        out.insert("Header".to_owned(), header.map().clone().into());
     }
     Ok(if out.is_empty() {
         String::new()
@@ -455,6 +456,28 @@ mod tests {
             ["s"]
         );
         assert_eq!(session_of(&json!({"TTL": "10.0s"})).ttl_millis, 10_000);
+    }
+
+    #[test]
+    fn sections_that_are_stored_as_json_must_have_the_right_type() {
+        for (body, field) in [
+            (json!({"Service": {"Proxy": "web"}}), "Service.Proxy"),
+            (json!({"Service": {"Connect": true}}), "Service.Connect"),
+            (
+                json!({"Check": {"Definition": {"Header": ["Accept"]}}}),
+                "Check.Definition.Header",
+            ),
+            (
+                json!({"Check": {"Definition": {"Header": {"Accept": "*/*"}}}}),
+                "Check.Definition.Header.Accept",
+            ),
+        ] {
+            let error = register(&JsonObject::root(&body).unwrap(), "").unwrap_err();
+            assert!(
+                matches!(&error, DecodeError::Type { field: found, .. } if found == field),
+                "{error}"
+            );
+        }
     }
 
     #[test]

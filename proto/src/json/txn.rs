@@ -4,8 +4,6 @@
 //! Never: executes a transaction.
 //! Source: Consul HTTP API, "Transactions".
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
 use super::decode::{DecodeError, JsonObject, rows};
@@ -110,9 +108,7 @@ fn op(object: &JsonObject<'_>) -> Result<Op, DecodeError> {
 
 fn kv_op(object: &JsonObject<'_>) -> Result<v1::KvCommand, DecodeError> {
     let verb = verb(object, &KV_VERBS)?;
-    let value = STANDARD
-        .decode(object.text("Value")?)
-        .map_err(|error| object.bad_value("Value", error))?;
+    let value = object.bytes("Value")?;
     Ok(v1::KvCommand {
         verb: verb.into(),
         entry: Some(v1::KvEntry {

@@ -8,8 +8,6 @@ use std::io::Read as _;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::header::{ACCEPT, LOCATION};
 use http::{Request, Uri};
@@ -19,6 +17,7 @@ use weft_catalog::config_entry::quantity::GoDuration;
 use weft_identity::jwt::KeySet;
 use weft_outbound::ProviderClient;
 use weft_proto::duration;
+use weft_proto::json::decode;
 
 /// Time for a response, if `RequestTimeoutMs` is not set, and the largest value of it.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,7 +53,7 @@ impl ProviderKeySource {
         if !local.filename.is_empty() {
             return Ok(Self::File(local.filename.clone()));
         }
-        let json = STANDARD.decode(local.jwks.trim());
+        let json = decode::base64(local.jwks.trim());
         let json = json.map_err(|_| "JSONWebKeySet.Local.JWKS is not base64")?;
         KeySet::compact(&json)
             .map(Self::Entry)
@@ -160,7 +159,7 @@ async fn ca_certificates(remote: &RemoteJwtKeys) -> Result<String, String> {
     }
     if !inline_bytes.is_empty() {
         // Go encodes bytes as base64.
-        let text = STANDARD.decode(inline_bytes).ok();
+        let text = decode::base64(inline_bytes).ok();
         let text = text.and_then(|bytes| String::from_utf8(bytes).ok());
         return text.ok_or_else(|| not_text("InlineBytes"));
     }
