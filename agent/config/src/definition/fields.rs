@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde_json::{Map, Value};
-use weft_base::nearest_name;
+use weft_base::{excerpt, nearest_name};
 
 use super::service::DefinitionError;
 
@@ -18,7 +18,7 @@ const ENTRIES_MAX: usize = 8_192;
 /// How to treat unknown keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnknownKeys {
-    /// Ignore them, as Consul does in HTTP request bodies.
+    /// Skip them. Used for stored definitions, and for request bodies, whose unknown keys the HTTP API reports.
     Ignore,
     /// Return an error that suggests the most similar known key. Used for configuration files.
     Refuse,
@@ -154,9 +154,7 @@ impl<'a> ObjectReader<'a> {
             Some(value @ Value::String(_)) if self.unknown == UnknownKeys::Ignore => {
                 Err(self.wrong(names[0], "a list of strings", value))
             }
-            Some(value) => {
-                texts_of(value).ok_or_else(|| self.wrong(names[0], "a list of strings", value))
-            }
+            Some(value) => texts_of(value, || self.path_of(names[0])),
         }
     }
 
@@ -170,8 +168,9 @@ impl<'a> ObjectReader<'a> {
         let mut out = BTreeMap::new();
         for map in objects(&self.path_of(names[0]), value)? {
             for (key, value) in map {
-                let text = text_of(value)
-                    .ok_or_else(|| self.wrong(names[0], "a map of strings", value))?;
+                let text = text_of(value).ok_or_else(|| {
+                    self.wrong(&format!("{}.{}", names[0], excerpt(key)), "a string", value)
+                })?;
                 out.insert(key.clone(), text);
             }
         }
@@ -189,9 +188,8 @@ impl<'a> ObjectReader<'a> {
         let mut out = BTreeMap::new();
         for map in objects(&self.path_of(names[0]), value)? {
             for (key, value) in map {
-                let texts = texts_of(value)
-                    .ok_or_else(|| self.wrong(names[0], "a map of lists of strings", value))?;
-                out.insert(key.clone(), texts);
+                let path = || format!("{}.{}", self.path_of(names[0]), excerpt(key));
+                out.insert(key.clone(), texts_of(value, path)?);
             }
         }
         Ok(out)
@@ -226,7 +224,7 @@ impl<'a> ObjectReader<'a> {
         let known = self.known.iter().map(|name| (normalized_key(name), *name));
         let nearest = nearest_name(&wanted, known, 3).map(snake);
         Err(DefinitionError::UnknownKey {
-            path: self.path_of(written),
+            path: self.path_of(&excerpt(written)),
             nearest,
         })
     }
@@ -305,12 +303,28 @@ fn text_of(value: &Value) -> Option<String> {
         .map(str::to_owned)
 }
 
-fn texts_of(value: &Value) -> Option<Vec<String>> {
+/// Reads a list of strings, or a single one. `path` names the value in an error.
+fn texts_of(value: &Value, path: impl Fn() -> String) -> Result<Vec<String>, DefinitionError> {
+    let wrong = |path, expected, got| DefinitionError::WrongType {
+        path,
+        expected,
+        got: kind_of(got),
+    };
     match value {
-        Value::String(text) => Some(vec![text.clone()]),
-        Value::Array(items) if items.len() <= ENTRIES_MAX => items.iter().map(text_of).collect(),
-        Value::Null => Some(Vec::new()),
-        _ => None,
+        Value::Null => Ok(Vec::new()),
+        Value::String(text) => Ok(vec![text.clone()]),
+        Value::Array(items) if items.len() > ENTRIES_MAX => Err(DefinitionError::TooMany {
+            path: path(),
+            count: items.len(),
+            max: ENTRIES_MAX,
+        }),
+        Value::Array(items) => {
+            let texts = items.iter().enumerate().map(|(index, item)| {
+                text_of(item).ok_or_else(|| wrong(format!("{}[{index}]", path()), "a string", item))
+            });
+            texts.collect()
+        }
+        other => Err(wrong(path(), "a list of strings", other)),
     }
 }
 

@@ -16,7 +16,7 @@ use super::service_parse::{self, prefix_check_error};
 /// Why a definition is invalid. Nothing changed; the user must correct the definition.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DefinitionError {
-    /// An unknown key in a configuration file. (Unknown keys of API requests are ignored.)
+    /// An unknown key in a configuration file. Those of API requests only get a warning.
     #[error("invalid config key {path}{}", nearest.as_ref().map(|n| format!(" (did you mean {n}?)")).unwrap_or_default())]
     UnknownKey {
         /// Dotted path of the key, as written.

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use serde_json::{Map, Value, json};
+use weft_base::excerpt;
 use weft_catalog::config_entry::form::{FieldSchema, same_name};
 use weft_catalog::mesh::{self, registration};
 use weft_proto::compact_map::CompactMap;
@@ -228,7 +229,9 @@ pub fn check_meta(meta: &CompactMap) -> Result<(), DefinitionError> {
             continue;
         };
         return refuse(format!(
-            "Couldn't load metadata pair ('{key}', '{value}'): {why}"
+            "Couldn't load metadata pair ('{}', '{}'): {why}",
+            excerpt(key),
+            excerpt(value)
         ));
     }
     Ok(())
@@ -556,7 +559,7 @@ fn checks(
     }
     for value in fields.list(&["Check"])? {
         // Some clients send `"Check":{}` if there is no check.
-        if value.as_object().is_some_and(|map| !map.is_empty()) {
+        if !value.as_object().is_some_and(Map::is_empty) {
             values.push(("Check".to_owned(), value));
         }
     }
