@@ -248,7 +248,7 @@ fn check_unchanged(request: &RequestedToken, known: &v1::AclToken) -> Result<(),
     } else {
         return Ok(());
     };
-    Err(ApiError::internal("acl.token.immutable", text))
+    Err(ApiError::bad_request("acl.token.immutable", text))
 }
 
 /// Checks an id that a request chose for a new token; empty: it chose none.
