@@ -32,6 +32,7 @@ use crate::overload::read_backlog::ReadBacklogs;
 use crate::overload::response_memory::ResponseMemory;
 use crate::overload::waiting::BlockingQueryLimiter;
 use crate::overload::write_queue::WriteQueues;
+use crate::request::body::BodyWarning;
 use crate::request::cache::BodyCache;
 use crate::request::error::ApiError;
 
@@ -55,6 +56,8 @@ pub(super) struct HttpApi {
     pub(super) writes: WriteQueues,
     pub(super) reads: ReadBacklogs,
     log_throttle: Mutex<LogThrottle<String>>,
+    /// Separate, because clients choose the subjects and could displace other messages.
+    body_log_throttle: Mutex<LogThrottle<String>>,
     limits: ArcSwap<HttpLimits>,
     pub(super) rates: RateLimiter,
     naming: ArcSwap<ConsulMetricNaming>,
@@ -105,6 +108,7 @@ impl HttpApi {
             writes: WriteQueues::new(&metrics.writes),
             reads: ReadBacklogs::new(&metrics.writes.deferred),
             log_throttle: Mutex::new(LogThrottle::new(Duration::from_secs(1))),
+            body_log_throttle: Mutex::new(LogThrottle::new(Duration::from_mins(1))),
             limits: ArcSwap::from_pointee(config.limits),
             rates,
             naming: ArcSwap::from_pointee(config.naming.clone()),
@@ -171,6 +175,25 @@ impl HttpApi {
                 }
             }
         }
+    }
+
+    /// Counts a field of a body that has no effect, and logs it at most once a minute for each route and key.
+    pub(super) fn report_body_warning(
+        &self,
+        route: &'static ApiRoute,
+        client: Option<IpAddr>,
+        warning: &BodyWarning,
+    ) {
+        let reason = warning.reason();
+        self.metrics.count_body_warning(route, reason);
+        let subject = format!("{} {reason} {}", route.path, warning.key());
+        let now = self.deps.clock.monotonic();
+        let Some(repeated) = self.body_log_throttle.lock().admit(&subject, now) else {
+            return;
+        };
+        let client = client.map_or_else(|| "-".to_owned(), |client| client.to_string());
+        let detail = self.without_secrets(&warning.to_string());
+        tracing::warn!(http.route = route.path, peer.addr = %client, reason, %detail, repeated, "a field of a request has no effect");
     }
 
     /// Logs the route in place of the path, and never the query string: it may contain a token.

@@ -8,7 +8,8 @@
 //! To add an endpoint:
 //!
 //! 1. Write its handler in the module of its paths, below `endpoints/`. If it needs permissions on names from the body or the state, the
-//!    handler checks them (`ApiCall::guard`).
+//!    handler checks them (`ApiCall::guard`). List the fields of a JSON body in `request/body/schemas/`, and add a sample to
+//!    `tests/e2e/agent/body_mutations/samples.rs`.
 //! 2. Add it to `table.rs`, with the required permission, its parameters and a summary.
 //! 3. Add cases to `tests/`, which call the API over real HTTP.
 //! 4. If Consul has no such endpoint, add it to `tests/python/docs/consul-endpoints.txt` as `own`. Run

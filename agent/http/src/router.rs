@@ -31,6 +31,7 @@ use crate::endpoints::acl::agent_token;
 use crate::endpoints::namespace;
 use crate::migration::consul_client::FOR_CONSUL;
 use crate::migration::forward::{MigrationRequest, refuse_late_copy};
+use crate::request::body::SharedBodyWarnings;
 use crate::request::cached_reads::AnswerSource;
 use crate::request::call::ApiCall;
 use crate::request::clean_path;
@@ -41,6 +42,7 @@ use crate::request::query::QueryString;
 use crate::request::relay::take_origin;
 use crate::request::reply::ApiReply;
 use crate::request::wan_addresses;
+use crate::request::warnings::with_warnings;
 
 /// Response header with the ACL default policy, as in Consul.
 const DEFAULT_POLICY: HeaderName = HeaderName::from_static("x-consul-default-acl-policy");
@@ -275,6 +277,8 @@ struct RequestFacts {
     is_relayed: bool,
     /// Facts for the audit log, if there is one.
     trail: Option<Arc<AuditTrail>>,
+    /// Set once the handler has parsed the body.
+    body_warnings: Option<SharedBodyWarnings>,
 }
 
 impl RequestFacts {
@@ -302,6 +306,7 @@ async fn respond(
         pretty: api.config.always_pretty && !is_forwarded,
         route: None,
         is_relayed: false,
+        body_warnings: None,
         trail: api.deps.audit.as_ref().map(|_| {
             let node = source.forwarded_by.as_deref();
             AuditTrail::new(&head, source.connection.client, node)
@@ -322,6 +327,9 @@ async fn respond(
         api.log_failure(&failure, facts.route.map(|at| api.routes[at].path));
         failure.into_reply()
     });
+    if let Some(warnings) = facts.body_warnings.as_ref().and_then(|shared| shared.get()) {
+        reply = with_warnings(reply, warnings.messages());
+    }
     let took = api.deps.clock.monotonic().saturating_sub(began);
     api.metrics.count(facts.route, reply.status, took);
     if !facts.is_relayed {
@@ -456,14 +464,14 @@ async fn dispatch(
     if let Some(trail) = &facts.trail {
         trail.set_caller(&caller.authorizer);
     }
-    let other_key = clean_path::clean_key_path(&head.method, path)
-        .and_then(|path| clean_path::redirect_to(&head.method, &path, head.uri.query()));
+    let other_key = redirect_to_clean_key(&head);
     let origin = (client, source.forwarded_by);
     let caller = (caller, facts.trail.clone());
     let mut call = ApiCall::new(Arc::clone(api), route, (head, body), query, origin, caller);
     call.view = view;
     call.requested_namespace = namespace;
     call.guard.reads_imports = call.peer().is_some();
+    facts.body_warnings.clone_from(&call.body_warnings);
     check_call(&call).await?;
     let result = (routed.handler)(call).await;
     if !is_migrating {
@@ -477,6 +485,12 @@ async fn check_call(call: &ApiCall) -> Result<(), ApiError> {
     let node = &call.api.deps.info.node_name;
     call.guard.check_route(&call.path_name_bytes()?, node)?;
     namespace::require_for_read(call).await
+}
+
+/// The redirect to the normalized form of a key's path, if that form differs.
+fn redirect_to_clean_key(head: &Parts) -> Option<ApiReply> {
+    let path = clean_path::clean_key_path(&head.method, head.uri.path())?;
+    clean_path::redirect_to(&head.method, &path, head.uri.query())
 }
 
 /// Replaces a response with the status 404 by `redirect`, if there is one.

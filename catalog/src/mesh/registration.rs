@@ -8,6 +8,7 @@ use serde_json::{Map, Value};
 use weft_proto::v1;
 
 use super::CONNECT_PROXY;
+use crate::config_entry::ConfigEntryError;
 use crate::config_entry::form::{
     ConfigField as _, EntryReadContext, FieldPath, FieldSchema, OpaqueMap, form,
 };
@@ -181,6 +182,14 @@ impl ProxyRegistration {
             is_permissive: proxy.mutual_tls_mode == "permissive",
         })
     }
+}
+
+/// Checks the types in the `Proxy` object of a new registration. `path` names the object in the error.
+///
+/// Errors: the first value that [`ProxyRegistration::from_service`] would skip.
+pub fn check_types(path: &str, proxy: &Value) -> Result<(), ConfigEntryError> {
+    let mut reading = EntryReadContext::new(false);
+    ProxyFields::read(proxy, &FieldPath::Root.member(path), &mut reading).map(drop)
 }
 
 impl RegisteredUpstream {

@@ -16,7 +16,7 @@ use weft_catalog::{IndexedResult, ServiceInstance};
 use weft_client::datacenters::RemoteDatacenters;
 use weft_config::definition::ServiceDefinition;
 use weft_config::definition::service_parse::check_meta;
-use weft_proto::json::{JsonObject, JsonWriter, decode, input, records};
+use weft_proto::json::{JsonObject, JsonWriter, input, records};
 use weft_proto::service_name::{ServiceName, qualified};
 use weft_proto::v1::{self, stamped::Command};
 
@@ -26,6 +26,7 @@ use super::health::{InstanceScope, version};
 use crate::api::HttpApi;
 use crate::overload::write_queue::WriteTurn;
 use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
+use crate::request::body::{BodySchema, mesh_fields, schemas};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::narrowing_fields::refuse_partition;
@@ -34,7 +35,7 @@ use crate::request::rows::RowSelection;
 
 pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let api = Arc::clone(&call.api);
-    let (body, _turn) = match body_in_turn(&api, &mut call).await? {
+    let (body, _turn) = match body_in_turn(&api, &mut call, &schemas::catalog::REGISTER).await? {
         ControlFlow::Continue(here) => here,
         ControlFlow::Break(forwarded) => return Ok(forwarded),
     };
@@ -48,6 +49,9 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         .chain(object.object("Check")?);
     for record in records.chain(object.objects("Checks")?) {
         refuse_partition(&record)?;
+    }
+    if let Some(service) = object.object("Service")? {
+        mesh_fields::check_types(&service)?;
     }
     let node = register.node.get_or_insert_default();
     if node.name.is_empty() || (node.address.is_empty() && !register.skip_node_update) {
@@ -89,7 +93,7 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 
 pub(crate) async fn deregister(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let api = Arc::clone(&call.api);
-    let (body, _turn) = match body_in_turn(&api, &mut call).await? {
+    let (body, _turn) = match body_in_turn(&api, &mut call, &schemas::catalog::DEREGISTER).await? {
         ControlFlow::Continue(here) => here,
         ControlFlow::Break(forwarded) => return Ok(forwarded),
     };
@@ -116,10 +120,11 @@ pub(crate) async fn deregister(mut call: ApiCall) -> Result<ApiReply, ApiError> 
 async fn body_in_turn<'a>(
     api: &'a HttpApi,
     call: &mut ApiCall,
+    schema: &BodySchema,
 ) -> Result<ControlFlow<ApiReply, (Value, WriteTurn<'a>)>, ApiError> {
     let text = call.json_text().await?;
     let turn = api.writes.catalog.turn(text.len()).await?;
-    let body = decode::parse(&text)?;
+    let body = call.parse_json(&text, schema)?;
     let Some(datacenter) = call.datacenter_of_body(&body) else {
         return Ok(ControlFlow::Continue((body, turn)));
     };

@@ -16,6 +16,7 @@ use weft_proto::json::{JsonObject, JsonWriter};
 use weft_proto::v1;
 
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -125,7 +126,7 @@ fn own_servers(call: &ApiCall) -> ServerCoordinates {
 }
 
 pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.json().await?;
+    let body = call.json(&schemas::catalog::COORDINATE_UPDATE).await?;
     if let Some(answer) = call.forward_by_body(&body).await {
         return answer;
     }

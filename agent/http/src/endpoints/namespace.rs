@@ -18,6 +18,7 @@ use weft_proto::service_name::{
 use weft_proto::v1::{self, NamespaceVerb, stamped::Command};
 
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::body::schemas;
 use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
 use crate::request::namespace::{invalid, may_see_namespace};
@@ -177,7 +178,7 @@ fn checked_name(text: &str) -> Result<String, ApiError> {
 
 /// The namespace in the body. `in_path`: its name, if the path has it.
 async fn written(call: &mut ApiCall, in_path: &str) -> Result<v1::Namespace, ApiError> {
-    let body = call.json().await?;
+    let body = call.json(&schemas::catalog::NAMESPACE).await?;
     let body = JsonObject::root(&body)?;
     let name = match (body.text("Name")?, in_path) {
         (name, "") if name.is_empty() => return Err(invalid(&MISSING_NAME)),

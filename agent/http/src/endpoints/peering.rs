@@ -23,6 +23,7 @@ use weft_proto::v1::{Peering, PeeringStage};
 
 use super::peered_services::imported_services;
 use crate::request::blocking::{ReadFeatures, ReadResult, millis, read};
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::options::refuse_enterprise_scope;
@@ -35,7 +36,7 @@ const DIAGNOSIS: &str = "/diagnosis";
 
 /// `POST /v1/peering/token`.
 pub(crate) async fn generate_token(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.optional_json().await?;
+    let body = call.optional_json(&schemas::mesh::PEERING_TOKEN).await?;
     let object = peering_arguments(&body)?;
     let request = PeeringTokenRequest {
         peer: object.text("PeerName")?,
@@ -56,7 +57,9 @@ pub(crate) async fn generate_token(mut call: ApiCall) -> Result<ApiReply, ApiErr
 
 /// `POST /v1/peering/establish`.
 pub(crate) async fn establish(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.optional_json().await?;
+    let body = call
+        .optional_json(&schemas::mesh::PEERING_ESTABLISHMENT)
+        .await?;
     let object = peering_arguments(&body)?;
     let request = PeeringEstablishRequest {
         peer: object.text("PeerName")?,

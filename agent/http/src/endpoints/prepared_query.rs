@@ -22,6 +22,7 @@ use weft_proto::v1::{self, PreparedQuery, PreparedQueryVerb as Verb, stamped::Co
 use weft_proto::{duration, ids};
 
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::body::schemas;
 use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::{ApiError, WEFT_REASON};
 use crate::request::narrowing_fields::{refuse_conflicting, refuse_field};
@@ -35,7 +36,7 @@ const RENAMES_MAX: usize = 4;
 const TOKEN_CHANGES_MAX: usize = 3;
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.json().await?;
+    let body = call.json(&schemas::catalog::QUERY).await?;
     let body = JsonObject::root(&body)?;
     let mut query = parse(&call, &body)?;
     if query.id.is_empty() {
@@ -60,7 +61,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 
 pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = id(&call)?;
-    let body = call.json().await?;
+    let body = call.json(&schemas::catalog::QUERY).await?;
     let body = JsonObject::root(&body)?;
     let query = PreparedQuery {
         id,

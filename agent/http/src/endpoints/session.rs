@@ -13,6 +13,7 @@ use weft_proto::v1::{self, stamped::Command};
 use weft_proto::{duration, ids};
 
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::narrowing_fields::{refuse_field, refuse_partition};
@@ -22,7 +23,7 @@ use crate::request::reply::ApiReply;
 const TTL_MAX: Duration = Duration::from_secs(86_400);
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.optional_json().await?;
+    let body = call.optional_json(&schemas::catalog::SESSION).await?;
     let object = JsonObject::root(&body)?;
     refuse_partition(&object)?;
     refuse_field(

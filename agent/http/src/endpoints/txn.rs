@@ -15,8 +15,10 @@ use weft_proto::json::{DecodeError, JsonWriter, decode, txn};
 use weft_proto::v1::{self, KvVerb, stamped::Command, txn_op::Op, txn_result};
 
 use crate::request::blocking::{KNOWN_LEADER, LAST_CONTACT, millis};
+use crate::request::body::{mesh_fields, schemas};
 use crate::request::call::ApiCall;
 use crate::request::error::{ApiError, WEFT_REASON};
+use crate::request::error_excerpt::shortened;
 use crate::request::narrowing_fields::{refuse_field, refuse_partition};
 use crate::request::reply::ApiReply;
 
@@ -29,7 +31,7 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     // As in Consul: a value that `/v1/kv/` accepts is accepted here too.
     let max = limits.txn_max_bytes.max(limits.kv_max_value_bytes);
     let body = call.body(max, "limits.txn_max_req_len").await?;
-    let mut ops = match decode_ops(&body)? {
+    let mut ops = match decode_ops(&call, &body)? {
         Err(DecodeError::Value { field, why }) if field.ends_with(".Verb") => {
             return Ok(unknown_verb(&call, &field, why));
         }
@@ -71,8 +73,11 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 /// The outer error: the body is no JSON, or names a namespace or partition that would be ignored.
-fn decode_ops(body: &[u8]) -> Result<Result<Vec<v1::TxnOp>, DecodeError>, ApiError> {
-    let body = decode::parse(body)?;
+fn decode_ops(
+    call: &ApiCall,
+    body: &[u8],
+) -> Result<Result<Vec<v1::TxnOp>, DecodeError>, ApiError> {
+    let body = call.parse_json(body, &schemas::catalog::OPERATION)?;
     for op in decode::rows(&body)? {
         for kind in ["KV", "Node", "Service", "Check", "Session"] {
             let Some(outer) = op.object(kind)? else {
@@ -84,8 +89,10 @@ fn decode_ops(body: &[u8]) -> Result<Result<Vec<v1::TxnOp>, DecodeError>, ApiErr
             refuse_field(&outer, "Namespace", advice)?;
             if let Some(record) = outer.object(kind).ok().flatten() {
                 refuse_partition(&record)?;
-                if kind == "Session" {
-                    refuse_field(&record, "Namespace", advice)?;
+                match kind {
+                    "Session" => refuse_field(&record, "Namespace", advice)?,
+                    "Service" => mesh_fields::check_types(&record)?,
+                    _ => {}
                 }
             }
         }
@@ -223,6 +230,9 @@ async fn read_only(call: &ApiCall, ops: &[v1::TxnOp]) -> Result<ApiReply, ApiErr
 /// Converts an outcome to a response, without the rows that the caller may not read.
 fn reply(call: &ApiCall, mut outcome: v1::TxnOutcome, read: Option<(u64, bool)>) -> ApiReply {
     outcome.results.retain(|row| may_read(call, row));
+    for error in &mut outcome.errors {
+        error.what = shortened(std::mem::take(&mut error.what).into()).into_owned();
+    }
     let mut json = JsonWriter::with_capacity(256);
     txn::outcome(&mut json, &outcome, read);
     let status = if outcome.errors.is_empty() {

@@ -56,6 +56,13 @@ struct ConsulRequestLabels {
     outcome: &'static str,
 }
 
+#[derive(Clone, Debug, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct BodyWarningLabels {
+    method: &'static str,
+    route: &'static str,
+    reason: &'static str,
+}
+
 /// Handles of the registered metrics.
 #[derive(Debug)]
 pub(crate) struct HttpMetrics {
@@ -76,6 +83,7 @@ pub(crate) struct HttpMetrics {
     limited: Family<RateLimitLabels, Counter>,
     pushes: Family<PushLabels, Counter>,
     consul_requests: Family<ConsulRequestLabels, Counter>,
+    body_warnings: Family<BodyWarningLabels, Counter>,
 }
 
 impl HttpMetrics {
@@ -100,6 +108,7 @@ impl HttpMetrics {
             limited: Family::default(),
             pushes: Family::default(),
             consul_requests: Family::default(),
+            body_warnings: Family::default(),
             routes,
         };
         registry.register(
@@ -167,7 +176,21 @@ impl HttpMetrics {
             "Requests that were forwarded to Consul during a migration, by outcome",
             metrics.consul_requests.clone(),
         );
+        registry.register(
+            "weft_http_body_warnings",
+            "Fields of request bodies that had no effect, by route and reason",
+            metrics.body_warnings.clone(),
+        );
         metrics
+    }
+
+    pub(crate) fn count_body_warning(&self, route: &'static ApiRoute, reason: &'static str) {
+        let labels = BodyWarningLabels {
+            method: route.method.as_str(),
+            route: route.path,
+            reason,
+        };
+        self.body_warnings.get_or_create(&labels).inc();
     }
 
     pub(crate) fn count_consul_request(&self, is_answered: bool) {

@@ -9,16 +9,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use http::StatusCode;
 use http::header::{CONTENT_LENGTH, EXPECT, HeaderMap};
 use http::request::Parts;
-use serde_json::Value;
+use http::{Method, StatusCode};
 use tokio::sync::mpsc;
 use weft_catalog::CatalogState;
 use weft_cluster::{ReadConsistency, RelayBody, StateFreshness};
-use weft_proto::json::decode;
 use weft_proto::v1;
 
+use super::body::SharedBodyWarnings;
 use super::cached_reads::PinnedView;
 use super::error::ApiError;
 use super::namespace::RequestedNamespace;
@@ -45,6 +44,8 @@ pub(crate) struct ApiCall {
     pub(crate) guard: RouteAuthorization,
     /// Cached view to answer from, on client agents; `None`: the backend's state.
     pub(crate) view: Option<Box<PinnedView>>,
+    /// `None` for `GET`, which has no body.
+    pub(crate) body_warnings: Option<SharedBodyWarnings>,
     client: Option<IpAddr>,
     /// Node of the agent that forwarded the request, if any.
     node: Option<String>,
@@ -82,6 +83,7 @@ impl ApiCall {
             requested_namespace: RequestedNamespace::default(),
             guard,
             view: None,
+            body_warnings: (route.method != Method::GET).then(Arc::default),
             client,
             node,
             default_token: caller.default_token,
@@ -318,27 +320,6 @@ impl ApiCall {
         } else {
             rest.freeze()
         })
-    }
-
-    /// Reads the body within `limits.http_max_request_body_size`, without parsing it.
-    pub(crate) async fn json_text(&mut self) -> Result<Bytes, ApiError> {
-        let max = self.api.limits().max_body_bytes;
-        self.body(max, "limits.http_max_request_body_size").await
-    }
-
-    /// Reads the body as JSON.
-    pub(crate) async fn json(&mut self) -> Result<Value, ApiError> {
-        Ok(decode::parse(&self.json_text().await?)?)
-    }
-
-    /// Reads the body as JSON; `null` if it is empty.
-    pub(crate) async fn optional_json(&mut self) -> Result<Value, ApiError> {
-        let body = self.json_text().await?;
-        if body.is_empty() {
-            Ok(Value::Null)
-        } else {
-            Ok(decode::parse(&body)?)
-        }
     }
 
     /// Writes a command through the Raft log, which records the token's accessor id. A refusal becomes an [`ApiError`].

@@ -18,6 +18,7 @@ use weft_login::LoginError;
 use weft_proto::json::DecodeError;
 use weft_proto::v1;
 
+use super::error_excerpt::shortened;
 use super::reply::ApiReply;
 
 /// An error response: a text for the user, and a stable reason id for programs.
@@ -43,7 +44,7 @@ impl ApiError {
     ) -> Self {
         Self {
             status,
-            text: text.into(),
+            text: shortened(text.into()),
             reason: reason.into(),
             header: None,
         }
@@ -87,6 +88,7 @@ impl ApiError {
 
     /// Names the part of the request that was refused.
     pub(crate) fn with_subject(mut self, subject: &str) -> Self {
+        let subject = weft_base::excerpt(subject);
         self.text = format!("{} (in {subject})", self.text.trim_end()).into();
         self
     }

@@ -1,12 +1,14 @@
 //! What all endpoints share: parameters, consistency modes, blocking queries, forwarding, responses and errors.
 
 pub(crate) mod blocking;
+pub(crate) mod body;
 pub(crate) mod cache;
 pub(crate) mod cached_reads;
 pub(crate) mod call;
 pub(crate) mod clean_path;
 pub(crate) mod datacenters;
 pub(crate) mod error;
+pub(crate) mod error_excerpt;
 pub(crate) mod namespace;
 pub(crate) mod narrowing_fields;
 pub(crate) mod options;
@@ -19,3 +21,4 @@ pub(crate) mod reply;
 pub(crate) mod request_checks;
 pub(crate) mod rows;
 pub(crate) mod wan_addresses;
+pub(crate) mod warnings;

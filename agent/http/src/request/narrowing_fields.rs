@@ -1,11 +1,12 @@
 //! Refuses fields of request bodies that would narrow a permission or select a namespace, where weft cannot apply them.
 //!
-//! Other unknown fields are ignored, so that newer clients work. Ignoring one of these would grant more than the client
+//! Other unknown fields only get a warning ([`super::body`]). Ignoring one of these would grant more than the client
 //! asked for, or change the data of another namespace. Empty values, and `default` as a namespace or partition, are
 //! accepted, because clients send them for fields that are not set.
 
 use serde_json::Value;
 use weft_proto::json::JsonObject;
+use weft_proto::json::decode::same_name;
 use weft_proto::service_name::is_default;
 
 use super::error::ApiError;
@@ -58,28 +59,23 @@ pub(crate) fn unsupported(path: &str, advice: &str) -> ApiError {
     )
 }
 
-/// Whether a member's key is the field `name`. As in [`JsonObject::get`], letter case and underscores do not matter.
-pub(crate) fn is_field(key: &str, name: &str) -> bool {
-    let letters = key.bytes().filter(|byte| *byte != b'_');
-    let wanted = name.bytes().map(|byte| byte.to_ascii_lowercase());
-    letters.map(|byte| byte.to_ascii_lowercase()).eq(wanted)
-}
-
 /// The values of all members that are the field `name`.
 fn spellings<'a>(object: &JsonObject<'a>, name: &str) -> impl Iterator<Item = &'a Value> {
     let members = object.map().iter();
-    members.filter_map(move |(key, value)| is_field(key, name).then_some(value))
+    members.filter_map(move |(key, value)| same_name(key, name).then_some(value))
 }
 
 /// Whether the value of the field `name` differs from what Go's JSON encoder writes for a field that is not set.
-fn is_set(name: &str, value: &Value) -> bool {
+pub(crate) fn is_set(name: &str, value: &Value) -> bool {
     match value {
         Value::Null => false,
         Value::Bool(flag) => *flag,
         Value::Number(number) => number.as_u64() != Some(0),
-        Value::String(text) if SCOPE_FIELDS.contains(&name) => !is_default(text),
+        Value::String(text) if SCOPE_FIELDS.iter().any(|scope| same_name(name, scope)) => {
+            !is_default(text)
+        }
         Value::String(text) => !matches!(text.as_str(), "" | "0s" | "0001-01-01T00:00:00Z"),
         Value::Array(items) => !items.is_empty(),
-        Value::Object(members) => members.values().any(|value| is_set("", value)),
+        Value::Object(members) => members.iter().any(|(key, value)| is_set(key, value)),
     }
 }

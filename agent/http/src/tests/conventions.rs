@@ -1,5 +1,7 @@
 //! Behaviour that all endpoints share: headers, methods, unknown paths, indentation, gzip, consistency.
 
+mod request_bodies;
+
 use std::sync::atomic::Ordering;
 
 use super::world::World;

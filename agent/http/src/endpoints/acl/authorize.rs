@@ -10,6 +10,7 @@ use weft_proto::service_name::ServiceName;
 
 use super::endpoint::{decode_failed, require_enabled};
 use super::right::parse_right;
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::narrowing_fields::refuse_partition;
@@ -29,7 +30,7 @@ struct DecidedRight {
 
 pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_enabled(&call)?;
-    let body = call.json().await?;
+    let body = call.json(&schemas::acl::PERMISSION).await?;
     let rows = decode::rows(&body).map_err(|error| decode_failed(DECODE_FAILED, &error))?;
     if rows.len() > RIGHTS_MAX {
         let text = format!("Refusing to process more than {RIGHTS_MAX} authorizations at once");

@@ -25,7 +25,9 @@ use crate::request::reply::ApiReply;
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
-    let body = call.optional_json().await?;
+    let body = call
+        .optional_json(AclRequestBody::Bootstrap.schema())
+        .await?;
     let secret = decode_value(&body, AclRequestBody::Bootstrap, |body| {
         body.text("BootstrapSecret")
     })?;

@@ -87,7 +87,7 @@ pub(super) async fn decode_body<T>(
     decode: fn(&JsonObject<'_>) -> Result<T, DecodeError>,
 ) -> Result<T, ApiError> {
     let failed = kind.decode_failed();
-    let body = call.json().await;
+    let body = call.json(kind.schema()).await;
     let body = body.map_err(|failure| reworded(failure, failed))?;
     decode_value(&body, kind, decode)
 }

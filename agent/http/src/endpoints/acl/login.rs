@@ -52,7 +52,7 @@ impl LoginRequest {
 }
 
 pub(crate) async fn login(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let (request, method) = begin(&mut call).await?;
+    let (request, method) = begin(&mut call, AclRequestBody::Login).await?;
     let verifier = &call.api.deps.login;
     let claims = verifier
         .verify(&method, request.bearer_token.reveal())
@@ -63,7 +63,7 @@ pub(crate) async fn login(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 
 /// The address at which a browser begins a login.
 pub(crate) async fn oidc_auth_url(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let (request, method) = begin(&mut call).await?;
+    let (request, method) = begin(&mut call, AclRequestBody::OidcAuthUrl).await?;
     let verifier = &call.api.deps.login;
     let url = verifier
         .oidc_auth_url(
@@ -80,7 +80,7 @@ pub(crate) async fn oidc_auth_url(mut call: ApiCall) -> Result<ApiReply, ApiErro
 
 /// Completes a login with the code that the provider gave to the browser.
 pub(crate) async fn oidc_callback(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let (request, method) = begin(&mut call).await?;
+    let (request, method) = begin(&mut call, AclRequestBody::OidcCallback).await?;
     let verifier = &call.api.deps.login;
     let claims = verifier
         .oidc_callback(
@@ -96,9 +96,12 @@ pub(crate) async fn oidc_callback(mut call: ApiCall) -> Result<ApiReply, ApiErro
 }
 
 /// Decodes a login, and finds its auth method.
-async fn begin(call: &mut ApiCall) -> Result<(LoginRequest, Arc<v1::AclAuthMethod>), ApiError> {
+async fn begin(
+    call: &mut ApiCall,
+    kind: AclRequestBody,
+) -> Result<(LoginRequest, Arc<v1::AclAuthMethod>), ApiError> {
     require_writable(call)?;
-    let request = decode_body(call, AclRequestBody::Login, LoginRequest::parse).await?;
+    let request = decode_body(call, kind, LoginRequest::parse).await?;
     let state = current_state(call).await?;
     let method = auth_method::find(&state, &request.auth_method).ok_or_else(|| {
         let name = &request.auth_method;

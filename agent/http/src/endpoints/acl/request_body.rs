@@ -4,11 +4,11 @@
 
 use serde_json::Value;
 use weft_proto::json::JsonObject;
+use weft_proto::json::decode::same_name;
 
+use crate::request::body::{BodySchema, schemas};
 use crate::request::error::ApiError;
-use crate::request::narrowing_fields::{
-    is_field, refuse_conflicting, refuse_field, refuse_partition,
-};
+use crate::request::narrowing_fields::{refuse_conflicting, refuse_field, refuse_partition};
 
 /// The fields that narrow a permission somewhere in Consul's ACL API, with the advice for a place where they do not.
 /// Namespaces and partitions have their own.
@@ -60,12 +60,30 @@ pub(super) enum AclRequestBody {
     AuthMethod,
     BindingRule,
     Login,
+    OidcAuthUrl,
+    OidcCallback,
     Bootstrap,
     AgentToken,
     TemplateVariables,
 }
 
 impl AclRequestBody {
+    pub(super) const fn schema(self) -> &'static BodySchema {
+        match self {
+            Self::Token => &schemas::acl::TOKEN,
+            Self::Policy => &schemas::acl::POLICY,
+            Self::Role => &schemas::acl::ROLE,
+            Self::AuthMethod => &schemas::acl::AUTH_METHOD,
+            Self::BindingRule => &schemas::acl::BINDING_RULE,
+            Self::Login => &schemas::acl::LOGIN,
+            Self::OidcAuthUrl => &schemas::acl::OIDC_AUTH_URL,
+            Self::OidcCallback => &schemas::acl::OIDC_CALLBACK,
+            Self::Bootstrap => &schemas::acl::BOOTSTRAP,
+            Self::AgentToken => &schemas::acl::AGENT_TOKEN,
+            Self::TemplateVariables => &schemas::acl::TEMPLATE_VARIABLES,
+        }
+    }
+
     /// The beginning of the error text for a body that cannot be decoded, as in Consul.
     pub(super) const fn decode_failed(self) -> &'static str {
         match self {
@@ -74,7 +92,9 @@ impl AclRequestBody {
             Self::Role => "Role decoding failed",
             Self::AuthMethod => "AuthMethod decoding failed",
             Self::BindingRule => "BindingRule decoding failed",
-            Self::Login | Self::TemplateVariables => "Failed to decode request body",
+            Self::Login | Self::OidcAuthUrl | Self::OidcCallback | Self::TemplateVariables => {
+                "Failed to decode request body"
+            }
             Self::Bootstrap => "Request decoding failed",
             Self::AgentToken => "Request decode failed",
         }
@@ -89,6 +109,8 @@ impl AclRequestBody {
             Self::BindingRule => &["BindVars", "Selector"],
             Self::Role
             | Self::Login
+            | Self::OidcAuthUrl
+            | Self::OidcCallback
             | Self::Bootstrap
             | Self::AgentToken
             | Self::TemplateVariables => &[],
@@ -129,7 +151,7 @@ impl AclRequestBody {
     /// Accepts `NamespaceRules` only if they all bind to `default`, where every token is.
     fn check_namespace_rules(self, object: &JsonObject<'_>) -> Result<(), ApiError> {
         let keys = object.map().keys();
-        for key in keys.filter(|key| is_field(key, "NamespaceRules")) {
+        for key in keys.filter(|key| same_name(key, "NamespaceRules")) {
             for rule in object.objects(key)? {
                 refuse_field(&rule, "BindNamespace", self.namespace_advice())?;
             }
@@ -147,7 +169,11 @@ impl AclRequestBody {
                 "policies exist only in the namespace default. Put the rules for another namespace into a block \
                  namespace \"shop\" { … }"
             }
-            Self::AuthMethod | Self::BindingRule | Self::Login => {
+            Self::AuthMethod
+            | Self::BindingRule
+            | Self::Login
+            | Self::OidcAuthUrl
+            | Self::OidcCallback => {
                 "auth methods, binding rules and the tokens of logins exist only in the namespace default. For rights in another \
                  namespace, use a binding rule of the type service with a BindName such as \"${value.ns}/${value.service}\""
             }

@@ -10,6 +10,7 @@ use weft_config::definition::{CheckDefinition, CheckStatus, RegistrationSource, 
 use weft_proto::json::{JsonObject, records};
 use weft_proto::v1;
 
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -42,7 +43,7 @@ pub(crate) fn require_on(call: &ApiCall, id: &str) -> Result<(), ApiError> {
 }
 
 pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.json().await?;
+    let body = call.json(&schemas::agent::CHECK).await?;
     let mut check = CheckDefinition::parse_in(call.namespace(), &body, UnknownKeys::Ignore)?;
     require(&call, &check.service_id, &check.service_id)?;
     // The id may belong to an existing check of another service: replacing it needs access to both.
@@ -114,7 +115,7 @@ async fn report(call: ApiCall, status: CheckStatus) -> Result<ApiReply, ApiError
 
 pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = call.required_name_or(StatusCode::NOT_FOUND, "Missing check ID")?;
-    let body = call.json().await?;
+    let body = call.json(&schemas::agent::CHECK_UPDATE).await?;
     let object = JsonObject::root(&body)?;
     let (word, output) = (object.text("Status")?, object.text("Output")?);
     let status = CheckStatus::parse(&word).ok_or_else(|| {

@@ -16,19 +16,20 @@ use weft_config::definition::{
     AggregateStatus, RegistrationSource, ServiceDefinition, UnknownKeys,
 };
 use weft_local::{RegisterOptions, ServiceHealth};
-use weft_proto::json::{JsonWriter, records};
+use weft_proto::json::{JsonObject, JsonWriter, records};
 use weft_proto::service_name::qualified;
 use weft_proto::v1;
 
 use super::{agent_check, host_access};
-use crate::endpoints::config::config_entry::with_warnings;
 use crate::endpoints::config::merge_central_config;
 use crate::endpoints::namespace;
+use crate::request::body::{mesh_fields, schemas};
 use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
 use crate::request::options;
 use crate::request::reply::ApiReply;
 use crate::request::rows::RowSelection;
+use crate::request::warnings::with_warnings;
 
 const CONTENT_HASH: HeaderName = HeaderName::from_static("x-consul-contenthash");
 const REASON: HeaderName = HeaderName::from_static("x-consul-reason");
@@ -38,12 +39,13 @@ const PLAIN: HeaderValue = HeaderValue::from_static("text/plain");
 const ENTRIES_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.json().await?;
+    let body = call.json(&schemas::agent::SERVICE).await?;
     let mut definition = ServiceDefinition::parse_in(call.namespace(), &body, UnknownKeys::Ignore)?;
     let notices = effect::registration_notices(&body, &call.api.deps.info.datacenter);
     if let Some(notice) = notices.iter().find(|notice| notice.is_refused) {
         return Err(ApiError::bad_request("service.setting", notice.to_string()));
     }
+    mesh_fields::check_types(&JsonObject::root(&body)?)?;
     for one in [&definition]
         .into_iter()
         .chain(definition.sidecar.as_deref())
@@ -71,7 +73,10 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         .local
         .register_service(definition, options)
         .await?;
-    let warnings = notices.iter().map(|notice| notice.message_for(&subject));
+    let warnings = notices
+        .iter()
+        .filter(|notice| !call.has_warning_about(&notice.field))
+        .map(|notice| notice.message_for(&subject));
     Ok(with_warnings(ApiReply::empty(), warnings.collect()))
 }
 

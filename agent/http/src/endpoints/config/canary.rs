@@ -23,6 +23,7 @@ use weft_proto::v1::{self, ConfigEntryVerb, outcome, stamped::Command};
 
 use crate::endpoints::ui::observation::{ExpectedNodes, observe, write_decimal};
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::body::schemas;
 use crate::request::call::{ApiCall, parse_bool};
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -43,7 +44,7 @@ pub(crate) async fn start(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let service = call.required_name(NAME_MISSING)?;
     call.guard
         .require(AclResource::Service, service.as_bytes(), AclAccess::Write)?;
-    let body = match call.optional_json().await? {
+    let body = match call.optional_json(&schemas::STRICT).await? {
         Value::Null => Value::Object(Map::new()),
         body => body,
     };

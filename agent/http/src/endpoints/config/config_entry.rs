@@ -7,7 +7,6 @@
 use std::sync::Arc;
 
 use http::StatusCode;
-use http::header::{HeaderName, HeaderValue};
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::{
     BOUND_API_GATEWAY, CONFIG_ENTRY_BYTES_MAX, ConfigEntryError, ConfigEntryKindError, Kind,
@@ -16,7 +15,7 @@ use weft_catalog::config_entry::{
 use weft_catalog::intention::DefaultPolicy;
 use weft_catalog::{CatalogState, ReadTrace, required_cluster_version};
 use weft_catalog::{FINALIZE_HINT, gateway};
-use weft_proto::json::{JsonWriter, decode};
+use weft_proto::json::JsonWriter;
 use weft_proto::service_name::{ServiceName, WILDCARD, key_in};
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
@@ -25,24 +24,20 @@ use super::proxy_wait::{ConcernedProxies, ProxyWait};
 use crate::endpoints::operator::upgrade::require_enforcement;
 use crate::endpoints::ui::service_links::destinations;
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::body::{BodySchema, schemas};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::namespace;
 use crate::request::reply::ApiReply;
 use crate::request::rows::RowSelection;
+use crate::request::warnings::with_warnings;
 
 /// Estimated JSON size of an entry.
 const ROW_BYTES: usize = 512;
-/// Response header with a warning, one for each setting that has no effect.
-const WARNINGS: HeaderName = HeaderName::from_static("x-weft-warnings");
-/// Maximum number of warnings in a response. One more header gives the number of the others.
-const WARNINGS_MAX: usize = 24;
-/// Maximum length of a warning.
-const WARNING_CHARS_MAX: usize = 400;
 
 pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let is_dry_run = config_plan::is_requested(&call)?;
-    let value = written_json(&mut call).await?;
+    let value = written_json(&mut call, &schemas::mesh::ENTRY).await?;
     let (entry, expired) = authorized_entry(&call, &value, AclAccess::Write)?;
     let expected = cas(&call)?;
     if is_dry_run {
@@ -129,7 +124,10 @@ pub(super) fn entry_key(namespace: &str, kind: Kind, name: &str) -> Result<Strin
 }
 
 /// The body of a request that writes entries.
-pub(super) async fn written_json(call: &mut ApiCall) -> Result<serde_json::Value, ApiError> {
+pub(super) async fn written_json(
+    call: &mut ApiCall,
+    schema: &BodySchema,
+) -> Result<serde_json::Value, ApiError> {
     let max = call
         .api
         .config
@@ -142,7 +140,8 @@ pub(super) async fn written_json(call: &mut ApiCall) -> Result<serde_json::Value
             "limits.http_max_request_body_size (at most 512KiB here)",
         )
         .await?;
-    decode::parse(&body).map_err(|error| decode_failure("config.decode", &error.to_string()))
+    call.parse_json(&body, schema)
+        .map_err(|error| decode_failure("config.decode", &error.to_string()))
 }
 
 /// Requires read access to the services to which the entry leads requests.
@@ -185,28 +184,6 @@ pub(super) fn chain_warnings_in(
     weft_mesh::chain_problems(entry, datacenter, &mut |kind, name| {
         reader.config_entry(kind, name).rows.cloned()
     })
-}
-
-/// Adds a header for each warning.
-pub(crate) fn with_warnings(mut reply: ApiReply, warnings: Vec<String>) -> ApiReply {
-    let more = warnings.len().saturating_sub(WARNINGS_MAX);
-    let last = (more > 0).then(|| format!("and {more} more"));
-    for warning in warnings.into_iter().take(WARNINGS_MAX).chain(last) {
-        // Headers are limited to ASCII, names in warnings are not.
-        let text: String = warning.chars().flat_map(printable).collect();
-        let text: String = text.chars().take(WARNING_CHARS_MAX).collect();
-        if let Ok(value) = HeaderValue::from_str(&text) {
-            reply.headers.append(WARNINGS, value);
-        }
-    }
-    reply
-}
-
-fn printable(letter: char) -> Vec<char> {
-    match letter {
-        ' '..='~' => vec![letter],
-        other => other.escape_default().collect(),
-    }
 }
 
 /// Malformed entries get 400, entries that break a rule get 500, as in Consul.

@@ -11,7 +11,8 @@ use weft_catalog::acl::AclAccess;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_cluster::{ChangeQuery, ChangedKind, ReadConsistency};
-use weft_proto::json::JsonWriter;
+use weft_proto::json::decode::same_name;
+use weft_proto::json::{JsonObject, JsonWriter};
 use weft_proto::v1::{self, ConfigEntryVerb, stamped::Command};
 
 use super::config_entry::{
@@ -21,6 +22,7 @@ use super::config_entry::{
 use super::config_plan;
 use super::gateway_problems::GatewayCheck;
 use super::proxy_wait::{ConcernedProxies, ProxyWait};
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -39,7 +41,7 @@ struct EntryOperation {
 
 pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let is_dry_run = config_plan::is_requested(&call)?;
-    let body = written_json(&mut call).await?;
+    let body = written_json(&mut call, &schemas::mesh::ENTRY_OPERATION).await?;
     let mut warnings = Vec::new();
     let access = if is_dry_run {
         AclAccess::Read
@@ -176,16 +178,21 @@ fn operations(
     })?;
     let (mut operations, mut named) = (Vec::new(), BTreeSet::new());
     for (at, item) in items.iter().enumerate() {
+        let object = JsonObject::root(item).ok();
+        let field = |name: &str| {
+            let value = object.as_ref().and_then(|object| object.get(name));
+            value.unwrap_or(&Value::Null)
+        };
         let text = |name: &str| {
-            let members = item["Entry"].as_object().into_iter().flatten();
+            let members = field("Entry").as_object().into_iter().flatten();
             members
-                .filter(|(key, _)| key.eq_ignore_ascii_case(name))
+                .filter(|(key, _)| same_name(key, name))
                 .find_map(|(_, value)| value.as_str())
                 .unwrap_or_default()
         };
-        let (kind, name, entry) = match item["Verb"].as_str() {
+        let (kind, name, entry) = match field("Verb").as_str() {
             Some("set") => {
-                let read = authorized_entry(call, &item["Entry"], access);
+                let read = authorized_entry(call, field("Entry"), access);
                 let (entry, expired) = read.map_err(|refusal| {
                     refusal.with_subject(&format!("{}/{}", text("Kind"), text("Name")))
                 })?;
@@ -195,7 +202,9 @@ fn operations(
             Some("delete") if !text("Name").is_empty() => {
                 let kind = Kind::parse(text("Kind"))
                     .map_err(|why| invalid(format!("operation {at}: {why}")))?;
-                let written = Some(text("Namespace")).filter(|text| !text.is_empty());
+                let entry = JsonObject::at(field("Entry"), format!("[{at}].Entry"))?;
+                let namespace = entry.text("Namespace")?;
+                let written = Some(namespace.as_str()).filter(|text| !text.is_empty());
                 let key = entry_key(written.unwrap_or(call.namespace()), kind, text("Name"))?;
                 require_access(call, kind, &call.qualified_name(&key), access)?;
                 (kind, key, None)
@@ -206,8 +215,8 @@ fn operations(
                 )));
             }
         };
-        let expected = item["Index"].as_u64();
-        if expected.is_none() && !item["Index"].is_null() {
+        let expected = field("Index").as_u64();
+        if expected.is_none() && !field("Index").is_null() {
             return Err(invalid(format!(
                 "the Index of operation {at} is not a whole number"
             )));

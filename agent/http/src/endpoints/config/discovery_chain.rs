@@ -17,14 +17,15 @@ use weft_mesh::{
     GraphTarget, compile_chain, unreachable_parts,
 };
 use weft_proto::duration;
-use weft_proto::json::{DecodeError, JsonObject, JsonWriter, decode};
+use weft_proto::json::{DecodeError, JsonObject, JsonWriter};
 use weft_proto::service_name::ServiceName;
 
-use super::config_entry::with_warnings;
 use crate::request::blocking::{ReadFeatures, ReadPass, ReadResult, read};
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
+use crate::request::warnings::with_warnings;
 
 /// Modes of mesh gateways that a request can set.
 const MESH_GATEWAY_MODES: [&str; 4] = ["", "none", "local", "remote"];
@@ -37,9 +38,9 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 /// Like [`get`], with overrides in the body. Nothing is written.
 pub(crate) async fn post(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let max = call.api.limits().max_body_bytes;
-    let body = call.body(max, "limits.http_max_request_body_size").await?;
-    let overrides = decode::parse(&body).and_then(|body| overrides(&JsonObject::root(&body)?));
+    let text = call.json_text().await?;
+    let body = call.parse_json(&text, &schemas::mesh::CHAIN_OVERRIDES);
+    let overrides = body.and_then(|body| overrides(&JsonObject::root(&body)?));
     let overrides = overrides.map_err(|error| {
         let text = format!("Request decoding failed: {error}");
         ApiError::bad_request("http.body.decode", text)

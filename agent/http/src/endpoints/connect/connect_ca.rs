@@ -21,6 +21,7 @@ use weft_proto::v1::ca_reply::Result as CaResult;
 use weft_proto::v1::ca_request::Op;
 
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::primary_revocation::CUT_OFF_TIME;
@@ -157,9 +158,9 @@ pub(crate) async fn configuration(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 pub(crate) async fn configure(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.json().await?;
+    let body = call.json(&schemas::mesh::CA_CONFIGURATION).await?;
     let object = JsonObject::root(&body)?;
-    let config = member(&body, "Config").cloned().unwrap_or(Value::Null);
+    let config = object.get("Config").cloned().unwrap_or(Value::Null);
     let op = Op::Configure(v1::CaConfigure {
         provider: object.text("Provider")?,
         config_json: if config.is_null() {
@@ -167,15 +168,15 @@ pub(crate) async fn configure(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         } else {
             config.to_string()
         },
-        force_without_cross_signing: flag(&body, "ForceWithoutCrossSigning")?,
+        force_without_cross_signing: flag(&object, "ForceWithoutCrossSigning")?,
     });
     call_ca(&call, op).await.map_err(ApiError::into_internal)?;
     Ok(ApiReply::empty())
 }
 
-fn flag(body: &Value, name: &str) -> Result<bool, ApiError> {
-    match member(body, name) {
-        None | Some(Value::Null) => Ok(false),
+fn flag(body: &JsonObject<'_>, name: &str) -> Result<bool, ApiError> {
+    match body.get(name) {
+        None => Ok(false),
         Some(Value::Bool(flag)) => Ok(*flag),
         Some(_) => {
             let text = format!("Request decode failed: {name} must be true or false");
@@ -184,17 +185,9 @@ fn flag(body: &Value, name: &str) -> Result<bool, ApiError> {
     }
 }
 
-fn member<'v>(value: &'v Value, name: &str) -> Option<&'v Value> {
-    let members = value.as_object()?;
-    members
-        .iter()
-        .find(|(key, _)| key.eq_ignore_ascii_case(name))
-        .map(|(_, value)| value)
-}
-
 /// `PUT /v1/operator/ca/import`: replaces the CA by that of a Consul cluster.
 pub(crate) async fn import(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.json().await?;
+    let body = call.json(&schemas::mesh::CA_IMPORT).await?;
     let object = JsonObject::root(&body)?;
     let op = Op::Import(v1::CaImport {
         config_json: object.get("Config").unwrap_or(&Value::Null).to_string(),

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use http::StatusCode;
 use http::{HeaderName, HeaderValue};
-use serde_json::Value;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::mesh::CONNECT_PROXY;
 use weft_mesh::standalone::plan_answer;
@@ -15,9 +14,10 @@ use weft_mesh::{ExternalPlans, ProxyRights};
 use weft_mesh::{ProxyProcess, ProxyStatus, UpstreamStatus};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
-use weft_proto::json::{JsonWriter, records};
+use weft_proto::json::{JsonObject, JsonWriter, records};
 use weft_proto::locality::of_node;
 
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::options;
@@ -110,18 +110,20 @@ const HOLD_TTL: Duration = Duration::from_secs(15);
 /// `PUT /v1/agent/connect/proxies/hold/:id`: claims a proxy for another program, which must renew the claim in time.
 pub(crate) async fn hold(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = claimable_proxy_id(&call)?;
-    let body = call.optional_json().await?;
-    let holder = match body["Holder"].as_str() {
-        None | Some("") => "another program",
-        Some(name) => name,
+    let body = call.optional_json(&schemas::mesh::PROXY_CLAIM).await?;
+    let body = JsonObject::root(&body)?;
+    let holder = body.text("Holder")?;
+    let holder = match holder.as_str() {
+        "" => "another program",
+        name => name,
     };
-    let ttl = match body["TTL"].as_str() {
-        None => HOLD_TTL,
-        Some(text) => weft_proto::duration::parse(text).map_err(|why| {
+    let ttl = match body.text("TTL")?.as_str() {
+        "" => HOLD_TTL,
+        text => weft_proto::duration::parse(text).map_err(|why| {
             ApiError::bad_request("proxy.hold.ttl", format!("TTL {text:?}: {why}"))
         })?,
     };
-    let renews = body["Renew"] == Value::Bool(true);
+    let renews = body.flag("Renew")?;
     let held = call
         .api
         .deps

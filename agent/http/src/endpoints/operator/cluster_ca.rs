@@ -10,6 +10,7 @@ use weft_proto::json::decode::JsonObject;
 
 use super::upgrade::{is_server, may_read_node};
 use crate::migration::consul_hosts;
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -21,7 +22,7 @@ pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 pub(crate) async fn set(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     require_writable(&call)?;
-    let body = call.json().await?;
+    let body = call.json(&schemas::operator::CLUSTER_CA).await?;
     let body = JsonObject::root(&body)?;
     let may_replace = body.flag("Replace")?;
     call.barrier(ReadConsistency::Default).await?;

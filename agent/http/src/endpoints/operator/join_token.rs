@@ -22,6 +22,7 @@ use weft_proto::v1::{self, stamped::Command};
 
 use crate::endpoints::acl::names::is_service_identity_name;
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -34,7 +35,7 @@ const GROUP_TTL_DEFAULT: Duration = Duration::from_hours(30 * 24);
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     call.guard
         .require(AclResource::Operator, b"", AclAccess::Write)?;
-    let body = call.optional_json().await?;
+    let body = call.optional_json(&schemas::operator::JOIN_TOKEN).await?;
     let body = JsonObject::root(&body)?;
     // The machines would get the services of `default` instead of those that the caller meant.
     if !is_default(&body.text("Namespace")?) {

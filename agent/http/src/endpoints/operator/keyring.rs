@@ -4,10 +4,11 @@
 //! Never: keeps a key longer than a request.
 //! Source: Consul HTTP API, "Keyring"; JSON and texts as in Consul 1.8.7.
 
-use serde_json::Value;
 use weft_cluster::{KeyringAction, KeyringReport};
+use weft_proto::json::JsonObject;
 
 use crate::migration::consul_hosts;
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -56,16 +57,19 @@ async fn change(mut call: ApiCall, action: KeyringAction) -> Result<ApiReply, Ap
             "Bad request: Invalid use of local-only: local-only can only be set for list requests";
         return Err(ApiError::bad_request("keyring.local_only", text));
     }
-    let body = call.optional_json().await?;
+    let body = call.optional_json(&schemas::operator::GOSSIP_KEY).await?;
     if body.is_null() {
         let text = "Bad request: Request decode failed: EOF";
         return Err(ApiError::bad_request("keyring.body", text));
     }
-    let key = body.get("Key").and_then(Value::as_str).unwrap_or_default();
+    // Go's decoder of base64 skips line breaks.
+    let key = JsonObject::root(&body)?
+        .text("Key")?
+        .replace(['\r', '\n'], "");
     if action != KeyringAction::Install && !call.ignores_consul()? {
         consul_hosts::check_gossip_key_change(&call.api.deps.backend.state())?;
     }
-    act(&call, action, key).await?;
+    act(&call, action, &key).await?;
     Ok(ApiReply::empty())
 }
 

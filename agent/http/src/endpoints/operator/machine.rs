@@ -9,6 +9,7 @@ use weft_proto::v1::{self, machine_command::Op, stamped::Command};
 
 use super::join_token::{requested_services, require_namespaces};
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -35,7 +36,7 @@ pub(crate) async fn services(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 pub(crate) async fn change_services(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let node = call.required_name("Missing node name")?;
-    let body = call.optional_json().await?;
+    let body = call.optional_json(&schemas::STRICT).await?;
     let body = JsonObject::root(&body)?;
     // A misspelled removal must not look like a success.
     if let Some(unknown) = body

@@ -21,6 +21,7 @@ use weft_proto::duration;
 use weft_proto::json::{JsonObject, JsonWriter, input};
 use weft_proto::v1::{self, stamped::Command};
 
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -125,7 +126,7 @@ fn write_autopilot(json: &mut JsonWriter, config: &v1::AutopilotConfig) {
 }
 
 pub(crate) async fn set_autopilot(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.json().await?;
+    let body = call.json(&schemas::operator::AUTOPILOT).await?;
     let mut config = input::autopilot(&JsonObject::root(&body)?, &current(&call).await?)?;
     if let Some(text) = call.query.get("cas") {
         config.cas = true;

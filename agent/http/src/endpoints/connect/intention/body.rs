@@ -81,6 +81,9 @@ fn refuse_ignored_fields(body: &JsonObject<'_>) -> Result<(), ApiError> {
         body.text(name)?;
         refuse_conflicting(body, name)?;
     }
+    for name in ["SourceName", "DestinationName"] {
+        body.text(name)?;
+    }
     refuse_conflicting(body, "Permissions")
 }
 

@@ -14,6 +14,7 @@ use weft_proto::service_name::ServiceName;
 
 use super::service_name::{checked_key, service_name, with_namespace};
 use crate::request::blocking::{ReadFeatures, ReadResult, read};
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::{ApiError, WEFT_INDEX, WEFT_REASON};
 use crate::request::narrowing_fields::refuse_partition;
@@ -66,29 +67,18 @@ fn reason_header(decision: &IntentionDecision) -> http::HeaderValue {
 }
 
 pub(crate) async fn authorize(mut call: ApiCall) -> Result<ApiReply, ApiError> {
-    let body = call.json().await?;
-    let text = |name: &str| -> String {
-        let members = body.as_object();
-        let value = members.and_then(|members| {
-            members
-                .iter()
-                .find(|(key, _)| key.eq_ignore_ascii_case(name))
-        });
-        value
-            .and_then(|(_, value)| value.as_str())
-            .unwrap_or_default()
-            .to_owned()
-    };
+    let body = call.json(&schemas::mesh::AUTHORIZATION).await?;
+    let body = JsonObject::root(&body)?;
     let bad = |text: &'static str| ApiError::bad_request("intention.authorize", text);
-    let target = text("Target");
+    let target = body.text("Target")?;
     if target.is_empty() {
         return Err(bad("Bad request: Target service must be specified"));
     }
-    refuse_partition(&JsonObject::root(&body)?)?;
-    let namespace = Some(text("Namespace")).filter(|namespace| !namespace.is_empty());
+    refuse_partition(&body)?;
+    let namespace = Some(body.text("Namespace")?).filter(|namespace| !namespace.is_empty());
     let namespace = namespace.as_deref().unwrap_or(call.namespace());
     let target = checked_key("Target", ServiceName::parse_in(namespace, &target))?;
-    let id = SpiffeId::parse(&text("ClientCertURI"));
+    let id = SpiffeId::parse(&body.text("ClientCertURI")?);
     let id = id.map_err(|_| bad("Bad request: ClientCertURI not a valid Connect identifier"))?;
     let caller = id.service_name();
     let caller =

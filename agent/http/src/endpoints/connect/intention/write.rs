@@ -14,6 +14,7 @@ use super::change::{IntentionChange, write};
 use super::row::{IntentionRow, UUID_CHARS, rows};
 use super::service_name::{service_name, with_namespace};
 use crate::endpoints::config::proxy_wait::{ConcernedProxies, ProxyWait};
+use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -24,7 +25,7 @@ pub(crate) async fn put_exact(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         service_name(&call, "source")?,
         service_name(&call, "destination")?,
     );
-    let body = call.json().await?;
+    let body = call.json(&schemas::mesh::EXACT_INTENTION).await?;
     let mut wanted = read_source(&body)?;
     for (side, key) in [("Source", &source), ("Destination", &destination)] {
         let written = named(&body, side, ServiceName::parse(key));
@@ -53,7 +54,10 @@ pub(crate) async fn delete_exact(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let wait = ProxyWait::prepare(&call)?;
-    let body = call.json().await.map_err(ApiError::into_internal)?;
+    let body = call
+        .json(&schemas::mesh::LEGACY_INTENTION)
+        .await
+        .map_err(ApiError::into_internal)?;
     let unnamed = ServiceName::new(call.namespace(), "");
     let (mut wanted, destination) = parse_legacy_intention(&body, [unnamed; 2])?;
     let name = wanted["Name"].as_str().unwrap_or_default().to_owned();
@@ -86,7 +90,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let wait = ProxyWait::prepare(&call)?;
     let id = call.path_name()?;
-    let body = call.json().await?;
+    let body = call.json(&schemas::mesh::LEGACY_INTENTION).await?;
     let known = by_id(&call, &id).await?.ok_or_else(|| {
         ApiError::internal(
             "intention.unknown",
