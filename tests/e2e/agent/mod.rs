@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod bad_starts;
+mod body_mutations;
 mod check;
 mod checks;
 mod cli;

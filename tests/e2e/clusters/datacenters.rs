@@ -70,6 +70,27 @@ fn frequent_writes_through_an_agent_reach_the_other_datacenter_once() {
 }
 
 #[test]
+fn warnings_about_a_body_return_from_the_other_datacenter_once() {
+    let (first, _second) = two_datacenters();
+    let expected = [
+        r#"field "Node" is set more than once; only the last value is used"#,
+        r#"unknown field "NodeMetta" has no effect; did you mean "NodeMeta"?"#,
+    ];
+    let fields = r#""Node": "n8", "Node": "n9", "Address": "10.2.0.9", "NodeMetta": {}"#;
+    for (query, datacenter) in [("?dc=dc2", ""), ("", "dc2")] {
+        let body = format!(r#"{{{fields}, "Datacenter": "{datacenter}"}}"#);
+        let reply = first
+            .at(11)
+            .put(&format!("/v1/catalog/register{query}"), body);
+        let mut warnings = reply.unwrap().ok().headers;
+        warnings.retain(|(name, _)| name.eq_ignore_ascii_case("x-weft-warnings"));
+        let mut texts: Vec<_> = warnings.iter().map(|(_, text)| text).collect();
+        texts.sort();
+        assert_eq!(texts, expected, "{query}");
+    }
+}
+
+#[test]
 fn any_agent_answers_for_the_other_datacenter() {
     let (first, second) = two_datacenters();
     first.until("all servers in one pool", || {

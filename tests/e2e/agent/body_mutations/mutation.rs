@@ -1,0 +1,75 @@
+//! Generates the mutations of a JSON body.
+
+use serde_json::{Map, Value, json};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Mutation {
+    /// The key occurs twice.
+    Repeated,
+    /// The key also occurs in lower case.
+    SpelledTwice,
+    Misspelt,
+    WrongType,
+}
+
+/// A body with one mutation.
+pub(super) struct MutatedBody {
+    pub(super) mutation: Mutation,
+    /// JSON pointer of the mutated member.
+    pub(super) path: String,
+    pub(super) key: String,
+    pub(super) text: String,
+}
+
+/// Stands for the second occurrence of a key, which a [`Value`] cannot hold.
+const REPETITION: &str = "(repetition)";
+
+/// Returns all mutations of all keys. A key in lower case is one that users choose, and has no wrong spelling.
+pub(super) fn mutations(body: &Value) -> Vec<MutatedBody> {
+    let mut all = Vec::new();
+    for (parent, key) in members(body, "") {
+        let is_field = key != key.to_ascii_lowercase();
+        let of_names = [Mutation::SpelledTwice, Mutation::Misspelt];
+        let of_names = of_names.into_iter().filter(|_| is_field);
+        for mutation in of_names.chain([Mutation::Repeated, Mutation::WrongType]) {
+            let mut copy = body.clone();
+            let object = copy.pointer_mut(&parent).and_then(Value::as_object_mut);
+            mutate(object.unwrap(), &key, mutation);
+            all.push(MutatedBody {
+                mutation,
+                path: format!("{parent}/{key}"),
+                key: key.clone(),
+                text: copy.to_string().replace(REPETITION, &key),
+            });
+        }
+    }
+    all
+}
+
+/// The JSON pointer of each object in `value`, once with each of its keys.
+fn members(value: &Value, pointer: &str) -> Vec<(String, String)> {
+    let mut found = Vec::new();
+    for (index, item) in value.as_array().into_iter().flatten().enumerate() {
+        found.extend(members(item, &format!("{pointer}/{index}")));
+    }
+    for (key, member) in value.as_object().into_iter().flatten() {
+        found.push((pointer.to_owned(), key.clone()));
+        found.extend(members(member, &format!("{pointer}/{key}")));
+    }
+    found
+}
+
+fn mutate(object: &mut Map<String, Value>, key: &str, mutation: Mutation) {
+    let value = object[key].clone();
+    match mutation {
+        Mutation::Repeated => object.insert(REPETITION.to_owned(), value),
+        Mutation::SpelledTwice => object.insert(key.to_ascii_lowercase(), value),
+        Mutation::Misspelt => {
+            object.remove(key);
+            object.insert(format!("{key}q"), value)
+        }
+        // Config entries convert between texts, numbers and booleans, and read a single value as a list.
+        Mutation::WrongType if value.is_object() => object.insert(key.to_owned(), json!(7)),
+        Mutation::WrongType => object.insert(key.to_owned(), json!({"wrong": 7})),
+    };
+}
