@@ -231,10 +231,6 @@ pub(super) fn check_new_path(
             "it replaces either the matched prefix or the whole path, not both",
         );
     }
-    let is_path = |path: &str| {
-        let mut bytes = path.bytes();
-        path.starts_with('/') && bytes.all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte))
-    };
     match [prefix, whole]
         .into_iter()
         .find(|path| !path.is_empty() && !is_path(path))
@@ -245,6 +241,13 @@ pub(super) fn check_new_path(
         ),
         None => Ok(()),
     }
+}
+
+/// Whether `path` can replace the path of a request: it contains nothing that ends a path or a line.
+#[must_use]
+pub fn is_path(path: &str) -> bool {
+    let mut bytes = path.bytes();
+    path.starts_with('/') && bytes.all(|byte| byte.is_ascii_graphic() && !b"?#".contains(&byte))
 }
 
 /// Checks the replacement for a request's host, which may have a port.

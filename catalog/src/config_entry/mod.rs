@@ -16,6 +16,7 @@ pub mod form;
 pub mod gateway;
 pub mod gateway_certificate;
 pub mod grpc_status;
+pub mod header_rules;
 pub mod intentions;
 mod kind;
 pub mod mesh;
@@ -28,6 +29,7 @@ mod selectors;
 pub mod service;
 #[cfg(test)]
 mod tests;
+mod write_rules;
 
 use std::sync::Arc;
 
@@ -369,10 +371,12 @@ impl ParsedConfigEntry {
         Ok((kind, name, body))
     }
 
-    /// Checks the rules that depend on the time of the write. Returns warnings for settings whose time is over.
+    /// Checks the rules for a user's write at the time `now`, which stored entries need not meet. Returns warnings for
+    /// settings whose time is over.
     ///
     /// Errors: [`ConfigEntryError::Invalid`].
     pub fn check_at(&self, now: UnixMillis) -> Result<Vec<String>, ConfigEntryError> {
+        write_rules::check(&self.body)?;
         match &self.body {
             ConfigEntryBody::Router(router) => router.check_at(now),
             _ => Ok(Vec::new()),

@@ -1,35 +1,14 @@
 //! Header changes from config entries.
 //!
-//! Owns: which headers may be changed, and the precedence of two sets of changes. Never: parses a head;
-//! [`crate::http::forward`] applies the changes.
+//! Decides the precedence of two sets of changes. [`crate::http::forward`] applies the changes.
 //! Source: Consul docs, "Service router", `RequestHeaders`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use weft_catalog::config_entry::filters::is_token;
+pub use weft_catalog::config_entry::header_rules::may_change;
 use weft_catalog::config_entry::routing::HeaderModifiers;
-use weft_catalog::exported_routes::PEER_CALLER;
 
 use crate::control;
-
-/// Headers that entries cannot change, because they frame a message or because the proxy sets them.
-const KEPT: [&str; 15] = [
-    "connection",
-    "content-length",
-    "expect",
-    "host",
-    "keep-alive",
-    "proxy-connection",
-    "te",
-    "trailer",
-    "transfer-encoding",
-    "upgrade",
-    "x-envoy-expected-rq-timeout-ms",
-    "x-envoy-original-path",
-    "x-forwarded-client-cert",
-    PEER_CALLER,
-    "x-weft-reason",
-];
 
 /// Header changes; names are in lower case.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,12 +75,6 @@ impl HeaderChanges {
     pub fn is_empty(&self) -> bool {
         self.set.is_empty() && self.add.is_empty() && self.remove.is_empty()
     }
-}
-
-/// Whether config entries may set or remove the header with this name.
-#[must_use]
-pub fn may_change(name: &str) -> bool {
-    is_token(name) && !KEPT.contains(&name.to_ascii_lowercase().as_str())
 }
 
 /// RFC 9110 §5.5, restricted to ASCII.

@@ -1,5 +1,7 @@
 //! Replaces the path of a request, or its prefix. The plan and the control message are the text of the replacement.
 
+use weft_catalog::config_entry::filters::is_path;
+
 /// The new path of a route's requests.
 #[derive(Debug)]
 pub struct PathRewrite {
@@ -12,7 +14,7 @@ impl PathRewrite {
     /// `prefix`: that of the route's condition; empty: it has none. `None` if the replacement is empty or invalid.
     #[must_use]
     pub fn new(prefix: &str, replacement: &str) -> Option<Self> {
-        is_rewrite(replacement).then(|| Self {
+        is_path(replacement).then(|| Self {
             prefix_length: Some(prefix.len()).filter(|length| *length > 0),
             replacement: replacement.to_owned(),
         })
@@ -25,13 +27,4 @@ impl PathRewrite {
         let rest = target.get(self.prefix_length.unwrap_or(path.len())..)?;
         Some(format!("{}{rest}", self.replacement))
     }
-}
-
-/// Whether `path` is a valid replacement: it may contain nothing that ends a path or a line.
-#[must_use]
-pub fn is_rewrite(path: &str) -> bool {
-    path.starts_with('/')
-        && path
-            .bytes()
-            .all(|byte| matches!(byte, 0x21..=0x7e) && !b"?#".contains(&byte))
 }

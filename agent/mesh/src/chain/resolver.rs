@@ -12,6 +12,8 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use weft_catalog::config_entry::filters::is_path;
+use weft_catalog::config_entry::header_rules::has_control_character;
 use weft_catalog::config_entry::resolver::{HashPolicy, LoadBalancer, ServiceResolver};
 use weft_catalog::config_entry::routing::{
     HeaderModifiers, HttpMatch, RouteDestination, ServiceRoute,
@@ -22,7 +24,6 @@ use weft_pod_records::PortProtocol;
 use weft_proxy::balance::BalancingPolicy;
 use weft_proxy::filter::headers::HeaderChanges;
 use weft_proxy::filter::retry::{RetryCondition, RouteRetryPolicy};
-use weft_proxy::filter::rewrite::is_rewrite;
 use weft_proxy::http::header_variables::unknown_variables;
 use weft_proxy::http::route::{GeneratedCookie, HashedPart, RequestHashPolicy};
 use weft_proxy::numbered_port::CALLED_PORT;
@@ -324,7 +325,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             .redirect
             .as_ref()
             .map_or(&destination.prefix_rewrite, |redirect| &redirect.path);
-        if !rewrite.is_empty() && !is_rewrite(rewrite) {
+        if !rewrite.is_empty() && !is_path(rewrite) {
             let why = format!(
                 "{place}: PrefixRewrite {rewrite:?} is not a valid path: it must begin with / and contain no ?, # or space"
             );
@@ -663,12 +664,17 @@ pub(crate) fn policy(balancer: &LoadBalancer) -> Option<BalancingPolicy> {
 
 pub(crate) fn hashed(policy: &HashPolicy) -> RequestHashPolicy {
     let name = policy.field_value.clone();
+    // In a stored entry, name and path may have a line break, which would end the `Set-Cookie` header.
+    let cookie = policy
+        .cookie
+        .as_ref()
+        .filter(|cookie| !has_control_character(&name) && !has_control_character(&cookie.path));
     let part = match policy.field.as_str() {
         "header" => HashedPart::Header(name),
         "query_parameter" => HashedPart::Query(name),
         "cookie" => HashedPart::Cookie {
             name,
-            made: policy.cookie.as_ref().map(|cookie| GeneratedCookie {
+            made: cookie.map(|cookie| GeneratedCookie {
                 ttl: if cookie.session {
                     Duration::ZERO
                 } else {

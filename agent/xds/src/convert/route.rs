@@ -30,12 +30,12 @@ use envoy_types::pb::envoy::extensions::retry::host::previous_hosts::v3::Previou
 use envoy_types::pb::envoy::r#type::v3::TokenBucket;
 use envoy_types::pb::google::protobuf::Any;
 use envoy_types::util::pack_any;
+use weft_catalog::config_entry::filters::is_path;
 use weft_catalog::config_entry::routing::HttpMatch;
 use weft_catalog::exported_routes::PEER_CALLER;
 use weft_proxy::filter::headers::HeaderChanges;
 use weft_proxy::filter::rate::RateLimitPlan;
 use weft_proxy::filter::retry::RouteRetryPolicy;
-use weft_proxy::filter::rewrite::is_rewrite;
 use weft_proxy::http::route::{HashedPart, RequestHashPolicy};
 use weft_proxy::plan::{InboundPlan, RoutePlan, SplitPlan, UpstreamPlan};
 
@@ -163,7 +163,7 @@ pub(super) fn upstream_routes(upstream: &UpstreamPlan, clusters: &[String]) -> V
 
 fn upstream_route(plan: &RoutePlan, upstream: &UpstreamPlan, clusters: &[String]) -> Route {
     let mut test = route_match(&plan.test);
-    let rewrite = Some(&plan.prefix_rewrite).filter(|path| is_rewrite(path));
+    let rewrite = Some(&plan.prefix_rewrite).filter(|path| is_path(path));
     if rewrite.is_some() && plan.test.path_exact.is_empty() && plan.test.path_prefix.is_empty() {
         // The whole path is replaced, not only the slash at its beginning.
         let is_any = plan.test.path_regex.is_empty();
