@@ -23,7 +23,7 @@ use rustls::client::Resumption;
 use rustls::crypto::{CryptoProvider, aws_lc_rs};
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CipherSuite, ClientConfig, Error, ServerConfig};
+use rustls::{CipherSuite, ClientConfig, Error, NamedGroup, ServerConfig};
 use rustls_pki_types::pem::PemObject as _;
 use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 use weft_identity::ca::{FederatedTrust, MeshVerifier, SpiffeId};
@@ -77,7 +77,7 @@ impl ProxyTls {
     #[must_use]
     pub fn new(trust: impl Into<FederatedTrust>) -> Self {
         Self {
-            provider: Arc::new(provider()),
+            provider: Arc::new(mesh_provider()),
             trust: Arc::new(ArcSwap::from_pointee(trust.into())),
         }
     }
@@ -177,6 +177,16 @@ impl ProxyTls {
             .into();
         Ok(Arc::new(config))
     }
+}
+
+/// Prefers the post-quantum key exchange X25519MLKEM768. rustls also sends the X25519 half as a key share of its own, so a
+/// peer without ML-KEM needs no additional round trip.
+fn mesh_provider() -> CryptoProvider {
+    let mut provider = provider();
+    provider
+        .kx_groups
+        .sort_by_key(|group| group.name() != NamedGroup::X25519MLKEM768);
+    provider
 }
 
 /// Prefers AES-128-GCM to AES-256-GCM: it is secure for the lifetime of a connection, and needs a quarter less CPU

@@ -143,6 +143,46 @@ fn either_side_understands_rustls_over_many_keys() {
 }
 
 #[test]
+fn key_exchange_is_post_quantum_and_falls_back_without_a_round_trip() {
+    use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, X25519};
+
+    run(async {
+        let mesh = TestMesh::new(CLUSTER);
+        let current = ProxyTls::new(mesh.bundle());
+        let with_groups = |kx_groups| ProxyTls {
+            provider: Arc::new(CryptoProvider {
+                kx_groups,
+                ..provider()
+            }),
+            ..current.clone()
+        };
+        // weft 0.2.0 supports ML-KEM without preferring it. Many versions of Envoy do not offer it.
+        let earlier = with_groups(provider().kx_groups);
+        let classical = with_groups(vec![X25519, SECP256R1]);
+        for (caller, called, expected) in [
+            (&current, &current, NamedGroup::X25519MLKEM768),
+            (&current, &earlier, NamedGroup::X25519MLKEM768),
+            (&current, &classical, NamedGroup::X25519),
+            (&earlier, &current, NamedGroup::X25519),
+            (&classical, &current, NamedGroup::X25519),
+        ] {
+            let client = caller.client(&mesh.leaf(caller, "web"), vec![mesh.spiffe("db")]);
+            let server = called.identity(&mesh.leaf(called, "db"), 1).unwrap();
+            let (near, far) = pair().await;
+            let (connected, accepted) = tokio::join!(
+                TlsConnector::from(client.unwrap()).connect(name(), near),
+                TlsAcceptor::from(server.tunnel_server).accept(far),
+            );
+            let (connected, _accepted) = (connected.unwrap(), accepted.unwrap());
+            let (_, session) = connected.get_ref();
+            let group = session.negotiated_key_exchange_group().unwrap();
+            assert_eq!(group.name(), expected);
+            assert_eq!(session.handshake_kind(), Some(rustls::HandshakeKind::Full));
+        }
+    });
+}
+
+#[test]
 fn clients_outside_the_mesh_use_either_version() {
     run(async {
         let made = rcgen::generate_simple_self_signed(["api.example".to_owned()]).unwrap();
