@@ -190,11 +190,14 @@ pub(super) fn put_response_headers(
         {
             continue;
         }
-        // `Content-Length` is meaningful without a body too: in responses to HEAD, and in 304.
+        // `Content-Length` is meaningful without a body too: in responses to HEAD, and in 304. It is forbidden in 1xx and
+        // 204 (RFC 9110 §8.6), and HTTP/2 clients treat such a response as malformed.
         let goes_on = match field.known {
             KnownHeader::Other => !sent.replaces(&bytes[field.name.clone()]),
             KnownHeader::Host | KnownHeader::Expect => true,
-            KnownHeader::ContentLength => head.length != BodyLength::Chunked,
+            KnownHeader::ContentLength => {
+                head.length != BodyLength::Chunked && !matches!(head.status, 100..200 | 204)
+            }
             _ => false,
         };
         if goes_on {
@@ -250,11 +253,8 @@ impl ProxyResponse<'_> {
         let phrase = phrase.and_then(|status| status.canonical_reason());
         let text = format!("{}\n", self.detail);
         let text = self.body.unwrap_or(text.as_bytes());
-        let text = if matches!(self.status, 204 | 304) {
-            &[]
-        } else {
-            text
-        };
+        let has_body = !matches!(self.status, 204 | 304);
+        let text = if has_body { text } else { &[] };
         let mut out = BytesMut::with_capacity(GROWTH + text.len());
         let first = format!(
             "HTTP/1.1 {} {}\r\n",
@@ -265,11 +265,13 @@ impl ProxyResponse<'_> {
         if self.body.is_none() {
             put(&mut out, b"content-type", b"text/plain; charset=utf-8");
         }
-        put(
-            &mut out,
-            b"content-length",
-            text.len().to_string().as_bytes(),
-        );
+        if has_body {
+            put(
+                &mut out,
+                b"content-length",
+                text.len().to_string().as_bytes(),
+            );
+        }
         self.put_rest(&mut out);
         out.extend_from_slice(text);
         out
@@ -590,6 +592,18 @@ mod tests {
                 true,
                 false,
                 "HTTP/1.1 304 Not Modified|Content-Length: 9",
+            ),
+            (
+                "HTTP/1.1 204 No Content|Content-Length: 9|X: 1",
+                true,
+                false,
+                "HTTP/1.1 204 No Content|X: 1",
+            ),
+            (
+                "HTTP/1.1 103 Early Hints|Content-Length: 0",
+                true,
+                false,
+                "HTTP/1.1 103 Early Hints",
             ),
             (
                 "HTTP/1.1 101 Switching|Upgrade: websocket|Connection: Upgrade|X: 1",

@@ -444,7 +444,11 @@ impl ResponseHead {
             (_, Some(bytes), None) => BodyLength::Bytes(bytes),
             (_, None, None) => BodyLength::UntilClose,
         };
-        self.keeps_alive = seen.keeps_alive(is_1_1) && self.length != BodyLength::UntilClose;
+        // If a 204 declares a body, bytes may follow that would be taken for the next response.
+        let declares_body = seen.length.is_some_and(|bytes| bytes > 0) || seen.encoding.is_some();
+        self.keeps_alive = seen.keeps_alive(is_1_1)
+            && self.length != BodyLength::UntilClose
+            && !(self.status == 204 && declares_body);
         Ok(Some(end + 2))
     }
 }

@@ -359,6 +359,12 @@ fn the_length_of_a_response_follows_from_its_head() {
             "HTTP/1.1 204 No Content|Content-Length: 5",
             get,
             BodyLength::None,
+            false,
+        ),
+        (
+            "HTTP/1.1 204 No Content|Content-Length: 0",
+            get,
+            BodyLength::None,
             true,
         ),
         (
