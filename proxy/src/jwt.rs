@@ -31,6 +31,8 @@ pub use plan::{JwtProviderPlan, PayloadForwarding, ProviderKeysPlan, TokenLocati
 use provider::{ProviderVerifier, unavailable};
 pub use refusal::TokenRefusal;
 
+use crate::filter::authorize::ResponseHeader;
+
 /// Verifies tokens of several providers.
 #[derive(Default)]
 pub struct RequestTokenVerifier {
@@ -50,8 +52,8 @@ pub struct VerifiedTokens {
     pub query: Option<String>,
     /// The claims of the first token.
     pub claims: Option<Arc<Value>>,
-    /// Headers that an authorization service adds to the response.
-    pub response: Vec<(String, String)>,
+    /// Headers that an authorization service puts into the response.
+    pub response: Vec<ResponseHeader>,
 }
 
 impl RequestTokenVerifier {

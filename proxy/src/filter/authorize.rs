@@ -5,6 +5,7 @@
 //! Source: Envoy docs, "External authorization".
 
 mod messages;
+mod response_headers;
 #[cfg(test)]
 mod tests;
 
@@ -18,12 +19,14 @@ use prost::Message as _;
 use weft_catalog::config_entry::authorization::{
     ExtAuthz, FixedHeader, GrpcAuthorizer, HttpAuthorizer,
 };
+use weft_catalog::config_entry::header_rules::has_control_character;
 use weft_catalog::request_conditions::HeaderNameMatcher;
 
 use self::messages::{
     AttributeContext, AttributeHttp, AttributePeer, AttributeRequest, CheckRequest, CheckResponse,
     HeaderOption, OkResponse, PeerAddress, RequestTime, SocketAddress,
 };
+pub use self::response_headers::{AppendAction, ResponseHeader};
 use super::headers::may_change;
 use crate::http::body::{BodyParser, BodyPiece};
 use crate::http::deadline;
@@ -95,8 +98,8 @@ pub enum AuthorizationDecision {
         /// Replace the request's headers of these names.
         set: HeaderList,
         removed: Vec<String>,
-        /// Added to the response.
-        response: HeaderList,
+        /// Headers for the response.
+        response: Vec<ResponseHeader>,
         /// Replaces the query, with its question mark.
         query: Option<String>,
     },
@@ -187,19 +190,18 @@ impl RequestAuthorizer {
             Some(http) => self.http_decision(http, request, answer)?,
             None => grpc_decision(request, &answer)?,
         };
-        let lists = match &mut decision {
-            AuthorizationDecision::Allow { set, response, .. } => vec![set, response],
-            AuthorizationDecision::Deny { headers, .. } => vec![headers],
-        };
-        for list in lists {
-            list.retain(|(name, _)| may_change(name));
-            if list.iter().any(|(_, value)| {
-                value
-                    .bytes()
-                    .any(|byte| byte.is_ascii_control() && byte != b'\t')
-            }) {
-                return Err("its answer has a header with control characters".to_owned());
+        let (list, response) = match &mut decision {
+            AuthorizationDecision::Allow { set, response, .. } => {
+                response.retain(|header| may_change(&header.name));
+                (set, &response[..])
             }
+            AuthorizationDecision::Deny { headers, .. } => (headers, &[][..]),
+        };
+        list.retain(|(name, _)| may_change(name));
+        let values = list.iter().map(|(_, value)| value);
+        let mut values = values.chain(response.iter().map(|header| &header.value));
+        if values.any(|value| has_control_character(value)) {
+            return Err("its answer has a header with control characters".to_owned());
         }
         Ok(decision)
     }
@@ -383,7 +385,9 @@ impl RequestAuthorizer {
                         .map(|name| name.replace('_', "-"))
                         .collect(),
                     query: None,
-                    response: select(&|name| self.to_client.matches(name)),
+                    response: ResponseHeader::appended(select(&|name| {
+                        self.to_client.matches(name)
+                    })),
                 })
             }
             status @ 500.. => Err(format!("it has answered with status {status}")),
@@ -439,7 +443,7 @@ fn grpc_decision(
         });
     }
     let ok = response.ok.unwrap_or_default();
-
+    // Envoy ignores `append_action` for the headers of a request. Its default value would keep what a client has forged.
     let set = ok.headers.iter().map(|option| {
         match option.append.as_ref().is_some_and(|append| append.value) {
             true => after_own_values(request, header_of(option)),
@@ -450,7 +454,11 @@ fn grpc_decision(
         set: set.collect(),
         removed: ok.headers_to_remove.clone(),
         query: changed_query(&request.target, &ok),
-        response: ok.response_headers.iter().map(header_of).collect(),
+        response: ok
+            .response_headers
+            .iter()
+            .filter_map(ResponseHeader::from_option)
+            .collect(),
     })
 }
 

@@ -4,7 +4,9 @@
 //! Never: chooses the upstream or the contents of a head. Heads are passed in, ready to be sent.
 
 mod transfer;
+mod upload_watch;
 
+use std::borrow::Cow;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -18,14 +20,19 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use self::transfer::TransferError;
 pub use self::transfer::{ExchangeProgress, MessageTransfer};
+use self::upload_watch::UploadWatch;
 use super::body::BodyParser;
 use super::connection_timer::{self, ConnectionTimer};
+use super::forward;
 use super::grpc::{self, GrpcStatus};
 use super::head::{BodyLength, MessageRefusal, RequestSummary, ResponseHead};
+use super::keep_alive;
 use super::line_ends::add_missing_returns;
 use super::parsed_heads::ForwardedResponse;
 use super::spoken_protocol::SpokenProtocol;
+use crate::filter::authorize::ResponseHeader;
 use crate::filter::compress::CompressionPolicy;
+use crate::filter::headers::HeaderChanges;
 use crate::observe::outcome::ResponseSummary;
 use crate::relay::RelayStream;
 use crate::scratch;
@@ -239,6 +246,24 @@ impl ReceivedResponse<'_> {
             self.bytes[field.name.clone()].eq_ignore_ascii_case(grpc::STATUS.as_bytes())
         })?;
         Some(GrpcStatus::parse(&self.bytes[field.value.clone()]))
+    }
+
+    /// The `changes` of a route, followed by the headers of authorization services.
+    #[must_use]
+    pub fn changes_with<'c>(
+        &self,
+        changes: &'c HeaderChanges,
+        authorized: &[ResponseHeader],
+    ) -> Cow<'c, HeaderChanges> {
+        if authorized.is_empty() {
+            return Cow::Borrowed(changes);
+        }
+        let is_present = |name: &str| forward::value(&self.head.fields, self.bytes, name).is_some();
+        Cow::Owned(ResponseHeader::apply_all(
+            authorized,
+            changes.clone(),
+            is_present,
+        ))
     }
 
     /// Sets [`ReceivedResponse::closes`] if the downstream connection is closed anyway, because `keeps_alive` is

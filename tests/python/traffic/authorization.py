@@ -14,6 +14,9 @@ from .filters import ADDRESS, PORT, apply, get, rule, start
 from .tools import HTTP, echo, own_process, problems, reason, refusal, seen, send, serve
 
 HTTP_PORT, GRPC_PORT = 9101, 9102
+# Headers for the response. The application sends the first two.
+RESPONSE_ACTIONS = {"server": "OVERWRITE_IF_EXISTS_OR_ADD", "content-type": "ADD_IF_ABSENT", "x-absent": "OVERWRITE_IF_EXISTS", "x-added": "APPEND_IF_EXISTS_OR_ADD"}
+RESPONSE_VALUES = ["new", "application/json", None, "new"]
 
 
 def libraries():
@@ -47,6 +50,9 @@ def grpc_service(part, address):
             header = answer.ok_response.headers.add().header
             header.key, header.value = "x-user", "ann"
             answer.ok_response.query_parameters_to_remove.append("ticket")
+            for name, action in RESPONSE_ACTIONS.items():
+                option = answer.ok_response.response_headers_to_add.add(append_action=action)
+                option.header.key, option.header.value = name, "new"
         else:
             answer.status.code, answer.denied_response.status.code, answer.denied_response.body = 7, 401, "who are you?"
         return answer
@@ -84,6 +90,10 @@ def decisions(call):
     return seen(call(authorization="ann", x_user="forged"), "x-user"), denied.status, denied.body
 
 
+def response_values(answer):
+    return [answer.headers.get(name) for name in RESPONSE_ACTIONS]
+
+
 DECIDED = (["ann"], 401, b"who are you?")
 
 
@@ -97,6 +107,7 @@ def at_gateway(part, agent, kinds, questions):
     answer = get("/HTTP/7?a=b", "POST", b"order", authorization="ann", x_user_role="admin")
     check("the service gets the request line", questions[-1], "POST /check/HTTP/7?a=b")
     check("headers go where they are allowed", (seen(answer, "body", "x-user-role"), answer.headers.get("x-session")), (["order", None], "7"))
+    check("append_action decides about the response's headers", response_values(get("/gRPC", authorization="ann")), RESPONSE_VALUES)
     bodies = [get("/body", "POST", body, authorization="ann") for body in (b"fine", b"forbidden", b"x" * 21)]
     check("it can decide by the body", [seen(answer, "body") for answer in bodies], [["fine"], 401, 413])
     failures = [get("/HTTP", authorization="slow"), get("/HTTP", authorization="broken"), get("/nobody", authorization="ann"), get("/gone")]
@@ -146,6 +157,8 @@ def at_sidecars(part, agent, kinds):
         for kind, settings in kinds.items():
             agent.put("/config", extension(name, settings))
             part.soon(f"the proxy of {name} asks with {kind}", lambda at=9300 + number: decisions(lambda **headers: send(ADDRESS, at, **headers)), DECIDED)
+            if kind == "gRPC":
+                part.report.check("and follows append_action", response_values(send(ADDRESS, 9300 + number, authorization="ann")), RESPONSE_VALUES)
             agent.put("/config", extension(name, over_http({"URI": "127.0.0.1:9"})))
             part.soon("and refuses without it", lambda at=9300 + number: send(ADDRESS, at, authorization="ann").status, 403)
         agent.put("/config", extension(name, kinds["gRPC"], "tcp"))

@@ -129,6 +129,9 @@ pub(super) struct HeaderOption {
     pub(super) header: Option<HeaderValue>,
     #[prost(message, optional, tag = "2")]
     pub(super) append: Option<BoolValue>,
+    /// `HeaderAppendAction`.
+    #[prost(int32, tag = "3")]
+    pub(super) append_action: i32,
 }
 
 #[derive(Message)]

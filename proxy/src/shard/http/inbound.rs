@@ -26,6 +26,7 @@ use super::{
 use crate::config::{
     AUDITED, HttpSettings, InboundListener, MeshService, RunningConfig, TcpOrUnixAddress,
 };
+use crate::filter::authorize::ResponseHeader;
 use crate::filter::retry::AttemptFailure;
 use crate::http::deadline;
 use crate::http::exchange::{
@@ -89,6 +90,8 @@ pub(super) struct InboundRequest<'a> {
     pub(super) may_go_again: bool,
     /// Changes to the response's headers.
     pub(super) back: HeaderOverrides<'a>,
+    /// Headers for the response from the authorization services of the caller's route.
+    pub(super) authorized_headers: &'a [ResponseHeader],
     /// Whether to reject a response for a retry elsewhere.
     pub(super) declines: &'a mut dyn FnMut(&ReceivedResponse<'_>) -> bool,
 }
@@ -170,14 +173,11 @@ impl InboundRequest<'_> {
             if (self.declines)(&response) {
                 return false;
             }
-            let returned = tokens
-                .response
-                .iter()
-                .map(|(name, value)| (name.as_str(), value.as_str()));
-            let add: Vec<_> = self.back.add.iter().copied().chain(returned).collect();
+            let changes = response.changes_with(self.back.changes, &tokens.response);
+            let changes = response.changes_with(&changes, self.authorized_headers);
             let headers = HeaderOverrides {
                 removed: &[REASON],
-                add: &add,
+                changes: &changes,
                 ..self.back
             };
             http2::forwarded_response(response.on(head.keeps_alive), summary.chunks, headers, out);
@@ -341,6 +341,7 @@ impl ProxyShard {
                 flow: &mut MessageTransfer::new(BytesMut::new(), request.head.length),
                 may_go_again: false,
                 back: HeaderOverrides::default(),
+                authorized_headers: &[],
                 declines: &mut |_| false,
             };
             let answering = self.answer_request(service, caller, &pair, &mut downstream, passing);

@@ -162,6 +162,7 @@ impl ProxyShard {
                 changes: &changes,
                 ..HeaderOverrides::default()
             },
+            authorized_headers: &call.tokens.response,
             may_go_again: call.route.retries.most > 0,
             declines: &mut |answered| declines(answered, None),
         };
@@ -509,6 +510,7 @@ impl RoutedRequest<'_> {
         out: &mut ForwardedResponse,
     ) {
         let (cookies, changes) = (self.cookies(), self.response_changes());
+        let changes = response.changes_with(&changes, &self.tokens.response);
         let removed: &[&str] = match (is_proxy, is_refusal && self.is_from_outside) {
             (false, _) => &[REASON],
             // gRPC clients receive the other proxy's text in this header.

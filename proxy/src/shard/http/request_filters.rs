@@ -302,7 +302,6 @@ impl RoutedRequest<'_> {
                     .add
                     .push(("vary".to_owned(), "accept-encoding".to_owned()));
             }
-            changes.add.extend_from_slice(&self.tokens.response);
         }
         changes
     }

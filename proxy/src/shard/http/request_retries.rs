@@ -37,6 +37,7 @@ use crate::config::{
     UpstreamTarget,
 };
 use crate::filter::CLIENT_NETWORK;
+use crate::filter::authorize::ResponseHeader;
 use crate::filter::fault::{FAULT_DELAY, InjectedFault};
 use crate::filter::headers::HeaderChanges;
 use crate::filter::retry::{AttemptFailure, RetryCondition, RouteRetryPolicy};
@@ -323,7 +324,11 @@ impl ProxyShard {
                     None => refused,
                 };
                 // Without the route's CORS headers, for example, a browser hides the status from the page.
-                let changes = call.response_changes().into_owned();
+                let changes = ResponseHeader::apply_all(
+                    &call.tokens.response,
+                    call.response_changes().into_owned(),
+                    |name| refused.headers.iter().any(|(other, _)| other == name),
+                );
                 refused.headers.retain(|(name, _)| !changes.replaces(name));
                 refused
                     .headers
