@@ -339,7 +339,7 @@ stage_mesh() {
 }
 
 journey_traffic() {
-  python_test traffic "$WEFT" filters tls paths authorization windows-logins traces figures
+  python_test traffic "$WEFT" filters tls paths authorization windows-logins keep-alive traces figures
 }
 
 stage_traffic() {

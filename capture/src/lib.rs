@@ -15,6 +15,7 @@ mod packet;
 mod packet_log;
 mod protocol;
 mod rules;
+mod socket_queues;
 mod waiting_calls;
 
 pub use client::{CaptureClient, HelperGeneration};
@@ -26,6 +27,7 @@ pub use protocol::{
     CALLERS_PORT, CALLS_PORT, CaptureRules, DNS_PORT, HeldNetwork, HostGate, HostPorts,
     NamespaceAddresses, NetworkHold, PodRules, SocketKind,
 };
+pub use socket_queues::unread_bytes;
 
 /// Default path of the helper's socket.
 pub const HELPER_SOCKET: &str = "/run/weft-capture/helper.sock";

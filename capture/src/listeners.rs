@@ -20,27 +20,43 @@ pub fn has_listener(address: SocketAddr) -> bool {
         .unwrap_or(false)
 }
 
-/// The kernel searches as for an arriving SYN, so it also finds wildcard and dual-stack listeners. It answers before `send` returns.
-pub(crate) fn look_up(mut socket: &Socket, address: SocketAddr) -> io::Result<bool> {
-    let (family, mut octets) = match address.ip() {
-        IpAddr::V4(ip) => (AF_INET, ip.octets().to_vec()),
-        IpAddr::V6(ip) => (AF_INET6, ip.octets().to_vec()),
-    };
-    octets.resize(16, 0);
-    // `struct inet_diag_req_v2`: all states, no remote port, address or interface, and no cookie.
+/// The kernel searches as for an arriving SYN, so it also finds wildcard and dual-stack listeners.
+pub(crate) fn look_up(socket: &Socket, address: SocketAddr) -> io::Result<bool> {
+    Ok(describe_socket(socket, address, None)?.is_some())
+}
+
+/// The `struct inet_diag_msg` of the TCP socket at `local` that is connected to `peer`, or else listens there. The kernel
+/// answers before `send` returns.
+pub(crate) fn describe_socket(
+    mut socket: &Socket,
+    local: SocketAddr,
+    peer: Option<SocketAddr>,
+) -> io::Result<Option<Vec<u8>>> {
+    let family = if local.is_ipv4() { AF_INET } else { AF_INET6 };
+    // `struct inet_diag_req_v2`: all states, no interface, and no cookie.
     let body = [
         &[family, IPPROTO_TCP, 0, 0][..],
         &[0xff; 4],
-        &address.port().to_be_bytes(),
-        &[0; 2],
-        &octets,
-        &[0; 20],
+        &local.port().to_be_bytes(),
+        &peer.map_or(0, |peer| peer.port()).to_be_bytes(),
+        &padded_octets(local.ip()),
+        &peer.map_or([0; 16], |peer| padded_octets(peer.ip())),
+        &[0; 4],
         &[0xff; 8],
     ];
     socket.send(&netlink::request(SOCK_DIAG_BY_FAMILY, 0, &body.concat()))?;
     let mut received = [0; 1_024];
     let length = socket.read(&mut received)?;
-    Ok(netlink::messages(&received[..length]).any(|(kind, _)| kind == SOCK_DIAG_BY_FAMILY))
+    let found =
+        netlink::messages(&received[..length]).find(|(kind, _)| *kind == SOCK_DIAG_BY_FAMILY);
+    Ok(found.map(|(_, message)| message.to_vec()))
+}
+
+fn padded_octets(ip: IpAddr) -> [u8; 16] {
+    match ip {
+        IpAddr::V4(ip) => (u128::from(ip.to_bits()) << 96).to_be_bytes(),
+        IpAddr::V6(ip) => ip.octets(),
+    }
 }
 
 #[cfg(test)]

@@ -4,6 +4,7 @@
 //! Owns: one connected socket, and bytes that were read from it and put back. Never: buffers anything else.
 
 use std::io::{self, IoSlice};
+use std::mem::MaybeUninit;
 use std::net::{Shutdown, SocketAddr};
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -16,6 +17,9 @@ use tokio::net::{TcpStream, UnixStream};
 use tokio_util::io::poll_read_buf;
 
 use crate::tls::OutsideTlsStream;
+
+/// Maximum number of bytes that wait in the kernel for room at the peer, after [`AppSocket::limit_unsent_bytes`].
+const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 
 /// A connected socket.
 #[derive(Debug)]
@@ -113,12 +117,49 @@ impl AppSocket {
 
     /// Address of the peer; `None` for Unix sockets.
     pub(crate) fn peer(&self) -> Option<SocketAddr> {
+        self.tcp_stream()?.peer_addr().ok()
+    }
+
+    pub(crate) fn is_tls(&self) -> bool {
         match self {
-            Self::Tcp(stream) => stream.peer_addr().ok(),
-            Self::Unix(_) => None,
-            Self::Tls(stream) => stream.0.io().peer_addr().ok(),
-            Self::Replayed(replayed) => replayed.connection.peer(),
+            Self::Tcp(_) | Self::Unix(_) => false,
+            Self::Tls(_) => true,
+            Self::Replayed(replayed) => replayed.connection.is_tls(),
         }
+    }
+
+    fn tcp_stream(&self) -> Option<&TcpStream> {
+        match self {
+            Self::Tcp(stream) => Some(stream),
+            Self::Unix(_) => None,
+            Self::Tls(stream) => Some(stream.0.io()),
+            Self::Replayed(replayed) => replayed.connection.tcp_stream(),
+        }
+    }
+
+    /// Makes writes follow the pace of a slow reader. By default, the kernel accepts megabytes at once.
+    pub(crate) fn limit_unsent_bytes(&self) {
+        if let Some(stream) = self.tcp_stream() {
+            let _ = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+        }
+    }
+
+    /// See [`RelayStream::unread_bytes`](crate::relay::RelayStream::unread_bytes).
+    pub(crate) fn queued_bytes(&self) -> Option<u64> {
+        let stream = self.tcp_stream()?;
+        weft_capture::unread_bytes(stream.local_addr().ok()?, stream.peer_addr().ok()?)
+    }
+
+    /// Whether the kernel has data, the end of the stream or an error for the next read.
+    pub(crate) fn has_unread_input(&self) -> bool {
+        let socket = match self {
+            Self::Tcp(stream) => SockRef::from(stream),
+            Self::Unix(stream) => SockRef::from(stream),
+            Self::Tls(stream) => SockRef::from(stream.0.io()),
+            Self::Replayed(replayed) => return replayed.connection.has_unread_input(),
+        };
+        let peeked = socket.peek(&mut [MaybeUninit::uninit()]);
+        !peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
     /// Writes as much of `parts` as the socket accepts without blocking. TLS connections accept nothing here, because

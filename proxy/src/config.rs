@@ -343,6 +343,9 @@ pub struct HttpSettings {
     pub head_bytes_max: u32,
     /// Maximum number of open streams on a client's HTTP/2 connection; 0: 1,024.
     pub streams_max: u32,
+    /// Time for which an idle HTTP/1 connection to the application is reused; zero: never. `None`: see
+    /// [`keep_alive`](crate::http::keep_alive).
+    pub keep_alive_timeout: Option<Duration>,
 }
 
 /// Consul's `HeadersWithUnderscoresAction`.
@@ -645,6 +648,7 @@ impl From<HttpSettings> for control::HttpMessage {
             uses_http2: http.uses_http2,
             head_bytes_max: http.head_bytes_max,
             streams_max: http.streams_max,
+            keep_alive_timeout_nanos: http.keep_alive_timeout.map(nanos),
         }
     }
 }
@@ -673,6 +677,7 @@ impl From<control::HttpMessage> for HttpSettings {
             uses_http2: message.uses_http2,
             head_bytes_max: message.head_bytes_max,
             streams_max: message.streams_max,
+            keep_alive_timeout: message.keep_alive_timeout_nanos.map(Duration::from_nanos),
         }
     }
 }

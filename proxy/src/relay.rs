@@ -33,11 +33,21 @@ pub trait RelayStream: AsyncRead + AsyncWrite + Unpin {
     fn parsed_heads(&mut self) -> Option<&mut dyn ParsedHeads> {
         None
     }
+
+    /// The number of written bytes that the peer is known not to have read yet; `None`: the connection cannot tell. This
+    /// takes several system calls.
+    fn unread_bytes(&self) -> Option<u64> {
+        None
+    }
 }
 
 impl RelayStream for AppSocket {
     fn abort(&self) {
         self.abort_on_close();
+    }
+
+    fn unread_bytes(&self) -> Option<u64> {
+        self.queued_bytes()
     }
 }
 

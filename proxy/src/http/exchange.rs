@@ -17,6 +17,7 @@ use std::time::Duration;
 use bytes::{Buf as _, BytesMut};
 use http::Response;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::Instant;
 
 use self::transfer::TransferError;
 pub use self::transfer::{ExchangeProgress, MessageTransfer};
@@ -217,6 +218,10 @@ pub struct ExchangeOutcome {
     pub downstream_reusable: bool,
     /// Whether the upstream connection can carry another request.
     pub upstream_reusable: bool,
+    /// When the head of the response was received.
+    pub response_began: Instant,
+    /// See [`keep_alive::advertised_idle_time`].
+    pub advertised_idle_time: Option<Duration>,
     /// Whether the connections have switched to another protocol.
     pub upgraded: bool,
     /// Sizes of the request's and the response's body.
@@ -280,7 +285,7 @@ impl ReceivedResponse<'_> {
 /// Timeouts of a response; zero: none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResponseTimeouts {
-    /// For the response to begin, once the upstream is expected to act.
+    /// For the response to begin, once the upstream is expected to act. Restarts while the upstream reads the request.
     pub beginning: Duration,
     /// For the whole response, once the request was sent.
     pub whole: Duration,
@@ -307,7 +312,7 @@ pub async fn exchange<A, B>(
 ) -> Result<ExchangeOutcome, ExchangeError>
 where
     A: RelayStream,
-    B: AsyncRead + AsyncWrite + Unpin,
+    B: RelayStream,
 {
     request.response = ResponseSummary::default();
     let mut exchange = HttpExchange {
@@ -318,6 +323,8 @@ where
         answer,
         head: ResponseHead::default(),
         response: None,
+        response_began: None,
+        advertised_idle_time: None,
         interim: 0,
         request_sent: false,
         response_sent: false,
@@ -325,6 +332,7 @@ where
         read_error: None,
     };
     let (mut begin, mut whole, mut idle) = (None, None, None);
+    let mut upload = UploadWatch::default();
     let mut moved = exchange.moved();
     let result = poll_fn(|cx| {
         let polled = exchange.poll(cx);
@@ -340,20 +348,32 @@ where
         }
         if before.0 != now.0 || !exchange.awaits_upstream() {
             begin = None;
+            upload = UploadWatch::default();
         }
         if before != now {
             idle = None;
         }
-        if exchange.awaits_upstream() {
-            connection_timer::start(&mut begin, timeouts.beginning);
-        }
         if exchange.request_sent {
             connection_timer::start(&mut whole, timeouts.whole);
         }
-        connection_timer::start(&mut idle, timeouts.idle);
-        let first = [begin, whole, idle].into_iter().flatten().min();
-        ready!(exchange.upstream.timer.poll(first, cx));
-        Poll::Ready(Err(exchange.late(begin.is_some() && begin == first)))
+        loop {
+            let mut sample = None;
+            if exchange.awaits_upstream() {
+                connection_timer::start(&mut begin, timeouts.beginning);
+                if exchange.request.body_bytes > 0 {
+                    sample = upload.next_sample(timeouts);
+                }
+            }
+            connection_timer::start(&mut idle, timeouts.idle);
+            let first = [sample, begin, whole, idle].into_iter().flatten().min();
+            ready!(exchange.upstream.timer.poll(first, cx));
+            if first != sample {
+                return Poll::Ready(Err(exchange.late(begin.is_some() && begin == first)));
+            }
+            if upload.record(exchange.upstream.io.unread_bytes()) {
+                (begin, idle) = (None, None);
+            }
+        }
     })
     .await;
     if let Some(status) = exchange.response.as_ref().and_then(|flow| flow.grpc_status) {
@@ -384,6 +404,8 @@ struct HttpExchange<'a, A, B, F> {
     answer: F,
     head: ResponseHead,
     response: Option<MessageTransfer>,
+    response_began: Option<Instant>,
+    advertised_idle_time: Option<Duration>,
     interim: u32,
     request_sent: bool,
     response_sent: bool,
@@ -396,7 +418,7 @@ struct HttpExchange<'a, A, B, F> {
 impl<A, B, F> HttpExchange<'_, A, B, F>
 where
     A: RelayStream,
-    B: AsyncRead + AsyncWrite + Unpin,
+    B: RelayStream,
     F: FnMut(ReceivedResponse<'_>, &mut ForwardedResponse) -> bool,
 {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<ExchangeOutcome, ExchangeError>> {
@@ -549,6 +571,9 @@ where
                 }
             }
         };
+        self.response_began = Some(Instant::now());
+        self.advertised_idle_time =
+            keep_alive::advertised_idle_time(&self.head.fields, &self.upstream.input);
         let received_length = self.head.length;
         let policy = self
             .downstream
@@ -672,6 +697,8 @@ where
                 && head.length != BodyLength::UntilClose
                 && (self.request_summary.chunks || head.length != BodyLength::Chunked),
             upstream_reusable: self.request_sent && head.keeps_alive,
+            response_began: self.response_began.unwrap_or_else(Instant::now),
+            advertised_idle_time: self.advertised_idle_time,
             upgraded: head.status == 101,
             bytes: self.moved(),
         }

@@ -21,6 +21,7 @@ pub mod head;
 pub mod header_names;
 pub mod header_variables;
 pub mod http2;
+pub mod keep_alive;
 mod line_ends;
 pub mod parsed_heads;
 pub mod path;

@@ -262,6 +262,17 @@ fn a_snapshot_of_a_released_version_is_read_whole() {
     );
 }
 
+#[test]
+fn a_keep_alive_timeout_of_zero_differs_from_the_default() {
+    for keep_alive_timeout in [None, Some(Duration::ZERO), Some(Duration::from_secs(9))] {
+        let sent = HttpSettings {
+            keep_alive_timeout,
+            ..HttpSettings::default()
+        };
+        assert_eq!(HttpSettings::from(control::HttpMessage::from(sent)), sent);
+    }
+}
+
 /// The file of the released version has none of these.
 #[test]
 fn filters_and_exposed_paths_arrive_as_they_were() {

@@ -17,6 +17,8 @@ mod gateway_tests;
 mod inbound;
 mod inbound_admission;
 mod injected_fault;
+#[cfg(test)]
+mod keep_alive_tests;
 mod login;
 #[cfg(test)]
 mod login_tests;

@@ -15,6 +15,7 @@ from . import (
     authorization,
     envoy,
     filters,
+    keep_alive,
     matrix,
     observed,
     paths,
@@ -32,6 +33,8 @@ PARTS = {
     "traces": observed.traces,
     "figures": observed.figures,
     "timeouts": streams.timeouts,
+    "keep-alive": keep_alive.keep_alive,
+    "uploads": keep_alive.uploads,
     "peer-routes": paths.peer_routes,
     "paths": paths.paths,
     "envoy": envoy.envoy,
@@ -46,6 +49,7 @@ def main():
     authorization.libraries()
     observed.otlp_request()
     windows_logins.spnego()
+    keep_alive.gunicorn_folder()
     in_own_network()
     failed = 0
     for name in wanted or PARTS:

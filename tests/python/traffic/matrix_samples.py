@@ -63,7 +63,8 @@ SUITE = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256"
 COLLECTOR_CA = ssl.DER_cert_to_PEM_cert(ssl.create_default_context().get_ca_certs(binary_form=True)[0])
 PROXY_CONFIG = {
     "max_inbound_connections": 70, "local_connect_timeout_ms": 700, "connect_timeout_ms": added(800),
-    "local_request_timeout_ms": 700, "local_idle_timeout_ms": 7000, "handshake_timeout_ms": 700, "max_request_headers_kb": 70, "http2_max_streams": 70,
+    "local_request_timeout_ms": 700, "local_idle_timeout_ms": 7000, "local_keep_alive_timeout_ms": 700,
+    "handshake_timeout_ms": 700, "max_request_headers_kb": 70, "http2_max_streams": 70,
     "access_log_percent": 50, "tracing_endpoint": Either("http://127.0.0.1:4318", "http://127.0.0.1:4319"), "tracing_percent": 50,
     "tracing_protocol": added("zipkin"), "tracing_headers": added({"key": "a"}), "tracing_ca": added(COLLECTOR_CA), "outage_timeout_ms": 70000,
     "trusted_proxies": Either(["10.0.0.0/8"], ["10.0.0.0/9"]), "proxy_protocol": added("require"),

@@ -65,11 +65,46 @@ impl<'a> OpaqueSettings<'a> {
         time.unwrap_or_default()
     }
 
+    /// `None`: the default.
+    pub(super) fn keep_alive_timeout(self, problems: &mut Vec<ProxyProblem>) -> Option<Duration> {
+        const NAME: &str = "local_keep_alive_timeout_ms";
+        let time = self.time(NAME);
+        if time.is_none() && self.find(NAME).is_some() {
+            problems.push(ProxyProblem::unusable_setting(format!(
+                "{NAME} must be a number of milliseconds, at least 0; the default is used"
+            )));
+        }
+        time
+    }
+
     /// Accepts nanoseconds or Go's duration format.
     pub(super) fn time_or_duration(self, name: &str) -> Option<Duration> {
         match self.text(name) {
             Some(text) => weft_proto::duration::parse(text).ok(),
             None => self.number(name).map(Duration::from_nanos),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_invalid_keep_alive_timeout_is_reported() {
+        for (value, expected_millis) in [
+            (json!(0), Some(0)),
+            (json!("700"), Some(700)),
+            (json!("1s"), None),
+            (json!(-1), None),
+        ] {
+            let config = Map::from_iter([("local_keep_alive_timeout_ms".to_owned(), value)]);
+            let mut problems = Vec::new();
+            let timeout = OpaqueSettings(&config).keep_alive_timeout(&mut problems);
+            assert_eq!(timeout, expected_millis.map(Duration::from_millis));
+            assert_eq!(problems.len(), usize::from(timeout.is_none()));
         }
     }
 }

@@ -42,6 +42,7 @@ pub(crate) fn http_settings(entry: Option<&ParsedConfigEntry>) -> HttpSettings {
         uses_http2: false,
         head_bytes_max: 0,
         streams_max: 0,
+        keep_alive_timeout: None,
     }
 }
 

@@ -88,6 +88,7 @@ fn inbound(plan: &InboundPlan) -> Value {
         "ConnectTimeout": time(plan.connect_timeout),
         "RequestTimeout": plan.http.map(|http| time(http.timeout)),
         "IdleTimeout": time(plan.idle_timeout),
+        "KeepAliveTimeout": plan.http.and_then(|http| http.keep_alive_timeout).map(time),
         "HandshakeTimeout": time(plan.handshake_timeout),
         "MaxConnections": plan.max_connections,
         "Unproven": match plan.plaintext {

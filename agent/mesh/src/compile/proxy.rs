@@ -271,6 +271,7 @@ fn inbound(
                 .time("local_request_timeout_ms")
                 .unwrap_or(REQUEST_TIMEOUT),
             is_timeout_default: settings.time("local_request_timeout_ms").is_none(),
+            keep_alive_timeout: settings.keep_alive_timeout(problems),
             head_bytes_max: head_bytes_max(settings),
             streams_max: streams_max(settings),
             ..http

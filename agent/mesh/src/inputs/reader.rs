@@ -54,12 +54,13 @@ use crate::problem::ProxyProblem;
 /// Name of the `mesh` config entry; there is only one.
 const MESH_ENTRY: &str = "mesh";
 /// Settings of a terminating gateway's registration that apply to each of its services, as a sidecar's do to its own.
-const LINKED_SERVICE_SETTINGS: [&str; 14] = [
+const LINKED_SERVICE_SETTINGS: [&str; 15] = [
     "access_log_percent",
     "handshake_timeout_ms",
     "http2_max_streams",
     "local_connect_timeout_ms",
     "local_idle_timeout_ms",
+    "local_keep_alive_timeout_ms",
     "local_request_timeout_ms",
     "max_inbound_connections",
     "max_request_headers_kb",

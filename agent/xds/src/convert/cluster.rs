@@ -21,7 +21,10 @@ use envoy_types::pb::envoy::config::cluster::v3::cluster::{
 use envoy_types::pb::envoy::config::cluster::v3::{
     CircuitBreakers, Cluster, OutlierDetection as EnvoyOutlierDetection,
 };
-use envoy_types::pb::envoy::config::core::v3::{Address, Http2ProtocolOptions, Metadata};
+use envoy_types::pb::envoy::config::core::v3::{
+    Address, Http1ProtocolOptions, Http2ProtocolOptions,
+    HttpProtocolOptions as CommonHttpOptions, Metadata,
+};
 use envoy_types::pb::envoy::config::endpoint::v3::cluster_load_assignment::Policy;
 use envoy_types::pb::envoy::config::endpoint::v3::lb_endpoint::HostIdentifier;
 use envoy_types::pb::envoy::config::endpoint::v3::{
@@ -38,6 +41,7 @@ use envoy_types::pb::google::protobuf::{Any, Struct, Value};
 use envoy_types::util::pack_any;
 use weft_proxy::balance::{BalancingPolicy, OutlierDetection};
 use weft_proxy::config::HttpSettings;
+use weft_proxy::http::keep_alive::DEFAULT_IDLE_TIME;
 use weft_proxy::plan::{BranchPlan, InboundPlan, TargetPlan, UpstreamPlan};
 
 use super::short_forms::{address, boolean, number, same_stream, socket_address, time};
@@ -64,7 +68,7 @@ pub(super) fn application_cluster(plan: &InboundPlan) -> Cluster {
     Cluster {
         connect_timeout: time(nonzero(plan.connect_timeout)),
         circuit_breakers: limits(plan.max_connections, plan.max_connections),
-        typed_extension_protocol_options: protocol(plan.http),
+        typed_extension_protocol_options: application_protocol(plan.http),
         ..static_cluster(APPLICATION, vec![endpoint])
     }
 }
@@ -112,7 +116,7 @@ pub(super) fn port_cluster(address: SocketAddr, uses_http2: bool) -> Cluster {
         if uses_http2 { "http2" } else { "http" }
     );
     Cluster {
-        typed_extension_protocol_options: protocol(Some(HttpSettings {
+        typed_extension_protocol_options: application_protocol(Some(HttpSettings {
             uses_http2,
             ..HttpSettings::default()
         })),
@@ -408,7 +412,38 @@ fn protocol(http: Option<HttpSettings>) -> HashMap<String, Any> {
         return HashMap::new();
     }
     let config = ProtocolConfig::Http2ProtocolOptions(Http2ProtocolOptions::default());
+    protocol_options(config, None)
+}
+
+/// Like [`protocol`], for a server that may close idle connections soon. Envoy would keep them for an hour, and does not
+/// read `Keep-Alive` headers.
+fn application_protocol(http: Option<HttpSettings>) -> HashMap<String, Any> {
+    let Some(http1) = http.filter(|http| !http.uses_http2) else {
+        return protocol(http);
+    };
+    let idle_time = http1.keep_alive_timeout.unwrap_or(DEFAULT_IDLE_TIME);
+    // For Envoy, an idle timeout of zero means no timeout.
+    let common = if idle_time.is_zero() {
+        CommonHttpOptions {
+            max_requests_per_connection: number(1),
+            ..CommonHttpOptions::default()
+        }
+    } else {
+        CommonHttpOptions {
+            idle_timeout: time(idle_time),
+            ..CommonHttpOptions::default()
+        }
+    };
+    let config = ProtocolConfig::HttpProtocolOptions(Http1ProtocolOptions::default());
+    protocol_options(config, Some(common))
+}
+
+fn protocol_options(
+    config: ProtocolConfig,
+    common: Option<CommonHttpOptions>,
+) -> HashMap<String, Any> {
     let options = HttpProtocolOptions {
+        common_http_protocol_options: common,
         upstream_protocol_options: Some(UpstreamProtocolOptions::ExplicitHttpConfig(
             ExplicitHttpConfig {
                 protocol_config: Some(config),

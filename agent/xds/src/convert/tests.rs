@@ -560,3 +560,28 @@ fn envoy_gets_no_upstream_that_leads_to_a_service_that_its_token_may_not_read() 
         "{problems:?}"
     );
 }
+
+#[test]
+fn envoy_closes_idle_connections_before_the_application_does() {
+    use envoy_types::pb::envoy::extensions::upstreams::http::v3::HttpProtocolOptions;
+
+    // The setting in seconds; Envoy's idle timeout and its limit of requests for each connection.
+    for (configured, expected) in [
+        (None, (Some(1), None)),
+        (Some(60), (Some(60), None)),
+        (Some(0), (None, Some(1))),
+    ] {
+        let http = HttpSettings {
+            keep_alive_timeout: configured.map(Duration::from_secs),
+            ..HttpSettings::default()
+        };
+        let plan = inbound(Some(http), None, DefaultPolicy::Allow);
+        let cluster = super::cluster::application_cluster(&plan);
+        let options = cluster.typed_extension_protocol_options.values().next();
+        let options = HttpProtocolOptions::decode(&options.unwrap().value[..]).unwrap();
+        let common = options.common_http_protocol_options.unwrap();
+        let idle_seconds = common.idle_timeout.map(|time| time.seconds);
+        let requests_max = common.max_requests_per_connection.map(|max| max.value);
+        assert_eq!((idle_seconds, requests_max), expected);
+    }
+}

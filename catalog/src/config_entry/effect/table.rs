@@ -227,7 +227,7 @@ const PROXY_DEFAULTS: &[SettingRow] = &[
 
 /// Keys of a proxy's `Config`. Keys without a row are reported as unknown.
 const PROXY_CONFIG: SettingRow = applied(
-    "protocol bind_address bind_port max_inbound_connections local_connect_timeout_ms local_request_timeout_ms local_idle_timeout_ms handshake_timeout_ms max_request_headers_kb http2_max_streams builtin_proxy access_log_percent tracing_endpoint tracing_percent tracing_protocol tracing_headers tracing_ca outage_timeout_ms",
+    "protocol bind_address bind_port max_inbound_connections local_connect_timeout_ms local_request_timeout_ms local_idle_timeout_ms local_keep_alive_timeout_ms handshake_timeout_ms max_request_headers_kb http2_max_streams builtin_proxy access_log_percent tracing_endpoint tracing_percent tracing_protocol tracing_headers tracing_ca outage_timeout_ms",
 );
 /// Settings of gateways for clients outside the mesh.
 const GATEWAY_CONFIG: SettingRow = applied(

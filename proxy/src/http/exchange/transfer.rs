@@ -45,6 +45,8 @@ pub struct MessageTransfer {
     /// Whether the message cannot be repeated: a part of the body was written and not kept, or the body is malformed.
     has_lost_some: bool,
     unflushed: bool,
+    /// Whether the current connection has accepted a byte of the message.
+    has_written: bool,
     pub(super) bytes: u64,
     is_over: bool,
     /// Copy of the body, for a mirrored request.
@@ -116,6 +118,7 @@ impl MessageTransfer {
             counter: ByteCounter::default(),
             grpc_status: None,
             unflushed: false,
+            has_written: false,
             bytes: 0,
             is_over: false,
             copy: None,
@@ -165,6 +168,13 @@ impl MessageTransfer {
             }
         }
         (self.written, self.unflushed) = (0, unflushed);
+        self.has_written = false;
+    }
+
+    /// Whether a byte was written since the message was created or [restarted](MessageTransfer::restart).
+    #[must_use]
+    pub const fn has_written(&self) -> bool {
+        self.has_written
     }
 
     /// Number of bytes that wait to be written.
@@ -225,6 +235,7 @@ impl MessageTransfer {
             if self.waiting() > 0 {
                 self.unflushed = true;
                 let writing = to.poll_write_out(&self.out, &mut self.written, cx);
+                self.has_written |= self.written > 0;
                 ready!(writing).map_err(TransferError::Write)?;
                 if !self.keeps {
                     self.release();

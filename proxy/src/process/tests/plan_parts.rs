@@ -5,6 +5,7 @@ use super::*;
 pub(super) fn http(escaped_slashes: EscapedSlashes) -> HttpSettings {
     HttpSettings {
         streams_max: Default::default(),
+        keep_alive_timeout: None,
         paths: PathNormalization {
             escaped_slashes,
             merge_slashes: true,

@@ -134,7 +134,7 @@ impl ProxyShard {
                 )
                 .await?
             }
-            false => HttpTransport::Local(connected.socket).into(),
+            false => HttpTransport::local(connected.socket).into(),
         };
         Ok((open, Some(instance)))
     }
@@ -247,7 +247,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
         {
             Ok(done) => {
                 if done.upstream_reusable && !done.upgraded {
-                    shard.pools.keep(pool, open);
+                    shard.pools.keep_after_response(pool, open, &done, None);
                 }
                 return Ok(done);
             }
@@ -277,7 +277,7 @@ async fn connect_local(
     let socket = dial_from(source, service, address, limit).await?;
     match uses_http2 {
         true => start_http2(shard, socket, (address, key), limit).await,
-        false => Ok(HttpTransport::Local(socket).into()),
+        false => Ok(HttpTransport::local(socket).into()),
     }
 }
 

@@ -591,7 +591,9 @@ impl ProxyShard {
                         self.relay_upgraded(call, downstream, application.connection)
                             .await;
                     } else if done.upstream_reusable {
-                        self.pools.keep(pool, application);
+                        let configured = inbound.http.and_then(|http| http.keep_alive_timeout);
+                        self.pools
+                            .keep_after_response(pool, application, &done, configured);
                     }
                     return ApplicationOutcome::Done(done, response_began);
                 }

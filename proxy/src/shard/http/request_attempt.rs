@@ -273,7 +273,7 @@ impl ProxyShard {
                 }
                 (Ok(done), _) => {
                     if done.upstream_reusable {
-                        self.pools.keep(pool, upstream);
+                        self.pools.keep_after_response(pool, upstream, &done, None);
                     }
                     return AttemptOutcome::Final(RequestOutcome::Forwarded(
                         ConnectionReuse::after(&done),
@@ -403,7 +403,7 @@ impl ProxyShard {
                 ))
                 .await;
             }
-            UpstreamConnection::Plaintext(stream) => HttpTransport::Local(stream.into()),
+            UpstreamConnection::Plaintext(stream) => HttpTransport::local(stream.into()),
             // Services of this node are called without a connection.
             UpstreamConnection::SameNode(_) => return Err(RefusalCause::new("proxy.no_endpoint")),
         };

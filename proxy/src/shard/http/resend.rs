@@ -16,7 +16,7 @@ pub(super) struct FailedExchange {
     other_protocol: Option<SpokenProtocol>,
     /// No response has begun, and the whole request can be sent again.
     can_resend: bool,
-    /// The other side has stated that it has not processed the request.
+    /// The other side has stated that it has not processed the request, or no byte of the request was sent.
     is_unprocessed: bool,
     /// The other side may have closed the idle connection first, and a repetition of the request does no harm.
     may_be_stale: bool,
@@ -30,11 +30,12 @@ impl FailedExchange {
         is_idempotent: bool,
     ) -> Self {
         let transport: &HttpTransport = &used.connection.io;
+        let is_unsent = used.was_idle && !flow.has_written() && transport.fails_before_sending();
         Self {
             other_protocol: other_protocol(error, &used.connection).filter(|_| !used.was_idle),
             can_resend: matches!(error, ExchangeError::Upstream { begun: false, .. })
                 && flow.can_restart(),
-            is_unprocessed: transport.was_unprocessed(),
+            is_unprocessed: is_unsent || transport.was_unprocessed(),
             may_be_stale: used.was_idle && is_idempotent && transport.may_have_been_closed(),
         }
     }
@@ -80,7 +81,13 @@ impl ConnectionAttempts {
             Some(_) => ExchangeVerdict::Silent,
             None => ExchangeVerdict::Failed,
         };
-        self.needs_new |= verdict == ExchangeVerdict::Resend;
+        if verdict == ExchangeVerdict::Resend {
+            self.needs_new = true;
+            tracing::debug!(
+                request.unprocessed = failed.is_unprocessed,
+                "sending a request again on a new connection"
+            );
+        }
         verdict
     }
 }

@@ -18,6 +18,8 @@ use crate::testing::run;
 
 pub(super) const HTTP: HttpSettings = HttpSettings {
     streams_max: 0,
+    // Tests count connections, also on a slow machine.
+    keep_alive_timeout: Some(Duration::from_hours(1)),
     paths: PathNormalization {
         escaped_slashes: crate::http::path::EscapedSlashes::Keep,
         merge_slashes: false,

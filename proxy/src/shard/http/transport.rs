@@ -27,6 +27,27 @@ pub(in super::super) enum HttpTransport {
 }
 
 impl HttpTransport {
+    /// HTTP/1 on a new connection to an application.
+    pub(super) fn local(socket: AppSocket) -> Self {
+        // The response timeout restarts with each write of a body.
+        socket.limit_unsent_bytes();
+        Self::Local(socket)
+    }
+
+    /// Whether an idle connection to an application has received something, such as its end.
+    pub(in crate::shard) fn has_unread_input(&self) -> bool {
+        matches!(self, Self::Local(socket) if socket.has_unread_input())
+    }
+
+    /// Whether a failed write has sent nothing. With TLS, it may have sent some of its records.
+    pub(super) fn fails_before_sending(&self) -> bool {
+        match self {
+            Self::Local(socket) => !socket.is_tls(),
+            Self::Pipe(_) => true,
+            Self::Direct(_) | Self::Http2(_) => false,
+        }
+    }
+
     /// After a failure without a response: whether the peer states that it has not processed the request.
     pub(super) fn was_unprocessed(&self) -> bool {
         match self {
@@ -104,6 +125,13 @@ impl RelayStream for HttpTransport {
         // Dropping the others sends no regular end, so they need no abort.
         if let Self::Local(local) = self {
             local.abort();
+        }
+    }
+
+    fn unread_bytes(&self) -> Option<u64> {
+        match self {
+            Self::Local(socket) => socket.unread_bytes(),
+            Self::Pipe(_) | Self::Direct(_) | Self::Http2(_) => None,
         }
     }
 }

@@ -6,6 +6,9 @@ use std::future::poll_fn;
 use std::hash::Hash;
 use std::task::Poll;
 
+use tokio::time::Instant;
+
+use super::idle_period::IdlePeriod;
 use crate::http::exchange::HttpConnection;
 use crate::http::http2::Http2Connection;
 use crate::shard::http::HttpTransport;
@@ -48,7 +51,7 @@ pub(super) fn close_spare<K>(known: &Http2Pool<K>) {
 
 /// Idle HTTP/1 connections by destination. The most recently used one is taken first.
 pub(super) struct IdleConnections<K> {
-    by_key: HashMap<K, Vec<(HttpConnection<HttpTransport>, u32)>>,
+    by_key: HashMap<K, Vec<(HttpConnection<HttpTransport>, IdlePeriod)>>,
 }
 
 impl<K> Default for IdleConnections<K> {
@@ -64,34 +67,31 @@ impl<K: Eq + Hash + Clone> IdleConnections<K> {
     pub(super) async fn take(
         waiting: &RefCell<Self>,
         key: &K,
-    ) -> Option<HttpConnection<HttpTransport>> {
+    ) -> Option<(HttpConnection<HttpTransport>, IdlePeriod)> {
         loop {
-            let (mut peer, _) = waiting.borrow_mut().by_key.get_mut(key)?.pop()?;
+            let (mut peer, period) = waiting.borrow_mut().by_key.get_mut(key)?.pop()?;
             // Unexpected data, a closed connection, or a closing tunnel: it cannot be reused.
             let is_quiet = poll_fn(|cx| Poll::Ready(peer.poll_more(cx).is_pending())).await;
-            if is_quiet && peer.io.is_reusable() {
-                return Some(peer);
+            if is_quiet && peer.io.is_reusable() && !period.has_ended(&peer.io, Instant::now()) {
+                return Some((peer, period));
             }
         }
     }
 
-    pub(super) fn put(&mut self, key: &K, peer: HttpConnection<HttpTransport>, now: u32) {
+    pub(super) fn put(&mut self, key: &K, peer: HttpConnection<HttpTransport>, period: IdlePeriod) {
         let connections = match self.by_key.get_mut(key) {
             Some(connections) => connections,
             None => self.by_key.entry(key.clone()).or_default(),
         };
         if connections.len() < WAITING_MAX && peer.input.is_empty() {
-            connections.push((peer, now));
+            connections.push((peer, period));
         }
     }
 
-    /// Closes connections that were idle for `idle_max` seconds or cannot be reused, and all whose key is not
-    /// `is_current`.
-    pub(super) fn sweep(&mut self, now: u32, idle_max: u32, is_current: impl Fn(&K) -> bool) {
+    /// Closes connections whose idle period is over or that cannot be reused, and all whose key is not `is_current`.
+    pub(super) fn sweep(&mut self, now: Instant, is_current: impl Fn(&K) -> bool) {
         self.by_key.retain(|key, connections| {
-            connections.retain(|(peer, since)| {
-                now.saturating_sub(*since) < idle_max && peer.io.is_reusable()
-            });
+            connections.retain(|(peer, period)| !period.is_over(now) && peer.io.is_reusable());
             !connections.is_empty() && is_current(key)
         });
     }

@@ -2,6 +2,7 @@
 
 mod configured;
 mod idle;
+mod idle_period;
 pub(super) mod pinned;
 pub(super) mod tunnels;
 
@@ -13,10 +14,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use self::configured::ConfiguredEndpoints;
 use self::idle::{Http2Pool, IdleConnections, close_spare, find_open};
+use self::idle_period::IdlePeriod;
 use self::pinned::{ConnectionPin, PinRegistry};
 use self::tunnels::{TunnelKey, TunnelPool};
 use super::context::ShardContext;
@@ -24,18 +26,12 @@ use super::http::HttpTransport;
 use super::{NO_PORT, RefusalCause};
 use crate::balance::Endpoint;
 use crate::config::{MeshService, TcpOrUnixAddress, UpstreamTarget};
-use crate::http::exchange::HttpConnection;
+use crate::http::exchange::{ExchangeOutcome, HttpConnection};
 use crate::http::http2::Http2Connection;
 use crate::tls::DirectTlsStream;
 use crate::tls::handshake::{self, AuthenticatedStream};
 use crate::tunnel::{Tunnel, TunnelSide};
 use crate::wire::{ResetReason, TunnelVersion};
-
-/// Seconds for which idle connections to applications are kept: less than the idle timeout of any common server.
-const APPLICATION_IDLE_SECONDS: u32 = 4;
-
-/// Seconds for which idle connections to other proxies are kept.
-const UPSTREAM_IDLE_SECONDS: u32 = 30;
 
 /// Maximum number of applications that are known to answer in HTTP.
 const ANSWERING_MAX: usize = 1_024;
@@ -93,6 +89,8 @@ pub(super) struct PooledConnection {
     pub(super) connection: HttpConnection<HttpTransport>,
     /// It was idle, so the other side may have closed it just now.
     pub(super) was_idle: bool,
+    /// `None`: it has not been in a pool yet.
+    idle_period: Option<IdlePeriod>,
     /// `None`: it has carried no login, so any client may use it next.
     pub(super) pin: Option<Box<ConnectionPin>>,
 }
@@ -102,6 +100,7 @@ impl From<HttpTransport> for PooledConnection {
         Self {
             connection: HttpConnection::new(transport),
             was_idle: false,
+            idle_period: None,
             pin: None,
         }
     }
@@ -154,10 +153,11 @@ impl ConnectionPools {
             PoolKey::Pod(key) => IdleConnections::take(&self.pod_http1, &key).await,
             PoolKey::Upstream(key) => IdleConnections::take(&self.upstream_http1, key).await,
         };
-        if let Some(connection) = idle {
+        if let Some((connection, period)) = idle {
             return Some(PooledConnection {
                 connection,
                 was_idle: true,
+                idle_period: Some(period),
                 pin: None,
             });
         }
@@ -170,22 +170,45 @@ impl ConnectionPools {
         open.map(|open| HttpTransport::Http2(open.connection()).into())
     }
 
+    /// Like [`Self::keep`], after a complete response, which begins a new idle period. `configured`: the service's
+    /// `local_keep_alive_timeout_ms`.
+    pub(super) fn keep_after_response(
+        &self,
+        key: PoolKey<'_>,
+        mut used: PooledConnection,
+        done: &ExchangeOutcome,
+        configured: Option<Duration>,
+    ) {
+        let now = Instant::now();
+        let period = IdlePeriod::after_response(key, &used, done, configured, now);
+        if !period.is_over(now) {
+            used.idle_period = Some(period);
+            self.keep(key, used);
+        }
+    }
+
     /// Keeps a connection for further requests: of any client, or if it is pinned only of its own.
     pub(super) fn keep(&self, key: PoolKey<'_>, used: PooledConnection) {
         let PooledConnection {
-            connection, pin, ..
+            connection,
+            idle_period,
+            pin,
+            ..
         } = used;
+        let period = idle_period.unwrap_or_else(|| IdlePeriod::of_unused(Instant::now()));
         if let Some(pin) = pin {
-            return pin.keep(connection);
+            return pin.keep(connection, period);
         }
-        let now = self.context.tick.get();
         match key {
             PoolKey::Application(key) => self
                 .application_http1
                 .borrow_mut()
-                .put(key, connection, now),
-            PoolKey::Pod(key) => self.pod_http1.borrow_mut().put(&key, connection, now),
-            PoolKey::Upstream(key) => self.upstream_http1.borrow_mut().put(key, connection, now),
+                .put(key, connection, period),
+            PoolKey::Pod(key) => self.pod_http1.borrow_mut().put(&key, connection, period),
+            PoolKey::Upstream(key) => self
+                .upstream_http1
+                .borrow_mut()
+                .put(key, connection, period),
         }
     }
 
@@ -227,19 +250,15 @@ impl ConnectionPools {
             tunnel.check_timeouts(0);
         }
         self.pins.sweep();
-        let (now, configured) = (self.context.tick.get(), self.configured.borrow());
-        self.application_http1
-            .borrow_mut()
-            .sweep(now, APPLICATION_IDLE_SECONDS, |_| true);
+        let (now, configured) = (Instant::now(), self.configured.borrow());
+        self.application_http1.borrow_mut().sweep(now, |_| true);
         self.upstream_http1
             .borrow_mut()
-            .sweep(now, UPSTREAM_IDLE_SECONDS, |key| configured.contains(key));
+            .sweep(now, |key| configured.contains(key));
         self.upstream_http2
             .borrow_mut()
             .retain(|key, _| configured.contains(key));
-        self.pod_http1
-            .borrow_mut()
-            .sweep(now, APPLICATION_IDLE_SECONDS, |_| true);
+        self.pod_http1.borrow_mut().sweep(now, |_| true);
         // Callers come and go, so none keeps a connection that it does not use.
         self.pod_http2
             .borrow_mut()

@@ -10,7 +10,10 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::task::{Context, Waker};
 
+use tokio::time::Instant;
+
 use super::PooledConnection;
+use super::idle_period::IdlePeriod;
 use super::tunnels::TunnelKey;
 use crate::balance::Endpoint;
 use crate::config::{
@@ -64,6 +67,7 @@ pub(in crate::shard) struct ConnectionPin {
 struct PinnedConnection {
     pin: Box<ConnectionPin>,
     connection: HttpConnection<HttpTransport>,
+    idle_period: IdlePeriod,
 }
 
 /// The connections that are pinned to one downstream connection. They are closed when this is dropped.
@@ -135,6 +139,7 @@ impl PinnedConnections {
         found.is_open().then_some(PooledConnection {
             connection: found.connection,
             was_idle: true,
+            idle_period: Some(found.idle_period),
             pin: Some(found.pin),
         })
     }
@@ -156,7 +161,11 @@ impl PinKey {
 
 impl ConnectionPin {
     /// Returns the connection to its downstream connection, or closes it if there is none.
-    pub(super) fn keep(self: Box<Self>, connection: HttpConnection<HttpTransport>) {
+    pub(super) fn keep(
+        self: Box<Self>,
+        connection: HttpConnection<HttpTransport>,
+        idle_period: IdlePeriod,
+    ) {
         let Some(owner) = self.owner.upgrade() else {
             return;
         };
@@ -167,12 +176,13 @@ impl ConnectionPin {
         idle.push(PinnedConnection {
             pin: self,
             connection,
+            idle_period,
         });
     }
 }
 
 impl PinnedConnection {
-    /// `false`: it has unexpected data, the other side has closed it, or its tunnel is closing.
+    /// `false`: it has unexpected data, the other side has closed it or is about to, or its tunnel is closing.
     fn is_open(&mut self) -> bool {
         let (connection, cx) = (
             &mut self.connection,
@@ -181,6 +191,7 @@ impl PinnedConnection {
         connection.input.is_empty()
             && connection.poll_more(cx).is_pending()
             && connection.io.is_reusable()
+            && !self.idle_period.has_ended(&connection.io, Instant::now())
     }
 }
 

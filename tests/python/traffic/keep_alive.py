@@ -1,0 +1,104 @@
+"""An application's idle timeout causes no 502, and an upload that it reads slowly no 504. The application is gunicorn."""
+
+import http.client
+import pathlib
+import sys
+import time
+from concurrent import futures
+
+from ..clients.mesh_requests import library
+from ..clients.mesh_xds import rejected, sidecar
+from .filters import ADDRESS
+from .tools import HTTP, gateway, own_process, reason, send, send_on
+
+# Around gunicorn's default timeout of 2 s. It looks for expired connections once a second, so it closes them after 2 to 3 s.
+PAUSES = [1.98, 2.0, 2.02, 3.0]
+APPLICATION = '''
+import collections, time
+requests = collections.Counter()
+
+def application(environ, respond):
+    pause = float(environ.get("HTTP_PAUSE", 0))
+    while environ["wsgi.input"].read(16384):
+        time.sleep(pause)
+    requests[environ["REMOTE_PORT"]] += 1
+    respond("200 OK", [("requests-on-connection", str(requests[environ["REMOTE_PORT"]])), ("content-length", "0")])
+    return []
+'''
+
+
+def gunicorn_folder():
+    return pathlib.Path(library("gunicorn", "gunicorn==27.0.1").__file__).parents[1]
+
+
+def start_gunicorn(part, ports, *flags):
+    (part.folder / "shop.py").write_text(APPLICATION)
+    binds = [f"--bind={ADDRESS}:{port}" for port in ports]
+    part.run(f"gunicorn-{ports[0]}", ["env", f"PYTHONPATH={gunicorn_folder()}:{part.folder}", f"HOME={part.folder}", sys.executable, "-m", "gunicorn",
+                                      "--worker-class=gthread", "--threads=4", *binds, *flags, "shop:application"])
+
+
+def post_after(port, pause):
+    """The status of a POST after a pause, and how many requests the proxy's connection to gunicorn has carried."""
+    time.sleep(pause)
+    answer = send(ADDRESS, port, "/", "POST", b"order")
+    return answer.status, int(answer.headers.get("requests-on-connection", 0))
+
+
+def keep_alive(part):
+    agent = part.agent(part.weft, ADDRESS)
+    agent.put("/config", HTTP)
+    names = ["built-in", "separate", "envoyed", "linked", "patient"]
+    start_gunicorn(part, [9200, 9201, 9202, 9203])
+    start_gunicorn(part, [9204], "--keep-alive=300")
+    for number, name in enumerate(names):
+        config = {"local_keep_alive_timeout_ms": 200_000} if name == "patient" else {}
+        agent.service(name, 9200 + number, None if name == "linked" else 21200 + number, **config)
+    agent.put("/config", {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "linked"}]})
+    gateway(agent, "terminating", "out", 8444, "linked")
+    ports = {name: 9300 + number for number, name in enumerate(names)}
+    agent.service("caller", 1, 21210, ports)
+    own_process(part, agent, "separate")
+    sidecar(part, agent, "envoyed", 19001)
+    for name, port in ports.items():
+        part.soon(f"{name} answers", lambda port=port: post_after(port, 0)[0], 200)
+    patient = ports.pop("patient")
+
+    def reuses_after_pause():
+        # Each thread of a proxy has its own pool, so both requests use one connection to the proxy.
+        connection = http.client.HTTPConnection(ADDRESS, patient, timeout=60)
+        connection.request("POST", "/", b"order")
+        first = connection.getresponse()
+        first.read()
+        time.sleep(5)
+        return int(send_on(connection, "/", "POST", b"order").headers["requests-on-connection"]) - int(first.headers["requests-on-connection"])
+
+    with futures.ThreadPoolExecutor(len(names)) as pool:
+        reused = pool.submit(reuses_after_pause)
+        results = pool.map(lambda port: [post_after(port, pause) for pause in PAUSES], ports.values())
+        for name, result in zip(ports, results, strict=True):
+            part.report.check(f"{name}: each POST near gunicorn's timeout is answered on a new connection", result, [(200, 1)] * len(PAUSES))
+        part.report.check("with a longer setting, the connection is reused after 5 s", reused.result(), 1)
+    part.report.check("Envoy has refused nothing", rejected(agent), [])
+
+
+def uploads(part):
+    agent = part.agent(part.weft, ADDRESS)
+    agent.put("/config", HTTP)
+    start_gunicorn(part, [9200, 9201], "--graceful-timeout=1")
+    for number, name in enumerate(["built-in", "separate"]):
+        agent.service(name, 9200 + number, 21200 + number, local_request_timeout_ms=4000)
+    agent.service("caller", 1, 21210, {"built-in": 9300, "separate": 9301})
+    own_process(part, agent, "separate")
+    for port in (9300, 9301):
+        part.soon("the application answers", lambda port=port: post_after(port, 0)[0], 200)
+
+    def upload(port, kilobytes, pause):
+        return reason(send_on(http.client.HTTPConnection(ADDRESS, port, timeout=120), "/", "POST", b"x" * 1024 * kilobytes, pause=pause))
+
+    with futures.ThreadPoolExecutor(4) as pool:
+        # Each takes 10 s. The socket buffers have room for all of the last one.
+        slow = [pool.submit(upload, *call) for call in [(9300, 2048, 0.08), (9301, 2048, 0.08), (9301, 160, 1)]]
+        stalled = pool.submit(upload, 9300, 64, 30)
+        part.report.check("uploads that the application is reading outlast the timeout", [one.result() for one in slow], [(200, None)] * 3)
+        part.report.check("an upload that it has stopped reading times out", stalled.result(), (504, "proxy.timeout"))
