@@ -13,7 +13,7 @@ use envoy_types::pb::envoy::extensions::filters::http::cors::v3::Cors;
 use envoy_types::pb::envoy::config::listener::v3::{ListenerFilter, listener_filter};
 use envoy_types::pb::envoy::config::core::v3::Http2ProtocolOptions;
 use envoy_types::pb::envoy::config::core::v3::http_protocol_options::HeadersWithUnderscoresAction;
-use envoy_types::pb::envoy::config::core::v3::{HttpProtocolOptions, TrafficDirection};
+use envoy_types::pb::envoy::config::core::v3::{HttpProtocolOptions, TrafficDirection, SchemeHeaderTransformation};
 use envoy_types::pb::envoy::config::listener::v3::filter::ConfigType;
 use envoy_types::pb::envoy::config::listener::v3::{Filter, FilterChain, Listener};
 use envoy_types::pb::envoy::extensions::filters::http::local_ratelimit::v3::LocalRateLimit;
@@ -75,6 +75,11 @@ pub(super) fn inbound_chain(
                     vec![router()],
                 ]
                 .concat(),
+                // Envoy would forward the caller's `:scheme`. Some servers refuse one that is not their connection's.
+                scheme_header_transformation: Some(SchemeHeaderTransformation {
+                    match_upstream: true,
+                    transformation: None,
+                }),
                 forward_client_cert_details: forwards.into(),
                 set_current_client_cert_details: Some(SetCurrentClientCertDetails {
                     subject: boolean(true),

@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Bytes, BytesMut};
 use h2::client::{ResponseFuture, SendRequest};
 use h2::{Reason, RecvStream};
+use http::uri::Scheme;
 use http::{HeaderMap, Method, Request, Response, StatusCode, Uri, Version};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::spawn_local;
@@ -78,6 +79,12 @@ impl Http1OverHttp2 {
     #[must_use]
     pub fn may_go_on(&self) -> bool {
         !self.is_over.get() && !self.conversion.uploads.any()
+    }
+
+    /// The `:scheme` of the requests on this connection.
+    #[must_use]
+    pub fn scheme(&self) -> Scheme {
+        self.conversion.scheme.clone()
     }
 
     /// Begins a request with this head, which replaces the one in the text of HTTP/1: only the body, of this `length`,
@@ -187,6 +194,7 @@ struct RequestConversion {
     /// Held while the body of the request waits for flow control.
     blocked: Option<Rc<()>>,
     requests: SendRequest<Bytes>,
+    scheme: Scheme,
     /// Written, but not converted yet.
     input: BytesMut,
     head: RequestHead,
@@ -269,7 +277,8 @@ impl RequestConversion {
                         return Ok(());
                     };
                     let bytes = self.input.split_to(length).freeze();
-                    self.begin(request_of(&self.head, &bytes)?, self.head.length);
+                    let request = request_of(&self.head, &bytes, self.scheme.clone())?;
+                    self.begin(request, self.head.length);
                 }
                 Http2RequestProgress::Opening(request) => {
                     let Poll::Ready(ready) = self.requests.poll_ready(cx) else {
@@ -386,6 +395,7 @@ impl RequestConversion {
 #[derive(Clone)]
 pub struct Http2Connection {
     requests: SendRequest<Bytes>,
+    scheme: Scheme,
     /// Number of [`Http1OverHttp2`] connections in use; each has one request at a time.
     given: Rc<Cell<usize>>,
     /// Set when the connection has ended or the application has refused a request: a new connection is needed.
@@ -441,11 +451,19 @@ impl Http2Connection {
         });
         Ok(Self {
             requests,
+            scheme: Scheme::HTTP,
             given: Rc::default(),
             is_over,
             received,
             uploads: BlockedUploads::default(),
         })
+    }
+
+    /// Sets the `:scheme` of requests, which is `http` by default. ASP.NET Core resets streams with `http` on a TLS
+    /// connection.
+    #[must_use]
+    pub fn with_scheme(self, scheme: Scheme) -> Self {
+        Self { scheme, ..self }
     }
 
     /// Waits until the connection is ready for a request; `false` if it was closed or is shutting down.
@@ -485,6 +503,7 @@ impl Http2Connection {
             uploads: self.uploads.clone(),
             blocked: None,
             requests: self.requests.clone(),
+            scheme: self.scheme.clone(),
             input: BytesMut::new(),
             head: RequestHead {
                 // The proxy has written the head itself, and checked its size before.
@@ -559,9 +578,9 @@ fn is_of_asker(error: &io::Error) -> bool {
     )
 }
 
-fn request_of(head: &RequestHead, bytes: &Bytes) -> io::Result<Request<()>> {
+fn request_of(head: &RequestHead, bytes: &Bytes, scheme: Scheme) -> io::Result<Request<()>> {
     let uri = Uri::builder()
-        .scheme("http")
+        .scheme(scheme)
         .authority(&bytes[head.authority.clone()])
         .path_and_query(&bytes[head.target.clone()]);
     let mut request = Request::new(());

@@ -26,6 +26,7 @@ const REQUEST_ID: &str = "x-request-id";
 pub fn forwarded_request(
     head: &RequestHead,
     bytes: &[u8],
+    scheme: Scheme,
     target: &str,
     sent: HeaderOverrides<'_>,
 ) -> io::Result<Request<()>> {
@@ -42,7 +43,7 @@ pub fn forwarded_request(
         None => fields.remove(CONTENT_LENGTH),
     };
     let mut uri = http::uri::Parts::default();
-    uri.scheme = Some(Scheme::HTTP);
+    uri.scheme = Some(scheme);
     let host = forward::request_host(head, bytes, sent);
     uri.authority = Some(Authority::try_from(host).map_err(io::Error::other)?);
     uri.path_and_query = Some(PathAndQuery::try_from(target).map_err(io::Error::other)?);

@@ -446,7 +446,13 @@ fn an_application_sees_the_same_request_with_and_without_text() {
                     let written = forward::request(&head, text.as_bytes(), "/x?y=1", CHANGED);
                     asking.write_all(&written).await.unwrap();
                 } else {
-                    let request = forwarded_request(&head, text.as_bytes(), "/x?y=1", CHANGED);
+                    let request = forwarded_request(
+                        &head,
+                        text.as_bytes(),
+                        http::uri::Scheme::HTTP,
+                        "/x?y=1",
+                        CHANGED,
+                    );
                     asking.begin(request, head.length);
                 }
                 asking.write_all(body.as_bytes()).await.unwrap();
@@ -467,7 +473,8 @@ fn request_ids_do_not_fill_the_table_of_headers() {
     let text = b"GET / HTTP/1.1\r\nHost: db\r\n\r\n";
     let mut head = RequestHead::default();
     head.parse(text).unwrap().unwrap();
-    let request = forwarded_request(&head, text, "/", CHANGED).unwrap();
+    let request = forwarded_request(&head, text, http::uri::Scheme::HTTPS, "/", CHANGED).unwrap();
+    assert_eq!(request.uri().scheme_str(), Some("https"));
     let is_sensitive = |name: &str| request.headers()[name].is_sensitive();
     assert!(is_sensitive("x-request-id"));
     assert!(!is_sensitive("x-forwarded-client-cert"));

@@ -5,6 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use http::uri::Scheme;
 use tokio::time::timeout;
 
 use super::HttpTransport;
@@ -293,9 +294,14 @@ pub(super) async fn start_http2(
         Some(peer) if !peer.ip().is_loopback() => PeerDistance::Unknown,
         _ => PeerDistance::ThisMachine,
     };
+    let scheme = if socket.is_tls() {
+        Scheme::HTTPS
+    } else {
+        Scheme::HTTP
+    };
     let handshake = timeout(limit, Box::pin(Http2Connection::new(socket, distance))).await;
     let open = handshake
         .map_err(|_| failed(&"no HTTP/2 handshake in time"))?
         .map_err(|cause| failed(&cause))?;
-    Ok(shard.pools.share_http2(key, open))
+    Ok(shard.pools.share_http2(key, open.with_scheme(scheme)))
 }

@@ -156,7 +156,7 @@ impl InboundRequest<'_> {
         self.flow.restart(match transport {
             HttpTransport::Http2(requests) => {
                 requests.begin(
-                    http2::forwarded_request(head, bytes, target, headers),
+                    http2::forwarded_request(head, bytes, requests.scheme(), target, headers),
                     head.length,
                 );
                 BytesMut::new()

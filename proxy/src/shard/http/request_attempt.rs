@@ -390,6 +390,7 @@ impl ProxyShard {
                 let late = |_| RefusalCause::new("proxy.connect_timeout");
                 let open = handshake.map_err(late)?;
                 let open = open.map_err(|cause| RefusalCause::with("proxy.connect", &cause))?;
+                // The scheme stays `http`: Envoy would forward `https` to its application, on a connection without TLS.
                 return Ok(self.pools.share_http2(PoolKey::Upstream(key), open));
             }
             UpstreamConnection::Direct(stream) => HttpTransport::Direct(stream),
