@@ -1,4 +1,4 @@
-//! HTTP/1 with one connection for each request.
+//! HTTP requests, each on its own connection.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use futures::future::BoxFuture;
 use http::Uri;
 use http::header::{HOST, HeaderValue, USER_AGENT};
 use http::uri::Scheme;
-use http::{Request, Response};
+use http::{Request, Response, Version};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::{Body, Incoming};
 use hyper_util::rt::TokioIo;
@@ -25,9 +25,12 @@ use tokio_rustls::TlsConnector;
 
 use crate::address_policy::AddressPolicy;
 use crate::connector::{connect, parse_roots, system_roots, tls_config};
+use crate::http2;
 
 /// Maximum size of a provider's response.
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) const CLIENT_NAME: HeaderValue = HeaderValue::from_static("weft");
 
 const PROXY_HEAD_BYTES_MAX: usize = 8_192;
 
@@ -81,6 +84,9 @@ impl ProviderClient for HttpProviderClient {
 
 /// Sends a request to its URL, and returns the whole response. `tls` is called only for `https`.
 ///
+/// A request with the version HTTP/2 is sent without a fallback to HTTP/1.1, as gRPC requires. Its response has the
+/// extension [`ResponseTrailers`](crate::ResponseTrailers) if the server has sent trailers.
+///
 /// Errors: why there is no complete response of at most `body_bytes_max`.
 pub async fn fetch(
     request: Request<Bytes>,
@@ -112,18 +118,22 @@ pub async fn fetch(
         .map_err(|why| format!("cannot connect to {host} port {port}: {why}"))?,
     };
     let host = route.server_name.unwrap_or(host);
-    let request = in_origin_form(request)?;
-    let response = if is_encrypted {
+    let is_http2 = request.version() == Version::HTTP_2;
+    let stream: Box<dyn OutboundStream> = if is_encrypted {
         let name = ServerName::try_from(host).map_err(|error| error.to_string())?;
-        let stream = TlsConnector::from(tls()?).connect(name, stream).await;
-        exchange(
-            Box::new(stream.map_err(|error| format!("TLS handshake failed: {error}"))?),
-            request,
-        )
-        .await?
+        let mut config = tls()?;
+        if is_http2 {
+            Arc::make_mut(&mut config).alpn_protocols = vec![b"h2".to_vec()];
+        }
+        let stream = TlsConnector::from(config).connect(name, stream).await;
+        Box::new(stream.map_err(|error| format!("TLS handshake failed: {error}"))?)
     } else {
-        exchange(Box::new(stream), request).await?
+        Box::new(stream)
     };
+    if is_http2 {
+        return http2::exchange(stream, request, body_bytes_max).await;
+    }
+    let response = exchange(stream, in_origin_form(request)?).await?;
     let (head, body) = response.into_parts();
     Ok(Response::from_parts(
         head,
@@ -207,8 +217,7 @@ fn in_origin_form(request: Request<Bytes>) -> Result<Request<Full<Bytes>>, Strin
         .parse()
         .map_err(|error: http::uri::InvalidUri| error.to_string())?;
     head.headers.insert(HOST, host);
-    head.headers
-        .insert(USER_AGENT, HeaderValue::from_static("weft"));
+    head.headers.insert(USER_AGENT, CLIENT_NAME);
     Ok(Request::from_parts(head, Full::new(body)))
 }
 

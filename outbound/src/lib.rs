@@ -8,6 +8,8 @@ mod address_policy;
 mod client;
 mod connector;
 mod form;
+mod http2;
+mod retry_after;
 
 pub use address_policy::{AddressPolicy, CredentialSource};
 pub use client::{
@@ -16,3 +18,5 @@ pub use client::{
 };
 pub use connector::{ClientIdentity, ConnectError, connect, parse_roots, system_roots, tls_config};
 pub use form::{escape, form_encoded};
+pub use http2::ResponseTrailers;
+pub use retry_after::retry_after;

@@ -1,23 +1,26 @@
 //! Distributed tracing: propagates trace context between services and creates spans.
 //!
-//! Owns: parsing and writing trace headers (`traceparent`, `b3`), and the sampling decision.
-//! Never: sends spans over the network. They leave through the same queue as access logs.
-//! Source: W3C Trace Context; B3 Propagation.
+//! Decides whether a trace is sampled, and writes the trace headers (W3C Trace Context and B3) of forwarded requests.
+//! Performs no I/O: spans leave through the same queue as access logs.
+
+mod headers;
 
 use std::sync::Arc;
 
 use rand::{Rng, RngExt as _};
 use weft_catalog::request_conditions::RequestAttributes;
 
+use self::headers::{
+    B3, B3_SAMPLED, B3_SPAN_ID, B3_TRACE_ID, RANDOM_FLAG, ReceivedHeaders, SAMPLED_FLAG,
+    SHORT_ID_DIGITS, SamplingDecision, TRACEPARENT,
+};
 use crate::control;
 use crate::observe::access_log::ALL;
 use crate::observe::access_log::line_queue::{LineDestination, LineQueue};
 
+pub use self::headers::{B3_PARENT_SPAN_ID, TRACESTATE};
 pub use super::span::{RequestSpan, SpanKind};
 pub use crate::control::generated::{SpanEncoding, SpanExport};
-
-const TRACEPARENT: &str = "traceparent";
-const B3: &str = "b3";
 
 /// Tracing settings of a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,6 +37,8 @@ pub struct TracePlan {
 pub struct RequestTracer {
     sink: LineDestination,
     share: u32,
+    /// Set for Zipkin, because applications that were written for Zipkin copy only the `X-B3-` headers.
+    always_sends_b3: bool,
     outbox: Arc<LineQueue>,
 }
 
@@ -44,40 +49,25 @@ pub struct TraceContext {
     /// Id of the parent span; 0: this is the root span.
     pub(super) parent: u64,
     pub(super) span: u64,
-    /// Whether the trace has begun at this proxy.
-    is_new: bool,
-    is_sampled: bool,
-    /// Header format in which the context arrived.
-    form: TraceHeaderFormat,
+    /// Whether the parent span was taken from a `traceparent` header.
+    continues_traceparent: bool,
+    sampling: SamplingDecision,
+    /// The random flag of the received `traceparent`. New traces do not set the flag, because many releases of
+    /// OpenTelemetry for Go discard a header with the flags `03`.
+    has_random_id: bool,
+    /// Whether B3 headers have only the lower 64 bits of the trace id, as they had in the request.
+    has_short_b3_id: bool,
+    formats: HeaderFormats,
 }
 
+/// The header formats in which a context is forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum TraceHeaderFormat {
-    TraceParent,
-    B3,
-    /// Several headers, `X-B3-TraceId` and so on.
-    B3Fields,
+struct HeaderFormats {
+    traceparent: bool,
+    b3_single: bool,
+    /// `X-B3-TraceId` and its companions.
+    b3_multi: bool,
 }
-
-/// Received trace id, span id, and sampling decision if there was one.
-type ReceivedContext = (u128, u64, Option<bool>);
-
-/// In [`DIGIT_VALUES`]: the byte is no digit.
-const NO_DIGIT: u8 = 0x10;
-/// Values of the hexadecimal digits. A table needs no branches, which random digits would make slow.
-static DIGIT_VALUES: [u8; 256] = {
-    let mut values = [NO_DIGIT; 256];
-    let mut value = 0;
-    while value < NO_DIGIT {
-        values[b"0123456789abcdef"[value as usize] as usize] = value;
-        values[b"0123456789ABCDEF"[value as usize] as usize] = value;
-        value += 1;
-    }
-    values
-};
-
-/// Vendor-specific companion of `traceparent`; meaningless without it.
-pub const TRACESTATE: &str = "tracestate";
 
 impl RequestTracer {
     /// A tracer for `service` that sends its spans to `outbox`.
@@ -90,31 +80,42 @@ impl RequestTracer {
                 export: plan.export.clone(),
             },
             share: plan.share,
+            always_sends_b3: plan.export.encoding() == SpanEncoding::Zipkin,
             outbox,
         }
     }
 
     /// Trace context of a request: a child of the received span, or the root of a new trace.
     pub fn begin(&self, request: &RequestAttributes<'_>, rng: &mut impl Rng) -> TraceContext {
-        let received = received_context(request);
-        let (form, (trace, parent, decided)) = received.unwrap_or_else(|| {
-            let trace = rng.random_range(1..=u128::MAX);
-            let (form, decided) = decision(request);
-            (form, (trace, 0, decided))
-        });
+        let headers = ReceivedHeaders::parse(request);
+        let received = headers.preferred();
+        let trace = received
+            .parent
+            .map_or_else(|| rng.random_range(1..=u128::MAX), |parent| parent.trace);
         TraceContext {
             trace,
-            parent,
-            is_new: parent == 0,
+            parent: received.parent.map_or(0, |parent| parent.span),
             span: rng.random_range(1..=u64::MAX),
-            is_sampled: decided.unwrap_or_else(|| rng.random_range(0..ALL) < self.share),
-            form,
+            continues_traceparent: headers
+                .traceparent
+                .is_some_and(|context| context.parent.is_some()),
+            sampling: received
+                .sampling
+                .unwrap_or_else(|| (rng.random_range(0..ALL) < self.share).into()),
+            has_random_id: received.has_random_id,
+            has_short_b3_id: headers.has_short_id_of(trace),
+            // A header that is not updated would give an application that reads it the wrong parent.
+            formats: HeaderFormats {
+                traceparent: headers.traceparent.is_some() || received.parent.is_none(),
+                b3_single: headers.b3_single.is_some(),
+                b3_multi: headers.b3_multi.is_some() || self.always_sends_b3,
+            },
         }
     }
 
     /// Queues the span of a finished request, if it is sampled.
     pub fn end(&self, span: &RequestSpan<'_, '_>) {
-        if span.context.is_sampled {
+        if span.context.is_sampled() {
             self.outbox.push(&self.sink, |line| span.write(line));
         }
     }
@@ -131,41 +132,67 @@ impl TraceContext {
         }
     }
 
-    /// Trace headers to send upstream, in the format in which they arrived (W3C or B3).
+    /// Trace headers to send upstream: every format that the request had, `traceparent` for a new trace, and the
+    /// `X-B3-` headers if spans go to Zipkin.
     #[must_use]
     pub fn fields(&self) -> Vec<(&'static str, String)> {
-        let (trace, span) = (
-            hex_of(&self.trace.to_be_bytes()),
-            hex_of(&self.span.to_be_bytes()),
-        );
-        let sampled = if self.is_sampled { "1" } else { "0" };
-        match self.form {
-            TraceHeaderFormat::TraceParent => vec![(
-                TRACEPARENT,
-                ["00-", &trace, "-", &span, "-0", sampled].concat(),
-            )],
-            TraceHeaderFormat::B3 => vec![(B3, [&trace, "-", &span, "-", sampled].concat())],
-            TraceHeaderFormat::B3Fields => {
-                let mut fields = vec![("x-b3-traceid", trace), ("x-b3-spanid", span)];
-                if self.parent != 0 {
-                    fields.push(("x-b3-parentspanid", hex_of(&self.parent.to_be_bytes())));
-                }
-                fields.push(("x-b3-sampled", sampled.to_owned()));
-                fields
-            }
+        let trace = hex_of(&self.trace.to_be_bytes());
+        let span = hex_of(&self.span.to_be_bytes());
+        let b3_trace = if self.has_short_b3_id {
+            &trace[SHORT_ID_DIGITS..]
+        } else {
+            &trace
+        };
+        let sampled = if self.is_sampled() { "1" } else { "0" };
+        let mut fields = Vec::new();
+        if self.formats.traceparent {
+            let mut value = ["00-", &trace, "-", &span, "-00"].concat();
+            // The defined flags fit into the last digit.
+            value.pop();
+            value.push(char::from(b'0' + self.w3c_flags()));
+            fields.push((TRACEPARENT, value));
         }
+        if self.formats.b3_single {
+            let state = match self.sampling {
+                SamplingDecision::Debug => "d",
+                SamplingDecision::Accept | SamplingDecision::Deny => sampled,
+            };
+            fields.push((B3, [b3_trace, "-", &span, "-", state].concat()));
+        }
+        if self.formats.b3_multi {
+            fields.push((B3_TRACE_ID, b3_trace.to_owned()));
+            fields.push((B3_SPAN_ID, span));
+            if !self.is_root() {
+                fields.push((B3_PARENT_SPAN_ID, hex_of(&self.parent.to_be_bytes())));
+            }
+            fields.push((B3_SAMPLED, sampled.to_owned()));
+        }
+        fields
     }
 
     /// Whether the context continues a received `traceparent`: only then does `tracestate` belong to this trace.
     #[must_use]
-    pub fn keeps_state(&self) -> bool {
-        self.form == TraceHeaderFormat::TraceParent && !self.is_new
+    pub const fn keeps_state(&self) -> bool {
+        self.continues_traceparent
+    }
+
+    /// Whether the span is the first of its trace.
+    #[must_use]
+    pub const fn is_root(&self) -> bool {
+        self.parent == 0
     }
 
     /// Whether a span will be created.
     #[must_use]
     pub const fn is_sampled(&self) -> bool {
-        self.is_sampled
+        !matches!(self.sampling, SamplingDecision::Deny)
+    }
+
+    /// W3C Trace Context requires flags that it does not define to be zero.
+    const fn w3c_flags(&self) -> u8 {
+        let sampled = if self.is_sampled() { SAMPLED_FLAG } else { 0 };
+        let random = if self.has_random_id { RANDOM_FLAG } else { 0 };
+        sampled | random
     }
 }
 
@@ -174,92 +201,11 @@ impl TraceContext {
 #[must_use]
 pub fn trace_id(context: Option<TraceContext>, request: &RequestAttributes<'_>) -> String {
     let own = context.map(|context| context.trace);
-    let received = || received_context(request).map(|(_, (trace, ..))| trace);
+    let received = || Some(ReceivedHeaders::parse(request).preferred().parent?.trace);
     let trace = own.or_else(received);
     trace
         .map(|trace| format!("{trace:032x}"))
         .unwrap_or_default()
-}
-
-/// A header's value; `None` if it is missing or occurs more than once.
-fn text<'q>(request: &RequestAttributes<'q>, name: &str) -> Option<&'q str> {
-    let values = (request.field)(name);
-    let [one] = values[..] else { return None };
-    std::str::from_utf8(one).ok().map(str::trim)
-}
-
-/// Header format and sampling decision of a request without a trace id: B3 allows a decision alone.
-fn decision(request: &RequestAttributes<'_>) -> (TraceHeaderFormat, Option<bool>) {
-    match text(request, B3).and_then(of_state) {
-        Some(decided) => (TraceHeaderFormat::B3, Some(decided)),
-        None => match b3_sampled(request) {
-            Some(decided) => (TraceHeaderFormat::B3Fields, Some(decided)),
-            None => (TraceHeaderFormat::TraceParent, None),
-        },
-    }
-}
-
-/// Parses B3's sampling state; `d` (debug) implies sampling.
-fn of_state(text: &str) -> Option<bool> {
-    match text {
-        "1" | "d" => Some(true),
-        "0" => Some(false),
-        _ => None,
-    }
-}
-
-/// B3's sampling state from separate headers. The debug flag implies sampling.
-fn b3_sampled(request: &RequestAttributes<'_>) -> Option<bool> {
-    if text(request, "x-b3-flags") == Some("1") {
-        return Some(true);
-    }
-    match text(request, "x-b3-sampled")? {
-        "1" | "true" => Some(true),
-        "0" | "false" => Some(false),
-        _ => None,
-    }
-}
-
-fn received_context(
-    request: &RequestAttributes<'_>,
-) -> Option<(TraceHeaderFormat, ReceivedContext)> {
-    let text = |name: &str| text(request, name);
-    let parent = text(TRACEPARENT).and_then(of_traceparent);
-    let parent = parent.map(|received| (TraceHeaderFormat::TraceParent, received));
-    let single = || Some((TraceHeaderFormat::B3, of_b3(text(B3)?)?));
-    let fields = || {
-        let (trace, span) = (
-            number(text("x-b3-traceid")?)?,
-            number(text("x-b3-spanid")?)?,
-        );
-        let sampled = b3_sampled(request);
-        Some((
-            TraceHeaderFormat::B3Fields,
-            (trace, u64::try_from(span).ok()?, sampled),
-        ))
-    };
-    parent.or_else(single).or_else(fields)
-}
-
-fn of_traceparent(text: &str) -> Option<ReceivedContext> {
-    let mut parts = text.split('-');
-    let [version, trace, span, flags] = [(); 4].map(|()| parts.next().unwrap_or_default());
-    let lengths = [version, trace, span, flags].map(str::len);
-    // Later versions may append fields.
-    let is_known = version == "00" && parts.next().is_none() || version > "00" && version < "ff";
-    if !is_known || lengths != [2, 32, 16, 2] {
-        return None;
-    }
-    let flags = u8::from_str_radix(flags, 16).ok()?;
-    let span = u64::try_from(number(span)?).ok()?;
-    Some((number(trace)?, span, Some(flags & 1 == 1)))
-}
-
-fn of_b3(text: &str) -> Option<ReceivedContext> {
-    let mut parts = text.split('-');
-    let (trace, span) = (number(parts.next()?)?, number(parts.next()?)?);
-    let sampled = parts.next().and_then(of_state);
-    Some((trace, u64::try_from(span).ok()?, sampled))
 }
 
 fn hex_of(id: &[u8]) -> String {
@@ -267,24 +213,6 @@ fn hex_of(id: &[u8]) -> String {
     // The length fits. `hex::encode` collects single characters, which is slow, and each request has two ids.
     let _ = hex::encode_to_slice(id, &mut digits);
     String::from_utf8(digits).unwrap_or_default()
-}
-
-/// Parses an id of 16 or 32 hexadecimal digits. Zero is invalid.
-fn number(text: &str) -> Option<u128> {
-    if !matches!(text.len(), 16 | 32) {
-        return None;
-    }
-    let (mut number, mut seen) = (0, 0);
-    for half in text.as_bytes().chunks(16) {
-        let mut value = 0;
-        for byte in half {
-            let digit = DIGIT_VALUES[usize::from(*byte)];
-            seen |= digit;
-            value = (value << 4) | u64::from(digit);
-        }
-        number = (number << 64) | u128::from(value);
-    }
-    (seen < NO_DIGIT && number != 0).then_some(number)
 }
 
 impl From<&TracePlan> for control::TracingMessage {
@@ -322,11 +250,25 @@ mod tests {
 
     const TRACE: &str = "4bf92f3577b34da6a3ce929d0e0e4736";
 
+    const SHORT_TRACE: &str = "a3ce929d0e0e4736";
+    const PARENT: &str = "00f067aa0ba902b7";
+
     fn begun(fields: &[(&str, &str)], share: u32) -> (RequestTracer, TraceContext) {
+        begun_with(fields, share, SpanEncoding::OtlpJson)
+    }
+
+    fn begun_with(
+        fields: &[(&str, &str)],
+        share: u32,
+        encoding: SpanEncoding,
+    ) -> (RequestTracer, TraceContext) {
         let plan = TracePlan {
             endpoint: "http://127.0.0.1:4318/v1/traces".to_owned(),
             share,
-            export: Arc::default(),
+            export: Arc::new(SpanExport {
+                encoding: encoding.into(),
+                ..SpanExport::default()
+            }),
         };
         let tracer = RequestTracer::new(&plan, "web", Arc::default());
         let field = |name: &str| {
@@ -343,12 +285,146 @@ mod tests {
         (tracer, context)
     }
 
+    /// Compares the headers that a proxy sets with `expected`. Both lists have lines `name: value`, with placeholders
+    /// for the ids: `SPAN` is the proxy's span, and `NEW` a trace that the proxy has begun.
+    #[track_caller]
+    fn check_forwarded(encoding: SpanEncoding, received: &[&str], expected: &[&str]) {
+        let with_ids = |line: &&str| {
+            line.replace("TRACE", TRACE)
+                .replace("SHORT", SHORT_TRACE)
+                .replace("PARENT", PARENT)
+        };
+        let received: Vec<String> = received.iter().map(with_ids).collect();
+        let fields: Vec<_> = received
+            .iter()
+            .map(|line| line.split_once(": ").unwrap())
+            .collect();
+        let (_, context) = begun_with(&fields, ALL, encoding);
+        let expected: Vec<String> = expected
+            .iter()
+            .map(with_ids)
+            .map(|line| line.replace("SPAN", &format!("{:016x}", context.span)))
+            .map(|line| line.replace("NEW", &format!("{:032x}", context.trace)))
+            .collect();
+        let sent: Vec<String> = context
+            .fields()
+            .iter()
+            .map(|(name, value)| format!("{name}: {value}"))
+            .collect();
+        assert_eq!(sent, expected);
+    }
+
+    #[test]
+    fn b3_headers_are_added_only_for_zipkin() {
+        check_forwarded(
+            SpanEncoding::OtlpJson,
+            &[],
+            &["traceparent: 00-NEW-SPAN-01"],
+        );
+        check_forwarded(
+            SpanEncoding::Zipkin,
+            &[],
+            &[
+                "traceparent: 00-NEW-SPAN-01",
+                "x-b3-traceid: NEW",
+                "x-b3-spanid: SPAN",
+                "x-b3-sampled: 1",
+            ],
+        );
+        check_forwarded(
+            SpanEncoding::Zipkin,
+            &["traceparent: 00-TRACE-PARENT-00"],
+            &[
+                "traceparent: 00-TRACE-SPAN-00",
+                "x-b3-traceid: TRACE",
+                "x-b3-spanid: SPAN",
+                "x-b3-parentspanid: PARENT",
+                "x-b3-sampled: 0",
+            ],
+        );
+    }
+
+    #[test]
+    fn random_flag_is_kept_and_undefined_flags_are_cleared() {
+        for (received, sent) in [
+            ("01", "01"),
+            ("02", "02"),
+            ("03", "03"),
+            ("ff", "03"),
+            ("08", "00"),
+        ] {
+            check_forwarded(
+                SpanEncoding::OtlpJson,
+                &[&format!("traceparent: 00-TRACE-PARENT-{received}")],
+                &[&format!("traceparent: 00-TRACE-SPAN-{sent}")],
+            );
+        }
+    }
+
+    #[test]
+    fn b3_trace_id_keeps_its_length() {
+        let check =
+            |received, expected| check_forwarded(SpanEncoding::OtlpJson, received, expected);
+        check(&["b3: SHORT-PARENT-1"], &["b3: SHORT-SPAN-1"]);
+        check(
+            &["b3: 0000000000000000SHORT-PARENT-1"],
+            &["b3: 0000000000000000SHORT-SPAN-1"],
+        );
+        check(
+            &["x-b3-traceid: SHORT", "x-b3-spanid: PARENT"],
+            &[
+                "x-b3-traceid: SHORT",
+                "x-b3-spanid: SPAN",
+                "x-b3-parentspanid: PARENT",
+                "x-b3-sampled: 1",
+            ],
+        );
+        check(
+            &["traceparent: 00-TRACE-PARENT-01", "b3: SHORT-PARENT-1"],
+            &["traceparent: 00-TRACE-SPAN-01", "b3: SHORT-SPAN-1"],
+        );
+    }
+
+    #[test]
+    fn every_received_format_is_updated() {
+        let check =
+            |received, expected| check_forwarded(SpanEncoding::OtlpJson, received, expected);
+        // The B3 headers belong to another trace, and `traceparent` takes precedence.
+        check(
+            &[
+                "traceparent: 00-TRACE-PARENT-01",
+                "b3: PARENT-SHORT-0",
+                "x-b3-traceid: PARENT",
+                "x-b3-spanid: SHORT",
+            ],
+            &[
+                "traceparent: 00-TRACE-SPAN-01",
+                "b3: TRACE-SPAN-1",
+                "x-b3-traceid: TRACE",
+                "x-b3-spanid: SPAN",
+                "x-b3-parentspanid: PARENT",
+                "x-b3-sampled: 1",
+            ],
+        );
+        check(
+            &["traceparent: invalid", "b3: SHORT-PARENT-d"],
+            &[
+                "traceparent: 00-0000000000000000SHORT-SPAN-01",
+                "b3: SHORT-SPAN-d",
+            ],
+        );
+        check(
+            &["b3: 0"],
+            &["traceparent: 00-NEW-SPAN-00", "b3: NEW-SPAN-0"],
+        );
+    }
+
     #[test]
     fn a_trace_context_is_forwarded_in_its_own_format() {
         let span = "00f067aa0ba902b7";
         let parent = format!("00-{TRACE}-{span}-01");
         let (_, context) = begun(&[("traceparent", &parent)], 0);
-        assert!(context.is_sampled, "it was decided");
+        assert!(context.is_sampled(), "it was decided");
         let [(name, text)] = &context.fields()[..] else {
             panic!("one field")
         };
@@ -373,7 +449,7 @@ mod tests {
         assert!(!text.contains(span), "it has a span of its own: {text}");
 
         let (_, context) = begun(&[("b3", &format!("{TRACE}-{span}-0"))], ALL);
-        assert!(!context.is_sampled);
+        assert!(!context.is_sampled());
         assert!(context.fields()[0].1.ends_with("-0"));
         let multi = [
             ("x-b3-traceid", span),
@@ -415,13 +491,12 @@ mod tests {
         ];
         for fields in odd {
             let (_, context) = begun(&fields, ALL);
-            assert_eq!(
-                (context.parent, context.form),
-                (0, TraceHeaderFormat::TraceParent),
+            assert!(
+                context.is_root() && context.formats.traceparent,
                 "{fields:?}"
             );
-            assert!(context.is_sampled && context.trace != 0);
-            assert!(!begun(&fields, 0).1.is_sampled);
+            assert!(context.is_sampled() && context.trace != 0);
+            assert!(!begun(&fields, 0).1.is_sampled());
         }
     }
 
@@ -448,9 +523,9 @@ mod tests {
             // The sampling rate has no influence.
             for share in [0, ALL] {
                 let (_, context) = begun(fields, share);
-                assert_eq!(context.is_sampled, *is_sampled, "{fields:?}");
+                assert_eq!(context.is_sampled(), *is_sampled, "{fields:?}");
                 let sent = context.fields();
-                assert!(sent[0].0.contains("b3"), "in its own words: {sent:?}");
+                assert!(sent.iter().any(|(name, _)| name.contains("b3")), "{sent:?}");
             }
         }
     }

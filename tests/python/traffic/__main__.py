@@ -48,6 +48,7 @@ def main():
     # The package cache cannot be reached from the test's own network.
     authorization.libraries()
     observed.otlp_request()
+    observed.rotel_program()
     windows_logins.spnego()
     keep_alive.gunicorn_folder()
     in_own_network()

@@ -1,4 +1,4 @@
-"""What the proxies report: spans at a collector with TLS and at Zipkin, and the figures of the mesh dashboard."""
+"""What the proxies report: spans at collectors with TLS, at Zipkin and at Rotel, and the figures of the mesh dashboard."""
 
 import functools
 import http.client
@@ -10,9 +10,10 @@ import ssl
 import sys
 import time
 import uuid
+from concurrent import futures
 
 from ..clients.mesh_requests import library
-from .authorization import http_service, over_http
+from .authorization import http_service, libraries, over_http
 from .filters import ADDRESS, apply, get, rule, start
 from .tools import HTTP, certificate, echo, seen, send, serve
 
@@ -23,6 +24,12 @@ def otlp_request():
     # The library with Envoy's messages has an outdated copy of the package, which Python prefers.
     package.__path__ = [f"{sys.path[0]}/opentelemetry"]
     return importlib.import_module("opentelemetry.proto.collector.trace.v1.trace_service_pb2").ExportTraceServiceRequest
+
+
+@functools.cache
+def rotel_program():
+    """Rotel is an OpenTelemetry collector. Its Python package contains the program."""
+    return pathlib.Path(library("rotel", "rotel==0.0.1a15").__file__).with_name("rotel-agent")
 
 
 def of_protobuf(body):
@@ -41,6 +48,51 @@ def grpc_failure(part, agent):
     agent.service("shop", 9002, 21002)
 
 
+def metric_total(agent, name, *labels):
+    lines = send(ADDRESS, 8500, "/v1/agent/metrics?format=prometheus", x_consul_token=agent.token).body.decode().splitlines()
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(f"weft_proxy_{name}") and all(label in line for label in labels))
+
+
+def grpc_collector(part, port, certificate_files, export):
+    """A gRPC server with TLS. `export` gets the encoded request and the call's context, and returns the encoded response."""
+    grpc, _ = libraries()
+    chain, key = (pathlib.Path(file).read_bytes() for file in certificate_files)
+    methods = {"Export": grpc.unary_unary_rpc_method_handler(export)}
+    server = grpc.server(futures.ThreadPoolExecutor(4), [grpc.method_handlers_generic_handler("opentelemetry.proto.collector.trace.v1.TraceService", methods)])
+    server.add_secure_port(f"127.0.0.1:{port}", grpc.ssl_server_credentials([(key, chain)]))
+    server.start()
+    part.stack.callback(server.stop, 0)
+
+
+def grpc_responses(part, agent, certificate_files, configure):
+    """A collector asks for a pause, and then rejects one span of the repeated request."""
+    grpc, _ = libraries()
+    status = importlib.import_module("google.rpc.status_pb2").Status(code=8)
+    status.details.add().Pack(importlib.import_module("google.rpc.error_details_pb2").RetryInfo(retry_delay={"nanos": 300_000_000}))
+    response = importlib.import_module(otlp_request().__module__).ExportTraceServiceResponse
+    requests = []
+
+    def export(body, context):
+        requests.append(body)
+        if len(requests) == 1:
+            context.set_trailing_metadata([("grpc-status-details-bin", status.SerializeToString())])
+            context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "busy")
+        return response(partial_success={"rejected_spans": int(body == requests[0])}).SerializeToString()
+
+    grpc_collector(part, 4320, certificate_files, export)
+    lost = metric_total(agent, "spans_lost_total")
+    configure(tracing_endpoint="https://localhost:4320", tracing_protocol="grpc")
+    part.soon("grpc: a request is repeated after RetryInfo", lambda: (get("/orders").status, bool(requests) and requests[0] in requests[1:]), (401, True))
+    part.soon("a rejected span is counted", lambda: metric_total(agent, "spans_lost_total") - lost, 1)
+
+
+def start_rotel(part, name, port):
+    """Rotel, with gRPC at `port` and HTTP at the next port. It forwards the spans to port 4319, with `name` in a header."""
+    part.run(f"rotel-{port}", [rotel_program(), "start", f"--otlp-grpc-endpoint=127.0.0.1:{port}", f"--otlp-http-endpoint=127.0.0.1:{port + 1}",
+                               "--otlp-exporter-endpoint=http://127.0.0.1:4319", "--otlp-exporter-protocol=http", "--otlp-exporter-compression=none",
+                               f"--otlp-exporter-custom-headers=x-key={name}", "--batch-timeout=10ms"])
+
+
 def traces(part):
     agent, spans = start(part), []
     files, tls = certificate(part, "localhost", is_authority=False), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -50,6 +102,13 @@ def traces(part):
         decode = {("/v1/traces", "application/x-protobuf"): of_protobuf, ("/api/v2/spans", "application/json"): json.loads}
         spans.extend(span | {"key": request.headers["x-key"]} for span in decode[request.path, request.headers["content-type"]](request.body))
         return 202, {}, b""
+
+    def collect_grpc(body, context):
+        spans.extend(span | {"key": dict(context.invocation_metadata())["x-key"]} for span in of_protobuf(body))
+        return b""
+
+    def configure(**settings):
+        agent.put("/config", HTTP | {"Config": HTTP["Config"] | {"tracing_ca": pathlib.Path(files[0]).read_text()} | settings})
 
     def traced(path, **headers):
         parent = uuid.uuid4().hex[:16]
@@ -74,24 +133,29 @@ def traces(part):
                   [("shop.Orders/Get", "INTERNAL", True)])
 
     serve(part, "127.0.0.1", 4318, collect, tls)
+    grpc_collector(part, 4317, files, collect_grpc)
+    serve(part, "127.0.0.1", 4319, collect)
+    start_rotel(part, "rotel-grpc", 4330)
+    start_rotel(part, "rotel-http", 4340)
     http_service(part, ADDRESS)
     agent.service("guard", 9101, 21101)
     grpc_failure(part, agent)
     apply(part, agent, rule("/orders", ExtAuthz=over_http({"Service": {"Name": "guard"}})), rule("/shop.Orders/", [{"Name": "shop"}]))
-    for protocol in ("http/protobuf", "zipkin"):
-        settings = {"tracing_endpoint": "https://localhost:4318", "tracing_protocol": protocol, "tracing_headers": {"x-key": protocol}, "tracing_ca": pathlib.Path(files[0]).read_text()}
-        agent.put("/config", HTTP | {"Config": HTTP["Config"] | settings})
+    for protocol, port in (("http/protobuf", 4318), ("grpc", 4317), ("zipkin", 4318)):
+        configure(tracing_endpoint=f"https://localhost:{port}", tracing_protocol=protocol, tracing_headers={"x-key": protocol})
         check_spans(protocol)
+    parent, b3_trace, b3_span = seen(get("/mark"), "traceparent", "x-b3-traceid", "x-b3-spanid")
+    part.report.check("with Zipkin, a new trace has both formats", parent, f"00-{b3_trace}-{b3_span}-01")
+    for name, protocol, port in (("rotel-grpc", "grpc", 4330), ("rotel-http", "http/protobuf", 4341)):
+        configure(tracing_endpoint=f"http://127.0.0.1:{port}", tracing_protocol=protocol)
+        check_spans(name)
+    grpc_responses(part, agent, files, configure)
     part.report.check("no span has a query", "secret" in json.dumps(spans), False)
 
 
 def figures(part):
     agent = start(part)
-
-    def total(name, *labels):
-        lines = send(ADDRESS, 8500, "/v1/agent/metrics?format=prometheus", x_consul_token=agent.token).body.decode().splitlines()
-        return sum(float(line.split()[-1]) for line in lines if line.startswith(f"weft_proxy_{name}") and all(label in line for label in labels))
-
+    total = functools.partial(metric_total, agent)
     grpc_failure(part, agent)
     agent.put("/config", {"Kind": "service-defaults", "Name": "db", "Protocol": "tcp"})
     echo(part, "db", ADDRESS, 9003)

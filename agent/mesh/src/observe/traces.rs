@@ -1,10 +1,12 @@
 //! Sends the proxies' trace spans to collectors.
 //!
-//! Owns: the tracing settings of a proxy ([`plan`]). `collector` queues and sends spans, `otlp` and `zipkin` encode them.
-//! Never: creates spans.
+//! This module reads the tracing settings of a proxy ([`plan`]). `collector` queues spans and retries requests,
+//! `protocol` builds the requests and interprets the responses, and `otlp`, `grpc` and `zipkin` have the encodings.
 
 mod collector;
+mod grpc;
 mod otlp;
+mod protocol;
 mod zipkin;
 
 use std::collections::BTreeMap;
@@ -26,6 +28,13 @@ const ZIPKIN_PATH: &str = "/api/v2/spans";
 pub(crate) fn plan(service: &v1::Service, problems: &mut Vec<ProxyProblem>) -> Option<TracePlan> {
     let proxy: Value = serde_json::from_str(&service.proxy_json).unwrap_or_default();
     let config = &proxy["Config"];
+    for name in ["tracing_endpoint", "tracing_protocol", "tracing_ca"] {
+        if !matches!(config[name], Value::Null | Value::String(_)) {
+            problems.push(ProxyProblem::unusable_setting(format!(
+                "{name} must be a string, and is ignored"
+            )));
+        }
+    }
     let endpoint = config["tracing_endpoint"]
         .as_str()
         .filter(|text| !text.is_empty())?;
@@ -59,10 +68,11 @@ fn export(endpoint: &str, config: &Value) -> Result<SpanExport, String> {
         "" if endpoint.ends_with(ZIPKIN_PATH) => SpanEncoding::Zipkin,
         "" | "http/json" => SpanEncoding::OtlpJson,
         "http/protobuf" => SpanEncoding::OtlpProtobuf,
+        "grpc" => SpanEncoding::OtlpGrpc,
         "zipkin" => SpanEncoding::Zipkin,
         other => {
             return Err(format!(
-                "tracing_protocol {other:?} is not supported: use http/protobuf, http/json or zipkin"
+                "tracing_protocol {other:?} is not supported: use grpc, http/protobuf, http/json or zipkin"
             ));
         }
     };
@@ -72,9 +82,17 @@ fn export(endpoint: &str, config: &Value) -> Result<SpanExport, String> {
         weft_outbound::parse_roots(authorities)
             .map_err(|why| format!("tracing_ca must be the text of certificates in PEM: {why}"))?;
     }
+    let headers = headers(&config["tracing_headers"])?;
+    if encoding == SpanEncoding::OtlpGrpc
+        && let Some(name) = headers.keys().find(|name| grpc::is_reserved_header(name))
+    {
+        return Err(format!(
+            "tracing_headers: the header {name:?} is reserved by gRPC"
+        ));
+    }
     Ok(SpanExport {
         encoding: encoding.into(),
-        headers: headers(&config["tracing_headers"])?,
+        headers,
         authorities: authorities.to_owned(),
         ..SpanExport::default()
     })
@@ -108,18 +126,36 @@ fn collector_url(endpoint: &str, encoding: SpanEncoding) -> Result<Uri, &'static
     let (usual_port, usual_path) = match encoding {
         SpanEncoding::Zipkin => (9411, ZIPKIN_PATH),
         SpanEncoding::OtlpJson | SpanEncoding::OtlpProtobuf => (4318, "/v1/traces"),
+        SpanEncoding::OtlpGrpc => (grpc::DEFAULT_PORT, grpc::EXPORT_PATH),
     };
     let (scheme, port) = match uri.scheme_str() {
         Some("http") => ("http", uri.port_u16().or(Some(usual_port))),
         Some("https") => ("https", uri.port_u16()),
+        Some("grpc" | "grpcs") => {
+            return Err(
+                "it must begin with http:// or https://; for gRPC, set tracing_protocol to grpc",
+            );
+        }
         _ => return Err("it must begin with http:// or https://"),
     };
     let host = uri.host().ok_or("the URL has no host")?;
+    // `Uri` treats an invalid port as a missing port.
+    let written_port = uri
+        .authority()
+        .and_then(|authority| authority.as_str().rsplit_once(host)?.1.strip_prefix(':'));
+    if uri.port().is_none() && written_port.is_some_and(|port| !port.is_empty()) {
+        return Err("the port must be a number up to 65535");
+    }
     let port = port.map(|port| format!(":{port}")).unwrap_or_default();
     let path = match uri.path() {
         "" | "/" => usual_path,
         path => path,
     };
+    if encoding == SpanEncoding::OtlpGrpc && (path != usual_path || uri.query().is_some()) {
+        return Err(
+            "with tracing_protocol grpc, the URL has no path or query, for example http://collector:4317",
+        );
+    }
     let query = uri
         .query()
         .map(|query| format!("?{query}"))
@@ -167,9 +203,62 @@ mod tests {
     }
 
     #[test]
+    fn grpc_endpoint_has_a_scheme_and_no_path() {
+        for (endpoint, origin) in [
+            ("http://collector", "http://collector:4317"),
+            ("http://user:password@[::1]:9000/", "http://[::1]:9000"),
+            ("https://collector", "https://collector"),
+        ] {
+            let url = collector_url(endpoint, SpanEncoding::OtlpGrpc).unwrap();
+            assert_eq!(url.to_string(), format!("{origin}{}", grpc::EXPORT_PATH));
+        }
+        for (endpoint, expected) in [
+            ("collector:4317", "http://"),
+            ("grpc://collector", "tracing_protocol"),
+            ("http://collector/v1/traces", "no path"),
+            ("http://collector?key=1", "no path or query"),
+            ("http://collector:99999", "port"),
+        ] {
+            let error = collector_url(endpoint, SpanEncoding::OtlpGrpc).unwrap_err();
+            assert!(error.contains(expected), "{endpoint}: {error}");
+        }
+    }
+
+    #[test]
+    fn grpc_is_selected_by_the_protocol_and_not_by_the_port() {
+        let encoding =
+            |config| export("http://collector:4317", &config).map(|export| export.encoding());
+        assert_eq!(encoding(json!({})), Ok(SpanEncoding::OtlpJson));
+        assert_eq!(
+            encoding(json!({"tracing_protocol": "grpc"})),
+            Ok(SpanEncoding::OtlpGrpc)
+        );
+        let reserved =
+            json!({"tracing_protocol": "grpc", "tracing_headers": {"Grpc-Encoding": "gzip"}});
+        assert!(encoding(reserved).unwrap_err().contains("reserved"));
+    }
+
+    #[test]
+    fn setting_of_the_wrong_type_is_reported() {
+        let config = json!({"tracing_endpoint": "http://collector", "tracing_protocol": ["grpc"]});
+        let service = v1::Service {
+            proxy_json: json!({"Config": config}).to_string(),
+            ..v1::Service::default()
+        };
+        let mut problems = Vec::new();
+        assert!(plan(&service, &mut problems).is_some());
+        assert_eq!(problems.len(), 1);
+        assert!(
+            problems[0]
+                .detail
+                .starts_with("tracing_protocol must be a string")
+        );
+    }
+
+    #[test]
     fn an_unusable_setting_is_named_without_its_secret() {
         for (name, value) in [
-            ("tracing_protocol", json!("grpc")),
+            ("tracing_protocol", json!("thrift")),
             ("tracing_ca", json!("ca.pem")),
             ("tracing_headers", json!("key=secret")),
             ("tracing_headers", json!({"key": "secret\n"})),

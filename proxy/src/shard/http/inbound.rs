@@ -41,7 +41,7 @@ use crate::jwt::VerifiedTokens;
 use crate::observe::access_log::AccessRecord;
 use crate::observe::outcome::{ClientOutcome, RequestEnd, ResponseSummary};
 use crate::observe::telemetry::ServicePair;
-use crate::observe::trace::{SpanKind, TRACESTATE, TraceContext};
+use crate::observe::trace::{B3_PARENT_SPAN_ID, SpanKind, TRACESTATE, TraceContext};
 use crate::relay::{ConnectionRelay, RelayHandle, RelayStream};
 use crate::shard::pools::pinned::{PinQuota, PinnedConnections};
 use crate::shard::pools::{PoolKey, PooledConnection};
@@ -665,10 +665,13 @@ fn http_of(config: &RunningConfig, id: &str) -> Option<(Arc<MeshService>, HttpSe
     Some((service.clone(), http))
 }
 
-/// Names of request headers that are not forwarded: the caller's identity is set only by this proxy, and the state of
-/// another trace is meaningless.
+/// Names of request headers that are not forwarded: the caller's identity is set only by this proxy, and the state and
+/// the parent span of another trace are meaningless.
 pub(super) fn dropped(trace: Option<TraceContext>) -> &'static [&'static str] {
     match trace {
+        Some(trace) if trace.is_root() => {
+            &[CLIENT_CERT, PEER_CALLER, TRACESTATE, B3_PARENT_SPAN_ID]
+        }
         Some(trace) if !trace.keeps_state() => &[CLIENT_CERT, PEER_CALLER, TRACESTATE],
         _ => &[CLIENT_CERT, PEER_CALLER],
     }

@@ -1,26 +1,25 @@
 //! The queues of spans for collectors, and the requests that empty them.
 //!
-//! Owns: batches with the spans of many services, their retries, and the bounds of the queues.
-//! Never: lets one collector delay another. Spans that are lost are counted and logged.
+//! Each collector has a bounded queue, so a slow collector delays no other. A batch has the spans of many services.
+//! When a collector asks for a pause, no request is sent to it until the pause ends. Lost spans are counted and logged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
-use bytes::Bytes;
-use http::{Request, Response, header};
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-use prost::Message as _;
+use rand::SeedableRng as _;
+use rand::rngs::SmallRng;
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
-use weft_base::Backoff;
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use weft_base::{Backoff, LogThrottle, jittered};
 use weft_outbound::{AddressPolicy, HttpProviderClient, ProviderClient};
-use weft_proxy::observe::trace::SpanEncoding;
+use weft_proto::clock::{Clock, SystemClock};
 
-use super::otlp::{OtlpRequest, OtlpResponse, QueuedSpans, RejectedSpans};
-use super::{collector_url, zipkin};
+use super::otlp::{QueuedSpans, RejectedSpans};
+use super::protocol::{CollectorTarget, ExportError};
 
 /// Maximum number of open requests to one collector.
 const SENDING_MAX: usize = 4;
@@ -29,8 +28,12 @@ const QUEUE_BYTES_MAX: usize = 8 << 20;
 const ALL_BYTES_MAX: usize = 4 * QUEUE_BYTES_MAX;
 /// Size at which a batch is full. Many servers accept 1 MiB.
 const BATCH_BYTES: usize = 768 << 10;
-/// Time for a batch with all its attempts.
+/// Time for a batch with all its attempts. It begins again after a pause that the collector has asked for.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
+/// A batch that fails this long after its first attempt is dropped, even if the collector asks for another pause.
+const RETRY_PERIOD_MAX: Duration = Duration::from_mins(5);
+/// Longer pauses are shortened, so that one wrong response does not stop the export until the agent restarts.
+const PAUSE_MAX: Duration = Duration::from_hours(1);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
 /// Time for the last spans when the agent stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -42,18 +45,12 @@ pub(crate) struct TraceCollector {
     client: Arc<dyn ProviderClient>,
     queues: Arc<Mutex<BTreeMap<CollectorTarget, SpanQueue>>>,
     emptied: Arc<Notify>,
-    logged_at: Arc<Mutex<Option<Instant>>>,
+    clock: Arc<dyn Clock>,
+    rng: Arc<Mutex<SmallRng>>,
+    /// Limits each kind of log message.
+    log_throttle: Arc<Mutex<LogThrottle<&'static str>>>,
     spans: Counter,
     lost: Counter,
-}
-
-/// Spans with equal targets can share a request.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct CollectorTarget {
-    endpoint: String,
-    encoding: SpanEncoding,
-    headers: BTreeMap<String, String>,
-    authorities: String,
 }
 
 #[derive(Default)]
@@ -61,22 +58,35 @@ struct SpanQueue {
     waiting: VecDeque<QueuedSpans>,
     bytes: usize,
     senders: usize,
+    /// End of the latest pause that the collector has asked for.
+    paused_until: Option<Instant>,
 }
 
 impl Default for TraceCollector {
     fn default() -> Self {
-        Self {
-            client: Arc::new(HttpProviderClient(AddressPolicy::ConfigEntries)),
-            queues: Arc::default(),
-            emptied: Arc::default(),
-            logged_at: Arc::default(),
-            spans: Counter::default(),
-            lost: Counter::default(),
-        }
+        Self::new(
+            Arc::new(HttpProviderClient(AddressPolicy::ConfigEntries)),
+            Arc::new(SystemClock::new()),
+        )
     }
 }
 
 impl TraceCollector {
+    fn new(client: Arc<dyn ProviderClient>, clock: Arc<dyn Clock>) -> Self {
+        // The jitter only has to differ between agents.
+        let rng = SmallRng::seed_from_u64(clock.wall().get());
+        Self {
+            client,
+            queues: Arc::default(),
+            emptied: Arc::default(),
+            clock,
+            rng: Arc::new(Mutex::new(rng)),
+            log_throttle: Arc::new(Mutex::new(LogThrottle::new(LOG_INTERVAL))),
+            spans: Counter::default(),
+            lost: Counter::default(),
+        }
+    }
+
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_proxy_spans",
@@ -130,14 +140,23 @@ impl TraceCollector {
     async fn send_batches(self, target: CollectorTarget) {
         while let Some(batch) = self.next_batch(&target) {
             let count: u64 = batch.iter().map(QueuedSpans::count).sum();
-            let (lost, why) = match self.post(&target, encode(batch, target.encoding)).await {
+            let (lost, why) = match self.export(&target, batch).await {
                 Ok(rejected) => (rejected.rejected_spans.min(count), rejected.error_message),
                 Err(why) => (count, why),
             };
             self.spans.inc_by(count - lost);
             if lost > 0 {
                 self.lose(&target, lost, &why);
+            } else if !why.is_empty() && self.should_log("warning") {
+                tracing::warn!(
+                    reason = "proxy.tracing",
+                    url = target.url_for_log(),
+                    warning = why,
+                    "the trace collector has accepted spans with a warning"
+                );
             }
+            // The last sender removes the queue, and the pause would be forgotten with it.
+            self.wait_for_pause(&target).await;
         }
         self.emptied.notify_one();
     }
@@ -156,63 +175,92 @@ impl TraceCollector {
         None
     }
 
-    async fn post(
+    /// Sends a batch, with retries. Errors: why the last attempt has failed.
+    async fn export(
         &self,
         target: &CollectorTarget,
-        (content_type, body): (&str, Bytes),
+        batch: Vec<QueuedSpans>,
     ) -> Result<RejectedSpans, String> {
-        let mut request = Request::post(collector_url(&target.endpoint, target.encoding)?)
-            .header(header::CONTENT_TYPE, content_type);
-        for (name, value) in &target.headers {
-            request = request.header(name, value);
-        }
-        let request = request.body(body).map_err(|error| error.to_string())?;
-        let (mut backoff, mut last_error) = (BACKOFF, format!("no answer within {SEND_TIMEOUT:?}"));
-        let attempts = async {
-            loop {
-                let mut pause = backoff.fail();
-                match self.client.send(request.clone(), &target.authorities).await {
-                    Ok(response) if response.status().is_success() => {
-                        return Some(rejected(response.body(), target.encoding));
-                    }
-                    Ok(response) => {
-                        last_error = format!(
-                            "status {}: {:.200}",
-                            response.status(),
-                            String::from_utf8_lossy(response.body())
-                        );
-                        pause = pause.max(retry_after(&response)?);
-                    }
-                    Err(why) => last_error = why,
+        let request = target.request(batch)?;
+        self.wait_for_pause(target).await;
+        let began = Instant::now();
+        let mut deadline = began + SEND_TIMEOUT;
+        let mut backoff = BACKOFF;
+        let mut last_error = format!("no answer within {SEND_TIMEOUT:?}");
+        while Instant::now() < deadline {
+            let sending = self.client.send(request.clone(), &target.authorities);
+            let Ok(response) = timeout_at(deadline, sending).await else {
+                break;
+            };
+            let now = UNIX_EPOCH + Duration::from_millis(self.clock.wall().get());
+            match target.outcome(response, now) {
+                Ok(rejected) => return Ok(rejected),
+                Err(ExportError::Permanent { message }) => return Err(message),
+                Err(ExportError::Retryable { message, pause }) => {
+                    self.pause(target, pause, &message);
+                    last_error = message;
                 }
-                sleep(pause).await;
             }
-        };
-        timeout(SEND_TIMEOUT, attempts)
-            .await
-            .ok()
-            .flatten()
-            .ok_or(last_error)
+            if began.elapsed() >= RETRY_PERIOD_MAX {
+                break;
+            }
+            let delay = jittered(backoff.fail(), 0.5..=1.0, &mut *self.rng.lock());
+            sleep(delay).await;
+            if let Some(resumed_at) = self.wait_for_pause(target).await {
+                deadline = deadline.max(resumed_at + SEND_TIMEOUT);
+            }
+        }
+        Err(last_error)
+    }
+
+    /// Suspends all requests to the collector for `pause`, unless a longer pause is in effect.
+    fn pause(&self, target: &CollectorTarget, pause: Duration, error: &str) {
+        if pause.is_zero() {
+            return;
+        }
+        let pause = pause.min(PAUSE_MAX);
+        if let Some(queue) = self.queues.lock().get_mut(target) {
+            queue.paused_until = queue.paused_until.max(Some(Instant::now() + pause));
+        }
+        if self.should_log("pause") {
+            tracing::info!(
+                url = target.url_for_log(),
+                ?pause,
+                error,
+                "the trace collector has asked for a pause"
+            );
+        }
+    }
+
+    /// Waits until requests may be sent. Returns when the latest pause has ended, if there was a pause.
+    async fn wait_for_pause(&self, target: &CollectorTarget) -> Option<Instant> {
+        // The response to a request that was already open can extend the pause.
+        loop {
+            let paused_until = self.queues.lock().get(target)?.paused_until?;
+            if paused_until <= Instant::now() {
+                return Some(paused_until);
+            }
+            sleep_until(paused_until).await;
+        }
     }
 
     fn lose(&self, target: &CollectorTarget, spans: u64, error: &str) {
         self.lost.inc_by(spans);
-        let mut logged_at = self.logged_at.lock();
-        if logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            *logged_at = Some(Instant::now());
-            // The endpoint may have a password, and its query a key.
-            let url = collector_url(&target.endpoint, target.encoding)
-                .unwrap_or_default()
-                .to_string();
-            let url = url.split('?').next();
+        if self.should_log("loss") {
             tracing::warn!(
                 reason = "proxy.tracing",
-                url,
+                url = target.url_for_log(),
                 spans,
                 error,
                 "the trace collector has not accepted spans"
             );
         }
+    }
+
+    fn should_log(&self, kind: &'static str) -> bool {
+        self.log_throttle
+            .lock()
+            .should_log(self.clock.monotonic(), kind)
     }
 }
 
@@ -243,130 +291,5 @@ impl SpanQueue {
     }
 }
 
-/// The content type and the body of a request.
-fn encode(batch: Vec<QueuedSpans>, encoding: SpanEncoding) -> (&'static str, Bytes) {
-    let system = rustix::system::uname();
-    let host = system.nodename().to_string_lossy();
-    let json = match encoding {
-        SpanEncoding::OtlpProtobuf => {
-            return (
-                "application/x-protobuf",
-                OtlpRequest::new(&batch, &host).encode_to_vec().into(),
-            );
-        }
-        SpanEncoding::OtlpJson => serde_json::to_vec(&OtlpRequest::new(&batch, &host)),
-        SpanEncoding::Zipkin => serde_json::to_vec(&zipkin::spans(&batch, &host)),
-    };
-    ("application/json", json.expect("all keys are texts").into())
-}
-
-/// A response without details accepts all spans.
-fn rejected(body: &[u8], encoding: SpanEncoding) -> RejectedSpans {
-    let response = match encoding {
-        SpanEncoding::OtlpProtobuf => OtlpResponse::decode(body).ok(),
-        SpanEncoding::OtlpJson => serde_json::from_slice(body).ok(),
-        SpanEncoding::Zipkin => None,
-    };
-    response.unwrap_or_default().partial_success
-}
-
-/// The pause that a busy collector asks for; `None`: the request must not be repeated.
-fn retry_after(response: &Response<Bytes>) -> Option<Duration> {
-    let seconds = response
-        .headers()
-        .get(header::RETRY_AFTER)
-        .and_then(|text| text.to_str().ok()?.parse().ok());
-    matches!(response.status().as_u16(), 429 | 502..=504)
-        .then(|| Duration::from_secs(seconds.unwrap_or_default()))
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Status and body.
-    type ScriptedAnswer = (u16, &'static str);
-
-    /// Gives its answers in turn, then accepts everything. Keeps the number of spans in each request.
-    struct ScriptedCollector(Mutex<(Vec<ScriptedAnswer>, Vec<usize>)>);
-
-    #[async_trait::async_trait]
-    impl ProviderClient for ScriptedCollector {
-        async fn send(&self, request: Request<Bytes>, _: &str) -> Result<Response<Bytes>, String> {
-            let (answers, sizes) = &mut *self.0.lock();
-            let sent: OtlpRequest = serde_json::from_slice(request.body()).unwrap();
-            sizes.push(
-                sent.resource_spans
-                    .iter()
-                    .map(|one| one.scope_spans[0].spans.len())
-                    .sum(),
-            );
-            let (status, body) = if answers.is_empty() {
-                (200, "")
-            } else {
-                answers.remove(0)
-            };
-            Response::builder()
-                .status(status)
-                .body(body.into())
-                .map_err(|_| "connection refused".to_owned())
-        }
-    }
-
-    /// Sends spans of 1 KiB. Returns the sizes of the requests, and the number of lost spans.
-    async fn export(
-        services: u64,
-        each: u64,
-        answers: &[(u16, &'static str)],
-    ) -> (Vec<usize>, u64) {
-        let client = Arc::new(ScriptedCollector(Mutex::new((
-            answers.to_vec(),
-            Vec::new(),
-        ))));
-        let collector = TraceCollector {
-            client: client.clone(),
-            ..TraceCollector::default()
-        };
-        for number in 0..services {
-            let lines = format!("{:1023}\n", r#"{"name":"GET"}"#)
-                .repeat(each as usize)
-                .into_bytes();
-            collector.send(
-                "http://collector".to_owned(),
-                QueuedSpans {
-                    service: number.to_string(),
-                    export: Arc::default(),
-                    lines,
-                },
-            );
-        }
-        sleep(2 * SEND_TIMEOUT).await;
-        assert!(collector.queues.lock().is_empty());
-        assert_eq!(
-            collector.spans.get() + collector.lost.get(),
-            services * each
-        );
-        (client.0.lock().1.clone(), collector.lost.get())
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn spans_of_many_services_share_requests_of_a_bounded_size() {
-        assert_eq!(export(50, 2, &[]).await, (vec![100], 0));
-        assert_eq!(export(1, 1_000, &[]).await, (vec![769, 231], 0));
-        assert_eq!(export(10, 1_024, &[]).await.1, 2_048);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn spans_are_sent_again_unless_the_collector_rejects_them() {
-        assert_eq!(export(1, 5, &[(0, ""), (503, "")]).await, (vec![5; 3], 0));
-        assert_eq!(export(1, 5, &[(0, ""); 99]).await.1, 5);
-        for (answer, lost) in [
-            ((401, ""), 5),
-            ((200, r#"{"partialSuccess":{"rejectedSpans":"3"}}"#), 3),
-            ((200, r#"{"partialSuccess":{"rejectedSpans":2}}"#), 2),
-            ((200, r#"{"partialSuccess":{}}"#), 0),
-        ] {
-            assert_eq!(export(1, 5, &[answer]).await, (vec![5], lost));
-        }
-    }
-}
+mod tests;

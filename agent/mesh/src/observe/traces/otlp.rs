@@ -1,4 +1,4 @@
-//! The messages of OTLP/HTTP that weft uses, in protobuf and in JSON.
+//! The messages of OTLP that weft uses, in protobuf and in JSON.
 //!
 //! Declared here because OpenTelemetry's crate for them brings its whole SDK.
 //! Source: OpenTelemetry, "OTLP specification"; `trace.proto` and `trace_service.proto`.

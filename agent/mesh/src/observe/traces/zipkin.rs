@@ -65,8 +65,13 @@ fn convert(span: OtlpSpan, resource: Vec<OtlpAttribute>) -> ZipkinSpan {
     }
     let is_client = span.kind == SpanKind::Client as i32;
     let endpoint = |service_name| ZipkinEndpoint { service_name };
+    // OTLP pads a trace id of 64 bits with zeros. Applications report the same trace to Zipkin without them.
+    let trace_id = span
+        .trace_id
+        .strip_prefix(&[0; 8])
+        .unwrap_or(&span.trace_id);
     ZipkinSpan {
-        trace_id: hex::encode(span.trace_id),
+        trace_id: hex::encode(trace_id),
         id: hex::encode(span.span_id),
         parent_id: hex::encode(span.parent_span_id),
         name: span.name,
@@ -85,5 +90,24 @@ fn convert(span: OtlpSpan, resource: Vec<OtlpAttribute>) -> ZipkinSpan {
             .cloned()
             .map(endpoint),
         tags,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trace_id_of_64_bits_is_not_padded() {
+        for (id, expected) in [
+            (0xab_u128, "00000000000000ab"),
+            (0xab << 64, "00000000000000ab0000000000000000"),
+        ] {
+            let span = OtlpSpan {
+                trace_id: id.to_be_bytes().to_vec(),
+                ..OtlpSpan::default()
+            };
+            assert_eq!(convert(span, Vec::new()).trace_id, expected);
+        }
     }
 }
