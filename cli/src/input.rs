@@ -25,8 +25,11 @@ pub fn refuse_duplicate_keys(json: &str) -> Result<(), String> {
 
 /// The known name that `written` probably means, regardless of case.
 pub(crate) fn closest_name<'k>(written: &str, known: &[&'k str]) -> Option<&'k str> {
-    let known = known.iter().map(|name| (name.to_lowercase(), *name));
-    nearest_name(&written.to_lowercase(), known, likely_edits(written))
+    let written = written.to_lowercase();
+    let names = || known.iter().map(|name| (name.to_lowercase(), *name));
+    // A longer form of a name, such as `metadata` for `Meta`, needs too many edits.
+    let abbreviation = || names().find(|(folded, _)| written.starts_with(folded));
+    nearest_name(&written, names(), likely_edits(&written)).or_else(|| Some(abbreviation()?.1))
 }
 
 /// Describes an unknown field, with the closest known name, or else with all of them.

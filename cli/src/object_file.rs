@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use serde_json::Value;
-use weft_base::{likely_edits, nearest_name};
 use weft_catalog::config_entry::form::same_name;
 use weft_config::hcl::tree::{HclEntry, HclNode, HclValue, SourceSpan, SourceText};
 use weft_config::hcl::{self, ConfigFormat, DuplicateKey, SyntaxError};
@@ -15,6 +14,7 @@ use weft_config::{
 };
 
 use super::failure::{CliExit, CliFailure};
+use super::input::closest_name;
 use super::yaml;
 
 /// Maximum file size; servers refuse larger entries.
@@ -190,11 +190,7 @@ pub(super) fn member_text(node: &HclNode, name: &str) -> Result<String, AgentCon
 pub(super) fn unknown_key(object: &HclNode, known: &[&str]) -> Option<AgentConfigProblem> {
     let is_unknown = |entry: &&HclEntry| !known.iter().any(|name| same_name(&entry.key, name));
     let HclEntry { key, span, .. } = object.members().find(is_unknown)?;
-    let written = key.to_ascii_lowercase();
-    let names = known.iter().map(|name| (name.to_ascii_lowercase(), *name));
-    let extended = |name: &&str| written.starts_with(&name.to_ascii_lowercase());
-    let nearest = nearest_name(&written, names, likely_edits(key))
-        .or_else(|| known.iter().copied().find(extended));
+    let nearest = closest_name(key, known);
     let hint = match nearest {
         Some(name) => format!("did you mean {name:?}?"),
         None => format!("the keys are {}", known.join(", ")),

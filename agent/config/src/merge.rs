@@ -486,7 +486,9 @@ impl MergedConfig {
         let value = match (kind, &node.value) {
             (ValueKind::Any, value) => Some(value.clone()),
             (ValueKind::Bool, HclValue::Bool(b)) => Some(HclValue::Bool(*b)),
-            (ValueKind::Bool, HclValue::Text(text)) => go_bool(text).map(HclValue::Bool),
+            (ValueKind::Bool, HclValue::Text(text)) => {
+                weft_base::parse_bool(text).map(HclValue::Bool)
+            }
             (ValueKind::Int, HclValue::Int(n)) => Some(HclValue::Int(*n)),
             (ValueKind::Int, HclValue::Float(f)) => whole_number(*f).map(HclValue::Int),
             (ValueKind::Int, HclValue::Text(text)) => {
@@ -572,15 +574,6 @@ fn whole_number(float: f64) -> Option<i64> {
     // Above 2^53 a float no longer identifies a single whole number.
     let exact = float.fract() == 0.0 && float.abs() <= 9_007_199_254_740_992.0;
     exact.then_some(float as i64)
-}
-
-/// Accepts the same texts as Go's `strconv.ParseBool`.
-fn go_bool(text: &str) -> Option<bool> {
-    match text {
-        "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
-        "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
-        _ => None,
-    }
 }
 
 /// Keys that Consul ignores. JSON has no comments, so files use these instead.
