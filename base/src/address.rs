@@ -8,7 +8,7 @@ use std::net::Ipv6Addr;
 
 /// `[http[s]://]host[:port][/path]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ServerAddress {
+pub struct HttpAddress {
     pub scheme: Option<AddressScheme>,
     /// A name or an IP address, without brackets. Empty only in `:port`.
     pub host: String,
@@ -34,7 +34,7 @@ pub enum AddressError {
     QueryOrFragment,
 }
 
-impl ServerAddress {
+impl HttpAddress {
     pub fn parse(text: &str) -> Result<Self, AddressError> {
         let (scheme, rest) = match text.split_once("://") {
             Some(("http", rest)) => (Some(AddressScheme::Http), rest),
@@ -135,13 +135,13 @@ mod tests {
             ("https://h/a/b%20c/", Some(Https), "h", None, "/a/b%20c"),
             ("[fe80::1%eth0]:7/a", None, "fe80::1%eth0", Some(7), "/a"),
         ] {
-            let expected = ServerAddress {
+            let expected = HttpAddress {
                 scheme,
                 host: host.to_owned(),
                 port,
                 path: path.to_owned(),
             };
-            assert_eq!(ServerAddress::parse(text), Ok(expected));
+            assert_eq!(HttpAddress::parse(text), Ok(expected));
         }
     }
 
@@ -167,7 +167,7 @@ mod tests {
             (AddressError::QueryOrFragment, &["h?dc=2", "h:1/?a", "h/#a"]),
         ] {
             for text in texts {
-                assert_eq!(ServerAddress::parse(text), Err(error), "{text}");
+                assert_eq!(HttpAddress::parse(text), Err(error), "{text}");
             }
         }
     }

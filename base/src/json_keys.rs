@@ -13,7 +13,7 @@ pub const DUPLICATES_MAX: usize = 50;
 
 /// A key that occurs more than once in the same object.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct DuplicateKey {
+pub struct DuplicateJsonKey {
     /// Path from the root, such as `Checks[1].Name`. Long keys are shortened.
     pub path: String,
     /// Line of the first occurrence, counted from 1.
@@ -22,7 +22,7 @@ pub struct DuplicateKey {
     pub line: usize,
 }
 
-impl fmt::Display for DuplicateKey {
+impl fmt::Display for DuplicateJsonKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             path,
@@ -41,7 +41,7 @@ impl fmt::Display for DuplicateKey {
 }
 
 /// An object or array whose end has not been reached yet.
-enum Container<'t> {
+enum OpenValue<'t> {
     Object {
         /// The line of each key.
         keys: BTreeMap<Cow<'t, str>, usize>,
@@ -57,7 +57,7 @@ enum Container<'t> {
 ///
 /// The text must be valid JSON, so parse it first. The result for other input is unspecified.
 #[must_use]
-pub fn duplicate_keys(json: impl AsRef<[u8]>) -> Vec<DuplicateKey> {
+pub fn duplicate_keys(json: impl AsRef<[u8]>) -> Vec<DuplicateJsonKey> {
     let text = json.as_ref();
     let mut duplicates = Vec::new();
     let mut open = Vec::new();
@@ -68,21 +68,21 @@ pub fn duplicate_keys(json: impl AsRef<[u8]>) -> Vec<DuplicateKey> {
         offset += 1;
         match text[start] {
             b'\n' => line += 1,
-            b'{' => open.push(Container::Object {
+            b'{' => open.push(OpenValue::Object {
                 keys: BTreeMap::new(),
                 current: None,
             }),
-            b'[' => open.push(Container::Array { index: 0 }),
+            b'[' => open.push(OpenValue::Array { index: 0 }),
             b'}' | b']' => drop(open.pop()),
             b',' => match open.last_mut() {
-                Some(Container::Object { current, .. }) => *current = None,
-                Some(Container::Array { index }) => *index += 1,
+                Some(OpenValue::Object { current, .. }) => *current = None,
+                Some(OpenValue::Array { index }) => *index += 1,
                 None => {}
             },
             b'"' => {
                 offset = string_end(text, offset);
                 if let Some(first_line) = record_key(&mut open, &text[start..offset], line) {
-                    duplicates.push(DuplicateKey {
+                    duplicates.push(DuplicateJsonKey {
                         path: path(&open),
                         first_line,
                         line,
@@ -107,8 +107,8 @@ fn string_end(text: &[u8], mut offset: usize) -> usize {
 }
 
 /// Records a string if it is a key. Returns the line of an earlier occurrence of that key.
-fn record_key<'t>(open: &mut [Container<'t>], quoted: &'t [u8], line: usize) -> Option<usize> {
-    let Container::Object {
+fn record_key<'t>(open: &mut [OpenValue<'t>], quoted: &'t [u8], line: usize) -> Option<usize> {
+    let OpenValue::Object {
         keys,
         current: current @ None,
     } = open.last_mut()?
@@ -126,12 +126,12 @@ fn record_key<'t>(open: &mut [Container<'t>], quoted: &'t [u8], line: usize) -> 
     first_line
 }
 
-fn path(open: &[Container<'_>]) -> String {
+fn path(open: &[OpenValue<'_>]) -> String {
     let mut path = String::new();
-    for container in open {
-        match container {
-            Container::Array { index } => path.push_str(&format!("[{index}]")),
-            Container::Object { current, .. } => {
+    for value in open {
+        match value {
+            OpenValue::Array { index } => path.push_str(&format!("[{index}]")),
+            OpenValue::Object { current, .. } => {
                 if !path.is_empty() {
                     path.push('.');
                 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use serde_json::{Value, json};
 use weft_proto::v1;
 
+pub use crate::config_entry::header_rules::PEER_CALLER;
 use crate::config_entry::service::L7;
 use crate::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use crate::{CatalogState, ReadTrace};
@@ -19,8 +20,6 @@ use crate::{CatalogState, ReadTrace};
 /// The service as which mesh gateways route requests, whatever their registered name is. Called proxies believe what it says
 /// about the caller.
 pub const ROUTING_GATEWAY: &str = "mesh-gateway";
-/// Header in which a gateway names the caller: the peer's name, a space, and the caller's SPIFFE id.
-pub const PEER_CALLER: &str = "x-weft-peer-caller";
 /// Key of `Meta` in the imported `service-defaults` of a routed service.
 const ROUTED: &str = "weft-routed-by-gateways";
 /// Its value if the service can answer while it has no healthy instance.

@@ -5,7 +5,7 @@ use http::{Method, StatusCode};
 use serde_json::{Value, json};
 use weft_proto::service_name::WILDCARD;
 
-use super::apply::{EntryFiles, WrittenEntry};
+use super::apply::{EntryFiles, EntryFromFile};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::config_chain::{self, ConfigChainArgs};
 use super::config_entry::{
@@ -156,7 +156,7 @@ pub fn run(args: ConfigEntryArgs) -> CliResult {
 
 async fn write(client: AgentHttpClient, args: &ConfigEntryWriteArgs) -> CliResult {
     check_cas(args.cas, args.modify_index)?;
-    let written = WrittenEntry::read_all(&client, EntryFiles::read(&args.files)?).await?;
+    let written = EntryFromFile::read_all(&client, EntryFiles::read(&args.files)?).await?;
     let entries: Vec<_> = written
         .iter()
         .map(|written| written.entry.clone())
@@ -164,7 +164,7 @@ async fn write(client: AgentHttpClient, args: &ConfigEntryWriteArgs) -> CliResul
     let result = write_entries(client.without_namespace(), &entries, args).await;
     // The servers name the field that they refuse, but do not know its file.
     result.map_err(|failure| {
-        let position = written.iter().find_map(WrittenEntry::position_of_mistake);
+        let position = written.iter().find_map(EntryFromFile::position_of_mistake);
         match position.filter(|_| failure.has_exit(CliExit::Negative)) {
             Some(position) => failure.hint(format!("see {position}")),
             None => failure,
@@ -299,7 +299,7 @@ async fn delete(client: AgentHttpClient, args: &ConfigEntryDeleteArgs) -> CliRes
         return delete_entry(client, kind, &name, args).await;
     };
     let files = EntryFiles::read(std::slice::from_ref(file))?;
-    let written = WrittenEntry::read_all(&client, files).await?;
+    let written = EntryFromFile::read_all(&client, files).await?;
     let entries: Vec<_> = written.into_iter().map(|written| written.entry).collect();
     if let [entry] = &entries[..] {
         let client = client.in_namespace(&field_in_any_case(entry, "Namespace"));

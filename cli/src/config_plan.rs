@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
-use super::apply::{self, EntryFiles, WrittenEntry};
+use super::apply::{self, EntryFiles, EntryFromFile};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::config_entry::{entry_name, path};
 use super::config_txn::{self, is_refusal};
@@ -43,10 +43,10 @@ pub(super) async fn plan(client: AgentHttpClient, args: &ConfigPlanArgs) -> CliR
     if !args.delete && !files.has_one_entry_each(args.files.len()) {
         return apply::dry_run(client, &args.files, files).await;
     }
-    let entries = WrittenEntry::read_all(&client, files).await?;
+    let entries = EntryFromFile::read_all(&client, files).await?;
     let client = client.without_namespace();
     let (mut plans, mut refused) = (Vec::new(), 0);
-    for WrittenEntry { entry, input, .. } in &entries {
+    for EntryFromFile { entry, input, .. } in &entries {
         let file = &args.files[*input];
         let name = entry_name(entry);
         let planned = plan_entry(&client, entry, args.delete).await?;

@@ -129,7 +129,7 @@ pub(super) async fn import(client: AgentHttpClient, args: &KvImportArgs) -> CliR
     Ok(())
 }
 
-/// Asks the agent whether it accepts the largest value and the longest key, with writes whose index cannot match. The limit
+/// Tests whether the agent accepts the largest value and the longest key, with writes whose index cannot match. The limit
 /// for values is configurable, and a token that may write keys often may not read the configuration.
 async fn check_size_limits(client: &AgentHttpClient, entries: &[KvFileEntry]) -> CliResult {
     // The first write is its own check.

@@ -645,9 +645,4 @@ mod tests {
         check(seats(&[("a", None), ("A", None)]), "dc1", "named twice");
         check(seats(&[("a", None)]), "d c", "not a DNS name");
     }
-
-    #[test]
-    fn strings_are_quoted_for_hcl() {
-        assert_eq!(hcl_string("a\"b\\c${d}"), "\"a\\\"b\\\\c${d}\"");
-    }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use http::HeaderMap;
 use http::header::{DATE, RETRY_AFTER};
 
-/// The pause that a response asks for, in seconds or as a date. `None`: the header is missing or invalid.
+/// The pause that a response requests, in seconds or as a date. `None`: the header is missing or invalid.
 ///
 /// A date is compared with the response's `Date`, because the two clocks may differ, or else with `now`. The pause can
 /// have any length, so the caller must limit it.

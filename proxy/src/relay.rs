@@ -34,7 +34,7 @@ pub trait RelayStream: AsyncRead + AsyncWrite + Unpin {
         None
     }
 
-    /// The number of written bytes that the peer is known not to have read yet; `None`: the connection cannot tell. This
+    /// The number of written bytes that the peer is known not to have read yet; `None`: the connection does not report progress. This
     /// takes several system calls.
     fn unread_bytes(&self) -> Option<u64> {
         None

@@ -1,8 +1,9 @@
 //! Decides what a duplicate key in an agent's configuration means.
 //!
 //! Releases up to 0.2 silently used the last value, and their files must keep working, so a duplicate is only a warning.
-//! A duplicate that drops a security setting is an error, because the agent would be less protected than the file says.
+//! A duplicate that drops a security setting is an error, because the agent would be less protected than the file specifies.
 
+use crate::entry_fields::resolve_fields;
 use crate::hcl::DuplicateKey;
 use crate::hcl::tree::{HclEntry, HclNode, HclObject, HclValue};
 use crate::problem::{AgentConfigProblem, ProblemCode};
@@ -45,6 +46,9 @@ const PERMISSIONS: [&str; 7] = [
     "enable_local_script_checks",
     "enable_script_checks",
 ];
+
+/// Fields of a check that have two names.
+const CHECK_ALIASES: [(&str, &str); 2] = [("id", "check_id"), ("args", "script_args")];
 
 /// Maximum number of warnings, and of errors, about the duplicates of one text.
 const REPORTED_MAX: usize = 50;
@@ -100,6 +104,34 @@ impl RuntimeConfig {
         let warnings = self.warnings.iter();
         warnings.filter(|warning| warning.code == ProblemCode::ToleratedDuplicate)
     }
+}
+
+/// Finds the duplicates in a service or check that the schema does not reveal: a field under two names, and two
+/// spellings within the fields that only the definition's parser knows. `definition` has canonical keys.
+pub(crate) fn definition_duplicates(definition: &HclObject) -> Vec<DuplicateKey> {
+    let mut duplicates = Vec::new();
+    for (name, alias) in CHECK_ALIASES {
+        if let (Some(first), Some(second)) = (definition.get(name), definition.get(alias)) {
+            duplicates.push(DuplicateKey {
+                parents: Vec::new(),
+                replaced: first.clone(),
+                span: second.span.clone(),
+            });
+        }
+    }
+    let fields = ["locality", "ports"].map(|name| definition.get(name));
+    let tags = definition.get("tagged_addresses");
+    let addresses = tags
+        .iter()
+        .flat_map(|tags| tags.node.items())
+        .flat_map(HclNode::members);
+    for entry in fields.into_iter().flatten().chain(addresses) {
+        for mut duplicate in resolve_fields(&entry.node, &[]).duplicates {
+            duplicate.parents.push(entry.key.clone());
+            duplicates.push(duplicate);
+        }
+    }
+    duplicates
 }
 
 /// The path of the first security setting in `replaced` that `effective` lacks or has changed.

@@ -6,6 +6,7 @@
 use std::collections::HashMap;
 
 use weft_catalog::config_entry::form::{FieldSchema, FieldShape, same_name};
+use weft_proto::json::decode::folded_name;
 
 use crate::hcl::DuplicateKey;
 use crate::hcl::tree::{EntrySyntax, HclEntry, HclNode, HclObject, HclValue};
@@ -60,8 +61,7 @@ impl FieldResolver {
         let mut seen: HashMap<String, &HclEntry> = HashMap::new();
         let mut resolved = HclObject::default();
         for entry in object.entries() {
-            let folded = entry.key.to_ascii_lowercase().replace('_', "");
-            match seen.insert(folded, entry) {
+            match seen.insert(folded_name(&entry.key), entry) {
                 Some(_) if entry.form == EntrySyntax::Inherited => continue,
                 Some(first) => self.report(first.clone(), entry),
                 None => {}

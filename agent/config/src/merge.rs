@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use weft_catalog::config_entry::{self, Kind};
 
-use super::duplicates::DuplicateReport;
+use super::duplicates::{DuplicateReport, definition_duplicates};
 use super::entry_fields::resolve_fields;
 use super::hcl::tree::{
     EntrySyntax, HclEntry, HclNode, HclObject, HclValue, SourceSpan, SourceText,
@@ -162,6 +162,9 @@ impl MergedConfig {
             KeyEffect::Inert if !position.discard => {
                 self.warn_once(&path, entry, ProblemCode::NoEffect)
             }
+            KeyEffect::Silent if key.name == "partition" && !is_default_partition(&entry.node) => {
+                self.warn_once(&path, entry, ProblemCode::NoEffect)
+            }
             KeyEffect::Renamed(_) if !position.discard => {
                 self.warn_once(&path, entry, ProblemCode::Deprecated)
             }
@@ -260,6 +263,9 @@ impl MergedConfig {
                         },
                     );
                 }
+                if folded {
+                    self.add_duplicates(definition_duplicates(&section), position);
+                }
                 self.store(into, entry, key, HclValue::Object(section), position);
             }
             ValueKind::NamedSections(table) => {
@@ -292,6 +298,7 @@ impl MergedConfig {
                             ..position
                         },
                     );
+                    self.add_duplicates(definition_duplicates(&definition), position);
                     list.push(HclNode {
                         span: item,
                         value: HclValue::Object(definition),
@@ -370,7 +377,12 @@ impl MergedConfig {
                 _ => None,
             });
         let schema = kind.map(config_entry::fields).unwrap_or_default();
-        for mut duplicate in resolve_fields(entry, schema).duplicates {
+        self.add_duplicates(resolve_fields(entry, schema).duplicates, position);
+    }
+
+    /// Records duplicates whose paths are relative to `position`.
+    fn add_duplicates(&mut self, duplicates: Vec<DuplicateKey>, position: SchemaPosition<'_>) {
+        for mut duplicate in duplicates {
             duplicate.parents.splice(0..0, path_parts(position.path));
             self.duplicates.push(duplicate);
         }
@@ -574,6 +586,10 @@ fn whole_number(float: f64) -> Option<i64> {
     // Above 2^53 a float no longer identifies a single whole number.
     let exact = float.fract() == 0.0 && float.abs() <= 9_007_199_254_740_992.0;
     exact.then_some(float as i64)
+}
+
+fn is_default_partition(node: &HclNode) -> bool {
+    matches!(&node.value, HclValue::Text(name) if name.is_empty() || name == "default")
 }
 
 /// Keys that Consul ignores. JSON has no comments, so files use these instead.

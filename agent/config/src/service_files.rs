@@ -30,7 +30,7 @@ pub struct FileService {
 pub struct ServiceFiles {
     /// In the order in which they were read.
     pub services: Vec<FileService>,
-    /// One for each check outside a service: such checks are not registered.
+    /// One for each key that is not registered, such as a check outside a service.
     pub warnings: Vec<AgentConfigProblem>,
 }
 
@@ -48,7 +48,13 @@ pub fn service_files(paths: &[PathBuf]) -> Result<ServiceFiles, AgentConfigProbl
         let problems = problems
             .into_iter()
             .map(AgentConfigProblem::without_tolerance);
-        errors.extend(problems.filter(|problem| !problem.code.is_warning()));
+        for problem in problems {
+            match problem.code {
+                ProblemCode::NoEffect => found.warnings.push(problem),
+                code if code.is_warning() => {}
+                _ => errors.push(problem),
+            }
+        }
         for key in ["service", "services"] {
             for item in items(&merged, key) {
                 match service(item) {
@@ -64,13 +70,17 @@ pub fn service_files(paths: &[PathBuf]) -> Result<ServiceFiles, AgentConfigProbl
             let message = format!("{} defines no service", path.display());
             errors.push(AgentConfigProblem::new(ProblemCode::BadValue, message));
         }
-        for key in ["check", "checks"] {
-            if let Some(entry) = merged.root.get(key) {
-                let message = format!("\"{key}\" is not registered: only services are");
-                let hint = "put it into its service, or into the agent's own configuration";
-                let problem = AgentConfigProblem::new(ProblemCode::Advice, message).at(&entry.span);
-                found.warnings.push(problem.hint(hint));
-            }
+        for entry in merged.root.entries() {
+            let hint = match entry.key.as_str() {
+                "service" | "services" => continue,
+                "check" | "checks" => {
+                    "put it into its service, or into the agent's own configuration"
+                }
+                _ => "put it into the agent's own configuration",
+            };
+            let message = format!("\"{}\" is not registered: only services are", entry.key);
+            let problem = AgentConfigProblem::new(ProblemCode::Advice, message).at(&entry.span);
+            found.warnings.push(problem.hint(hint));
         }
     }
     if errors.is_empty() {
@@ -140,6 +150,21 @@ mod tests {
                 .message
                 .contains("\"check\" is not registered")
         );
+    }
+
+    #[test]
+    fn keys_without_effect_are_reported_and_duplicates_are_refused() {
+        let text = "datacenter = \"a\"\nservice { name = \"a\" partition = \"b\" }";
+        let warnings = read(&[("a.hcl", text)]).unwrap().warnings;
+        let messages: Vec<_> = warnings.iter().map(|warning| &warning.message).collect();
+        let expected = [
+            "key \"service.partition\" has no effect in this version",
+            "\"datacenter\" is not registered: only services are",
+        ];
+        assert_eq!(messages, expected);
+        let text = "{\"service\": {\"name\": \"a\"},\n\"service\": {\"name\": \"b\"}}";
+        let error = read(&[("a.json", text)]).unwrap_err();
+        assert!(error.contains("is set twice, in lines 1 and 2"), "{error}");
     }
 
     #[test]

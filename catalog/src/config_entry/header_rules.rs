@@ -1,7 +1,9 @@
 //! Which headers a config entry may change.
 
 use super::filters::is_token;
-use crate::exported_routes::PEER_CALLER;
+
+/// Header in which a gateway names the caller: the peer's name, a space, and the caller's SPIFFE id.
+pub const PEER_CALLER: &str = "x-weft-peer-caller";
 
 /// Headers that entries cannot change, because they frame a message or because the proxy sets them.
 const RESERVED: [&str; 15] = [

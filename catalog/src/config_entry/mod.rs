@@ -371,12 +371,19 @@ impl ParsedConfigEntry {
         Ok((kind, name, body))
     }
 
+    /// The part of [`Self::check_at`] that does not depend on the time.
+    ///
+    /// Errors: [`ConfigEntryError::Invalid`].
+    pub fn check_write(&self) -> Result<(), ConfigEntryError> {
+        write_rules::check(&self.body)
+    }
+
     /// Checks the rules for a user's write at the time `now`, which stored entries need not meet. Returns warnings for
     /// settings whose time is over.
     ///
     /// Errors: [`ConfigEntryError::Invalid`].
     pub fn check_at(&self, now: UnixMillis) -> Result<Vec<String>, ConfigEntryError> {
-        write_rules::check(&self.body)?;
+        self.check_write()?;
         match &self.body {
             ConfigEntryBody::Router(router) => router.check_at(now),
             _ => Ok(Vec::new()),

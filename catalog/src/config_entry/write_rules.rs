@@ -13,9 +13,6 @@ use super::routing::{HeaderModifiers, ServiceRouter, ServiceSplitter};
 use super::service::EnvoyExtension;
 use super::{ConfigEntryBody, ConfigEntryError};
 
-/// Maximum number of characters of a value that an error quotes.
-const QUOTED_CHARS_MAX: usize = 60;
-
 type RuleResult = Result<(), ConfigEntryError>;
 
 pub(super) fn check(body: &ConfigEntryBody) -> RuleResult {
@@ -203,9 +200,7 @@ fn check_path(place: &str, path: &str) -> RuleResult {
 }
 
 fn refuse_value(place: &str, value: &str, problem: &str) -> RuleResult {
-    let quoted: String = value.chars().take(QUOTED_CHARS_MAX).collect();
-    let ellipsis = if quoted == value { "" } else { "..." };
-    refuse(place, &format!("{quoted:?}{ellipsis} {problem}"))
+    refuse(place, &format!("{:?} {problem}", weft_base::excerpt(value)))
 }
 
 #[cfg(test)]
@@ -247,7 +242,7 @@ mod tests {
             (router(&json!({"PrefixRewrite": "b"})), "is not a path"),
             (
                 router(&json!({"PrefixRewrite": "/b?".repeat(9_000)})),
-                r#"/b?"... is not a path"#,
+                r#"…" is not a path"#,
             ),
             (
                 router(&json!({"RequestHeaders": split})),
@@ -292,7 +287,7 @@ mod tests {
         ] {
             let error = write_error(&entry).unwrap_or_default();
             assert!(error.contains(expected), "{expected}: {error}");
-            assert!(error.len() < 250 && !error.contains("secret"), "{error}");
+            assert!(error.len() < 280 && !error.contains("secret"), "{error}");
         }
     }
 

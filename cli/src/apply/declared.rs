@@ -11,7 +11,7 @@ use weft_proto::json::JsonWriter;
 use super::files::EntryFiles;
 use super::keys::{EntryKey, ItemKey, namespace_of};
 use super::problems::{self, ProblemList, position};
-use super::written::{WrittenEntry, read_entries};
+use super::written::{EntryFromFile, read_entries};
 use crate::failure::{CliExit, CliFailure};
 use crate::service_names::{KnownNamespaces, key_of, referenced_key};
 
@@ -96,8 +96,9 @@ impl DeclaredConfig {
 }
 
 impl DeclaredBlock {
-    fn validate(written: WrittenEntry) -> Result<Self, Vec<AgentConfigProblem>> {
+    fn validate(written: EntryFromFile) -> Result<Self, Vec<AgentConfigProblem>> {
         let parsed = ParsedConfigEntry::parse(&written.entry)
+            .and_then(|parsed| parsed.check_write().map(|()| parsed))
             .map_err(|error| problems::locate(&error, &written.body, &written.span))?;
         let entry = if parsed.stored_secret().is_some() {
             written.entry

@@ -126,7 +126,7 @@ impl EntryFiles {
         self.add_parsed(input, source, object_file::parse(source));
     }
 
-    /// Keeps the documents of a file that is too large or has duplicate keys, so that `weft validate` can still tell
+    /// Keeps the documents of a file that is too large or has duplicate keys, so that `weft validate` can still distinguish
     /// config entries from the configuration of an agent.
     fn add_parsed(
         &mut self,

@@ -34,7 +34,7 @@ pub(crate) use self::files::EntryFiles;
 use self::origin::{InputOrigin, STDIN};
 use self::ownership::AppliedSet;
 use self::plan::ApplyPlan;
-pub(crate) use self::written::WrittenEntry;
+pub(crate) use self::written::EntryFromFile;
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, OutputFormat};

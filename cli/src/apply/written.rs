@@ -22,7 +22,7 @@ use crate::object_file::member_text;
 use crate::service_names::{KnownNamespaces, empty_entry, set_reference};
 
 /// A config entry or an intention from a file.
-pub(crate) struct WrittenEntry {
+pub(crate) struct EntryFromFile {
     /// In the form of the HTTP API.
     pub(crate) entry: Value,
     /// The entry has one source, which is added to the stored sources instead of replacing them.
@@ -34,7 +34,7 @@ pub(crate) struct WrittenEntry {
     pub(super) span: SourceSpan,
 }
 
-impl WrittenEntry {
+impl EntryFromFile {
     /// Reads the entries for the `weft config` commands, which send them to the servers for validation. Prints warnings.
     pub(crate) async fn read_all(
         client: &AgentHttpClient,
@@ -62,7 +62,9 @@ impl WrittenEntry {
 
     /// The file and line of the first mistake that can be found without a cluster.
     pub(crate) fn position_of_mistake(&self) -> Option<String> {
-        let error = ParsedConfigEntry::parse(&self.entry).err()?;
+        let error = ParsedConfigEntry::parse(&self.entry)
+            .and_then(|parsed| parsed.check_write())
+            .err()?;
         problems::locate(&error, &self.body, &self.span)
             .first()?
             .position()
@@ -74,7 +76,7 @@ pub(super) fn read_entries(
     files: EntryFiles,
     namespace: &str,
     known: Option<&KnownNamespaces>,
-) -> (Vec<WrittenEntry>, ProblemList) {
+) -> (Vec<EntryFromFile>, ProblemList) {
     let mut reader = EntryReader {
         namespace,
         known,
@@ -100,7 +102,7 @@ struct EntryReader<'a> {
     namespace: &'a str,
     known: Option<&'a KnownNamespaces>,
     input: usize,
-    entries: Vec<WrittenEntry>,
+    entries: Vec<EntryFromFile>,
     problems: ProblemList,
     has_skipped_resource: bool,
 }
@@ -317,7 +319,7 @@ impl EntryReader<'_> {
 
     fn add(&mut self, entry: Value, is_intention: bool, body: HclNode, span: &SourceSpan) {
         self.problems.extend(problems::missing_units(&body));
-        self.entries.push(WrittenEntry {
+        self.entries.push(EntryFromFile {
             entry,
             is_intention,
             input: self.input,

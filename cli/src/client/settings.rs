@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use weft_base::address::{AddressError, AddressScheme, ServerAddress};
+use weft_base::address::{AddressError, AddressScheme, HttpAddress};
 use weft_base::{BOOLEAN_VALUES, excerpt, parse_bool};
 
 use super::tls::{self, AgentTlsConnector, TlsFiles};
@@ -269,13 +269,13 @@ fn target(
         }
         return Ok(AgentAddress::Unix(path.into()));
     }
-    let parsed = ServerAddress::parse(address).map_err(|error| match error {
+    let parsed = HttpAddress::parse(address).map_err(|error| match error {
         AddressError::UserInfo => {
             invalid(&error).hint("set CONSUL_HTTP_AUTH=USER:PASSWORD instead")
         }
         _ => invalid(&error).hint(ADDRESS_FORMS),
     })?;
-    // As in Consul, `http://` does not turn off the TLS that the environment asks for.
+    // As in Consul, `http://` does not turn off the TLS that the environment enables.
     let secure = ssl || parsed.scheme == Some(AddressScheme::Https);
     // An address with a path belongs to a reverse proxy, not to an agent.
     let default_port = match (secure, parsed.path.is_empty()) {

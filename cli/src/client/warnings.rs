@@ -23,7 +23,7 @@ pub(crate) fn print_warning_headers(headers: &HeaderMap) {
 }
 
 /// Whether the warnings of a response describe stored config entries instead of the request. Many commands read entries
-/// that the user has not asked about, so only the commands that show an entry print these warnings.
+/// that the user has not named, so only the commands that show an entry print these warnings.
 pub(super) fn describes_stored_entries(method: &Method, path: &str) -> bool {
     method == Method::GET
         && (path.starts_with("/v1/config/") || path.starts_with("/v1/discovery-chain/"))

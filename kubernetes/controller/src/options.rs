@@ -1,6 +1,6 @@
 //! Settings of the controller.
 
-use weft_base::address::ServerAddress;
+use weft_base::address::HttpAddress;
 use weft_base::{BOOLEAN_VALUES, parse_bool};
 
 #[derive(Clone, Debug, Default, clap::Args)]
@@ -47,7 +47,7 @@ fn hold_pods(text: &str) -> Result<bool, String> {
 }
 
 fn server(text: &str) -> Result<String, String> {
-    let address = ServerAddress::parse(text).map_err(|why| why.to_string())?;
+    let address = HttpAddress::parse(text).map_err(|why| why.to_string())?;
     if address.scheme.is_some() || address.host.is_empty() || text.contains('/') {
         return Err("it must be HOST:PORT, without a scheme or a path".to_owned());
     }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use http::Uri;
 use serde_json::{Map, Value};
-use weft_base::address::ServerAddress;
+use weft_base::address::HttpAddress;
 use weft_identity::Secret;
 
 use crate::login::VaultLogin;
@@ -47,7 +47,7 @@ impl VaultSettings {
     pub(crate) fn take(fields: &mut SettingFields) -> Result<Self, String> {
         let address = fields.required("address")?;
         let expected = "address must be a URL like https://vault.example:8200";
-        let parsed = ServerAddress::parse(&address).map_err(|why| format!("{expected}: {why}"))?;
+        let parsed = HttpAddress::parse(&address).map_err(|why| format!("{expected}: {why}"))?;
         if parsed.scheme.is_none() {
             return Err(expected.to_owned());
         }

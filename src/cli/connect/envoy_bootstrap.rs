@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use serde_json::{Value, json};
 use weft_agent::ENVOY_CA_SECRET;
-use weft_base::address::{AddressScheme, ServerAddress};
+use weft_base::address::{AddressScheme, HttpAddress};
 use weft_cli::failure::CliFailure;
 
 /// Name of the cluster with the agent, as in Consul.
@@ -81,7 +81,7 @@ impl GrpcTarget {
             CliFailure::usage(format!("the gRPC address is invalid: {why}"))
                 .hint("set -grpc-addr or CONSUL_GRPC_ADDR to an address with a port, as in 127.0.0.1:8502")
         };
-        let parsed = ServerAddress::parse(text).map_err(|error| invalid(&error))?;
+        let parsed = HttpAddress::parse(text).map_err(|error| invalid(&error))?;
         if !parsed.path.is_empty() {
             return Err(invalid(&"it must not have a path"));
         }

@@ -10,7 +10,6 @@ pub mod check_parse;
 mod container;
 mod fields;
 mod namespace;
-mod repeated_fields;
 mod script_check_policy;
 mod service;
 pub mod service_parse;
@@ -36,7 +35,6 @@ pub use container::{
     PROJECT_META, PodOrigin,
 };
 pub use fields::{ObjectReader, UnknownKeys};
-pub use repeated_fields::{RepeatedField, repeated_fields};
 pub use script_check_policy::{RegistrationSource, ScriptCheckPolicy, ScriptsRefused};
 pub use service::{DefinitionError, ServiceDefinition};
 pub use status::{AggregateStatus, CheckStatus};

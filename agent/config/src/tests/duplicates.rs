@@ -36,6 +36,14 @@ fn duplicates_are_found_in_every_spelling_and_section() {
             "service.check",
         ),
         (
+            "check { name = \"a\" ttl = \"5s\" id = \"b\"\ncheck_id = \"c\" }",
+            "check.id",
+        ),
+        (
+            "service { name = \"a\" locality { region = \"b\"\nRegion = \"c\" } }",
+            "service.locality.region",
+        ),
+        (
             "config_entries { bootstrap { kind = \"service-defaults\" name = \"a\" protocol = \"tcp\"\nProtocol = \"http\" } }",
             "config_entries.bootstrap.protocol",
         ),

@@ -9,6 +9,7 @@ pub(crate) mod clean_path;
 pub(crate) mod datacenters;
 pub(crate) mod error;
 pub(crate) mod error_excerpt;
+mod json_body;
 pub(crate) mod namespace;
 pub(crate) mod narrowing_fields;
 pub(crate) mod options;

@@ -20,7 +20,7 @@ const SAMPLES_PER_TIMEOUT: u32 = 4;
 pub(super) struct UploadWatch {
     next_sample: Option<Instant>,
     unread_bytes: Option<u64>,
-    /// Further samples are pointless: everything was read, or the connection cannot tell.
+    /// Further samples are pointless: everything was read, or the connection does not report progress.
     is_finished: bool,
 }
 

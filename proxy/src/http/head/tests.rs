@@ -412,6 +412,15 @@ fn the_length_of_a_response_follows_from_its_head() {
             "{lines}"
         );
     }
+}
+
+#[test]
+fn malformed_response_heads_are_refused() {
+    let get = RequestSummary {
+        head: false,
+        upgrade: false,
+        chunks: true,
+    };
     for lines in [
         "HTTP/1.1 101 Switching Protocols|Upgrade: x",
         "HTTP/1.1 2000 OK",

@@ -70,7 +70,7 @@ impl IdlePeriod {
     /// Whether the period is over, or the server has closed the connection already.
     ///
     /// The runtime learns of a close only in its next turn. A request that is written before that fails, and cannot be sent
-    /// again unless it is idempotent, so this asks the kernel.
+    /// again unless it is idempotent, so this queries the kernel.
     pub(super) fn has_ended(self, transport: &HttpTransport, now: Instant) -> bool {
         self.is_over(now)
             || now.saturating_duration_since(self.since) >= BUSY_IDLE_TIME

@@ -74,7 +74,7 @@ enum CertificateTask {
     Seal,
     /// Add the profile to a record from before cluster version 7.
     RecordProfile,
-    /// Ask the authority when to renew the certificate.
+    /// Request the renewal information of the certificate.
     RenewalInfo,
 }
 

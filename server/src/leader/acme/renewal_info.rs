@@ -1,4 +1,4 @@
-//! ACME Renewal Information (ARI): the certificate authority suggests when to renew, and when to ask again.
+//! ACME Renewal Information (ARI): the certificate authority suggests when to renew, and when to repeat the request.
 //!
 //! Source: RFC 9773, §4.2 and §4.3.
 
@@ -38,7 +38,7 @@ pub(super) struct RenewalInfoTimer {
 
 /// The result of a request for renewal information.
 #[derive(Clone, Copy, Debug)]
-enum RequestOutcome {
+enum RenewalInfoOutcome {
     /// With the interval in `Retry-After`.
     Success(Duration),
     TemporaryError,
@@ -51,15 +51,17 @@ impl RenewalInfoTimer {
     }
 
     /// `busy_for` is the pause that an overloaded authority has requested.
-    fn restart(&mut self, outcome: RequestOutcome, busy_for: Option<Duration>, now: Duration) {
+    fn restart(&mut self, outcome: RenewalInfoOutcome, busy_for: Option<Duration>, now: Duration) {
         let retries = std::mem::take(&mut self.retries);
         let interval = match outcome {
-            RequestOutcome::Success(interval) => interval,
-            RequestOutcome::TemporaryError if retries < RETRIES_MAX => {
+            RenewalInfoOutcome::Success(interval) => interval,
+            RenewalInfoOutcome::TemporaryError if retries < RETRIES_MAX => {
                 self.retries = retries + 1;
                 RETRY_BACKOFF.pause_after(retries)
             }
-            RequestOutcome::TemporaryError | RequestOutcome::LongTermError => INTERVAL_DEFAULT,
+            RenewalInfoOutcome::TemporaryError | RenewalInfoOutcome::LongTermError => {
+                INTERVAL_DEFAULT
+            }
         };
         let interval = interval.max(busy_for.unwrap_or_default());
         self.next_request = now + interval.clamp(INTERVAL_MIN, INTERVAL_MAX);
@@ -84,9 +86,9 @@ impl CertificateOrders<'_> {
             let status = client.as_ref().and_then(DirectoryClient::last_status);
             let was_not_saved = failure.kept == KeptProgress::Elsewhere;
             if was_not_saved || status.is_none_or(|status| status.is_server_error()) {
-                RequestOutcome::TemporaryError
+                RenewalInfoOutcome::TemporaryError
             } else {
-                RequestOutcome::LongTermError
+                RenewalInfoOutcome::LongTermError
             }
         });
         let busy_for = client.as_ref().and_then(DirectoryClient::retry_after);
@@ -101,13 +103,13 @@ impl CertificateOrders<'_> {
         settings: &AcmeCertificate,
         client: &DirectoryClient,
         record: &mut CertificateRecord<'_>,
-    ) -> Result<RequestOutcome, AcmeFailure> {
+    ) -> Result<RenewalInfoOutcome, AcmeFailure> {
         let Some(issued) = &record.state.certificate else {
-            return Ok(RequestOutcome::LongTermError);
+            return Ok(RenewalInfoOutcome::LongTermError);
         };
         let account = self.known_account(settings, client, &record.state).await?;
         let (Some(account), Some(id)) = (account, certificate_id(&issued.chain)) else {
-            return Ok(RequestOutcome::LongTermError);
+            return Ok(RenewalInfoOutcome::LongTermError);
         };
         let (info, interval) = account.renewal_info(&id).await?;
         let [start, end] = [info.suggested_window.start, info.suggested_window.end]
@@ -127,7 +129,7 @@ impl CertificateOrders<'_> {
                 "moved the renewal as the certificate authority suggests"
             );
         }
-        Ok(RequestOutcome::Success(interval))
+        Ok(RenewalInfoOutcome::Success(interval))
     }
 }
 
@@ -206,9 +208,9 @@ mod tests {
     }
 
     /// The seconds until the next request after each outcome.
-    fn intervals(outcomes: &[RequestOutcome], busy_for: Option<Duration>) -> Vec<u64> {
+    fn intervals(outcomes: &[RenewalInfoOutcome], busy_for: Option<Duration>) -> Vec<u64> {
         let mut timer = RenewalInfoTimer::default();
-        let restart = |outcome: &RequestOutcome| {
+        let restart = |outcome: &RenewalInfoOutcome| {
             timer.restart(*outcome, busy_for, Duration::ZERO);
             timer.next_request.as_secs()
         };
@@ -218,16 +220,19 @@ mod tests {
     #[test]
     fn retry_after_sets_the_interval_within_limits() {
         let outcomes = [0, 600, 43_200, 900_000]
-            .map(|seconds| RequestOutcome::Success(Duration::from_secs(seconds)));
+            .map(|seconds| RenewalInfoOutcome::Success(Duration::from_secs(seconds)));
         assert_eq!(intervals(&outcomes, None), [60, 600, 43_200, 86_400]);
     }
 
     #[test]
     fn temporary_errors_are_retried_with_backoff() {
-        let outcomes = [RequestOutcome::TemporaryError; 6];
+        let outcomes = [RenewalInfoOutcome::TemporaryError; 6];
         assert_eq!(intervals(&outcomes, None), [60, 120, 240, 480, 21_600, 60]);
         let busy_for = Some(Duration::from_secs(900));
         assert_eq!(intervals(&outcomes[..1], busy_for), [900]);
-        assert_eq!(intervals(&[RequestOutcome::LongTermError], None), [21_600]);
+        assert_eq!(
+            intervals(&[RenewalInfoOutcome::LongTermError], None),
+            [21_600]
+        );
     }
 }

@@ -15,7 +15,7 @@ use super::warning::{BodyWarnings, FieldProblem};
 use crate::request::narrowing_fields::is_set;
 
 /// Finds the fields of a body that have no effect. `body` is the parsed form of `text`.
-pub(super) fn inspect(text: &[u8], body: &Value, schema: &BodySchema) -> BodyWarnings {
+pub(crate) fn inspect(text: &[u8], body: &Value, schema: &BodySchema) -> BodyWarnings {
     let mut inspection = BodyInspection::default();
     for duplicate in duplicate_keys(text) {
         let describe = || (duplicate.path, FieldProblem::Repeated);

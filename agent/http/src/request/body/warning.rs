@@ -26,7 +26,7 @@ pub(crate) struct BodyWarnings {
 #[derive(Debug)]
 pub(crate) struct BodyWarning {
     /// Path of the field as the client wrote it, such as `Checks[0].Intervall`, in printable ASCII.
-    pub(super) path: String,
+    pub(crate) path: String,
     problem: FieldProblem,
 }
 
@@ -60,7 +60,7 @@ impl BodyWarnings {
         });
     }
 
-    pub(super) fn listed(&self) -> &[BodyWarning] {
+    pub(crate) fn listed(&self) -> &[BodyWarning] {
         &self.listed
     }
 

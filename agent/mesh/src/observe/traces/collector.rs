@@ -1,7 +1,7 @@
 //! The queues of spans for collectors, and the requests that empty them.
 //!
 //! Each collector has a bounded queue, so a slow collector delays no other. A batch has the spans of many services.
-//! When a collector asks for a pause, no request is sent to it until the pause ends. Lost spans are counted and logged.
+//! When a collector requests a pause, no request is sent to it until the pause ends. Lost spans are counted and logged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -28,9 +28,9 @@ const QUEUE_BYTES_MAX: usize = 8 << 20;
 const ALL_BYTES_MAX: usize = 4 * QUEUE_BYTES_MAX;
 /// Size at which a batch is full. Many servers accept 1 MiB.
 const BATCH_BYTES: usize = 768 << 10;
-/// Time for a batch with all its attempts. It begins again after a pause that the collector has asked for.
+/// Time for a batch with all its attempts. It begins again after a pause that the collector has requested.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// A batch that fails this long after its first attempt is dropped, even if the collector asks for another pause.
+/// A batch that fails this long after its first attempt is dropped, even if the collector requests another pause.
 const RETRY_PERIOD_MAX: Duration = Duration::from_mins(5);
 /// Longer pauses are shortened, so that one wrong response does not stop the export until the agent restarts.
 const PAUSE_MAX: Duration = Duration::from_hours(1);
@@ -58,7 +58,7 @@ struct SpanQueue {
     waiting: VecDeque<QueuedSpans>,
     bytes: usize,
     senders: usize,
-    /// End of the latest pause that the collector has asked for.
+    /// End of the latest pause that the collector has requested.
     paused_until: Option<Instant>,
 }
 
@@ -227,7 +227,7 @@ impl TraceCollector {
                 url = target.url_for_log(),
                 ?pause,
                 error,
-                "the trace collector has asked for a pause"
+                "the trace collector has requested a pause"
             );
         }
     }
