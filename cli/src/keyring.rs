@@ -105,29 +105,15 @@ async fn change(
         output::line(format!("==> {doing}"))?;
     }
     let key = crate::input::unwrapped_base64(key);
-    let is_absent = method == Method::DELETE && is_absent(client, &key).await;
     let body = json!({ "Key": key }).to_string().into();
     let answer = client.send(method, PATH, query, body).await?;
     if !answer.status.is_success() {
         return Err(CliFailure::new(CliExit::Negative, answer.text()));
     }
-    if is_absent {
-        output::note!(
-            "warning: no member that answered had this key; weft keyring -list shows the keys"
-        );
-    }
     if client.format() == OutputFormat::Json {
         output::json(&json!({ "done": true }))?;
     }
     Ok(())
-}
-
-/// Whether the keyring is known to lack a key. Removing such a key succeeds, as in Consul.
-async fn is_absent(client: &AgentHttpClient, key: &str) -> bool {
-    let Ok(Value::Array(pools)) = client.get(PATH, &[]).await else {
-        return false;
-    };
-    pools.iter().all(|pool| pool["Keys"].get(key).is_none())
 }
 
 /// The keys of one gossip pool, in Consul's format.

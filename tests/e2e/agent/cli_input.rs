@@ -126,18 +126,3 @@ fn a_wrong_path_in_the_address_does_not_look_like_an_empty_store() {
     let error = failed(&w.cli(1, &["kv", "export", &address]));
     assert!(error.contains("if the address has a path"), "{error}");
 }
-
-#[test]
-fn removing_a_gossip_key_that_is_not_installed_is_reported() {
-    let w = World::servers(1).start();
-    let key = succeeded(&w.cli(1, &["keygen"]));
-    succeeded(&w.cli(1, &["keyring", "-install", &key]));
-    for is_reported in [false, true] {
-        let output = w.cli(1, &["keyring", "-remove", &key]);
-        succeeded(&output);
-        assert_eq!(
-            output_text(&output).contains("warning: no member"),
-            is_reported
-        );
-    }
-}
