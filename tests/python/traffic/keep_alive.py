@@ -1,8 +1,10 @@
-"""An application's idle timeout causes no 502, and an upload that it reads slowly no 504. The application is gunicorn."""
+"""gunicorn's idle timeout causes no 502, and an upload that an application reads slowly causes no 504."""
 
 import http.client
+import http.server
 import pathlib
 import sys
+import threading
 import time
 from concurrent import futures
 
@@ -14,13 +16,11 @@ from .tools import HTTP, gateway, own_process, reason, send, send_on
 # Around gunicorn's default timeout of 2 s. It looks for expired connections once a second, so it closes them after 2 to 3 s.
 PAUSES = [1.98, 2.0, 2.02, 3.0]
 APPLICATION = '''
-import collections, time
+import collections
 requests = collections.Counter()
 
 def application(environ, respond):
-    pause = float(environ.get("HTTP_PAUSE", 0))
-    while environ["wsgi.input"].read(16384):
-        time.sleep(pause)
+    environ["wsgi.input"].read()
     requests[environ["REMOTE_PORT"]] += 1
     respond("200 OK", [("requests-on-connection", str(requests[environ["REMOTE_PORT"]])), ("content-length", "0")])
     return []
@@ -82,11 +82,28 @@ def keep_alive(part):
     part.report.check("Envoy has refused nothing", rejected(agent), [])
 
 
+class SlowReader(http.server.BaseHTTPRequestHandler):
+    """Pauses after each 16 KiB of a body. gunicorn is of no use here: it reads up to 1 MiB ahead of the application."""
+
+    def do_POST(self):
+        for _ in range(int(self.headers["content-length"]) // 16384):
+            self.rfile.read(16384)
+            time.sleep(float(self.headers["pause"]))
+        self.rfile.read(int(self.headers["content-length"]) % 16384)
+        self.send_response(200)
+        self.end_headers()
+
+    def log_message(self, *_):
+        pass
+
+
 def uploads(part):
     agent = part.agent(part.weft, ADDRESS)
     agent.put("/config", HTTP)
-    start_gunicorn(part, [9200, 9201], "--graceful-timeout=1")
     for number, name in enumerate(["built-in", "separate"]):
+        server = part.stack.enter_context(http.server.ThreadingHTTPServer((ADDRESS, 9200 + number), SlowReader))
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        part.stack.callback(server.shutdown)
         agent.service(name, 9200 + number, 21200 + number, local_request_timeout_ms=4000)
     agent.service("caller", 1, 21210, {"built-in": 9300, "separate": 9301})
     own_process(part, agent, "separate")
@@ -94,7 +111,7 @@ def uploads(part):
         part.soon("the application answers", lambda port=port: post_after(port, 0)[0], 200)
 
     def upload(port, kilobytes, pause):
-        return reason(send_on(http.client.HTTPConnection(ADDRESS, port, timeout=120), "/", "POST", b"x" * 1024 * kilobytes, pause=pause))
+        return reason(send_on(http.client.HTTPConnection(ADDRESS, port, timeout=120), "/", "POST", b"x" * 1024 * kilobytes, pause=str(pause)))
 
     with futures.ThreadPoolExecutor(4) as pool:
         # Each takes 10 s. The socket buffers have room for all of the last one.
