@@ -17,6 +17,7 @@ pub(super) struct MutatedBody {
     pub(super) mutation: Mutation,
     /// JSON pointer of the mutated member.
     pub(super) path: String,
+    /// The key that a message has to name. For a value of the wrong type in a map, it is that of the map.
     pub(super) key: String,
     pub(super) text: String,
 }
@@ -35,10 +36,14 @@ pub(super) fn mutations(body: &Value) -> Vec<MutatedBody> {
             let mut copy = body.clone();
             let object = copy.pointer_mut(&parent).and_then(Value::as_object_mut);
             mutate(object.unwrap(), &key, mutation);
+            let named = match parent.rsplit_once('/') {
+                Some((_, map)) if !is_field && mutation == Mutation::WrongType => map,
+                _ => &key,
+            };
             all.push(MutatedBody {
                 mutation,
                 path: format!("{parent}/{key}"),
-                key: key.clone(),
+                key: named.to_owned(),
                 text: copy.to_string().replace(REPETITION, &key),
             });
         }

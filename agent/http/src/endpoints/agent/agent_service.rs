@@ -13,7 +13,7 @@ use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::effect;
 use weft_catalog::mesh;
 use weft_config::definition::{
-    AggregateStatus, RegistrationSource, ServiceDefinition, UnknownKeys,
+    AggregateStatus, DefinitionError, RegistrationSource, ServiceDefinition, UnknownKeys,
 };
 use weft_local::{RegisterOptions, ServiceHealth};
 use weft_proto::json::{JsonObject, JsonWriter, records};
@@ -40,12 +40,16 @@ const ENTRIES_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let body = call.json(&schemas::agent::SERVICE).await?;
-    let mut definition = ServiceDefinition::parse_in(call.namespace(), &body, UnknownKeys::Ignore)?;
+    let parsed = ServiceDefinition::parse_in(call.namespace(), &body, UnknownKeys::Ignore);
+    // The rules for proxies take a value of the wrong type for an absent one, so their errors would mislead.
+    if matches!(parsed, Ok(_) | Err(DefinitionError::Invalid { .. })) {
+        mesh_fields::check_types(&JsonObject::root(&body)?)?;
+    }
+    let mut definition = parsed?;
     let notices = effect::registration_notices(&body, &call.api.deps.info.datacenter);
     if let Some(notice) = notices.iter().find(|notice| notice.is_refused) {
         return Err(ApiError::bad_request("service.setting", notice.to_string()));
     }
-    mesh_fields::check_types(&JsonObject::root(&body)?)?;
     for one in [&definition]
         .into_iter()
         .chain(definition.sidecar.as_deref())

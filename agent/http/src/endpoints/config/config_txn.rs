@@ -194,7 +194,10 @@ fn operations(
             Some("set") => {
                 let read = authorized_entry(call, field("Entry"), access);
                 let (entry, expired) = read.map_err(|refusal| {
-                    refusal.with_subject(&format!("{}/{}", text("Kind"), text("Name")))
+                    refusal.with_subject(&match (text("Kind"), text("Name")) {
+                        ("", "") => format!("the Entry of operation {at}"),
+                        (kind, name) => format!("{kind}/{name}"),
+                    })
                 })?;
                 warnings.extend(expired);
                 (entry.kind, entry.name.clone(), Some(entry))

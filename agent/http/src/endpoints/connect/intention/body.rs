@@ -81,7 +81,7 @@ fn refuse_ignored_fields(body: &JsonObject<'_>) -> Result<(), ApiError> {
         body.text(name)?;
         refuse_conflicting(body, name)?;
     }
-    for name in ["SourceName", "DestinationName"] {
+    for name in ["SourceName", "SourceType", "DestinationName"] {
         body.text(name)?;
     }
     refuse_conflicting(body, "Permissions")
