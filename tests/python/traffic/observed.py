@@ -1,6 +1,7 @@
 """What the proxies report: spans at collectors with TLS, at Zipkin and at Rotel, and the figures of the mesh dashboard."""
 
 import functools
+import gzip
 import http.client
 import importlib
 import json
@@ -89,7 +90,7 @@ def grpc_responses(part, agent, certificate_files, configure):
 def start_rotel(part, name, port):
     """Rotel, with gRPC at `port` and HTTP at the next port. It forwards the spans to port 4319, with `name` in a header."""
     part.run(f"rotel-{port}", [rotel_program(), "start", f"--otlp-grpc-endpoint=127.0.0.1:{port}", f"--otlp-http-endpoint=127.0.0.1:{port + 1}",
-                               "--otlp-exporter-endpoint=http://127.0.0.1:4319", "--otlp-exporter-protocol=http", "--otlp-exporter-compression=none",
+                               "--otlp-exporter-endpoint=http://127.0.0.1:4319", "--otlp-exporter-protocol=http",
                                f"--otlp-exporter-custom-headers=x-key={name}", "--batch-timeout=10ms"])
 
 
@@ -100,7 +101,8 @@ def traces(part):
 
     def collect(request):
         decode = {("/v1/traces", "application/x-protobuf"): of_protobuf, ("/api/v2/spans", "application/json"): json.loads}
-        spans.extend(span | {"key": request.headers["x-key"]} for span in decode[request.path, request.headers["content-type"]](request.body))
+        body = gzip.decompress(request.body) if request.headers["content-encoding"] == "gzip" else request.body
+        spans.extend(span | {"key": request.headers["x-key"]} for span in decode[request.path, request.headers["content-type"]](body))
         return 202, {}, b""
 
     def collect_grpc(body, context):
@@ -146,6 +148,9 @@ def traces(part):
         check_spans(protocol)
     parent, b3_trace, b3_span = seen(get("/mark"), "traceparent", "x-b3-traceid", "x-b3-spanid")
     part.report.check("with Zipkin, a new trace has both formats", parent, f"00-{b3_trace}-{b3_span}-01")
+    sent = {"b3": "a3ce929d0e0e4736-00f067aa0ba902b7-1", "traceparent": f"00-{'a3ce929d0e0e4736':0>32}-00f067aa0ba902b7-03"}
+    b3_span, *received = seen(get("/mark", **sent), "x-b3-spanid", *sent)
+    part.report.check("each format gets the new span and keeps the rest", received, [value.replace("00f067aa0ba902b7", b3_span) for value in sent.values()])
     for name, protocol, port in (("rotel-grpc", "grpc", 4330), ("rotel-http", "http/protobuf", 4341)):
         configure(tracing_endpoint=f"http://127.0.0.1:{port}", tracing_protocol=protocol)
         check_spans(name)

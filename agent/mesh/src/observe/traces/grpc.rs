@@ -182,10 +182,10 @@ mod tests {
 
     #[test]
     fn retry_info_sets_the_pause() {
-        let padded = details("RetryInfo", 300, 500_000_000);
+        let padded = details("RetryInfo", 30, 500_000_000);
         assert!(padded.ends_with('='));
         for encoded in [&padded, padded.trim_end_matches('=')] {
-            assert_eq!(pause(14, encoded), Some(Duration::from_millis(300_500)));
+            assert_eq!(pause(14, encoded), Some(Duration::from_millis(30_500)));
         }
         assert_eq!(
             pause(14, &details("RetryInfo", -1, -1)),
