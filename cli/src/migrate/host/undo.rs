@@ -129,7 +129,7 @@ async fn restore_in_catalog(
         ..ExpectedNode::of_consul(node)
     };
     expected.wait(agent, None, timeout).await?;
-    restore_tags(agent, node, tags).await?;
+    restore_tags(agent, node, tags.clone()).await?;
     // Consul's agent begins with critical checks, and the next host must not go before these pass.
     expected.healthy = readiness::healthy_checks(
         before
@@ -137,7 +137,10 @@ async fn restore_in_catalog(
             .values()
             .filter(|check| now.checks.contains_key(&check.id)),
     );
-    expected.wait(agent, None, timeout).await
+    let healthy = expected.wait(agent, None, timeout).await;
+    // Consul's agent sends a changed check together with its own copy of the service, which may still have the registered tags.
+    restore_tags(agent, node, tags).await?;
+    healthy
 }
 
 /// The phase of the migration, from weft or else from Consul; `None`: neither answers.
