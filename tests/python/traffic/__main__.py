@@ -19,6 +19,7 @@ from . import (
     matrix,
     observed,
     paths,
+    schemes,
     streams,
     windows_logins,
 )
@@ -35,6 +36,7 @@ PARTS = {
     "timeouts": streams.timeouts,
     "keep-alive": keep_alive.keep_alive,
     "uploads": keep_alive.uploads,
+    "schemes": schemes.schemes,
     "peer-routes": paths.peer_routes,
     "paths": paths.paths,
     "envoy": envoy.envoy,
@@ -51,6 +53,7 @@ def main():
     observed.rotel_program()
     windows_logins.spnego()
     keep_alive.gunicorn_folder()
+    schemes.h2_library()
     in_own_network()
     failed = 0
     for name in wanted or PARTS:
