@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use weft_base::terminal::printable_line;
 use weft_proto::service_name::WILDCARD;
 
 use super::apply::{EntryFiles, EntryFromFile};
@@ -220,7 +221,7 @@ fn print_changes(
     let names: Vec<_> = entries.iter().map(entry_name).collect();
     let lines: Vec<_> = names
         .iter()
-        .map(|name| format!("Config entry {done}: {name}"))
+        .map(|name| printable_line(&format!("Config entry {done}: {name}")))
         .collect();
     proxy_wait::print_change(
         client.format(),
@@ -355,7 +356,7 @@ mod tests {
 
     #[test]
     fn an_entry_without_a_namespace_gets_that_of_its_name_or_the_flag() {
-        let known = KnownNamespaces(vec!["shop".to_owned()]);
+        let known = KnownNamespaces::of(&["shop"]);
         for (own, mut entry, name, namespace) in [
             (
                 "mail",

@@ -1,6 +1,7 @@
 //! Names, locates and writes a config entry, for the commands that change one.
 
 use serde_json::{Value, json};
+use weft_base::terminal::printable_line;
 use weft_catalog::config_entry::Kind;
 use weft_proto::service_name::ServiceName;
 
@@ -86,7 +87,7 @@ pub(super) fn print_change(
     done: &str,
     proxies: Option<&ProxyRollout>,
 ) -> CliResult {
-    let text = format!("Config entry {done}: {what}");
+    let text = printable_line(&format!("Config entry {done}: {what}"));
     let object = json!({"entry": what, "done": done});
     proxy_wait::print_change(client.format(), text, object, proxies)
 }

@@ -110,7 +110,11 @@ impl CliFailure {
 
     /// Adds a description of the failed operation to the message.
     pub(crate) fn context(mut self, what: &str) -> Self {
-        self.message = format!("{what}: {}", self.message);
+        self.message = format!(
+            "{}: {}",
+            weft_base::terminal::printable_line(what),
+            self.message
+        );
         self
     }
 

@@ -120,10 +120,11 @@ pub(super) fn parse(source: &Arc<SourceText>) -> Result<ParsedFile, SyntaxError>
             });
         }
     }
-    let documents = yaml::read(source).or_else(|error| json_list(source).ok_or(error))?;
+    let (documents, duplicates) = yaml::read(source)
+        .or_else(|error| Ok::<_, SyntaxError>((json_list(source).ok_or(error)?, Vec::new())))?;
     Ok(ParsedFile {
         documents: documents.iter().flat_map(HclNode::items).cloned().collect(),
-        duplicates: Vec::new(),
+        duplicates,
     })
 }
 

@@ -2,6 +2,8 @@
 //!
 //! Owns: the conversion between both, and whether `team/api` is in a namespace or is a name with a slash in `default`.
 
+use bytes::Bytes;
+use http::Method;
 use serde_json::Value;
 use weft_base::ShellCommand;
 use weft_proto::service_name::{ServiceName, WILDCARD, is_default};
@@ -62,22 +64,49 @@ pub async fn locate(client: &AgentHttpClient, text: &str) -> (AgentHttpClient, S
 
 /// The namespaces that the token may see, to read the names of new records.
 #[derive(Debug, Default)]
-pub(crate) struct KnownNamespaces(pub(crate) Vec<String>);
+pub(crate) struct KnownNamespaces {
+    names: Vec<String>,
+    /// False if the list could not be read, or if the token may not see all namespaces.
+    is_complete: bool,
+}
 
 impl KnownNamespaces {
     /// There are none if the agent is of an older version.
     pub(crate) async fn read(client: &AgentHttpClient) -> Self {
-        let all = client.without_namespace().get("/v1/namespaces", &[]).await;
-        let all = all.unwrap_or_default();
-        let names = all.as_array().into_iter().flatten();
-        Self(names.map(|row| field_text(row, "Name")).collect())
+        let client = client.without_namespace();
+        let response = client.call(Method::GET, "/v1/namespaces", &[], Bytes::new());
+        let Ok(response) = response.await else {
+            return Self::default();
+        };
+        let all = response.json().unwrap_or_default();
+        let rows = all.as_array().into_iter().flatten();
+        Self {
+            names: rows.map(|row| field_text(row, "Name")).collect(),
+            is_complete: all.is_array()
+                && !response
+                    .headers
+                    .contains_key("x-consul-results-filtered-by-acls"),
+        }
+    }
+
+    /// A cluster with exactly these namespaces.
+    pub(crate) fn of(names: &[&str]) -> Self {
+        Self {
+            names: names.iter().map(|name| (*name).to_owned()).collect(),
+            is_complete: true,
+        }
+    }
+
+    /// Whether the cluster certainly has no namespace but `default`.
+    pub(crate) fn has_only_default(&self) -> bool {
+        self.is_complete && self.names.iter().all(|name| is_default(name))
     }
 
     /// Whether the namespace of `name` exists.
     pub(crate) fn has(&self, name: ServiceName<'_>) -> bool {
         name.is_in_default()
             || name.namespace() == WILDCARD
-            || self.0.iter().any(|known| name.is_in(known))
+            || self.names.iter().any(|known| name.is_in(known))
     }
 
     /// Reads a name that was written in the namespace `own`. In `default`, a slash is a part of it unless it follows a namespace.
@@ -86,7 +115,7 @@ impl KnownNamespaces {
         if self.has(name) || !is_default(own) {
             return name;
         }
-        if !self.0.iter().all(|known| is_default(known)) {
+        if !self.names.iter().all(|known| is_default(known)) {
             note!(
                 "warning: {text} is taken as a name in default, because there is no namespace {}; see {}",
                 name.namespace(),
@@ -117,7 +146,7 @@ mod tests {
 
     #[test]
     fn a_slash_separates_only_an_existing_namespace() {
-        let known = KnownNamespaces(vec!["shop".to_owned()]);
+        let known = KnownNamespaces::of(&["shop"]);
         for (own, text, qualified) in [
             ("", "Shop/db", "Shop/db"),
             ("", "team/api", "default/team/api"),

@@ -8,7 +8,7 @@ use weft_catalog::config_entry::form::same_name;
 use weft_config::hcl::tree::{
     EntrySyntax, HclEntry, HclNode, HclObject, HclValue, SourceSpan, SourceText,
 };
-use weft_config::hcl::{DEPTH_MAX, SyntaxError, both_lines};
+use weft_config::hcl::{DEPTH_MAX, DuplicateKey, SyntaxError};
 use yaml_rust2::parser::{Event, Parser};
 use yaml_rust2::scanner::{Marker, Scanner, TScalarStyle, TokenType};
 
@@ -20,8 +20,13 @@ const UNTYPED_FIELDS: [&str; 3] = ["config", "arguments", "insertoptions"];
 /// Prefix of top-level keys that only hold anchors, as in Compose files.
 const EXTENSION_PREFIX: &str = "x-";
 
-/// The documents of a text, without the empty ones.
-pub(super) fn read(source: &Arc<SourceText>) -> Result<Vec<HclNode>, SyntaxError> {
+/// Maximum number of duplicate keys that are recorded.
+const DUPLICATES_MAX: usize = 50;
+
+/// The documents of a text, without the empty ones, and its duplicate keys.
+pub(super) fn read(
+    source: &Arc<SourceText>,
+) -> Result<(Vec<HclNode>, Vec<DuplicateKey>), SyntaxError> {
     let offsets = MarkerOffsets::new(&source.text);
     let text = without_tabs_after_colons(&source.text, &offsets);
     let mut reader = YamlReader {
@@ -30,6 +35,7 @@ pub(super) fn read(source: &Arc<SourceText>) -> Result<Vec<HclNode>, SyntaxError
         offsets,
         anchors: HashMap::new(),
         copied_bytes: 0,
+        duplicates: Vec::new(),
     };
     let mut documents = Vec::new();
     while let Some(mut document) = reader.next_node(0)? {
@@ -45,7 +51,7 @@ pub(super) fn read(source: &Arc<SourceText>) -> Result<Vec<HclNode>, SyntaxError
             documents.push(with_untyped_booleans(&document, false));
         }
     }
-    Ok(documents)
+    Ok((documents, reader.duplicates))
 }
 
 /// YAML 1.2 allows a tab between a colon and its value, but the parser refuses it. Tabs in strings are kept.
@@ -120,6 +126,7 @@ struct YamlReader<'s> {
     offsets: MarkerOffsets,
     anchors: HashMap<usize, HclNode>,
     copied_bytes: usize,
+    duplicates: Vec<DuplicateKey>,
 }
 
 impl YamlReader<'_> {
@@ -129,7 +136,7 @@ impl YamlReader<'_> {
             match self.parser.next_token() {
                 Ok((Event::StreamStart | Event::DocumentStart | Event::DocumentEnd, _)) => {}
                 Ok((event, marker)) => break (event, self.span(&marker)),
-                Err(why) => return Err(error(&self.span(why.marker()), why.info())),
+                Err(why) => return Err(explained_error(&self.span(why.marker()), why.info())),
             }
         };
         if depth > DEPTH_MAX {
@@ -184,16 +191,13 @@ impl YamlReader<'_> {
             if key == "<<" {
                 merged.push(node);
             } else if let Some(first) = object.get(&key) {
-                let lines = both_lines(&first.span, &span);
-                let advice = if depth == 1 {
-                    "; separate entries with a line \"---\""
-                } else {
-                    ""
-                };
-                return Err(error(
-                    &span,
-                    &format!("key {key:?} is set twice{lines}{advice}"),
-                ));
+                if self.duplicates.len() < DUPLICATES_MAX {
+                    self.duplicates.push(DuplicateKey {
+                        parents: Vec::new(),
+                        replaced: first.with_node(node.with_value(HclValue::Null)),
+                        span,
+                    });
+                }
             } else {
                 object.push(HclEntry {
                     key,
@@ -262,6 +266,20 @@ fn plain_scalar(text: String) -> HclValue {
     }
 }
 
+/// Adds advice for the two mistakes that the parser describes only in its own terms.
+fn explained_error(span: &SourceSpan, message: &str) -> SyntaxError {
+    let advice = if span.source.text[span.start..].starts_with('*')
+        && message.contains("expected alphabetic")
+    {
+        "; write \"*\" in quotes"
+    } else if message.contains("tab") {
+        "; indent with spaces"
+    } else {
+        ""
+    };
+    error(span, &format!("{message}{advice}"))
+}
+
 fn error(span: &SourceSpan, message: &str) -> SyntaxError {
     SyntaxError {
         span: span.clone(),
@@ -279,7 +297,7 @@ mod tests {
     fn values_keep_their_spelling_and_anchors_are_merged() {
         let text =
             "---\n---\na: &x {v: 1.10, n: 007, on: true}\nb: {n: 8, <<: *x}\nConfig: {on: true}\n";
-        let documents = read(&SourceText::text("a.yaml", text)).unwrap();
+        let (documents, _) = read(&SourceText::text("a.yaml", text)).unwrap();
         let expected = json!({
             "a": {"v": "1.10", "n": "007", "on": "true"}, "b": {"v": "1.10", "n": 8, "on": "true"}, "Config": {"on": true},
         });
@@ -292,7 +310,7 @@ mod tests {
     #[test]
     fn tab_may_follow_a_colon_and_is_kept_in_strings() {
         let text = "ä:\tb\nc:\t\t{d:\te}\nf: \"g:\th\"\ni: |\n  j:\tk\n";
-        let documents = read(&SourceText::text("a.yaml", text)).unwrap();
+        let (documents, _) = read(&SourceText::text("a.yaml", text)).unwrap();
         let expected = json!({"ä": "b", "c": {"d": "e"}, "f": "g:\th", "i": "j:\tk\n"});
         assert_eq!(documents[0].to_json(), expected);
     }
@@ -300,7 +318,7 @@ mod tests {
     #[test]
     fn aliased_value_gets_the_type_of_the_field_that_uses_it() {
         let text = "x-a: &a {b: true}\nConfig: *a\nMeta: *a\n";
-        let documents = read(&SourceText::text("a.yaml", text)).unwrap();
+        let (documents, _) = read(&SourceText::text("a.yaml", text)).unwrap();
         let expected = json!({"Config": {"b": true}, "Meta": {"b": "true"}});
         assert_eq!(documents[0].to_json(), expected);
     }
@@ -312,7 +330,6 @@ mod tests {
             (format!("- &a0 x\n{}", doubled.join("\n")), "too much data"),
             ("- ".repeat(1_000), "nested too deeply"),
             ("&a [*a]".to_owned(), "contains it"),
-            ("a: 1\na: 2".to_owned(), "set twice, in lines 1 and 2"),
             ("a: !env HOME".to_owned(), "!env"),
         ] {
             let error = read(&SourceText::text("a.yaml", text)).unwrap_err();

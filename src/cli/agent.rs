@@ -381,6 +381,9 @@ pub(crate) fn start(args: AgentArgs) -> Result<AgentStart, CliFailure> {
     let mut request = request;
     let mut config = read(&request)?;
     if args.only_validates {
+        for warning in &config.warnings {
+            weft_config::stderr::note!("{warning}");
+        }
         weft_agent::check_start(&config).map_err(|why| CliFailure::new(CliExit::Config, why))?;
         return Err(CliFailure::exit_with(0));
     }

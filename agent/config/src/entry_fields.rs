@@ -91,7 +91,7 @@ impl FieldResolver {
         let node = if field.shape == FieldShape::Boolean {
             entry.node.with_yaml_boolean()
         } else if field.key == "Config" {
-            entry.node.map_members(proxy_setting)
+            self.structure(&entry.node, &[]).map_members(proxy_setting)
         } else if field.members.is_empty() {
             entry.node.clone()
         } else if field.is_map {

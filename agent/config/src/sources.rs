@@ -217,7 +217,15 @@ pub(super) fn merge_file(
             .push(AgentConfigProblem::new(ProblemCode::Advice, message));
     }
     let source = SourceText::text(path.display().to_string(), text);
+    let before = merged.problems.len();
     merge_text(merged, &source, format);
+    if matches!(ending, Some("yaml" | "yml"))
+        && let Some(problem) = merged.problems.get_mut(before)
+        && problem.code == ProblemCode::Syntax
+    {
+        problem.hint =
+            Some("YAML is only for config entries; write this file in HCL or JSON".to_owned());
+    }
 }
 
 fn unreadable(path: &Path, error: &std::io::Error) -> AgentConfigProblem {
@@ -249,6 +257,7 @@ fn merge_env(merged: &mut MergedConfig, env: &[(String, String)]) {
     if let Some((name, path)) = find("CONSUL_DATA_DIR") {
         merged.set("data_dir", text_node(name, path));
     }
+    let mut known = Vec::new();
     for (path, key) in schema::walk() {
         if key.effect != KeyEffect::Honoured || !has_text_form(key.kind) {
             continue;
@@ -257,7 +266,22 @@ fn merge_env(merged: &mut MergedConfig, env: &[(String, String)]) {
         if let Some((_, value)) = find(&name) {
             merge_env_value(merged, &path, key.kind, &name, value);
         }
+        known.push(name);
     }
+    let misspelt = env
+        .iter()
+        .filter_map(|(name, _)| misspelt_variable(name, &known));
+    merged.problems.extend(misspelt);
+}
+
+/// Warns only about a name that is close to a known one. Commands, scripts and Kubernetes set other `WEFT_*` variables.
+fn misspelt_variable(name: &str, known: &[String]) -> Option<AgentConfigProblem> {
+    let edits_max = (name.strip_prefix("WEFT_")?.len() / 6).min(2);
+    let names = known.iter().map(|known| (known, known));
+    let nearest =
+        weft_base::nearest_name(name, names, edits_max).filter(|nearest| *nearest != name)?;
+    let message = format!("the variable {name} has no effect; did you mean {nearest}?");
+    Some(AgentConfigProblem::new(ProblemCode::Advice, message))
 }
 
 /// Whether a value of this kind can be written as a single text.

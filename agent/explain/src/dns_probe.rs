@@ -88,7 +88,7 @@ fn missing_answer(
     PROBE
         .failed(format!("{seen}, because {why}"))
         .because("dns.token")
-        .mended_by(on_node(&token_command(subject), node))
+        .mended_by(on_node(token_command(subject), node))
 }
 
 /// The command that gives an agent a token for DNS that may read `subject`.

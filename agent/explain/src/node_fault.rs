@@ -51,7 +51,7 @@ pub(crate) fn of_failed_node(facts: &ClusterFacts<'_>, node: &str) -> InstanceFa
                 "{text}. Its check {} fails: {:?}",
                 finding.id, finding.condition
             ),
-            on_node(&format!("weft check -only={}", finding.id), node),
+            on_node(format!("weft check -only={}", finding.id), node),
         ),
         None => InstanceFault::new(
             NODE_FAILED,

@@ -65,6 +65,19 @@ impl DeclaredConfig {
         })
     }
 
+    /// Adds the warnings that the servers would otherwise return.
+    pub(super) fn warn_about_settings_without_effect(&mut self) {
+        let warnings = self.blocks.iter().flat_map(|block| {
+            let parsed = ParsedConfigEntry::parse(&block.entry).ok();
+            let notices = parsed.iter().flat_map(ParsedConfigEntry::notices);
+            let warnings = notices.map(|notice| {
+                AgentConfigProblem::new(ProblemCode::NoEffect, notice.to_string()).at(&block.span)
+            });
+            warnings.collect::<Vec<_>>()
+        });
+        self.warnings.extend(warnings.take(problems::PROBLEMS_MAX));
+    }
+
     /// Keys of the services that should be in the catalog.
     pub(super) fn services(&self) -> BTreeSet<String> {
         let mut services = BTreeSet::new();

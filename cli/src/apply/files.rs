@@ -148,7 +148,7 @@ impl EntryFiles {
             let is_header =
                 duplicate.parents.is_empty() && duplicate.replaced.key.eq_ignore_ascii_case("Kind");
             let hint = if is_header {
-                "use one file for each entry, or blocks such as service_defaults \"web\" { … }"
+                "use one file for each entry, or in YAML separate entries with a line \"---\""
             } else {
                 "set the key once"
             };

@@ -10,12 +10,14 @@ use crate::service_names::KnownNamespaces;
 
 const RESOURCE: &str = "apiVersion: consul.hashicorp.com/v1alpha1\nkind:";
 
-/// Reads a text for a cluster with the namespace `shop`.
 fn read(text: &str) -> Result<DeclaredConfig, String> {
+    read_for(&KnownNamespaces::of(&["default", "shop"]), text)
+}
+
+fn read_for(known: &KnownNamespaces, text: &str) -> Result<DeclaredConfig, String> {
     let mut files = EntryFiles::default();
     files.add(0, &SourceText::text("file", text));
-    let known = KnownNamespaces(vec!["shop".to_owned()]);
-    DeclaredConfig::new(files, "default", Some(&known), CliExit::Negative)
+    DeclaredConfig::new(files, "default", Some(known), CliExit::Negative)
         .map_err(|why| why.to_string())
 }
 
@@ -43,6 +45,7 @@ fn duplicate_keys_are_errors_with_both_lines() {
         "service_intentions a { Sources { name = \"b\" }\nsources { name = \"c\" } }",
         "service_defaults a { mesh_gateway { mode = \"local\" }\nmesh_gateway {} }",
         "service_resolver a { subsets v1 { only_passing = true\nOnlyPassing = false } }",
+        "proxy_defaults global { config { bind_port = 1\nBindPort = 2 } }",
         "intention a b { action = \"deny\"\nAction = \"allow\" }",
     ] {
         check_error(text, "is set twice, in lines 1 and 2");
@@ -84,6 +87,22 @@ fn name_in_a_block_must_agree_with_its_label() {
         "Kind = \"mesh\" Name = [\"a\"]",
         "must be a string, not a list",
     );
+}
+
+#[test]
+fn common_mistakes_get_advice() {
+    check_error("Knd: mesh\nName: mesh", "did you mean \"Kind\"?");
+    check_error("Kind: service-intentions\nName: *", "write \"*\" in quotes");
+    check_error("Kind: mesh\nTLS:\n\tIncoming: {}", "indent with spaces");
+    check_error("Kind: mesh\nKind: mesh", "with a line \"---\"");
+    check_error("Kind: mesh\nMeta: {}\nMeta: {}", "error[WFT2009]: file:3:1");
+}
+
+#[test]
+fn settings_without_effect_are_found_without_a_cluster() {
+    let mut declared = read("proxy_defaults global { config { protocl = \"http\" } }").unwrap();
+    declared.warn_about_settings_without_effect();
+    assert!(matches!(&declared.warnings[..], [only] if only.message.contains("Config.protocl")));
 }
 
 #[test]
@@ -173,7 +192,14 @@ fn unused_parts_of_a_kubernetes_manifest_are_reported() {
     let text = format!(
         "{deployment}---\n{RESOURCE} ServiceDefaults\nmetadata: {{name: db, namespace: blog}}"
     );
-    let declared = read(&text).unwrap();
+    // The servers refuse a namespace that does not exist, or that the token may not see.
+    for known in [KnownNamespaces::of(&["shop"]), KnownNamespaces::default()] {
+        assert_eq!(
+            read_for(&known, &text).unwrap().blocks[0].entry["Namespace"],
+            "blog"
+        );
+    }
+    let declared = read_for(&KnownNamespaces::of(&["default"]), &text).unwrap();
     let warnings: Vec<_> = declared
         .warnings
         .iter()
@@ -181,7 +207,7 @@ fn unused_parts_of_a_kubernetes_manifest_are_reported() {
         .collect();
     let expected = [
         "skipped the Kubernetes Deployment: it is not a config entry",
-        "metadata.namespace \"blog\" is not a namespace of this cluster, so the entry is in \"default\"",
+        "metadata.namespace \"blog\" has no effect, because the cluster has no namespaces",
     ];
     assert_eq!(warnings, expected);
     assert_eq!(declared.blocks[0].entry["Name"], "db");

@@ -126,7 +126,8 @@ pub(crate) async fn dry_run(
 
 /// `weft validate` for files of config entries.
 pub(crate) fn validate(files: EntryFiles, format: OutputFormat, is_quiet: bool) -> CliResult {
-    let declared = DeclaredConfig::new(files, "default", None, CliExit::Config)?;
+    let mut declared = DeclaredConfig::new(files, "default", None, CliExit::Config)?;
+    declared.warn_about_settings_without_effect();
     if format == OutputFormat::Json {
         let warnings = declared.warnings.iter().map(|warning| {
             json!({"code": warning.code.id(), "message": warning.message, "position": warning.span.as_ref().map(problems::position)})

@@ -6,7 +6,7 @@
 use serde_json::{Map, Value, json};
 use weft_catalog::config_entry::form::{FieldSchema, same_name};
 use weft_catalog::config_entry::{self, Kind, ParsedConfigEntry};
-use weft_config::hcl::tree::{HclEntry, HclNode, SourceSpan};
+use weft_config::hcl::tree::{EntrySyntax, HclEntry, HclNode, HclValue, SourceSpan};
 use weft_config::stderr::note;
 use weft_config::{AgentConfigProblem, ProblemCode, resolve_fields};
 use weft_proto::service_name::{ServiceName, is_default};
@@ -17,6 +17,7 @@ use super::resource::{self, ResourceEntry};
 use crate::client::AgentHttpClient;
 use crate::config_entry::place_entry;
 use crate::failure::{CliExit, CliFailure};
+use crate::input::closest_name;
 use crate::intention::sources::INTENTIONS;
 use crate::object_file::member_text;
 use crate::service_names::{KnownNamespaces, empty_entry, set_reference};
@@ -126,8 +127,15 @@ impl EntryReader<'_> {
         } else if let Some(header) = node.member("SourceName") {
             self.intention_of_api(node, &header.span);
         } else if let Some(name) = node.member("Name") {
+            let misspelt = node
+                .members()
+                .find(|entry| closest_name(&entry.key, &["Kind"]).is_some());
             let message = "the entry has no Kind, such as \"service-defaults\"";
-            self.refuse(&name.span, message);
+            let problem = AgentConfigProblem::new(ProblemCode::BadValue, message);
+            self.problems.push(match misspelt {
+                Some(entry) => problem.at(&entry.span).hint("did you mean \"Kind\"?"),
+                None => problem.at(&name.span),
+            });
         } else {
             node.members()
                 .for_each(|blocks| self.blocks_of_one_type(blocks));
@@ -151,7 +159,8 @@ impl EntryReader<'_> {
         );
     }
 
-    /// Kubernetes namespaces are mirrored under the same name, so an entry belongs to that namespace if it exists.
+    /// Kubernetes namespaces are mirrored under the same name. Only a cluster without namespaces ignores them, as Consul's
+    /// community edition does. Elsewhere, a fallback could change the entry of another service with the same name.
     fn use_kubernetes_namespace(&mut self, resource: &mut ResourceEntry) {
         let namespace = &resource.kubernetes_namespace;
         if is_default(namespace)
@@ -160,16 +169,22 @@ impl EntryReader<'_> {
         {
             return;
         }
-        let service = ServiceName::new(namespace, &resource.name);
-        if self.known.is_none_or(|known| known.has(service)) {
-            resource.name = with_namespace(namespace, &resource.name);
-        } else {
-            let own = ServiceName::new(self.namespace, "").namespace();
+        if self.known.is_some_and(KnownNamespaces::has_only_default) {
             let message = format!(
-                "metadata.namespace {namespace:?} is not a namespace of this cluster, so the entry is in {own:?}"
+                "metadata.namespace {namespace:?} has no effect, because the cluster has no namespaces"
             );
             let warning = AgentConfigProblem::new(ProblemCode::Advice, message);
             self.problems.push(warning.at(&resource.span));
+        } else {
+            let namespace = resource.body.with_value(HclValue::Text(namespace.clone()));
+            let field = HclEntry {
+                key: "Namespace".to_owned(),
+                span: resource.span.clone(),
+                form: EntrySyntax::Attribute,
+                node: namespace,
+            };
+            let fields = resource.body.members().cloned().chain([field]);
+            resource.body.value = HclValue::Object(fields.collect());
         }
     }
 
@@ -269,7 +284,7 @@ impl EntryReader<'_> {
                 _ => meta.node.to_json(),
             };
         }
-        let assumed = KnownNamespaces(vec![ServiceName::parse(name).namespace().to_owned()]);
+        let assumed = KnownNamespaces::of(&[ServiceName::parse(name).namespace()]);
         place_entry(&mut entry, self.namespace, self.known.unwrap_or(&assumed));
         self.add(entry, false, body, span);
     }

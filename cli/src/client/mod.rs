@@ -70,6 +70,8 @@ pub struct AgentResponse {
     pub(crate) body: Bytes,
     /// The request had a token.
     sent_token: bool,
+    /// The agent's address has a path.
+    has_path_prefix: bool,
 }
 
 /// Query parameters, in order. One with an empty value is sent without `=`.
@@ -238,6 +240,7 @@ impl AgentHttpClient {
             headers: parts.headers,
             body,
             sent_token: self.token().is_some(),
+            has_path_prefix: self.is_behind_reverse_proxy(),
         })
     }
 
@@ -441,7 +444,11 @@ impl AgentResponse {
 
     /// Converts the response to an error.
     pub fn failure_of_status(&self) -> CliFailure {
-        failure(self.status, &self.text(), self.sent_token)
+        let failure = failure(self.status, &self.text(), self.sent_token);
+        if self.has_path_prefix && self.status == StatusCode::NOT_FOUND {
+            return failure.hint("the path in the agent's address is put before /v1; remove it unless a reverse proxy serves the API there");
+        }
+        failure
     }
 }
 

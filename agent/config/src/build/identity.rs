@@ -3,8 +3,6 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use weft_proto::locality::add_to_meta;
 use weft_proto::v1;
 
@@ -325,8 +323,7 @@ impl ConfigBuilder<'_> {
     }
 
     fn gossip_key(&mut self, text: &str) -> Option<ConfiguredGossipKey> {
-        let key = STANDARD
-            .decode(text)
+        let key = weft_proto::json::decode::base64(text)
             .ok()
             .filter(|key| matches!(key.len(), 16 | 24 | 32));
         if key.is_none() {

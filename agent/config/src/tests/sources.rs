@@ -164,3 +164,33 @@ fn skipped_items_that_look_like_configuration_get_a_warning() {
     assert_eq!(warnings, expected);
     assert!(!config.acl.enabled);
 }
+
+#[test]
+fn misspelt_variable_gets_a_warning_and_a_gossip_key_may_end_with_a_line_break() {
+    let env = [
+        ("WEFT_DATA_DIR", "/d"),
+        ("WEFT_BIND_ADDR", "127.0.0.1"),
+        (
+            "WEFT_ENCRYPT",
+            "pUqJrVyVRj5jsiYEkM/tFQYfWyJIv4s3XkvDwy7Cu5s=\n",
+        ),
+        ("WEFT_ACL_ENABLD", "true"),
+        ("WEFT_HTTP_ADDR", "127.0.0.1:8500"),
+        ("WEFT_SERVER_PORT", "tcp://10.0.0.1:8500"),
+    ];
+    let request = ConfigSources {
+        env: env
+            .map(|(name, value)| (name.to_owned(), value.to_owned()))
+            .into(),
+        ..ConfigSources::default()
+    };
+    let config = load(&request, &machine()).unwrap();
+    let warnings: Vec<_> = config
+        .warnings
+        .iter()
+        .map(|warning| &warning.message)
+        .collect();
+    let expected = "the variable WEFT_ACL_ENABLD has no effect; did you mean WEFT_ACL_ENABLED?";
+    assert_eq!(warnings, [expected]);
+    assert!(config.gossip.key.is_some());
+}

@@ -87,7 +87,7 @@ pub(super) fn probe_fault(
     let step = match request.reason.as_str() {
         "probe.packet_loss" => CONNECTION
             .failed(format!("the network loses packets between {from} and {address} {place}: {detail}"))
-            .mended_by(on_node(&format!("mtr --tcp --port {} {}", port_of(address), host_of(address)), &from)),
+            .mended_by(on_node(format!("mtr --tcp --port {} {}", port_of(address), host_of(address)), &from)),
         "probe.proxy_silent" => PROXIES
             .failed(format!("the proxy at {address} {place} accepts connections, but does not answer the handshake"))
             .mended_by(node.map_or_else(

@@ -226,7 +226,7 @@ pub(super) fn free_port(
             "another task of the job has port {port}, so change one of them: nomad alloc status {allocation}"
         );
     }
-    let command = on_node(&format!("ss -lntp 'sport = :{port}'"), node);
+    let command = on_node(format!("ss -lntp 'sport = :{port}'"), node);
     format!("{command}: stop the program that it shows")
 }
 

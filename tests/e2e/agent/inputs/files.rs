@@ -80,6 +80,17 @@ fn config_commands_accept_the_formats_of_apply() {
         assert_eq!(stored(), None);
     }
 
+    // A token that cannot see the namespace must not change the entry of the same name in `default`.
+    let narrow = world
+        .at(1)
+        .with_rules("service_prefix \"\" { policy = \"write\" }");
+    let denied = world.cli_with(client, narrow.token(), &["config", "write", "a.yaml"]);
+    assert_eq!(denied.status.code(), Some(4), "{}", output_text(&denied));
+    assert_eq!(
+        world.at(1).try_json("/v1/config/service-defaults/web"),
+        None
+    );
+
     std::fs::write(world.path("bad.yaml"), "Kind: mesh\nPeerng: {}").unwrap();
     let (code, printed) = run(&world, &["config", "write", "bad.yaml"]);
     assert_eq!(code, Some(1));

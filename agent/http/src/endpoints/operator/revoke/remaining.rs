@@ -91,7 +91,7 @@ impl<'a> RevokedMachine<'a> {
         if earlier.is_some_and(|earlier| !earlier.successor_key.is_empty()) {
             steps.push(format!(
                 "A new machine had joined under this name since the last revocation, and is now revoked as well. If it is not lost, start it with a new join token (`{}`).",
-                ShellCommand::new("weft join-token create").flag("node", &self.node)
+                ShellCommand::new("weft join-token create").flag("node", self.node)
             ));
         }
         steps.extend(self.join_token_step(state));

@@ -6,7 +6,7 @@ use weft_proto::json::decode::same_name;
 
 use super::{INDEXES, ONLY_DEFAULT_PARTITION, SCOPE, TOKEN_IN_HEADER};
 use crate::request::body::schema::NestedSchema::{Chosen, Object, Strict, Unchecked};
-use crate::request::body::schema::ValueType::{self, Duration, Number, Quantity, Text};
+use crate::request::body::schema::ValueType::{self, Boolean, Duration, Number, Quantity, Text};
 use crate::request::body::schema::{BodyMembers, BodySchema};
 
 const DATACENTER_IN_QUERY: &str = "use the query parameter dc";
@@ -62,6 +62,8 @@ pub(crate) static PROXY_SETTINGS: BodySchema = BodySchema {
         ("local_connect_timeout_ms", Quantity),
         ("local_request_timeout_ms", Quantity),
         ("local_idle_timeout_ms", Quantity),
+        ("local_keep_alive_timeout_ms", Quantity),
+        ("builtin_proxy", Boolean),
     ],
     is_strict: true,
     ..BodySchema::EMPTY
