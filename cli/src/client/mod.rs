@@ -504,7 +504,7 @@ fn remedy(status: StatusCode, text: &str, sent_token: bool) -> Option<&'static s
         )
     } else if text.starts_with(UNKNOWN_PATH) {
         Some(
-            "the agent, or the server that it asked, is older than this command: upgrade all servers, then this agent; if the address has a path, check that too",
+            "the agent, or the server that it asked, is older than this command: upgrade all servers, then this agent",
         )
     } else if denied && !sent_token && !text.contains("CONSUL_HTTP_TOKEN") {
         Some("the request had no token: export CONSUL_HTTP_TOKEN=SECRET, or use -token-file")

@@ -54,6 +54,21 @@ pub(super) fn read(path: &str) -> Result<Value, CliFailure> {
 /// intention with a peer reaches it only as a part of a config entry.
 fn check_fields(intention: &Value) -> Result<Vec<String>, String> {
     let fields = || intention.as_object().into_iter().flatten();
+    // These fields become query parameters, in which the agent cannot see their type.
+    for name in [
+        "SourceName",
+        "SourceNS",
+        "SourcePeer",
+        "DestinationName",
+        "DestinationNS",
+    ] {
+        if matches!(
+            intention[name],
+            Value::Object(_) | Value::Array(_) | Value::Bool(_)
+        ) {
+            return Err(format!("{name} must be a string"));
+        }
+    }
     for required in ["SourceName", "DestinationName"] {
         if field_text(intention, required).is_empty() {
             let misspelt = fields().map(|(name, _)| name).find(|name| {

@@ -124,5 +124,5 @@ fn a_wrong_path_in_the_address_does_not_look_like_an_empty_store() {
     let w = World::dev().start();
     let address = format!("-http-addr=http://{}:8500/v1", w.address(1));
     let error = failed(&w.cli(1, &["kv", "export", &address]));
-    assert!(error.contains("if the address has a path"), "{error}");
+    assert!(error.contains("the path in the agent's address"), "{error}");
 }
