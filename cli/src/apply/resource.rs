@@ -79,6 +79,7 @@ pub(super) fn convert(resource: &HclNode) -> Result<ResourceEntry, AgentConfigPr
     check_keys(resource, &RESOURCE_KEYS)?;
     let metadata = object_member(resource, "metadata")?;
     check_keys(&metadata, &METADATA_KEYS)?;
+    member_text(&metadata, "name")?;
     let spec = object_member(resource, "spec")?;
     if let Some(entry) = spec.member("kind").or_else(|| spec.member("name")) {
         let message = format!("spec must not have {:?}; the resource sets it", entry.key);
