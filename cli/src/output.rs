@@ -1,6 +1,6 @@
 //! Standard output: tables with Consul's alignment, or JSON.
 //!
-//! Everything that commands print passes through this module, which escapes control characters. [`line`], [`table`] and
+//! Everything that commands print passes through this module, which escapes control characters. [`line()`], [`table`] and
 //! [`note!`] also escape line breaks, so that a name cannot start a line of its own. Data for programs stays exact unless
 //! it goes to a terminal. A closed pipe is not an error.
 
@@ -102,7 +102,7 @@ pub fn line(text: impl AsRef<str>) -> CliResult {
     lines([text])
 }
 
-/// Writes each item as with [`line`].
+/// Writes each item as with [`line()`].
 pub fn lines(lines: impl IntoIterator<Item = impl AsRef<str>>) -> CliResult {
     unchanged(printable_lines(lines).as_bytes()).map(drop)
 }
