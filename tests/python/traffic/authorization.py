@@ -147,6 +147,8 @@ def extension(service, settings, protocol="http"):
 def at_sidecars(part, agent, kinds):
     services = {"built-in": 1, "separate": 2, "envoyed": 3}
     for name, number in services.items():
+        # Envoy keeps the old filters on open connections, so only a proxy's first configuration applies to every request.
+        agent.put("/config", extension(name, kinds["gRPC"]))
         echo(part, name, ADDRESS, 9200 + number)
         agent.service(name, 9200 + number, 21200 + number)
     agent.service("caller", 1, 21210, {name: 9300 + number for name, number in services.items()})
@@ -154,8 +156,8 @@ def at_sidecars(part, agent, kinds):
     own_process(part, agent, "separate")
     sidecar(part, agent, "envoyed", 19001)
     for name, number in services.items():
-        for kind, settings in kinds.items():
-            agent.put("/config", extension(name, settings))
+        for kind in ("gRPC", "HTTP"):
+            agent.put("/config", extension(name, kinds[kind]))
             part.soon(f"the proxy of {name} asks with {kind}", lambda at=9300 + number: decisions(lambda **headers: send(ADDRESS, at, **headers)), DECIDED)
             if kind == "gRPC":
                 part.report.check("and follows append_action", response_values(send(ADDRESS, 9300 + number, authorization="ann")), RESPONSE_VALUES)
