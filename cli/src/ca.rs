@@ -230,7 +230,7 @@ fn print_ca_report(client: &AgentHttpClient, answer: &Value) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(answer);
     }
-    output::line(field_text(answer, "Report"))?;
+    output::text(field_text(answer, "Report"))?;
     output::line(format!(
         "Active root: {}",
         field_text(answer, "ActiveRootID")

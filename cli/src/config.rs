@@ -160,7 +160,7 @@ async fn write(client: AgentHttpClient, args: &ConfigEntryWriteArgs) -> CliResul
     let written = EntryFromFile::read_all(&client, EntryFiles::read(&args.files)?).await?;
     let entries: Vec<_> = written
         .iter()
-        .map(|written| written.entry.clone())
+        .map(EntryFromFile::without_implied_name)
         .collect();
     let result = write_entries(client.without_namespace(), &entries, args).await;
     // The servers name the field that they refuse, but do not know its file.

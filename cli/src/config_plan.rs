@@ -46,10 +46,10 @@ pub(super) async fn plan(client: AgentHttpClient, args: &ConfigPlanArgs) -> CliR
     let entries = EntryFromFile::read_all(&client, files).await?;
     let client = client.without_namespace();
     let (mut plans, mut refused) = (Vec::new(), 0);
-    for EntryFromFile { entry, input, .. } in &entries {
-        let file = &args.files[*input];
-        let name = entry_name(entry);
-        let planned = plan_entry(&client, entry, args.delete).await?;
+    for written in &entries {
+        let file = &args.files[written.input];
+        let name = entry_name(&written.without_implied_name());
+        let planned = plan_entry(&client, &written.entry, args.delete).await?;
         refused += usize::from(matches!(planned, PlannedEntry::Refused(_)));
         if client.format() == OutputFormat::Table {
             output::bytes(text(&name, &planned).as_bytes())?;

@@ -185,7 +185,7 @@ async fn replace(client: AgentHttpClient, args: &ReplaceCaArgs) -> CliResult {
             .await?
             .json()?;
         if let Some(reminder) = reminder.take() {
-            note!("{reminder}");
+            weft_config::stderr::note!("{reminder}");
         }
         let mut progress = CaProgress::of(&status)?;
         if progress.has_signer && args.force {

@@ -61,6 +61,22 @@ impl EntryFromFile {
         Ok(entries)
     }
 
+    /// The entry without a name that the file has omitted. The servers add that name, and commands report such an entry
+    /// by its kind alone.
+    pub(crate) fn without_implied_name(&self) -> Value {
+        let mut entry = self.entry.clone();
+        let has_optional_name = [Kind::Mesh, Kind::ProxyDefaults].iter().any(|kind| {
+            entry["Kind"] == kind.as_str() && entry["Name"].as_str() == kind.fixed_name()
+        });
+        if has_optional_name
+            && self.body.member("Name").is_none()
+            && let Some(fields) = entry.as_object_mut()
+        {
+            fields.remove("Name");
+        }
+        entry
+    }
+
     /// The file and line of the first mistake that can be found without a cluster.
     pub(crate) fn position_of_mistake(&self) -> Option<String> {
         let error = ParsedConfigEntry::parse(&self.entry)

@@ -91,6 +91,14 @@ fn config_commands_accept_the_formats_of_apply() {
         None
     );
 
+    std::fs::write(world.path("mesh.hcl"), "Kind = \"mesh\"").unwrap();
+    assert_eq!(
+        run(&world, &["config", "write", "mesh.hcl"]).1,
+        "Config entry written: mesh\n"
+    );
+    let deleted = run(&world, &["config", "delete", "-filename=mesh.hcl"]).1;
+    assert_eq!(deleted, "Config entry deleted: mesh/mesh\n");
+
     std::fs::write(world.path("bad.yaml"), "Kind: mesh\nPeerng: {}").unwrap();
     let (code, printed) = run(&world, &["config", "write", "bad.yaml"]);
     assert_eq!(code, Some(1));
