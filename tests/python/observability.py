@@ -114,6 +114,22 @@ def trouble():
     subprocess.run(["dig", f"@{web}", "-p", "8600", "+short", "+tries=1", "+time=1", "api.service.consul"], stdout=subprocess.DEVNULL)
 
 
+def outage():
+    """Takes the API out of service until a call has failed. Otherwise calls fail only by chance, while the shop starts."""
+    def maintenance(enable):
+        url = f"http://{ADDRESSES['agent-api']}:8500/v1/agent/maintenance?enable={enable}"
+        urllib.request.urlopen(urllib.request.Request(url, method="PUT"), timeout=5).close()
+
+    maintenance("true")
+    end = time.monotonic() + PATIENCE_SECONDS
+    while ask('weft_proxy_requests_total{direction="outbound", destination="api", status="5xx"}'):
+        if time.monotonic() > end:
+            sys.exit("FAIL  no call has failed while the API was in maintenance")
+        fetch(f"http://{ADDRESSES['agent']}:8080/")
+        time.sleep(0.2)
+    maintenance("false")
+
+
 def ask(expression):
     """What is wrong with a query, or None."""
     status, body = fetch(f"{PROMETHEUS}/query?{urllib.parse.urlencode({'query': expression})}")
@@ -172,6 +188,7 @@ def main():
         if start(name).wait(150) != 0:
             sys.exit(f"FAIL  {name}: {(FOLDER / name).with_suffix('.log').read_text()}")
     print(f"ok    the shop is open after {time.monotonic() - BEGUN:.0f} s", flush=True)
+    outage()
 
     asked = dict([*panels(), *conditions(), ("spans of proxies", "weft_proxy_spans_total > 0"),
                   ("agents", f"count(up == 1) == {sum(name.startswith(('agent', 'server')) for name in ADDRESSES)}")])
