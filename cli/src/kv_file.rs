@@ -2,7 +2,7 @@
 //!
 //! Owns: the format, `[{"key", "flags", "value"}]` with values in base64. Also accepts the API's format
 //! (`/v1/kv/?recurse`), with capitalized names and additional fields.
-//! Never: writes a key before the whole file was validated.
+//! An import validates the whole file before it writes the first key.
 //! Source: Consul docs, "Commands: KV Export", "Commands: KV Import".
 
 use std::collections::BTreeMap;

@@ -75,7 +75,7 @@ pub(super) fn inbound_chain(
                     vec![router()],
                 ]
                 .concat(),
-                // Envoy would forward the caller's `:scheme`. Some servers refuse one that is not their connection's.
+                // Envoy would forward the caller's `:scheme`. Some servers refuse a scheme that differs from the connection's.
                 scheme_header_transformation: Some(SchemeHeaderTransformation {
                     match_upstream: true,
                     transformation: None,

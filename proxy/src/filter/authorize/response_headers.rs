@@ -89,7 +89,7 @@ mod tests {
 
     #[test]
     fn append_and_append_action_decide_as_in_envoy() {
-        // The values of a header that the application has sent, and of one that it has not.
+        // `expected`: the resulting values if the application's response has the header, and if the response lacks it.
         for (append, append_action, expected) in [
             (None, 0, ["app new", "new"]),
             (None, 1, ["app", "new"]),

@@ -25,7 +25,7 @@ pub(super) struct MutatedBody {
 /// Stands for the second occurrence of a key, which a [`Value`] cannot hold.
 const REPETITION: &str = "(repetition)";
 
-/// Returns all mutations of all keys. A key in lower case is one that users choose, and has no wrong spelling.
+/// Returns all mutations of all keys. Lowercase keys are user-defined map keys, which cannot be misspelt.
 pub(super) fn mutations(body: &Value) -> Vec<MutatedBody> {
     let mut all = Vec::new();
     for (parent, key) in members(body, "") {

@@ -180,7 +180,7 @@ pub(super) const SAMPLES: &[BodySample] = &[
     sample("PUT /v1/agent/token/", "replication", r#"{"Token":""}"#),
 ];
 
-/// The other routes besides those of `GET`. They read no body, or one that is not JSON.
+/// Routes with a method other than `GET` that read no JSON body.
 pub(super) const WITHOUT_JSON_BODY: &[&str] = &[
     "PUT /v1/kv/",
     "DELETE /v1/kv/",

@@ -15,7 +15,7 @@ pub(crate) struct BodySchema {
     pub(super) tolerated: &'static [(&'static str, ValueType)],
     /// Fields of Consul that have no effect in weft, with the reason. Empty values are not reported.
     pub(super) unsupported: &'static [(&'static str, &'static str)],
-    /// Fields of which the handler uses only the first one that is present.
+    /// Groups of mutually exclusive fields. The handler uses the first field of a group that is present.
     pub(super) alternatives: &'static [&'static [&'static str]],
     /// Schemas whose fields the object has too.
     pub(super) includes: &'static [&'static BodySchema],
