@@ -1,0 +1,79 @@
+#!/usr/bin/env bash
+# Runs cargo for another target on an x86-64 or arm64 Linux machine. Needs Python 3 with venv, but no root.
+#   tools/cross.sh x86_64-unknown-linux-musl build --profile dist --bin weft     a static program
+#   tools/cross.sh aarch64-unknown-linux-musl test -p weft-raft --lib            runs under qemu-user-static if necessary
+#   tools/cross.sh aarch64-apple-darwin clippy --bin weft                        checks types only: linking needs a Mac
+# docs/adr/0072-static-builds-and-a-platform-layer.md explains the toolchain.
+set -euo pipefail
+cd "$(dirname "$0")/.."
+. tools/lib.sh
+
+ZIG=ziglang==0.15.2
+ZIGBUILD=cargo-zigbuild==0.24.1
+
+# set_for_target NAME VALUE sets cargo's `target.TARGET.NAME`. Build scripts and macros run on the host, and do not get it.
+set_for_target() {
+  local name=CARGO_TARGET_${target//-/_}_$1
+  export "${name^^}=$2"
+}
+
+# Builds the standard library once, unless the toolchain already has it for the target. Adds the flag that selects it.
+need_standard_library() {
+  [ ! -d "$(rustc --print target-libdir --target "$target")" ] || return 0
+  local version sysroot
+  version=$(rustc --version | cut -d' ' -f2)
+  sysroot=$TOOLS_DIR/sysroot/$(rustc --version --verbose | sha256sum | cut -c -12)
+  mkdir -p "$sysroot/lib/rustlib"
+  (
+    flock 9
+    [ -d "$sysroot/lib/rustlib/$target" ] || build_standard_library "$version" "$sysroot"
+  ) 9<"$sysroot" >&2
+  flags+=(--sysroot "$sysroot")
+}
+
+# build_standard_library VERSION SYSROOT. Only this step uses unstable compiler options; weft is built without them.
+build_standard_library() {
+  local work=$2/build-$target
+  need_conda rust-src "$1"
+  echo "building the standard library for $target once into $TOOLS_DIR"
+  # The metadata keeps these crates' symbols distinct from those of the same crates in weft's own dependencies.
+  # Its shared library is not used, and could not be linked here.
+  RUSTC_BOOTSTRAP=1 __CARGO_DEFAULT_LIB_METADATA=stable RUSTFLAGS="-Zforce-unstable-if-unmarked -Awarnings -Clinker=true" \
+    cargo build --locked --quiet --release --target "$target" --target-dir "$work" -p sysroot --features backtrace \
+    --manifest-path "$TOOLS_DIR/conda/rust-src-$1/lib/rustlib/src/rust/library/Cargo.toml"
+  mkdir -p "$work/installed/lib"
+  cp "$work/$target"/release/deps/*.{rlib,rmeta} "$work/installed/lib"
+  mv "$work/installed" "$2/lib/rustlib/$target"
+  rm -rf "$work"
+}
+
+# Zig compiles the C libraries, and provides musl and the linker.
+run_for_musl() {
+  need_pip $ZIG >&2
+  need_pip $ZIGBUILD >&2
+  export CARGO_ZIGBUILD_PYTHON_PATH=$TOOLS_DIR/python/$ZIG/bin/python
+  # Without -pie, the kernel could not randomize the addresses of a static program.
+  set_for_target RUSTFLAGS "${flags[*]} -Clink-self-contained=no -Clink-arg=-pie"
+  if [[ ${target%%-*} != "$(uname -m)" && $1 =~ ^(run|test)$ ]]; then
+    need_deb "qemu-${target%%-*}-static:qemu-user-static" >&2
+    set_for_target RUNNER "qemu-${target%%-*}-static"
+  fi
+  MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} exec cargo-zigbuild "$1" --target "$target" "${@:2}"
+}
+
+# Checking types needs no C library, so the build scripts that compile C for the target are replaced by their results.
+run_for_macos() {
+  [[ $1 =~ ^(check|clippy)$ ]] || die "only check and clippy work for $target on Linux; build on a Mac"
+  set_for_target RUSTFLAGS "${flags[*]}"
+  cargo "$1" --target "$target" --config tools/macos-check.toml "${@:2}"
+}
+
+case $* in -h | --help) usage ;; esac
+[ $# -ge 2 ] || die "usage: tools/cross.sh TARGET CARGO-COMMAND [ARGUMENT...]"
+[ -z "${RUSTFLAGS:-}" ] || die "RUSTFLAGS would replace the flags that this script sets: unset it"
+target=$1 flags=()
+case $target in
+  x86_64-unknown-linux-musl | aarch64-unknown-linux-musl) need_standard_library; run_for_musl "${@:2}" ;;
+  aarch64-apple-darwin) need_standard_library; run_for_macos "${@:2}" ;;
+  *) die "unknown target $target: use x86_64-unknown-linux-musl, aarch64-unknown-linux-musl or aarch64-apple-darwin" ;;
+esac
