@@ -33,14 +33,16 @@ need_standard_library() {
 
 # build_standard_library VERSION SYSROOT. Only this step uses unstable compiler options; weft is built without them.
 build_standard_library() {
-  local work=$2/build-$target
+  local work=$2/build-$target sources=$TOOLS_DIR/conda/rust-src-$1/lib/rustlib/src/rust/library
   need_conda rust-src "$1"
   echo "building the standard library for $target once into $TOOLS_DIR"
+  rm -rf "$work"
+  # The shared library is not used, and linking it for macOS would need Apple's SDK.
+  sed -i 's/^crate-type = .*/crate-type = ["rlib"]/' "$sources/std/Cargo.toml"
   # The metadata keeps these crates' symbols distinct from those of the same crates in weft's own dependencies.
-  # Its shared library is not used, and could not be linked here.
-  RUSTC_BOOTSTRAP=1 __CARGO_DEFAULT_LIB_METADATA=stable RUSTFLAGS="-Zforce-unstable-if-unmarked -Awarnings -Clinker=true" \
-    cargo build --locked --quiet --release --target "$target" --target-dir "$work" -p sysroot --features backtrace \
-    --manifest-path "$TOOLS_DIR/conda/rust-src-$1/lib/rustlib/src/rust/library/Cargo.toml"
+  RUSTC_BOOTSTRAP=1 __CARGO_DEFAULT_LIB_METADATA=stable RUSTFLAGS=-Zforce-unstable-if-unmarked \
+    cargo build --locked --quiet --release --target "$target" --target-dir "$work" --manifest-path "$sources/Cargo.toml" \
+    -p sysroot --features backtrace
   mkdir -p "$work/installed/lib"
   cp "$work/$target"/release/deps/*.{rlib,rmeta} "$work/installed/lib"
   mv "$work/installed" "$2/lib/rustlib/$target"

@@ -6,13 +6,13 @@
 //! Source: systemd, sd_listen_fds(3), systemd.socket(5) (`FileDescriptorName=`).
 
 use std::net::{SocketAddr, TcpListener, UdpSocket};
-use std::os::unix::net::UnixListener;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use listenfd::ListenFd;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
+use weft_base::platform::{self, UnixListener};
 use weft_config::RuntimeConfig;
 use weft_config::runtime::ListenAddr;
 use weft_dns::DnsListen;
@@ -60,7 +60,7 @@ impl ActivatedSockets {
     fn take(&mut self, passed: &mut ListenFd, at: usize, name: &str) -> Result<(), String> {
         let tcp = |passed: &mut ListenFd| {
             let socket = passed.take_tcp_listener(at).ok().flatten()?;
-            accepts_connections(&socket).then_some(socket)
+            platform::is_listening(&socket).then_some(socket)
         };
         let udp = |passed: &mut ListenFd| passed.take_udp_socket(at).ok().flatten();
         match name {
@@ -212,9 +212,4 @@ impl ActivatedSockets {
             );
         }
     }
-}
-
-/// Whether connections can be accepted: a connected socket, or one that is only bound, cannot be used.
-fn accepts_connections(socket: &TcpListener) -> bool {
-    rustix::net::sockopt::socket_acceptconn(socket).unwrap_or(false)
 }

@@ -3,11 +3,11 @@
 //! The files are polled: notifications would miss a link that now leads elsewhere, which is how Kubernetes and many
 //! deployment tools replace files.
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_base::platform::FileRevision;
 use weft_http::ProcessControl as _;
 
 use crate::agent::RunningAgent;
@@ -15,9 +15,7 @@ use crate::process_control::AgentProcess;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Inode, size, and time of the last change.
-type FileVersion = (u64, u64, i64, i64);
-type FileVersions = Vec<(PathBuf, Option<FileVersion>)>;
+type FileVersions = Vec<(PathBuf, Option<FileRevision>)>;
 
 /// Runs until a configuration without `auto_reload_config` is in effect. `at_start`: files may change while the agent starts.
 pub(crate) async fn run(
@@ -50,11 +48,7 @@ pub(crate) async fn run(
 pub(crate) fn versions(paths: &[PathBuf]) -> FileVersions {
     let mut files: Vec<_> = paths.iter().flat_map(|path| files_of(path)).collect();
     files.sort();
-    let version = |file: &Path| {
-        file.metadata()
-            .ok()
-            .map(|facts| (facts.ino(), facts.size(), facts.ctime(), facts.ctime_nsec()))
-    };
+    let version = |file: &Path| file.metadata().ok().map(|facts| FileRevision::of(&facts));
     files
         .into_iter()
         .map(|file| (file.clone(), version(&file)))

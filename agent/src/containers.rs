@@ -1,6 +1,5 @@
 //! Connects the watcher of containers with this agent: its token, its HTTP API, and the helper that it may start.
 
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
@@ -10,6 +9,7 @@ use async_trait::async_trait;
 use http::{Method, StatusCode};
 use prometheus_client::registry::Registry;
 use weft_acl::{AccessControl, TokenSlot};
+use weft_base::platform;
 use weft_config::RuntimeConfig;
 use weft_containers::{
     AgentHttpApi, ContainerStatuses, ContainerWatcher, WatcherConfig, remove_registrations,
@@ -130,10 +130,9 @@ fn start_helper(socket: &Path) -> std::io::Result<Child> {
         .arg("-socket")
         .arg(std::path::absolute(socket)?);
     // Environment variables may contain tokens, and signals of the agent's terminal must not reach it.
-    command
+    platform::in_new_process_group(&mut command)
         .env_clear()
         .current_dir("/")
-        .process_group(0)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(Stdio::null())

@@ -434,7 +434,7 @@ mod tests {
         let machine = MachineFacts {
             resolve: Default::default(),
             host_name: "n1".into(),
-            interfaces: Vec::new(),
+            ..MachineFacts::default()
         };
         let config = weft_config::load(&request, &machine);
         let config = config.unwrap_or_else(|problems| panic!("{problems}"));

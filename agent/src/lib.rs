@@ -51,7 +51,6 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
 use weft_config::RuntimeConfig;
 use weft_http::ProcessControl;
 use weft_proto::clock::{Clock, SystemClock};
@@ -60,6 +59,7 @@ use activation::ActivatedSockets;
 use agent::RunningAgent;
 use process_control::{AgentProcess, StopRequest};
 use service_manager::ServiceManager;
+use weft_base::platform::{Signal, SignalListener};
 
 /// Exit code for an invalid configuration or a refused start (sysexits `EX_CONFIG`).
 const EXIT_CONFIG: u8 = 78;
@@ -137,7 +137,7 @@ async fn run_async(
     let manager = ServiceManager::from_env();
     let (process, mut stop_requests) = AgentProcess::new(load, manager.clone());
     // By default SIGHUP ends a process. A reload that is requested during the start follows it.
-    let hangup = signal(SignalKind::hangup());
+    let hangup = SignalListener::new(Signal::HUP);
     let started = RunningAgent::start(
         config,
         local_registration,
@@ -158,8 +158,8 @@ async fn run_async(
     };
     // Before the pid file and the log say that the agent is up. During the start, these two end the process at once.
     let (Ok(interrupt), Ok(terminate), Ok(hangup)) = (
-        signal(SignalKind::interrupt()),
-        signal(SignalKind::terminate()),
+        SignalListener::new(Signal::INT),
+        SignalListener::new(Signal::TERM),
         hangup,
     ) else {
         tracing::error!("cannot listen for signals");
@@ -249,9 +249,9 @@ fn joined(addresses: &[impl ToString]) -> String {
 
 /// The signals that stop or reload the agent.
 struct AgentSignals {
-    interrupt: Signal,
-    terminate: Signal,
-    hangup: Signal,
+    interrupt: SignalListener,
+    terminate: SignalListener,
+    hangup: SignalListener,
 }
 
 /// Waits for a signal, a stop request or a fatal error, stops the agent and returns the exit code.

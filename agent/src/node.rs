@@ -4,13 +4,11 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{ErrorKind, Read, Seek, Write};
 use std::net::SocketAddr;
-use std::os::unix::fs::DirBuilderExt as _;
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use rustix::fs::{FlockOperation, flock};
+use weft_base::platform;
 use weft_catalog::CLUSTER_VERSION_MAX;
 use weft_client::views::{VIEWS_DIRECTORY, migrate_stored_views};
 use weft_cluster::member_tags;
@@ -58,8 +56,8 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
     let Some(dir) = data_dir else {
         return Ok(DataDirLock(None));
     };
-    let mut builder = std::fs::DirBuilder::new();
-    builder.recursive(true).mode(0o700);
+    let mut builder = platform::private_dir();
+    builder.recursive(true);
     builder.create(dir).with_context(|| {
         format!(
             "cannot create data_dir {}; check its parent and owner",
@@ -69,15 +67,14 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
     // The operator may have created `data_dir` for all to read, and earlier versions left the modes to the umask.
     for name in PRIVATE_DIRECTORIES {
         // Each part creates its own later, and says so if it cannot.
-        let _ = std::fs::set_permissions(dir.join(name), std::fs::Permissions::from_mode(0o700));
+        let _ = platform::set_mode(&dir.join(name), 0o700);
     }
     let path = dir.join("weft.lock");
-    let mut file = File::options()
+    let mut file = platform::private_file()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
-        .mode(0o600)
         .open(&path)
         .with_context(|| {
             format!(
@@ -85,7 +82,7 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
                 path.display()
             )
         })?;
-    if flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
+    if file.try_lock().is_err() {
         let mut holder = String::new();
         let _ = file.read_to_string(&mut holder);
         let holder = holder.trim();
@@ -135,7 +132,7 @@ fn has_version_before_0_2_run_last(lock: &File, last_start: &Path) -> bool {
 fn start_stamp(lock: &File) -> String {
     let written = lock
         .metadata()
-        .map(|lock| (lock.mtime(), lock.mtime_nsec()));
+        .map(|lock| platform::modification_time(&lock));
     let (seconds, nanos) = written.unwrap_or_default();
     format!("{CLUSTER_VERSION_MAX} {seconds}.{nanos:09}\n")
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use anyhow::Context as _;
 use listenfd::ListenFd;
 use sd_notify::NotifyState;
+use weft_base::platform::PlatformFeature;
 use weft_config::RuntimeConfig;
 use weft_mesh::ProcessConfig;
 use weft_proto::clock::SystemClock;
@@ -35,17 +36,28 @@ pub fn run(socket: Option<&Path>, takes_over: bool) -> io::Result<()> {
 /// (`weft-proxy.socket`).
 const PROXY_SOCKET_VARIABLE: &str = "WEFT_PROXY_SOCKET";
 
-/// Settings of the proxy process; `None` without a data directory. Also needed with in-process proxies, to stop a
+/// Settings of the proxy process; `None` without a data directory, or if the platform has no such process. Also needed with in-process proxies, to stop a
 /// process that an earlier agent started.
 ///
 /// # Errors
-/// The configured user does not exist.
+/// The configured user does not exist, or the path of this program is unknown.
 pub(super) fn settings(config: &RuntimeConfig) -> anyhow::Result<Option<ProcessConfig>> {
-    let Some(dir) = &config.data_dir else {
+    let Some(dir) = config
+        .data_dir
+        .as_ref()
+        .filter(|_| PlatformFeature::ProxyProcess.is_supported())
+    else {
         return Ok(None);
     };
+    let program = match program() {
+        Some(program) => program,
+        None if config.proxy.in_process => return Ok(None),
+        None => anyhow::bail!(
+            "cannot find the path of this program, which the proxy process needs; mount /proc, or set proxy.in_process = true"
+        ),
+    };
     Ok(Some(ProcessConfig {
-        program: program().context("the path of this program")?,
+        program,
         dir: std::path::absolute(dir)?.join("proxy"),
         manager_socket: config
             .proxy

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_base::platform;
 use weft_cluster::member_tags;
 use weft_gossip::Gossip;
 use weft_local::LocalState;
@@ -26,10 +27,11 @@ pub(crate) struct NewBoot {
 
 impl NewBoot {
     pub(crate) fn detect(data_dir: Option<&Path>) -> Option<Self> {
-        // The systemd unit hides this part of /proc, and passes the id without dashes.
+        // The systemd unit hides the kernel's file, and passes the id without dashes.
         let id = std::env::var("SYSTEM_BOOT_ID")
-            .or_else(|_| std::fs::read_to_string("/proc/sys/kernel/random/boot_id"));
-        let (file, id) = (data_dir?.join("boot-id"), id.ok()?.trim().replace('-', ""));
+            .ok()
+            .or_else(platform::boot_id);
+        let (file, id) = (data_dir?.join("boot-id"), id?.trim().replace('-', ""));
         let last = std::fs::read_to_string(&file).ok();
         (last.as_ref() != Some(&id)).then(|| Self {
             file,

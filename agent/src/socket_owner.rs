@@ -1,6 +1,7 @@
 //! Owner and group of the agent's unix sockets (`unix_sockets`).
 
 use anyhow::Context as _;
+use weft_base::platform;
 use weft_config::RuntimeConfig;
 use weft_config::runtime::{ListenAddr, UnixSocketsConfig};
 
@@ -9,7 +10,7 @@ pub(crate) fn apply(config: &RuntimeConfig) -> anyhow::Result<()> {
     let (user, group) = ids(&config.unix_sockets)?;
     for listener in config.network.http.iter().chain(&config.network.grpc) {
         if let (ListenAddr::Unix(path), Some(_)) = (listener, user.or(group)) {
-            std::os::unix::fs::lchown(path, user, group).with_context(|| {
+            platform::set_owner(path, user, group).with_context(|| {
                 format!(
                     "unix_sockets: cannot change the owner of {}",
                     path.display()

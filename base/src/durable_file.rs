@@ -3,8 +3,9 @@
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+
+use crate::platform;
 
 /// Replaces the file by one that only its owner may read.
 ///
@@ -46,12 +47,11 @@ fn write_temporary(path: &Path, content: &[u8], mode: u32) -> io::Result<(File, 
         _ => {}
     }
     // `create_new`: never write a key into a file or link that another process put there.
-    let mut file = File::options()
+    let mut file = platform::file_with_mode(mode)
         .write(true)
         .create_new(true)
-        .mode(mode)
         .open(&temporary)?;
-    file.set_permissions(fs::Permissions::from_mode(mode))?;
+    platform::set_file_mode(&file, mode)?;
     file.write_all(content)?;
     Ok((file, temporary))
 }
@@ -80,10 +80,7 @@ mod tests {
         write(&path, b"secret").unwrap();
 
         assert_eq!(fs::read_to_string(&other).unwrap(), "unchanged");
-        assert_eq!(
-            fs::metadata(&path).unwrap().permissions().mode() & 0o777,
-            0o600
-        );
+        assert_eq!(platform::file_mode(&fs::metadata(&path).unwrap()), 0o600);
         remove(&path).unwrap();
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 1);
     }

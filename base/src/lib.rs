@@ -3,21 +3,16 @@
 //! Never: knows anything of weft's domain, reads a clock, or starts a task.
 #![forbid(unsafe_code)]
 
-#[cfg(not(target_os = "linux"))]
-compile_error!(
-    "weft runs only on Linux. Elsewhere, build its image: docker build -f deploy/image/Dockerfile -t weft ."
-);
-
 pub mod address;
 mod backoff;
 mod boolean;
 pub mod durable_file;
 mod excerpt;
-pub mod file_limit;
 mod hcl_string;
 pub mod json_keys;
 mod log_throttle;
 mod nearest_name;
+pub mod platform;
 mod shell;
 pub mod terminal;
 pub mod url;

@@ -17,6 +17,11 @@ use crate::protocol::{
 
 const SOCKETS_TIMEOUT: Duration = Duration::from_secs(2);
 const RULES_TIMEOUT: Duration = Duration::from_secs(20);
+#[cfg(target_os = "linux")]
+const RECEIVE_FLAGS: RecvFlags = RecvFlags::CMSG_CLOEXEC;
+/// No helper runs on other systems, so no descriptor is ever received there.
+#[cfg(not(target_os = "linux"))]
+const RECEIVE_FLAGS: RecvFlags = RecvFlags::empty();
 
 /// The helper at a socket.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -176,7 +181,7 @@ impl CaptureClient {
             &helper,
             &mut [IoSliceMut::new(&mut response)],
             &mut control,
-            RecvFlags::CMSG_CLOEXEC,
+            RECEIVE_FLAGS,
         )?
         .bytes;
         let mut sockets = Vec::new();

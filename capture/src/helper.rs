@@ -8,11 +8,9 @@ mod kernel;
 mod tests;
 
 use std::collections::{BTreeSet, VecDeque};
-use std::fs::Permissions;
 use std::io::{self, IoSlice, Read as _};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, OwnedFd};
-use std::os::unix::fs::{FileTypeExt as _, PermissionsExt as _};
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,13 +19,14 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::thread::{CapabilitySet, capabilities};
-use socket2::{Domain, Socket, Type};
 use weft_base::durable_file;
 
 use self::kernel::{HelperKernel, LinuxKernel};
 use crate::client::CaptureClient;
+pub use crate::helper_config::HelperConfig;
 use crate::packet::HeldPacket;
 use crate::packet_log::LoggedPacket;
+use crate::private_socket::{listen_privately, remove_socket};
 use crate::protocol::{
     CaptureRules, HeldNetwork, HelperRequest, HelperResponse, HostGate, NetworkHold, SOCKETS_MAX,
 };
@@ -46,19 +45,6 @@ const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
 const PROBE_RULES_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of packets that wait at the gate; the oldest are dropped.
 const HELD_PACKETS_MAX: usize = 1_024;
-
-/// Settings of the helper.
-#[derive(Debug)]
-pub struct HelperConfig {
-    /// Where it listens. Only its own user and root can connect.
-    pub socket: PathBuf,
-    /// Directories with the namespaces that it may enter.
-    pub namespace_dirs: Vec<PathBuf>,
-    /// Where it saves the held networks, to hold them again after a reboot.
-    pub data_dir: Option<PathBuf>,
-    /// On a Kubernetes node it sets no gate, and takes the socket from the helper that it replaces.
-    pub is_for_pods: bool,
-}
 
 struct CaptureHelper<K> {
     kernel: K,
@@ -153,40 +139,12 @@ pub fn release_all(config: HelperConfig) -> io::Result<()> {
     .release_all()
 }
 
-fn remove_socket(path: &Path) -> io::Result<()> {
-    if std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket()) {
-        std::fs::remove_file(path)?;
-    }
-    Ok(())
-}
-
 /// Listens at `path` without a moment in which nothing does.
 fn replace_socket(path: &Path) -> io::Result<UnixListener> {
     let next = path.with_extension("next");
     let listener = listen_privately(&next)?;
     std::fs::rename(next, path)?;
     Ok(listener)
-}
-
-/// Listens at a Unix socket that only this user and root can connect to, in place of one that a process has left behind.
-///
-/// # Errors
-/// Another process listens there, or the path cannot be used.
-pub fn listen_privately(path: &Path) -> io::Result<UnixListener> {
-    if UnixStream::connect(path).is_ok() {
-        return Err(io::Error::new(
-            io::ErrorKind::AddrInUse,
-            format!("another process listens at {}", path.display()),
-        ));
-    }
-    remove_socket(path)?;
-    path.parent().map(std::fs::create_dir_all).transpose()?;
-    let socket = Socket::new(Domain::UNIX, Type::STREAM, None)?;
-    socket.bind(&socket2::SockAddr::unix(path)?)?;
-    // Before it listens, so that no other user gets in.
-    std::fs::set_permissions(path, Permissions::from_mode(0o600))?;
-    socket.listen(1_024)?;
-    Ok(socket.into())
 }
 
 impl<K: HelperKernel> CaptureHelper<K> {

@@ -20,6 +20,10 @@ const HEADER_BYTES: usize = 16;
 
 /// A socket in this thread's network namespace.
 pub(crate) fn open(protocol: i32) -> io::Result<Socket> {
+    // Other systems use this number for another address family.
+    if weft_base::platform::IS_PORTABLE {
+        return Err(io::ErrorKind::Unsupported.into());
+    }
     Socket::new(
         Domain::from(AF_NETLINK),
         Type::RAW,

@@ -38,6 +38,7 @@ pub(crate) struct LoggedPacket {
 pub(crate) fn open() -> io::Result<Socket> {
     let socket = netlink::open(NETLINK_NETFILTER)?;
     // In a user namespace the default size has to do.
+    #[cfg(target_os = "linux")]
     let _ = rustix::net::sockopt::set_socket_recv_buffer_size_force(&socket, BUFFER_BYTES);
     let mode = [
         &PACKET_BYTES_MAX.to_be_bytes()[..],

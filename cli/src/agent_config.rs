@@ -5,6 +5,7 @@
 
 use std::net::ToSocketAddrs as _;
 
+use weft_base::platform;
 use weft_config::hcl::ConfigFormat;
 use weft_config::{AgentConfigProblems, ConfigSources, MachineFacts, RuntimeConfig};
 
@@ -46,14 +47,12 @@ pub fn environment() -> Vec<(String, String)> {
 
 /// Facts about this machine that a configuration may refer to.
 pub fn local_machine() -> MachineFacts {
-    let host_name = rustix::system::uname()
-        .nodename()
-        .to_string_lossy()
-        .into_owned();
+    let host_name = platform::host_name();
     // Without interfaces, address templates report that nothing matches.
     MachineFacts {
         resolve: Some(|name| name.to_socket_addrs().ok()?.next()),
         host_name,
-        interfaces: weft_config::interfaces::list().unwrap_or_default(),
+        unsupported_features: platform::UNSUPPORTED_FEATURES,
+        interfaces: platform::network_interfaces().unwrap_or_default(),
     }
 }

@@ -4,15 +4,13 @@
 //! Never: interprets its exit code.
 
 use std::io::IsTerminal;
-use std::os::unix::process::ExitStatusExt;
 use std::process::Stdio;
 use std::task::Poll;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
-use tokio::signal::unix::{SignalKind, signal};
+use weft_base::platform::{self, Pid, Signal, SignalListener};
 
 use super::failure::{CliExit, CliFailure};
 use crate::output::note;
@@ -66,7 +64,7 @@ impl ChildProcess {
         // from the terminal must stay in the terminal's group.
         let apart = !matches!(job.input, ChildInput::Inherited);
         if apart {
-            command.process_group(0);
+            platform::in_new_process_group(command.as_std_mut());
         }
         command.stdin(match job.input {
             ChildInput::Nothing => Stdio::null(),
@@ -117,7 +115,7 @@ impl ChildProcess {
         })?;
         let code = status
             .code()
-            .or_else(|| status.signal().map(|signal| 128 + signal));
+            .or_else(|| platform::terminating_signal(status).map(|signal| 128 + signal));
         Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
     }
 
@@ -140,10 +138,8 @@ impl ChildProcess {
     fn signal(&self, signal: Signal) {
         // Fails if the child has just exited, which is fine.
         let _ = match self.group {
-            Some(group) => kill_process_group(group, signal),
-            None => {
-                pid(&self.process).map_or(Ok(()), |id| rustix::process::kill_process(id, signal))
-            }
+            Some(group) => platform::signal_process_group(group, signal),
+            None => pid(&self.process).map_or(Ok(()), |id| platform::signal_process(id, signal)),
         };
     }
 }
@@ -171,13 +167,12 @@ fn cannot_start(program: &str, error: &std::io::Error) -> CliFailure {
 }
 
 fn pid(process: &tokio::process::Child) -> Option<Pid> {
-    let id = process.id().and_then(|id| i32::try_from(id).ok());
-    id.and_then(Pid::from_raw)
+    process.id().and_then(platform::pid_of)
 }
 
 /// Received signals. While this exists, they no longer terminate the process.
 pub struct ForwardedSignals {
-    streams: Vec<(Signal, tokio::signal::unix::Signal)>,
+    streams: Vec<(Signal, SignalListener)>,
     /// A stop signal that arrived during a setup, and that the caller has not seen yet.
     deferred: Option<Signal>,
 }
@@ -192,7 +187,7 @@ impl ForwardedSignals {
     pub(crate) fn listen_with(further: &[Signal]) -> Self {
         let listening = FORWARDED_SIGNALS.iter().chain(further).filter_map(|one| {
             // Without a handler, the signal keeps its default effect.
-            let stream = signal(SignalKind::from_raw(one.as_raw())).ok()?;
+            let stream = SignalListener::new(*one).ok()?;
             Some((*one, stream))
         });
         Self {

@@ -7,6 +7,7 @@
 use std::process::ExitCode;
 
 use serde_json::json;
+use weft_base::platform::PlatformFeature;
 use weft_base::terminal::printable_line;
 
 use super::output::OutputFormat;
@@ -55,6 +56,13 @@ impl CliExit {
             Self::Config => "config",
         }
     }
+}
+
+/// Refuses `command` unless this platform supports the feature that it needs.
+pub fn require_feature(command: &str, feature: PlatformFeature) -> CliResult {
+    feature.require().map_err(|error| {
+        CliFailure::new(CliExit::Config, format!("{command}: {error}")).hint(error.hint())
+    })
 }
 
 /// The error of a command, with a hint for the user.

@@ -1,9 +1,9 @@
 //! `weft keygen`.
 
-use std::io::Read;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use rand::TryRng as _;
+use rand::rngs::SysRng;
 use serde_json::json;
 
 use super::failure::{CliExit, CliFailure, CliResult};
@@ -24,14 +24,12 @@ pub struct KeygenArgs {
 
 pub fn run(args: KeygenArgs) -> CliResult {
     let mut key = [0_u8; KEY_BYTES];
-    std::fs::File::open("/dev/urandom")
-        .and_then(|mut source| source.read_exact(&mut key))
-        .map_err(|error| {
-            CliFailure::new(
-                CliExit::Negative,
-                format!("cannot read random numbers from the system: {error}"),
-            )
-        })?;
+    SysRng.try_fill_bytes(&mut key).map_err(|error| {
+        CliFailure::new(
+            CliExit::Negative,
+            format!("cannot read random numbers from the system: {error}"),
+        )
+    })?;
     let key = STANDARD.encode(key);
     output::print_result(args.format.output, &key, json!({"key": key}))
 }

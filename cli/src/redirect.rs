@@ -20,6 +20,7 @@ use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output;
 use egress::{EgressMode, OutsideTargets};
+use weft_base::platform::PlatformFeature;
 
 /// Network of the virtual service addresses.
 const VIRTUAL_NETWORK: &str = "240.0.0.0/4";
@@ -103,6 +104,10 @@ fn cidr(text: &str) -> Result<String, String> {
 }
 
 pub fn run(args: RedirectArgs) -> CliResult {
+    crate::failure::require_feature(
+        "weft connect redirect-traffic",
+        PlatformFeature::TransparentCapture,
+    )?;
     if args.proxy_id.is_empty() {
         return Err(CliFailure::usage("-proxy-id must not be empty"));
     }

@@ -78,7 +78,7 @@ pub fn agent_config(bytes: &[u8]) {
     let machine = MachineFacts {
         resolve: None,
         host_name: "n1".to_owned(),
-        interfaces: Vec::new(),
+        ..MachineFacts::default()
     };
     let json = node.to_json().to_string();
     let [hcl, json] = [text, &json].map(|text| {

@@ -1,11 +1,11 @@
 //! Files of keys and certificates: their modes, a limit for reading, and errors with a remedy.
 
-use std::fs::{DirBuilder, File};
+use std::fs::File;
 use std::io::{self, ErrorKind, Read as _};
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use weft_base::ShellCommand;
+use weft_base::platform;
 /// Mode of files with private keys.
 pub const PRIVATE_FILE: u32 = 0o600;
 /// Mode of files without secrets.
@@ -65,9 +65,8 @@ pub fn write(path: &Path, bytes: &[u8], mode: u32) -> Result<(), FileError> {
 /// Errors: [`FileError`].
 pub fn create_directory(path: &Path, mode: u32) -> Result<(), FileError> {
     let failed = |cause| FileError::new("create directory", path, cause);
-    DirBuilder::new()
+    platform::dir_with_mode(mode)
         .recursive(true)
-        .mode(mode)
         .create(path)
         .map_err(failed)
 }

@@ -8,7 +8,6 @@
 //! is authenticated with it, so that one secret cannot take the place of another.
 
 use std::fmt;
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -17,6 +16,7 @@ use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use weft_base::platform;
 
 use crate::files::{self, FileError};
 use crate::secret::Secret;
@@ -328,10 +328,12 @@ fn missing_protection(path: &Path, data_dir: &Path) -> Result<Option<String>, Fi
     }
     // The service can read a file of root only through its group, or through an access list, which shows as permission
     // of the group. systemd passes credentials like that (systemd.exec(5), "Credentials").
-    let service = directory.or_else(|| std::fs::metadata("/proc/self").ok());
-    let is_of_root = access.uid() == 0 && service.is_some_and(|service| service.uid() != 0);
+    let service_user = directory
+        .as_ref()
+        .map_or_else(platform::effective_user, platform::file_owner);
+    let is_of_root = platform::file_owner(&access) == 0 && service_user != 0;
     let allowed = if is_of_root { 0o640 } else { 0o600 };
-    let mode = access.mode() & 0o777;
+    let mode = platform::file_mode(&access);
     Ok((mode & 0o077 & !allowed != 0).then(|| {
         let path = path.display();
         format!("can be used by others (mode {mode:04o}); run chmod {allowed:o} {path}")

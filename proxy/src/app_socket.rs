@@ -15,6 +15,7 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_util::io::poll_read_buf;
+use weft_base::platform;
 
 use crate::tls::OutsideTlsStream;
 
@@ -140,7 +141,7 @@ impl AppSocket {
     /// Makes writes follow the pace of a slow reader. By default, the kernel accepts megabytes at once.
     pub(crate) fn limit_unsent_bytes(&self) {
         if let Some(stream) = self.tcp_stream() {
-            let _ = SockRef::from(stream).set_tcp_notsent_lowat(UNSENT_BYTES_MAX);
+            let _ = platform::limit_unsent_bytes(stream, UNSENT_BYTES_MAX);
         }
     }
 

@@ -11,7 +11,8 @@ mod gateway_hop;
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
@@ -573,7 +574,7 @@ impl EndpointBalancer {
 
     /// Time at which the oldest endpoint was first seen. The first call marks all endpoints that are new.
     fn first_seen(&self, now: Duration) -> u64 {
-        let known = self.oldest_millis.load(Relaxed);
+        let known = self.oldest_millis.load(Acquire);
         if known != 0 {
             return known;
         }
@@ -586,7 +587,8 @@ impl EndpointBalancer {
             }
         });
         let oldest = seen.min().unwrap_or(now);
-        self.oldest_millis.store(oldest, Relaxed);
+        // Publishes the marks: a shard that reads this value skips the marking.
+        self.oldest_millis.store(oldest, Release);
         oldest
     }
 

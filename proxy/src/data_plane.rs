@@ -19,6 +19,7 @@ use std::time::Duration;
 
 use rustls::ClientConfig;
 use rustls_pki_types::ServerName;
+use weft_base::platform;
 use weft_catalog::intention::requests::RequestRules;
 use weft_identity::ca::SpiffeId;
 use weft_proto::clock::Clock;
@@ -322,7 +323,13 @@ impl DataPlane {
             return Ok(());
         }
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        for number in 0..cores.min(self.shards_max) {
+        // Further shards would get no connections unless the kernel distributes them.
+        let useful_shards = if platform::BALANCES_SHARED_PORTS {
+            cores
+        } else {
+            1
+        };
+        for number in 0..useful_shards.min(self.shards_max) {
             let given = self.given.get_mut(number).map(std::mem::take);
             let shard = ShardHandle::start_with(
                 number,

@@ -150,11 +150,7 @@ fn measure(
 
 /// CPU time of this process so far.
 fn cpu() -> Duration {
-    let spent = rustix::time::clock_gettime(rustix::time::ClockId::ProcessCPUTime);
-    Duration::new(
-        spent.tv_sec.unsigned_abs(),
-        u32::try_from(spent.tv_nsec).unwrap_or(0),
-    )
+    weft_base::platform::cpu_time()
 }
 
 fn figures(
@@ -265,7 +261,7 @@ fn control(dir: &Path, batch: u64, flight: usize, time: Duration) -> io::Result<
         let began = clock.monotonic();
         at = if at + data.len() as u64 > size { 0 } else { at };
         file.write_all_at(&data, at)?;
-        rustix::fs::fdatasync(&file)?;
+        weft_base::platform::sync_data(&file)?;
         at += data.len() as u64;
         entries += per_write;
         latencies.extend(std::iter::repeat_n(clock.monotonic() - began, flight));

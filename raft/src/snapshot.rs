@@ -10,7 +10,6 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,6 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::{Buf, Bytes};
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use weft_base::platform;
 
 use crate::checksum::{Sha256Digest, SnapshotChecksum};
 use crate::peer::{Peer, RaftId};
@@ -224,11 +224,10 @@ impl SnapshotStore {
             Some(dir) => {
                 let path = dir.join(format!("{TEMPORARY}{}", self.next_serial()));
                 fs::create_dir_all(&path)?;
-                let file = File::options()
+                let file = platform::private_file()
                     .write(true)
                     .create(true)
                     .truncate(true)
-                    .mode(0o600)
                     .open(path.join(STATE_FILE))?;
                 SnapshotSink::File {
                     dir: path,
@@ -328,11 +327,10 @@ impl IncomingSnapshot {
                 file.get_ref().sync_all()?;
                 let manifest =
                     serde_json::to_vec_pretty(&SnapshotManifest::new(meta, size_bytes, &sha256))?;
-                let mut out = File::options()
+                let mut out = platform::private_file()
                     .write(true)
                     .create(true)
                     .truncate(true)
-                    .mode(0o600)
                     .open(dir.join(MANIFEST_FILE))?;
                 out.write_all(&manifest)?;
                 out.sync_all()?;

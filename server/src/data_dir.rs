@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use weft_base::platform;
 use weft_raft::RaftId;
 use weft_raft::log::{LogStore, SledLog, SledOptions, WalOptions, WriteAheadLog};
 
@@ -68,9 +69,8 @@ fn refuse_other_backend(dir: &Path, backend: RaftLogBackend) -> Result<(), Serve
 }
 
 fn make_dir(dir: &Path) -> Result<(), ServerError> {
-    use std::os::unix::fs::DirBuilderExt as _;
-    let mut builder = std::fs::DirBuilder::new();
-    builder.recursive(true).mode(0o700);
+    let mut builder = platform::private_dir();
+    builder.recursive(true);
     builder.create(dir).map_err(|cause| ServerError::Io {
         what: format!(
             "cannot create {}; check data_dir and its owner",

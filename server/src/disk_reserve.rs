@@ -6,6 +6,8 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use weft_base::platform;
+
 /// Share of the file system kept free for the log, in percent.
 const RESERVE_PERCENT: u64 = 5;
 /// Maximum reserve: four times what the log keeps after a snapshot. A large disk with this much free space is not full.
@@ -35,11 +37,8 @@ impl DiskReserve {
     /// Measures the free space. Cheap (one statvfs); called every second.
     pub(crate) fn refresh(&self) {
         let Some(dir) = &self.data_dir else { return };
-        match rustix::fs::statvfs(dir) {
-            Ok(fs) => self.note(
-                fs.f_bavail.saturating_mul(fs.f_frsize),
-                fs.f_blocks.saturating_mul(fs.f_frsize),
-            ),
+        match platform::file_system_space(dir) {
+            Ok(space) => self.note(space.available_bytes, space.total_bytes),
             Err(cause) => {
                 tracing::warn!(data_dir = %dir.display(), error = %cause, "cannot read free space")
             }
@@ -50,7 +49,8 @@ impl DiskReserve {
         self.available_bytes.store(available, Ordering::Relaxed);
         self.total_bytes.store(total, Ordering::Relaxed);
         let low = is_low(available, total);
-        if self.low.swap(low, Ordering::Relaxed) != low {
+        // Publishes the sizes, which the error message shows.
+        if self.low.swap(low, Ordering::Release) != low {
             if low {
                 tracing::error!(
                     disk.available_bytes = available,
@@ -81,7 +81,7 @@ impl DiskReserve {
 
     /// Returns the error text for users if writes must be refused.
     pub(crate) fn check(&self) -> Result<(), String> {
-        if !self.low.load(Ordering::Relaxed) {
+        if !self.low.load(Ordering::Acquire) {
             return Ok(());
         }
         let dir = self

@@ -16,6 +16,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
+use weft_base::platform;
 use weft_catalog::{Catalog, CatalogState, ReadTrace};
 use weft_proto::clock::Clock;
 use weft_proto::v1;
@@ -411,7 +412,7 @@ fn count_acl_rows(metrics: &ServerMetrics, state: &CatalogState) {
 /// Opens a listening socket that is not yet registered with a runtime.
 fn listen(address: SocketAddr) -> io::Result<TcpListener> {
     let listener = TcpListener::bind(address)?;
-    rustix::net::listen(&listener, LISTEN_BACKLOG)?;
+    platform::set_backlog(&listener, LISTEN_BACKLOG)?;
     listener.set_nonblocking(true)?;
     Ok(listener)
 }

@@ -3,9 +3,9 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tokio::signal::unix::{SignalKind, signal};
+use weft_base::platform::{PlatformFeature, Signal, SignalListener};
 use weft_capture::helper::{self, HelperConfig};
-use weft_cli::failure::{CliExit, CliFailure, CliResult};
+use weft_cli::failure::{CliExit, CliFailure, CliResult, require_feature};
 use weft_config::stderr::note;
 
 /// Run the helper that redirects the traffic of containers to the mesh
@@ -33,6 +33,7 @@ pub(crate) struct CaptureArgs {
 }
 
 pub(crate) fn run(args: CaptureArgs) -> CliResult {
+    require_feature("weft capture", PlatformFeature::Containers)?;
     let failed = |why: std::io::Error| {
         CliFailure::new(CliExit::Internal, format!("the helper cannot run: {why}"))
     };
@@ -51,7 +52,7 @@ pub(crate) fn run(args: CaptureArgs) -> CliResult {
     let _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
     let waiting = async {
         // The first process of a container gets no signal that it does not handle.
-        let mut terminate = signal(SignalKind::terminate())?;
+        let mut terminate = SignalListener::new(Signal::TERM)?;
         while args.socket.exists()
             && tokio::time::timeout(Duration::from_secs(5), terminate.recv())
                 .await

@@ -166,7 +166,7 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
         argv.get(1).map(String::as_str),
         Some("lock" | "watch" | "run")
     ) {
-        weft_base::file_limit::raise();
+        weft_base::platform::raise_open_file_limit();
     }
     if sidecar::is_called_envoy(&argv) {
         return Invocation::Finished(exit_code(sidecar::run(&argv[1..]), OutputFormat::Table));

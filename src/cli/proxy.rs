@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_base::platform::PlatformFeature;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, OutputFormat, field_text, row};
@@ -151,6 +152,7 @@ pub(super) fn proxy_process_args(argv: &[String]) -> Option<ProxyRunArgs> {
 }
 
 pub(super) fn run_proxy_process(args: &ProxyRunArgs) -> CliResult {
+    weft_cli::failure::require_feature("weft proxy run", PlatformFeature::ProxyProcess)?;
     weft_agent::proxy_process::run(args.socket.as_deref(), args.take_over).map_err(|why| {
         let place = args
             .socket

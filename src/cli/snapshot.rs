@@ -2,7 +2,6 @@
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Seek as _};
-use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
@@ -12,6 +11,7 @@ use hyper::body::Frame;
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
+use weft_base::platform;
 use weft_cli::client::{self, AgentHttpClient, ClientArgs, RequestBody};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, FormatArgs, OutputFormat, note, row};
@@ -141,7 +141,7 @@ struct ArchiveFile {
     /// Its name in messages.
     shown: PathBuf,
     /// Keeps a temporary copy in existence.
-    _copy: Option<File>,
+    copy: Option<File>,
 }
 
 impl ArchiveFile {
@@ -149,17 +149,27 @@ impl ArchiveFile {
         Self {
             path: path.to_owned(),
             shown: path.to_owned(),
-            _copy: None,
+            copy: None,
         }
     }
 
     /// The file has no name, so an interrupted command leaves no secrets behind.
     fn temporary(copy: File, shown: &str) -> Self {
         Self {
-            path: format!("/proc/self/fd/{}", copy.as_raw_fd()).into(),
+            path: platform::path_of_open_file(&copy),
             shown: shown.into(),
-            _copy: Some(copy),
+            copy: Some(copy),
         }
+    }
+
+    /// The path to open for the next pass over the archive.
+    fn rewound_path(&self) -> &Path {
+        // On macOS, opening the path of an open file continues at that file's position. After an error here, the reader
+        // reports a damaged archive.
+        if let Some(mut copy) = self.copy.as_ref() {
+            let _ = copy.rewind();
+        }
+        &self.path
     }
 
     /// The file that an argument names, or a copy of standard input.
@@ -339,7 +349,7 @@ fn verify(args: &SnapshotVerifyArgs) -> CliResult {
 fn verify_restorable_archive(
     archive: &ArchiveFile,
 ) -> Result<(ArchiveMeta, weft_catalog::RowCounts), CliFailure> {
-    verify_restorable(&archive.path)
+    verify_restorable(archive.rewound_path())
         .map_err(|error| failed("restoring snapshot:", &archive.shown, &error))
 }
 
@@ -347,14 +357,11 @@ async fn receive(archive: &ArchiveFile, body: &mut hyper::body::Incoming) -> Cli
     use tokio::io::AsyncWriteExt;
     let aside = &archive.shown;
     // The archive contains secrets of the cluster and its users.
-    let options = tokio::fs::OpenOptions::new()
+    let mut out = tokio::fs::OpenOptions::from(platform::private_file())
         .write(true)
         .create(true)
         .truncate(true)
-        .mode(0o600)
-        .clone();
-    let mut out = options
-        .open(&archive.path)
+        .open(archive.rewound_path())
         .await
         .map_err(|error| failed("creating", aside, &error))?;
     let mut progress = TransferProgress::new("snapshot save", None);
@@ -382,10 +389,10 @@ async fn restore(client: AgentHttpClient, file: &Path, without_keys: bool) -> Cl
     let archive = ArchiveFile::of_argument(file)?;
     // Finds a damaged archive before anything is sent.
     verify_archive(&archive)?;
-    let size = std::fs::metadata(&archive.path)
+    let size = std::fs::metadata(archive.rewound_path())
         .map_err(|error| failed("reading", file, &error))?
         .len();
-    let input = tokio::fs::File::open(&archive.path)
+    let input = tokio::fs::File::open(archive.rewound_path())
         .await
         .map_err(|error| failed("opening", file, &error))?;
     let progress = TransferProgress::new("snapshot restore", Some(size));
@@ -438,7 +445,7 @@ async fn restore(client: AgentHttpClient, file: &Path, without_keys: bool) -> Cl
 
 /// Reads the whole archive, verifies its checksums, and returns its metadata.
 fn verify_archive(archive: &ArchiveFile) -> Result<ArchiveMeta, CliFailure> {
-    inspect_archive(&archive.path)
+    inspect_archive(archive.rewound_path())
         .map_err(|error| failed("verifying snapshot:", &archive.shown, &error))
 }
 
@@ -457,7 +464,7 @@ impl SnapshotInspectArgs {
 fn inspect(args: &SnapshotInspectArgs) -> CliResult {
     let grouping = args.grouping()?;
     let archive = ArchiveFile::of_argument(&args.file)?;
-    let census = collect_snapshot_stats(&archive.path, grouping.as_ref())
+    let census = collect_snapshot_stats(archive.rewound_path(), grouping.as_ref())
         .map_err(|error| failed("verifying snapshot:", &archive.shown, &error))?;
     let meta = &census.meta;
     let kinds = by_size(census.kinds.iter().map(|(name, share)| (*name, *share)));

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use weft_base::platform;
 use weft_proto::ids::UnixMillis;
 
 /// Writes up to this size to a pipe are not mixed with those of other writers (`PIPE_BUF` of Linux).
@@ -32,7 +33,7 @@ impl AuditDestination for AuditStandardOutput {
     }
 
     fn write(&mut self, data: &[u8]) -> io::Result<usize> {
-        Ok(rustix::io::write(io::stdout(), whole_lines(data))?)
+        platform::write_unbuffered(io::stdout(), whole_lines(data))
     }
 
     fn sync(&mut self) -> io::Result<()> {

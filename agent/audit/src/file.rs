@@ -4,14 +4,12 @@
 //! Never: encodes a line, and reads only the last one.
 
 use std::ffi::OsStr;
-use std::fs::{self, File, Metadata, Permissions};
+use std::fs::{self, File, Metadata};
 use std::io::{self, ErrorKind, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use rustix::fs::{FlockOperation, flock};
-use rustix::io::Errno;
+use weft_base::platform::{self, FileIdentity};
 use weft_config::runtime::AuditSinkConfig;
 use weft_proto::ids::UnixMillis;
 
@@ -60,7 +58,7 @@ pub(crate) struct RotatingAuditFile {
 struct CurrentAuditFile {
     file: File,
     /// Device and inode, by which a file is recognized after it was renamed.
-    identity: (u64, u64),
+    identity: FileIdentity,
     length: u64,
     started: UnixMillis,
 }
@@ -223,7 +221,7 @@ impl RotatingAuditFile {
     /// Length of the current file on disk. `None`: it was renamed or removed, as logrotate does.
     fn length_on_disk(&self) -> Option<u64> {
         match fs::metadata(&self.path) {
-            Ok(found) if identity_of(&found) == self.current.identity => Some(found.len()),
+            Ok(found) if FileIdentity::of(&found) == self.current.identity => Some(found.len()),
             Ok(_) => None,
             Err(error) if error.kind() == ErrorKind::NotFound => None,
             // Without access to the directory, the open file can still be written.
@@ -270,7 +268,7 @@ impl CurrentAuditFile {
             return Err(io::Error::new(ErrorKind::InvalidInput, message));
         }
         // File systems without locks are accepted.
-        if flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK) {
+        if matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock)) {
             let message = "another agent writes it; set another path for one of them";
             return Err(io::Error::new(ErrorKind::ResourceBusy, message));
         }
@@ -282,7 +280,7 @@ impl CurrentAuditFile {
         };
         Ok(Self {
             file,
-            identity: identity_of(&metadata),
+            identity: FileIdentity::of(&metadata),
             length,
             started: started.unwrap_or(now),
         })
@@ -290,21 +288,17 @@ impl CurrentAuditFile {
 }
 
 fn open_to_append(path: &Path, mode: u32) -> io::Result<File> {
-    let mut options = File::options();
+    let mut options = platform::file_with_mode(mode);
     options.read(true).append(true);
-    match options.clone().create_new(true).mode(mode).open(path) {
+    match options.clone().create_new(true).open(path) {
         Ok(file) => {
             // The umask has restricted the mode.
-            file.set_permissions(Permissions::from_mode(mode))?;
+            platform::set_file_mode(&file, mode)?;
             Ok(file)
         }
         Err(error) if error.kind() == ErrorKind::AlreadyExists => options.open(path),
         Err(error) => Err(error),
     }
-}
-
-fn identity_of(metadata: &Metadata) -> (u64, u64) {
-    (metadata.dev(), metadata.ino())
 }
 
 /// `None`: the file system does not know it.

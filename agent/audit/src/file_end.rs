@@ -2,7 +2,8 @@
 
 use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt as _;
+
+use weft_base::platform;
 
 use super::line::LINE_BYTES_MAX;
 
@@ -29,7 +30,7 @@ impl AuditFileEnd {
         // A longer line is none of ours, so its end suffices.
         let start = line_start(file, end)?.max(end.saturating_sub(LINE_BYTES_MAX as u64));
         let mut last_line = vec![0; (end - start) as usize];
-        file.read_exact_at(&mut last_line, start)?;
+        platform::read_exact_at(file, &mut last_line, start)?;
         Ok(Self { last_line, length })
     }
 }
@@ -40,7 +41,7 @@ fn line_start(file: &File, mut end: u64) -> io::Result<u64> {
     while end > 0 {
         let start = end.saturating_sub(BLOCK_BYTES);
         let part = &mut block[..(end - start) as usize];
-        file.read_exact_at(part, start)?;
+        platform::read_exact_at(file, part, start)?;
         if let Some(at) = part.iter().rposition(|byte| *byte == b'\n') {
             return Ok(start + at as u64 + 1);
         }

@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use sha2::{Digest as _, Sha256};
 use weft_base::durable_file;
+use weft_base::platform;
 
 /// `Kind` of a saved status that applies to any definition of its check.
 pub const INHERITED_STATUS: &str = "status in Consul";
@@ -165,15 +165,15 @@ impl ConsulAgentFiles {
             .map(|name| staging.join(name));
         let (user, group) = owner.unzip();
         for folder in folders.clone() {
-            fs::DirBuilder::new().mode(0o700).create(folder)?;
+            platform::private_dir().create(folder)?;
         }
         for (name, content) in &self.0 {
             durable_file::write_with_mode(&staging.join(name), content, 0o600)?;
-            lchown(staging.join(name), user, group)?;
+            platform::set_owner(&staging.join(name), user, group)?;
         }
         folders
             .rev()
-            .try_for_each(|folder| lchown(folder, user, group))?;
+            .try_for_each(|folder| platform::set_owner(&folder, user, group))?;
         fs::rename(staging, target)
     }
 }
@@ -181,16 +181,15 @@ impl ConsulAgentFiles {
 /// `None`: there is no regular file.
 fn read_file(path: &Path, owner: Option<u32>) -> io::Result<Option<Vec<u8>>> {
     // Opening a pipe would block.
-    let flags = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
-    let Some(mut file) = unless_missing(File::options().read(true).custom_flags(flags).open(path))?
-    else {
+    let opened = platform::open_without_blocking(File::options().read(true), path);
+    let Some(mut file) = unless_missing(opened)? else {
         return Ok(None);
     };
     let metadata = file.metadata()?;
     if !metadata.is_file() {
         return Ok(None);
     }
-    if owner.is_some_and(|owner| metadata.uid() != owner) {
+    if owner.is_some_and(|owner| platform::file_owner(&metadata) != owner) {
         return Err(io::Error::other(
             "it does not belong to Consul's user; change its owner",
         ));
@@ -263,7 +262,7 @@ mod tests {
     fn a_file_of_another_user_is_refused_by_name() {
         let volume = tempfile::tempdir().unwrap();
         write(volume.path(), KEYRING_FILE, r#"["new", "old"]"#);
-        let user = volume.path().metadata().unwrap().uid();
+        let user = platform::file_owner(&volume.path().metadata().unwrap());
         let files = ConsulAgentFiles::read(volume.path(), Some(user)).unwrap();
         assert_eq!(files.gossip_key().as_deref(), Some("new"));
         let why = ConsulAgentFiles::read(volume.path(), Some(user + 1))

@@ -30,7 +30,6 @@ mod duplicates;
 mod entry_fields;
 mod exposure;
 pub mod hcl;
-pub mod interfaces;
 mod merge;
 mod problem;
 mod raw;

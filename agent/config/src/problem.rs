@@ -30,8 +30,7 @@ pub enum ProblemCode {
     BadValue,
     /// Two settings contradict each other, or one requires another.
     Conflict,
-    /// A Consul setting that weft does not support yet and that must not be ignored, because starting without it would
-    /// be unsafe.
+    /// A setting that weft does not support yet, or not on this platform, and that must not be ignored.
     Unsupported,
     /// Clear text would be sent beyond this host (see `exposure`).
     Exposed,

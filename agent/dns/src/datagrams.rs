@@ -4,16 +4,13 @@
 //! the query was sent.
 //! Never: parses a query.
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::net::SocketAddr;
 
-use rustix::net::addr::SocketAddrArg as _;
-use rustix::net::{MMsgHdr, SendAncillaryBuffer, SendFlags, sendmmsg};
 use socket2::{Domain, Socket, Type};
 use tokio::io::Interest;
 use tokio::net::UdpSocket;
-
-use super::packet_info::{self, LocalAddress};
+use weft_base::platform::{self, PacketDestination};
 
 pub(super) struct DnsUdpSocket {
     socket: UdpSocket,
@@ -26,7 +23,7 @@ pub(super) struct DnsUdpSocket {
 pub(super) struct QueryOrigin {
     pub(super) address: SocketAddr,
     /// Local address to which the query was sent; `None` if the socket is bound to that address.
-    local_address: Option<LocalAddress>,
+    local_address: Option<PacketDestination>,
 }
 
 impl DnsUdpSocket {
@@ -43,7 +40,7 @@ impl DnsUdpSocket {
         let socket = UdpSocket::from_std(socket)?;
         let on_all_addresses = socket.local_addr()?.ip().is_unspecified();
         if on_all_addresses {
-            packet_info::enable(&socket)?;
+            platform::enable_packet_destinations(&socket)?;
         }
         Ok(Self {
             socket,
@@ -63,7 +60,7 @@ impl DnsUdpSocket {
     /// Receives the next query without waiting. Returns its length and its sender.
     pub(super) fn try_receive(&self, packet: &mut [u8]) -> io::Result<(usize, QueryOrigin)> {
         let (length, address, local) = if self.on_all_addresses {
-            let receive = || packet_info::receive(&self.socket, packet);
+            let receive = || platform::receive_with_destination(&self.socket, packet);
             self.socket.try_io(Interest::READABLE, receive)?
         } else {
             let (length, address) = self.socket.try_recv_from(packet)?;
@@ -85,7 +82,7 @@ impl DnsUdpSocket {
             let socket = &self.socket;
             let sent = match (to.local_address, others) {
                 (Some(from), _) => socket.try_io(Interest::WRITABLE, || {
-                    packet_info::send(socket, reply, to.address, from).map(|()| 1)
+                    platform::send_from(socket, reply, to.address, from).map(|()| 1)
                 }),
                 (None, []) => socket.try_send_to(reply, to.address).map(|_| 1),
                 (None, _) => socket.try_io(Interest::WRITABLE, || self.send_together(rest)),
@@ -103,22 +100,14 @@ impl DnsUdpSocket {
         replies.clear();
     }
 
-    /// Sends several responses with one system call and returns how many were sent, at least one. Stops before a
+    /// Sends several responses at once and returns how many were sent, at least one. Stops before a
     /// response that needs a specific source address.
     fn send_together(&self, replies: &[(Vec<u8>, QueryOrigin)]) -> io::Result<usize> {
-        let replies = || {
-            replies
-                .iter()
-                .take_while(|(_, to)| to.local_address.is_none())
-        };
-        let addresses: Vec<_> = replies().map(|(_, to)| to.address.as_any()).collect();
-        let bytes: Vec<_> = replies().map(|(reply, _)| [IoSlice::new(reply)]).collect();
-        let mut controls: Vec<_> = replies().map(|_| SendAncillaryBuffer::default()).collect();
-        let parts = addresses.iter().zip(&bytes).zip(&mut controls);
-        let mut messages: Vec<_> = parts
-            .map(|((to, bytes), control)| MMsgHdr::new_with_addr(to, bytes, control))
-            .collect();
-        Ok(sendmmsg(&self.socket, &mut messages, SendFlags::empty())?)
+        let datagrams = replies
+            .iter()
+            .take_while(|(_, to)| to.local_address.is_none())
+            .map(|(reply, to)| (reply.as_slice(), to.address));
+        platform::send_datagrams(&self.socket, datagrams)
     }
 }
 

@@ -21,7 +21,6 @@ mod message;
 mod metrics;
 mod name;
 mod options;
-mod packet_info;
 mod permissions;
 mod recurse;
 mod resolve;

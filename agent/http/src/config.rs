@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use http::header::{HeaderName, HeaderValue};
 use weft_acl::AccessControl;
+use weft_base::platform;
 use weft_catalog::intention::DefaultPolicy;
 use weft_client::datacenters::RemoteDatacenters;
 use weft_client::views::CatalogViews;
@@ -45,7 +46,7 @@ pub enum ListenAddress {
         tls: Option<TlsSource>,
     },
     /// A listening unix socket that was passed to this process (systemd socket activation).
-    InheritedUnix(Arc<std::os::unix::net::UnixListener>),
+    InheritedUnix(Arc<platform::UnixListener>),
     /// A unix socket to create. A stale socket file is replaced.
     Unix {
         path: PathBuf,

@@ -185,7 +185,9 @@ impl NodeMesh {
     pub async fn open_inbound(&self, id: &str) -> Option<u64> {
         self.refresh_telemetry().await;
         let observed = &self.state.observed;
-        let open = observed.telemetry.lock().open_inbound.get(id).copied();
+        // Held while the flag is read, so that a count from before a silence is not combined with a newer flag.
+        let telemetry = observed.telemetry.lock();
+        let open = telemetry.open_inbound.get(id).copied();
         open.filter(|_| !observed.is_silent.load(Relaxed))
     }
 

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prometheus_client::registry::Registry;
+use weft_base::platform;
+use weft_config::RuntimeConfig;
 use weft_config::address_template::InterfaceAddress;
-use weft_config::{RuntimeConfig, interfaces};
 use weft_diagnostics::{
     AgentHistory, CounterHistory, CounterSeries, CounterTotals, MachineAddresses, REFUSED_GOSSIP,
     SAMPLE_INTERVAL, START_PERIOD,
@@ -41,7 +42,7 @@ impl HistoryRecorder {
     ) -> Self {
         let network = &config.network;
         let own = [network.advertise, network.bind, network.serf_lan.ip()];
-        let own_interfaces = interfaces::list().ok().map(|all| {
+        let own_interfaces = platform::network_interfaces().ok().map(|all| {
             all.into_iter()
                 .filter(|interface| own.contains(&interface.address))
                 .collect()
@@ -85,7 +86,10 @@ impl HistoryRecorder {
                 .is_none_or(|service| is_visible(service))
         });
         let starting = self.local.starting_instances(START_PERIOD).into_iter();
-        let interfaces = self.own_interfaces.as_ref().zip(interfaces::list().ok());
+        let interfaces = self
+            .own_interfaces
+            .as_ref()
+            .zip(platform::network_interfaces().ok());
         AgentHistory {
             counters,
             has_just_started: !self.counters.lock().has_samples(),

@@ -409,7 +409,7 @@ mod tests {
         MachineFacts {
             resolve: Default::default(),
             host_name: "web-1".into(),
-            interfaces: Vec::new(),
+            ..MachineFacts::default()
         }
     }
 

@@ -2,15 +2,15 @@
 //!
 //! Owns: the names of rotated files (`<name>-<nanoseconds>.<ext>`), and their number.
 
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
 use tracing_subscriber::fmt::MakeWriter;
+use weft_base::platform;
 use weft_config::runtime::LogConfig;
 use weft_proto::clock::Clock;
 
@@ -65,9 +65,8 @@ impl LogFile {
 }
 
 fn append_to(path: &Path) -> io::Result<File> {
-    OpenOptions::new()
+    platform::file_with_mode(0o640)
         .create(true)
-        .mode(0o640)
         .append(true)
         .open(path)
 }

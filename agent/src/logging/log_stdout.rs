@@ -6,10 +6,9 @@
 //! Never: formats a line.
 
 use std::io::{self, Write};
-use std::os::fd::AsFd;
 use std::time::Duration;
 
-use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use weft_base::platform::{self, AsFd};
 
 /// Time for the reader to make room before lines are dropped.
 const READER_TIMEOUT: Duration = Duration::from_millis(500);
@@ -41,10 +40,7 @@ impl<F: AsFd> BoundedOutput<F> {
         } else {
             Duration::ZERO
         };
-        let timeout = Timespec::try_from(timeout).ok();
-        let mut output = [PollFd::new(&self.output, PollFlags::OUT)];
-        // Errors are reported by the write.
-        !matches!(poll(&mut output, timeout.as_ref()), Ok(0))
+        platform::wait_until_writable(&self.output, timeout)
     }
 
     /// Returns whether the whole line was written.
@@ -55,10 +51,14 @@ impl<F: AsFd> BoundedOutput<F> {
                 if !self.has_room() {
                     return Ok(false);
                 }
-                match rustix::io::write(&self.output, rest) {
+                match platform::write_unbuffered(&self.output, rest) {
                     Ok(written) => rest = rest.get(written..).unwrap_or_default(),
-                    Err(rustix::io::Errno::INTR | rustix::io::Errno::AGAIN) => {}
-                    Err(error) => return Err(error.into()),
+                    Err(error)
+                        if matches!(
+                            error.kind(),
+                            io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock
+                        ) => {}
+                    Err(error) => return Err(error),
                 }
             }
         }

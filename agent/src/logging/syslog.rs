@@ -4,14 +4,14 @@
 //! Source: RFC 3164, 4.1.
 
 use std::io::{self, Write};
-use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
 
 use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
+use weft_base::platform::{self, UnixDatagram};
 
 /// Where the daemon listens.
-pub(super) const SOCKET: &str = "/dev/log";
+pub(super) const SOCKET: &str = platform::SYSLOG_SOCKET;
 
 pub(super) struct SyslogOutput {
     socket: UnixDatagram,

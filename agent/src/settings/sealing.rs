@@ -202,7 +202,7 @@ mod tests {
             let machine = MachineFacts {
                 resolve: Default::default(),
                 host_name: "n1".into(),
-                interfaces: Vec::new(),
+                ..MachineFacts::default()
             };
             let config = weft_config::load(&request, &machine);
             Self {

@@ -15,9 +15,9 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use tokio::net::TcpListener;
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 use tokio::time::MissedTickBehavior;
+use weft_base::platform::{Signal, SignalListener};
 use weft_proto::clock::Clock;
 use weft_proxy::data_plane::DataPlane;
 use weft_proxy::observe::access_log::line_queue::LineQueue;
@@ -82,8 +82,8 @@ async fn serve(
     clock: Arc<dyn Clock>,
 ) -> anyhow::Result<()> {
     let (mut interrupt, mut terminate) = (
-        signal(SignalKind::interrupt())?,
-        signal(SignalKind::terminate())?,
+        SignalListener::new(Signal::INT)?,
+        SignalListener::new(Signal::TERM)?,
     );
     let status = Arc::new(SidecarStatus::new(&bootstrap.labels));
     for (address, paths) in bootstrap.status_ports {

@@ -3,11 +3,8 @@
 //! Owns: [`XdsServer`]: accepting connections, their TLS, and the limit on their number.
 //! Never: reads a request; [`super::service`] does.
 
-use std::fs::Permissions;
 use std::io;
 use std::net::SocketAddr;
-use std::os::unix::fs::FileTypeExt;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,6 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt as _};
 use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
+use weft_base::platform;
 use weft_proto::v1::sidecars_server::SidecarsServer;
 
 use super::connection::{ByteStream, CertificateCheck, GrpcConnection};
@@ -196,7 +194,7 @@ impl GrpcListener {
             GrpcAddress::Unix(path, mode) => {
                 let listener = bind_unix(path).await?;
                 if let Some(mode) = mode {
-                    std::fs::set_permissions(path, Permissions::from_mode(*mode))?;
+                    platform::set_mode(path, *mode)?;
                 }
                 Self::Unix(listener)
             }
@@ -209,7 +207,7 @@ async fn bind_unix(path: &Path) -> io::Result<UnixListener> {
     match UnixListener::bind(path) {
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             let connected = tokio::net::UnixStream::connect(path).await;
-            let is_socket = std::fs::symlink_metadata(path)?.file_type().is_socket();
+            let is_socket = platform::is_socket(&std::fs::symlink_metadata(path)?);
             if !is_socket
                 || !connected.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
             {

@@ -5,12 +5,12 @@
 
 use std::fs::File;
 use std::io::Write;
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::{Value, json};
+use weft_base::platform;
 
 use crate::failure::{CliExit, CliFailure, CliResult};
 
@@ -53,9 +53,8 @@ impl DebugBundle {
             return Err(CliFailure::new(CliExit::Negative, message)
                 .hint("choose another name with -output"));
         }
-        std::fs::DirBuilder::new()
+        platform::private_dir()
             .recursive(true)
-            .mode(0o700)
             .create(directory)
             .map_err(|error| failed("cannot create", directory, &error))?;
         Ok(Self {
@@ -150,10 +149,9 @@ fn archive_path(directory: &Path) -> PathBuf {
 
 /// Creates a new file that only the current user can read: it describes a cluster.
 fn create(path: &Path) -> Result<File, CliFailure> {
-    std::fs::OpenOptions::new()
+    platform::private_file()
         .write(true)
         .create_new(true)
-        .mode(0o600)
         .open(path)
         .map_err(|error| failed("cannot create", path, &error))
 }

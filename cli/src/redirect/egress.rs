@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
 use serde_json::Value;
+use weft_base::platform::{self, TcpListenerInfo};
 use weft_proto::service_name::ServiceName;
 
 use super::{RedirectArgs, RedirectPorts, comma_separated};
@@ -16,10 +17,6 @@ use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{field_text, note};
 use crate::service_names::{key_of, referenced_key};
 
-/// Sockets of the machine, as a table.
-const SOCKET_TABLE: &str = "/proc/net/tcp";
-/// State of a listening socket in that table.
-const LISTENING: &str = "0A";
 const RESOLVER_FILE: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
 
@@ -63,7 +60,7 @@ impl OutsideTargets {
         let text = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         // The proxy of another network namespace is not in this table.
         let found = || match args.netns {
-            None => listening_uid(&text(SOCKET_TABLE), outbound),
+            None => listening_uid(&platform::tcp_listeners()?, outbound),
             Some(_) => None,
         };
         let targets = Self {
@@ -248,13 +245,11 @@ fn ip_destinations(gateways: &Value, services: &Value) -> BTreeSet<SocketAddr> {
 }
 
 /// The user whose program listens at `port`, according to `/proc/net/tcp`.
-fn listening_uid(table: &str, port: u16) -> Option<u32> {
-    let port = format!(":{port:04X}");
-    table.lines().skip(1).find_map(|line| {
-        let fields: Vec<&str> = line.split_whitespace().collect();
-        let is_it = fields.get(1)?.ends_with(&port) && *fields.get(3)? == LISTENING;
-        is_it.then(|| fields.get(7)?.parse().ok())?
-    })
+fn listening_uid(listeners: &[TcpListenerInfo], port: u16) -> Option<u32> {
+    let found = listeners
+        .iter()
+        .find(|listener| listener.address.is_ipv4() && listener.address.port() == port);
+    found.map(|listener| listener.user)
 }
 
 /// DNS servers that `resolv.conf` names, without those on this machine.
@@ -277,16 +272,20 @@ mod tests {
 
     #[test]
     fn the_proxys_user_is_found_by_its_port() {
-        let table = "\
-  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode
-   0: 0100007F:3A99 0200000A:01BB 01 00000000:00000000 00:00000000 00000000  1001        0 11 1
-   1: 0100007F:3A99 00000000:0000 0A 00000000:00000000 00:00000000 00000000   998        0 12 1
-   2: 0100007F:0016 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 13 1
-";
+        let table = &[
+            ("[::1]:15001", 1_001),
+            ("127.0.0.1:15001", 998),
+            ("127.0.0.1:22", 0),
+        ]
+        .map(|(address, user)| TcpListenerInfo {
+            address: address.parse().unwrap(),
+            user,
+            inode: 1,
+        });
         assert_eq!(listening_uid(table, 15_001), Some(998));
         assert_eq!(listening_uid(table, 22), Some(0));
         assert_eq!(listening_uid(table, 80), None);
-        assert_eq!(listening_uid("", 80), None);
+        assert_eq!(listening_uid(&[], 80), None);
     }
 
     #[test]

@@ -3,53 +3,34 @@
 //! A server such as nginx or PostgreSQL signals its own workers, and a signal to all of them would break its graceful shutdown. A start
 //! script forwards nothing. So a signal goes down the tree until it reaches a process that handles it. A process group cannot do that:
 //! daemons leave it, and only one group can read from the terminal.
-//! Source: proc_pid_stat(5).
 
-use std::fs;
-
-use rustix::process::{Pid, Signal, getpid};
+use weft_base::platform::{self, Pid, ProcessInfo, Signal};
 
 const SHELLS: [&str; 8] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "mksh", "zsh"];
 
 /// The descendants of this process at one moment, parents before their children.
-#[derive(Default)]
 pub(super) struct ProcessTree(Vec<ProcessInfo>);
 
-pub(super) struct ProcessInfo {
-    pub(super) pid: Pid,
-    parent: Option<Pid>,
-    pub(super) has_terminal: bool,
-    /// It is in the process group that gets the signals of its terminal.
-    pub(super) is_in_foreground: bool,
-    is_shell: bool,
-    blocked_signals: u64,
-    ignored_signals: u64,
-    caught_signals: u64,
-}
-
 impl ProcessTree {
-    /// Leaves out `unrelated` processes with their descendants. Empty if `/proc` is not available.
-    pub(super) fn read(unrelated: &[Pid]) -> Self {
-        // The ids in the /proc of another PID namespace mean other processes.
-        if ProcessInfo::read("self").is_none_or(|own| own.pid != getpid()) {
-            return Self::default();
+    /// Omits `unrelated` processes with their descendants. Empty if the system does not list processes.
+    ///
+    /// `known` processes were descendants earlier. They stay in the tree even if they have lost their parent.
+    pub(super) fn read(unrelated: &[Pid], known: &[Pid]) -> Self {
+        let mut all = platform::list_processes();
+        all.retain(|process| !unrelated.contains(&process.pid));
+        Self::below(platform::own_pid(), all, known)
+    }
+
+    fn below(root: Pid, mut others: Vec<ProcessInfo>, known: &[Pid]) -> Self {
+        for process in &mut others {
+            let has_known_parent = process.parent.is_some_and(|parent| known.contains(&parent));
+            if known.contains(&process.pid) && !has_known_parent {
+                process.parent = Some(root);
+            }
         }
-        let ids = fs::read_dir("/proc")
-            .into_iter()
-            .flatten()
-            .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok());
-        let mut others: Vec<_> = ids
-            .filter_map(ProcessInfo::read)
-            .filter(|process| !unrelated.contains(&process.pid))
-            .collect();
-        let (mut found, mut parents) = (Vec::new(), vec![getpid()]);
+        let (mut found, mut parents) = (Vec::new(), vec![root]);
         while let Some(parent) = parents.pop() {
-            for mut child in others.extract_if(.., |process| process.parent == Some(parent)) {
-                let program = fs::read_link(format!("/proc/{}/exe", child.pid.as_raw_nonzero()))
-                    .unwrap_or_default();
-                // A package upgrade may have replaced the file.
-                let name = program.file_name().unwrap_or_default().to_string_lossy();
-                child.is_shell = SHELLS.contains(&name.trim_end_matches(" (deleted)"));
+            for child in others.extract_if(.., |process| process.parent == Some(parent)) {
                 parents.push(child.pid);
                 found.push(child);
             }
@@ -66,7 +47,7 @@ impl ProcessTree {
         let roots = self
             .0
             .iter()
-            .filter(|process| process.parent == Some(getpid()));
+            .filter(|process| process.parent == Some(platform::own_pid()));
         roots.map(|process| process.pid).collect()
     }
 
@@ -81,76 +62,66 @@ impl ProcessTree {
             // A shell runs its trap only after the command in its foreground has exited.
             if process.pid == root
                 || parent
-                    .is_some_and(|parent| !parent.handles(signal) || (is_stop && parent.is_shell))
+                    .is_some_and(|parent| !handles(parent, signal) || (is_stop && is_shell(parent)))
             {
                 reached.push(process);
             }
         }
         // A signal to reload the server must not terminate the script around it.
-        if !is_stop && reached.iter().any(|process| process.handles(signal)) {
-            reached.retain(|process| process.handles(signal));
+        if !is_stop && reached.iter().any(|process| handles(process, signal)) {
+            reached.retain(|process| handles(process, signal));
         }
         reached
     }
 }
 
-impl ProcessInfo {
-    /// `name`: its directory in `/proc`.
-    pub(super) fn read(name: impl std::fmt::Display) -> Option<Self> {
-        Self::parse(&String::from_utf8_lossy(
-            &fs::read(format!("/proc/{name}/stat")).ok()?,
-        ))
-    }
-
-    fn parse(stat: &str) -> Option<Self> {
-        // The second field is the name, which may contain spaces and parentheses.
-        let fields = Vec::from_iter(stat.rsplit_once(')')?.1.split_whitespace());
-        let field = |number: usize| fields.get(number - 3).copied();
-        Some(Self {
-            pid: Pid::from_raw(stat.split_once(' ')?.0.parse().ok()?)?,
-            parent: Pid::from_raw(field(4)?.parse().ok()?),
-            has_terminal: field(7)? != "0",
-            is_in_foreground: field(5)? == field(8)?,
-            is_shell: false,
-            blocked_signals: field(32)?.parse().ok()?,
-            ignored_signals: field(33)?.parse().ok()?,
-            caught_signals: field(34)?.parse().ok()?,
-        })
-    }
-
-    pub(super) fn ignores(&self, signal: Signal) -> bool {
-        self.ignored_signals & bit(signal) != 0
-    }
-
-    fn handles(&self, signal: Signal) -> bool {
-        // Programs block the signals that they read from a signalfd. Shells block all while they fork.
-        let read = if self.is_shell {
-            0
-        } else {
-            self.blocked_signals
-        };
-        (self.caught_signals | read) & bit(signal) != 0
-    }
+pub(super) fn ignores(process: &ProcessInfo, signal: Signal) -> bool {
+    process
+        .signals
+        .is_some_and(|signals| signals.ignored.contains(signal))
 }
 
-fn bit(signal: Signal) -> u64 {
-    1 << (signal.as_raw() - 1)
+fn handles(process: &ProcessInfo, signal: Signal) -> bool {
+    // If the system does not report it, only shells are assumed to forward nothing.
+    let Some(signals) = process.signals else {
+        return !is_shell(process);
+    };
+    // Programs block the signals that they read from a signalfd. Shells block all while they fork.
+    signals.caught.contains(signal) || (!is_shell(process) && signals.blocked.contains(signal))
+}
+
+fn is_shell(process: &ProcessInfo) -> bool {
+    SHELLS.contains(&process.program_name.as_str())
 }
 
 #[cfg(test)]
 mod tests {
+    use weft_base::platform::{SignalHandling, SignalMask};
+
     use super::*;
 
-    /// `chain`: each process is the child of the one before; `+` marks those that catch signals.
+    /// A suffix `+` marks a process that catches signals, and `?` a process of which that is unknown.
+    fn process(name: &str, pid: i32, parent: i32) -> ProcessInfo {
+        let caught = SignalMask(if name.ends_with('+') { u64::MAX } else { 0 });
+        ProcessInfo {
+            pid: Pid::from_raw(pid).unwrap(),
+            parent: Pid::from_raw(parent),
+            program_name: name.trim_end_matches(['+', '?']).to_owned(),
+            has_terminal: false,
+            is_in_foreground: false,
+            signals: (!name.ends_with('?')).then(|| SignalHandling {
+                caught,
+                ..SignalHandling::default()
+            }),
+        }
+    }
+
+    /// Each process of `chain` is the child of the previous process.
     fn check(chain: &str, signal: Signal, expected: &[i32]) {
-        let processes = chain.split(' ').zip(1..).map(|(name, pid)| {
-            let caught = if name.ends_with('+') { u32::MAX } else { 0 };
-            let stat = format!("{pid} (a) b) S {} {}{caught}", pid - 1, "0 ".repeat(29));
-            ProcessInfo {
-                is_shell: name.starts_with("sh"),
-                ..ProcessInfo::parse(&stat).unwrap()
-            }
-        });
+        let processes = chain
+            .split(' ')
+            .zip(1..)
+            .map(|(name, pid)| process(name, pid, pid - 1));
         let tree = ProcessTree(processes.collect());
         let found = tree
             .recipients(Pid::INIT, signal)
@@ -171,5 +142,24 @@ mod tests {
         check("sh nginx+ worker+", Signal::HUP, &[2]);
         check("sh+ sleep", Signal::HUP, &[1]);
         check("sh sleep", Signal::HUP, &[1, 2]);
+    }
+
+    #[test]
+    fn signals_pass_only_through_shells_if_handlers_are_unknown() {
+        check("sh? nginx? worker?", Signal::TERM, &[1, 2]);
+        check("sh? nginx? worker?", Signal::HUP, &[2]);
+    }
+
+    #[test]
+    fn known_orphan_stays_in_the_tree_with_its_children() {
+        let all = vec![
+            process("server", 12, 1),
+            process("worker", 13, 12),
+            process("other", 14, 1),
+        ];
+        let pid = |id| Pid::from_raw(id).unwrap();
+        let tree = |known: &[Pid]| ProcessTree::below(pid(10), all.clone(), known).pids();
+        assert_eq!(tree(&[]), []);
+        assert_eq!(tree(&[pid(11), pid(12)]), [pid(12), pid(13)]);
     }
 }

@@ -8,10 +8,10 @@ use std::io::{ErrorKind, IsTerminal};
 use std::process::Command;
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, wait};
 use tokio::time::{Instant, timeout};
+use weft_base::platform::{self, Pid, Signal};
 
-use super::process_tree::{ProcessInfo, ProcessTree};
+use super::process_tree::{ProcessTree, ignores};
 use super::upstream::LocalUpstream;
 use super::{POLL_INTERVAL, RunArgs, listeners};
 use crate::child::{ForwardedSignals, is_terminal_signal};
@@ -31,6 +31,8 @@ pub(super) struct RunningProgram<'a> {
     unrelated: Vec<Pid>,
     /// Processes that have had a stop signal. Many servers abort their graceful shutdown on a second one.
     signaled: Vec<Pid>,
+    /// The program's processes when it was signaled to stop, on a system where this process cannot adopt orphans.
+    stopping: Vec<Pid>,
     started: Instant,
     has_listened: &'a Cell<bool>,
     is_daemon: bool,
@@ -48,7 +50,7 @@ pub(super) enum ProgramEvent {
 pub(super) fn listen_for_signals() -> ForwardedSignals {
     let mut further = vec![Signal::CHILD, Signal::WINCH, Signal::ALARM, Signal::ABORT];
     // At a terminal, job control must suspend this process too. Elsewhere these are commands for servers such as Gunicorn.
-    if ProcessInfo::read("self").is_some_and(|own| !own.has_terminal) {
+    if platform::own_process().is_some_and(|own| !own.has_terminal) {
         further.extend([Signal::TSTP, Signal::CONT, Signal::TTIN, Signal::TTOU]);
     }
     ForwardedSignals::listen_with(&further)
@@ -61,10 +63,10 @@ impl<'a> RunningProgram<'a> {
         has_listened: &'a Cell<bool>,
     ) -> Result<Self, CliFailure> {
         // Processes whose parent exits become children of this one, instead of init.
-        if let Err(why) = set_child_subreaper(Some(getpid())) {
+        if let Err(why) = platform::adopt_orphans() {
             note!("warning: cannot supervise background processes: {why}");
         }
-        let unrelated = ProcessTree::read(&[]).pids();
+        let unrelated = ProcessTree::read(&[], &[]).pids();
         let name = &args.program[0];
         let child = Command::new(name)
             .args(&args.program[1..])
@@ -87,6 +89,7 @@ impl<'a> RunningProgram<'a> {
             main: vec![Pid::from_child(&child)],
             unrelated,
             signaled: Vec::new(),
+            stopping: Vec::new(),
             started: Instant::now(),
             has_listened,
             is_daemon: false,
@@ -145,6 +148,7 @@ impl<'a> RunningProgram<'a> {
         loop {
             self.reap();
             let tree = self.tree();
+            self.remember_stopping(&tree);
             let roots = tree.roots();
             if roots.is_empty() {
                 return;
@@ -162,7 +166,16 @@ impl<'a> RunningProgram<'a> {
                 }
             }
             // No signal announces that a process was adopted, so this polls.
-            if let Ok(Signal::TERM | Signal::INT) = timeout(POLL_INTERVAL, signals.next()).await {
+            let next_signal = async {
+                loop {
+                    let signal = signals.next().await;
+                    // The portable list of processes comes from a child, which must not end the wait.
+                    if signal != Signal::CHILD || !platform::IS_PORTABLE {
+                        return signal;
+                    }
+                }
+            };
+            if let Ok(Signal::TERM | Signal::INT) = timeout(POLL_INTERVAL, next_signal).await {
                 self.signaled.clear();
             }
         }
@@ -181,15 +194,17 @@ impl<'a> RunningProgram<'a> {
     /// Collects the children that have exited. Returns whether a main process is among them.
     fn reap(&mut self) -> bool {
         let mut has_main = false;
-        while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
+        while let Some((pid, status)) = platform::reap_child() {
             if self.main.contains(&pid) {
                 has_main = true;
-                if let Some(signal) = status.terminating_signal().filter(|_| !self.is_stopping) {
+                if let Some(signal) =
+                    platform::terminating_signal(status).filter(|_| !self.is_stopping)
+                {
                     note!("{} was killed by signal {signal}", self.args.program[0]);
                 }
                 let code = status
-                    .exit_status()
-                    .or(status.terminating_signal().map(|signal| 128 + signal));
+                    .code()
+                    .or(platform::terminating_signal(status).map(|signal| 128 + signal));
                 self.exit_code = code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1);
             }
             for list in [&mut self.main, &mut self.unrelated, &mut self.signaled] {
@@ -223,12 +238,15 @@ impl<'a> RunningProgram<'a> {
 
     fn forward(&mut self, signal: Signal) {
         let tree = self.tree();
+        if matches!(signal, Signal::TERM | Signal::INT) {
+            self.remember_stopping(&tree);
+        }
         let is_interactive = std::io::stdin().is_terminal();
         let is_resize = signal == Signal::WINCH
-            && ProcessInfo::read("self").is_some_and(|own| own.is_in_foreground);
+            && platform::own_process().is_some_and(|own| own.is_in_foreground);
         for main in &self.main {
             let recipients = tree.recipients(*main, signal);
-            // /proc may hide it.
+            // The system may hide the process from this user.
             if recipients.is_empty() {
                 send(*main, signal);
             }
@@ -239,7 +257,7 @@ impl<'a> RunningProgram<'a> {
                 // For a daemon such as nginx, SIGWINCH is a command to stop its workers.
                 let is_not_meant = is_resize && !process.has_terminal;
                 let is_main = process.pid == *main && !self.is_daemon;
-                if signal == Signal::INT && process.ignores(signal) && !is_main {
+                if signal == Signal::INT && ignores(process, signal) && !is_main {
                     // A script starts its background commands with SIGINT ignored.
                     send(process.pid, Signal::TERM);
                 } else if !has_it && !is_not_meant {
@@ -254,12 +272,19 @@ impl<'a> RunningProgram<'a> {
         }
     }
 
+    /// A start script exits before its server, which must still be awaited.
+    fn remember_stopping(&mut self, tree: &ProcessTree) {
+        if !platform::CAN_ADOPT_ORPHANS {
+            self.stopping = tree.pids();
+        }
+    }
+
     fn tree(&self) -> ProcessTree {
-        ProcessTree::read(&self.unrelated)
+        ProcessTree::read(&self.unrelated, &self.stopping)
     }
 }
 
 fn send(pid: Pid, signal: Signal) {
     // Fails if the process has just exited.
-    let _ = kill_process(pid, signal);
+    let _ = platform::signal_process(pid, signal);
 }

@@ -4,8 +4,6 @@
 //! instance, so that it has an identity and is never called.
 
 use std::convert::Infallible;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +13,7 @@ use serde_json::{Map, Value, json};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, timeout};
 use weft_base::ShellCommand;
+use weft_base::platform::NameLock;
 use weft_config::definition::sidecar;
 use weft_config::definition::supervised::{
     HeartbeatResponse, RUN_CHECK, STOPPING, WORKER_META, is_drain_reason,
@@ -39,7 +38,7 @@ pub(super) struct ServiceRegistration<'a> {
     pub(super) id: String,
     /// The body of the registration, without upstreams.
     definition: Value,
-    _id_lock: Option<UnixDatagram>,
+    _id_lock: Option<NameLock>,
 }
 
 /// A check of the service or of its node.
@@ -415,16 +414,15 @@ fn check_url(check: &str, port: u16) -> Result<String, CliFailure> {
 
 /// Keeps a second `weft run` from replacing the registration of a program that does not listen. The kernel releases the name of an
 /// abstract socket even if this process is killed. `None`: a sandbox forbids such sockets.
-fn lock_id(client: &AgentHttpClient, id: &str) -> Result<Option<UnixDatagram>, CliFailure> {
+fn lock_id(client: &AgentHttpClient, id: &str) -> Result<Option<NameLock>, CliFailure> {
     let digest = Sha256::digest(format!("{} {}", client.address(), id.to_lowercase()));
-    let address = SocketAddr::from_abstract_name(format!("weft-run-{}", hex::encode(digest)));
-    match address.and_then(|address| UnixDatagram::bind_addr(&address)) {
-        Err(why) if why.kind() == std::io::ErrorKind::AddrInUse => Err(CliFailure::new(
+    match NameLock::try_acquire(&format!("weft-run-{}", hex::encode(digest))) {
+        Ok(None) => Err(CliFailure::new(
             CliExit::Conflict,
             format!("another weft run is already running {id}"),
         )
         .hint("stop it, or give this instance its own ports and id")),
-        other => Ok(other.ok()),
+        other => Ok(other.ok().flatten()),
     }
 }
 

@@ -135,7 +135,7 @@ impl<'a> MeshStatusReporter<'a> {
         };
         // In this order, the addresses include a listener that opens in between.
         let was_listening = listeners::is_listening(port);
-        let addresses = listeners::of_program(&ProcessTree::read(&[]).pids(), port);
+        let addresses = listeners::of_program(&ProcessTree::read(&[], &[]).pids(), port);
         let is_listening = was_listening
             || addresses
                 .iter()

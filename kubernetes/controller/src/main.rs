@@ -54,7 +54,7 @@ enum KubernetesCommand {
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let command = KubernetesCommand::parse();
-    weft_base::file_limit::raise();
+    weft_base::platform::raise_open_file_limit();
     let filter = EnvFilter::try_from_env("WEFT_LOG").unwrap_or_else(|error| {
         if std::env::var_os("WEFT_LOG").is_some() {
             eprintln!(

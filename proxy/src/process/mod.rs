@@ -27,11 +27,9 @@ pub use log_forwarding::{FIELDS, packed_fields};
 pub use serve::{ControlSocketSource, serve};
 pub use start::{ProxyProcessOptions, start};
 
-use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 
-/// The running program, even if the file at its path was replaced.
-const RUNNING: &str = "/proc/self/exe";
+use weft_base::platform::{self, FileIdentity};
 
 /// Identifies the file of a program: differs between builds, and between copies of the same build.
 ///
@@ -41,12 +39,10 @@ pub fn build(program: &Path) -> String {
     let Ok(program) = std::fs::metadata(program) else {
         return String::new();
     };
+    let FileIdentity { device, inode } = FileIdentity::of(&program);
+    let (seconds, nanoseconds) = platform::modification_time(&program);
     format!(
-        "{:x}-{:x}-{:x}.{:x}-{:x}",
-        program.dev(),
-        program.ino(),
-        program.mtime(),
-        program.mtime_nsec(),
-        program.size()
+        "{device:x}-{inode:x}-{seconds:x}.{nanoseconds:x}-{:x}",
+        program.len()
     )
 }

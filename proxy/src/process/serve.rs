@@ -4,7 +4,6 @@
 //! connected: services stay reachable while it restarts, and after it has failed.
 
 use std::io;
-use std::os::unix::net::UnixListener as StdListener;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::Arc;
@@ -13,8 +12,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
-use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
+use weft_base::platform::{self, Signal, SignalListener, UnixListener as StdListener};
 use weft_proto::clock::Clock;
 
 use super::client::InheritedState;
@@ -23,7 +22,7 @@ use super::endpoint_changes::LongEndpointLists;
 use super::frames::{ControlFrames, invalid, send};
 use super::log_forwarding::{LINES_MAX, LogForwarder};
 use super::takeover::ProcessStartup;
-use super::{RUNNING, build, start};
+use super::{build, start};
 use crate::control::{
     ApplyChangesRequest, ApplyRequest, ApplyResult, CommandResult, ControlMessage,
     ControlMessageKind, ControlRequest, ControlRequestKind, MetricsMessage, ProxyProcessStatus,
@@ -78,7 +77,7 @@ pub fn serve(
     let build = if is_permanent {
         String::new()
     } else {
-        build(Path::new(RUNNING))
+        build(&platform::running_program())
     };
     start::restrict();
     let begun = match source {
@@ -130,7 +129,7 @@ impl ControlConnection {
         }
     }
 
-    pub(super) fn into_blocking(self) -> io::Result<std::os::unix::net::UnixStream> {
+    pub(super) fn into_blocking(self) -> io::Result<platform::UnixStream> {
         let stream = self
             .frames
             .into_inner()
@@ -216,7 +215,7 @@ impl ProxyServer {
 
     pub(super) async fn run(&mut self, control: UnixListener) -> io::Result<()> {
         let mut control = Some(control);
-        let mut terminate = signal(SignalKind::terminate())?;
+        let mut terminate = SignalListener::new(Signal::TERM)?;
         let mut look = tokio::time::interval(LOOK_EVERY);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         // Kept across iterations, so that other events do not restart the waiting time for further lines.
@@ -276,7 +275,7 @@ impl ProxyServer {
     /// Accepts a control connection, which replaces the previous one: only the newest agent can be alive, because each
     /// locks the data directory.
     pub(super) fn accept_agent(&mut self, stream: UnixStream) {
-        let ours = rustix::process::geteuid().as_raw();
+        let ours = platform::effective_user();
         match stream.peer_cred() {
             Ok(peer) if peer.uid() == 0 || peer.uid() == ours => {
                 self.link = Some(ControlConnection::new(stream))
@@ -580,10 +579,7 @@ impl ProxyServer {
 
 /// Whether the crash log at standard error was removed, as happens with an agent's data directory.
 fn is_crash_log_removed() -> bool {
-    let file = rustix::fs::fstat(io::stderr());
-    file.is_ok_and(|file| {
-        file.st_nlink == 0 && rustix::fs::FileType::from_raw_mode(file.st_mode).is_file()
-    })
+    platform::is_removed_file(io::stderr())
 }
 
 async fn accept(control: Option<&UnixListener>) -> UnixStream {

@@ -2,17 +2,11 @@
 
 use std::fs::File;
 use std::io;
-use std::os::fd::{AsFd as _, OwnedFd};
-use std::os::unix::net::{UnixListener, UnixStream};
-use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use rustix::process::{
-    DumpableBehavior, Resource, getrlimit, set_dumpable_behavior, setrlimit, setsid,
-};
-use rustix::thread::{CapabilitySet, capabilities, set_capabilities, set_no_new_privs};
+use weft_base::platform::{self, AsFd as _, OwnedFd, UnixListener, UnixStream};
 
 use super::fd_passing;
 use crate::control::HandOver;
@@ -43,7 +37,7 @@ pub fn start(start: ProxyProcessOptions<'_>) -> io::Result<Child> {
     // Environment variables may contain tokens that the proxy must not have.
     command.env_clear().stderr(start.crash_log);
     if let Some((user, group)) = start.user {
-        command.uid(user).gid(group);
+        platform::run_as(&mut command, user, group);
     }
     let (child, ours) = begin(command)?;
     fd_passing::send_sockets(&ours, &HandOver::default(), &[start.control.as_fd()])?;
@@ -66,22 +60,8 @@ fn begin(mut command: Command) -> io::Result<(Child, UnixStream)> {
     Ok((command.spawn()?, ours))
 }
 
-/// Drops privileges that a proxy does not need. Must be called before other threads exist. Failures are ignored: each
-/// step only reduces what the process may do.
+/// Drops privileges that a proxy does not need. Must be called before other threads exist.
 pub(super) fn restrict() {
-    // Signals of the agent's terminal must not reach the proxies.
-    let _ = setsid();
-    // Core dumps would contain private keys.
-    let _ = set_dumpable_behavior(DumpableBehavior::NotDumpable);
-    let _ = set_no_new_privs(true);
-    if let Ok(mut sets) = capabilities(None) {
-        let kept = CapabilitySet::NET_BIND_SERVICE;
-        sets.effective &= kept;
-        sets.permitted &= kept;
-        sets.inheritable &= kept;
-        let _ = set_capabilities(None, sets);
-    }
-    let mut files = getrlimit(Resource::Nofile);
-    files.current = files.maximum;
-    let _ = setrlimit(Resource::Nofile, files);
+    platform::detach_and_drop_privileges();
+    platform::raise_open_file_limit();
 }

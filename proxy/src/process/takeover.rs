@@ -3,8 +3,6 @@
 //! Owns: what a process starts with, and what it passes to its successor. Never: forwards a connection.
 
 use std::io::{self, Write as _};
-use std::os::fd::{AsFd as _, OwnedFd};
-use std::os::unix::net::UnixListener as StdListener;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,6 +10,7 @@ use std::time::Duration;
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Notify;
 use tokio::time::timeout;
+use weft_base::platform::{self, AsFd as _, OwnedFd, UnixListener as StdListener};
 
 use super::client::ProxyProcessClient;
 use super::frames::{framed, invalid};
@@ -41,13 +40,13 @@ pub(super) struct ProcessStartup {
 pub(super) struct PreviousProcess {
     pub(super) apply: ApplyRequest,
     pub(super) sockets: Vec<Vec<PassedListener>>,
-    pub(super) link: std::os::unix::net::UnixStream,
+    pub(super) link: platform::UnixStream,
 }
 
 impl ProcessStartup {
     pub(super) fn by_stdin() -> io::Result<Self> {
         let stdin = io::stdin().as_fd().try_clone_to_owned()?;
-        let link = std::os::unix::net::UnixStream::from(stdin);
+        let link = platform::UnixStream::from(stdin);
         Self::receive(link).map_err(|why| invalid(&format!("standard input is not a socket of an agent ({why}); agents start this command themselves")))
     }
 
@@ -55,7 +54,7 @@ impl ProcessStartup {
     pub(super) fn at(path: &Path) -> io::Result<Self> {
         let mut attempts = TAKE_OVER_ATTEMPTS;
         loop {
-            let Ok(mut link) = std::os::unix::net::UnixStream::connect(path) else {
+            let Ok(mut link) = platform::UnixStream::connect(path) else {
                 return Ok(Self {
                     control: weft_capture::listen_privately(path)?,
                     is_managed: true,
@@ -83,7 +82,7 @@ impl ProcessStartup {
         }
     }
 
-    fn receive(link: std::os::unix::net::UnixStream) -> io::Result<Self> {
+    fn receive(link: platform::UnixStream) -> io::Result<Self> {
         link.set_read_timeout(Some(TIME_LIMIT))?;
         let (what, control, sockets) = fd_passing::receive_sockets(&link)?;
         let before = what.applied.map(|apply| {

@@ -6,15 +6,15 @@
 
 use std::cell::Cell;
 use std::io::Write as _;
-use std::net::{IpAddr, SocketAddr, SocketAddrV6};
+use std::net::{IpAddr, SocketAddr};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::net::sockopt::{ip_original_dst, ipv6_original_dst};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_util::io::InspectReader;
+use weft_base::platform;
 use weft_proto::traffic_names::UNKNOWN_DESTINATION;
 
 use super::container_call::{CalledAddress, ContainerCall};
@@ -60,14 +60,8 @@ pub(super) enum CallDestination {
 /// Original destination of a redirected connection; `None`: it was not redirected.
 pub(super) fn destination(stream: &TcpStream) -> Option<SocketAddr> {
     let here = stream.local_addr().ok()?;
-    let wanted = match here {
-        SocketAddr::V4(_) => ip_original_dst(stream).map(SocketAddr::V4),
-        // Without the flow label, which would make equal addresses differ.
-        SocketAddr::V6(_) => ipv6_original_dst(stream)
-            .map(|to| SocketAddrV6::new(*to.ip(), to.port(), 0, to.scope_id()).into()),
-    };
     // The system only knows the destination if a rule has matched.
-    wanted.ok().filter(|wanted| *wanted != here)
+    platform::original_destination(stream, here).filter(|wanted| *wanted != here)
 }
 
 /// The port of the application that was the original destination, if any. Other redirected connections are treated like

@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
-use std::os::fd::{AsFd, OwnedFd};
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,9 +13,10 @@ use std::sync::Arc;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::task::{AbortHandle, spawn_local};
 use tokio_util::task::AbortOnDropHandle;
+use weft_base::platform::{AsFd, OwnedFd, lacks_address};
 use weft_capture::{NetworkNamespace, SocketKind};
 
-use super::listen::{ListenerFailure, ListenerRole, lacks_address, pause};
+use super::listen::{ListenerFailure, ListenerRole, pause};
 use super::{PassedListener, ProxyShard, container_names, held_calls, ports};
 use crate::config::{MeshService, RunningConfig, TcpOrUnixAddress};
 use crate::plan::ContainerPlan;

@@ -5,17 +5,14 @@ use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::io;
 use std::net::{Ipv6Addr, SocketAddr};
-use std::os::fd::{AsFd as _, OwnedFd};
-use std::os::unix::fs::FileTypeExt;
-use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::io::Errno;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::task::AbortHandle;
+use weft_base::platform::{self, AsFd as _, OwnedFd, lacks_address, remove_socket};
 
 use super::container_listeners::ContainerListeners;
 use super::http::serve_exposed_paths;
@@ -510,35 +507,16 @@ fn egress_addresses(captured: SocketAddr) -> [SocketAddr; 3] {
 
 fn bound_path(path: &Path, mode: Option<u32>) -> io::Result<UnixListener> {
     // A path without a listening process is left over from an earlier one.
-    if std::os::unix::net::UnixStream::connect(path)
+    if platform::UnixStream::connect(path)
         .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     {
         remove_socket(path)?;
     }
     let listener = UnixListener::bind(path)?;
     if let Some(mode) = mode {
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
+        platform::set_mode(path, mode)?;
     }
     Ok(listener)
-}
-
-/// Removes a socket, and nothing else: connecting to any other file is refused, too.
-fn remove_socket(path: &Path) -> io::Result<()> {
-    if !std::fs::symlink_metadata(path)?.file_type().is_socket() {
-        return Err(io::Error::new(
-            io::ErrorKind::AlreadyExists,
-            "the path exists, and is not a socket",
-        ));
-    }
-    std::fs::remove_file(path)
-}
-
-/// Whether the machine lacks the address, such as one of IPv6.
-pub(super) fn lacks_address(error: &io::Error) -> bool {
-    let errors = [Errno::ADDRNOTAVAIL, Errno::AFNOSUPPORT].map(Errno::raw_os_error);
-    error
-        .raw_os_error()
-        .is_some_and(|error| errors.contains(&error))
 }
 
 pub(super) async fn pause(error: &io::Error) {

@@ -38,7 +38,6 @@ mod tunnel_limit;
 
 use std::fmt::Display;
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -46,6 +45,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use rustls_pki_types::CertificateDer;
 use tokio::sync::{mpsc, oneshot};
+use weft_base::platform::OwnedFd;
 use weft_catalog::exported_routes::ROUTING_GATEWAY;
 use weft_catalog::intention::{CallingService, IntentionDecision};
 use weft_identity::ca::SpiffeId;

@@ -11,6 +11,7 @@ use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, Sleep};
+use weft_base::platform;
 
 use super::liveness::keepalive;
 use super::{
@@ -72,10 +73,10 @@ impl<Io> TunnelDriver<Io> {
         let Some(socket) = self.socket.filter(|_| wanted != before) else {
             return;
         };
-        let socket = SockRef::from(socket(&self.io));
-        let _ = socket.set_tcp_notsent_lowat(wanted.0 as u32);
+        let socket = socket(&self.io);
+        let _ = platform::limit_unsent_bytes(socket, wanted.0 as u32);
         if wanted.1 != before.1 {
-            let _ = socket.set_tcp_keepalive(&keepalive(wanted.1));
+            let _ = SockRef::from(socket).set_tcp_keepalive(&keepalive(wanted.1));
         }
     }
 }

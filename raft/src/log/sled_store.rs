@@ -20,6 +20,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use sled::Batch as SledBatch;
+use weft_base::platform;
 use weft_proto::clock::{Clock, SystemClock};
 
 use super::batching::{
@@ -369,7 +370,7 @@ impl SledEngine {
     fn make_durable(&mut self) -> io::Result<()> {
         self.store.db.flush()?;
         let began = self.clock.monotonic();
-        rustix::fs::fdatasync(&self.file)?;
+        platform::sync_data(&self.file)?;
         self.sync_blobs()?;
         self.stats
             .synced(self.clock.monotonic().saturating_sub(began));

@@ -10,6 +10,7 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
+use weft_base::platform::{memory_file, unnamed_file};
 
 const META: &str = "meta.json";
 const STATE: &str = "state.bin";
@@ -164,20 +165,13 @@ fn append(
     tar.append_data(&mut header, name, from)
 }
 
-/// Reads an archive, copies `state.bin` into an unnamed file in `scratch`, and verifies the checksums.
-pub(crate) fn read(
-    from: impl Read,
-    scratch: &Path,
-) -> Result<(ArchiveMeta, VerifiedArchive), ArchiveError> {
-    read_with(from, &|| unnamed_file(scratch))
-}
-
-/// Like [`read`], for a command that was given a file.
+/// Like [`read_with`], for a command that was given a file.
 pub(crate) fn read_file(path: &Path) -> Result<(ArchiveMeta, VerifiedArchive), ArchiveError> {
     read_with(File::open(path)?, &scratch_file)
 }
 
-fn read_with(
+/// Reads an archive, copies `state.bin` into a file from `new_file`, and verifies the checksums.
+pub(crate) fn read_with(
     from: impl Read,
     new_file: &dyn Fn() -> io::Result<File>,
 ) -> Result<(ArchiveMeta, VerifiedArchive), ArchiveError> {
@@ -223,10 +217,7 @@ pub fn inspect(path: &Path) -> Result<ArchiveMeta, ArchiveError> {
 ///
 /// Errors: neither kind of file can be created.
 pub fn scratch_file() -> io::Result<File> {
-    unnamed_file(&std::env::temp_dir()).or_else(|_| {
-        let memory = rustix::fs::memfd_create("weft-snapshot", rustix::fs::MemfdFlags::CLOEXEC)?;
-        Ok(File::from(memory))
-    })
+    unnamed_file(&std::env::temp_dir()).or_else(|_| memory_file("weft-snapshot"))
 }
 
 fn read_small_member(member: &'static str, entry: &mut impl Read) -> Result<Vec<u8>, ArchiveError> {
@@ -273,29 +264,6 @@ fn copy_state_to_file(
     })
 }
 
-/// Creates a temporary file in `dir` that disappears when it is closed.
-pub(crate) fn unnamed_file(dir: &Path) -> io::Result<File> {
-    use rustix::fs::{Mode, OFlags};
-    match rustix::fs::open(
-        dir,
-        OFlags::TMPFILE | OFlags::RDWR | OFlags::CLOEXEC,
-        Mode::RUSR | Mode::WUSR,
-    ) {
-        Ok(fd) => Ok(File::from(fd)),
-        // Some file systems (overlays, network) have no unnamed files: create a named one and remove it at once.
-        Err(_) => {
-            let path = dir.join(format!(".weft-{}.tmp", weft_proto::ids::new_uuid()));
-            let file = File::options()
-                .read(true)
-                .write(true)
-                .create_new(true)
-                .open(&path)?;
-            std::fs::remove_file(&path)?;
-            Ok(file)
-        }
-    }
-}
-
 fn verify(member: &'static str, sums: &str, actual: &str) -> Result<(), ArchiveError> {
     let line = |line: &str| {
         line.split_once("  ")
@@ -336,6 +304,13 @@ fn hex(bytes: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn read(
+        from: impl Read,
+        scratch: &Path,
+    ) -> Result<(ArchiveMeta, VerifiedArchive), ArchiveError> {
+        read_with(from, &|| unnamed_file(scratch))
+    }
 
     fn archive(state: &[u8]) -> Vec<u8> {
         let dir = tempfile::tempdir().unwrap();

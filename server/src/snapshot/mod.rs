@@ -13,13 +13,13 @@ mod save;
 mod stats;
 mod verify;
 
+use std::fs::File;
 use std::io;
-use std::path::PathBuf;
+use std::path::Path;
 
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::server_core::ServerCore;
 pub use archive::{ArchiveError, ArchiveMeta, inspect, scratch_file};
 pub(crate) use restore::restore;
 pub(crate) use save::save;
@@ -31,11 +31,7 @@ pub use verify::verify_restorable;
 /// Stream of an archive's pieces.
 pub(crate) type ArchiveStream = mpsc::Receiver<io::Result<Bytes>>;
 
-/// Directory for temporary files as large as the state.
-fn scratch_dir(server: &ServerCore) -> PathBuf {
-    server
-        .config
-        .data_dir
-        .clone()
-        .unwrap_or_else(std::env::temp_dir)
+/// Creates a temporary file as large as the state. Only a server in development mode has no data directory.
+fn create_scratch_file(data_dir: Option<&Path>) -> io::Result<File> {
+    data_dir.map_or_else(scratch_file, weft_base::platform::unnamed_file)
 }

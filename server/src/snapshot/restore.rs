@@ -16,7 +16,7 @@ use weft_proto::v1::stamped::Command;
 
 use super::restored_machines::RestoredMachines;
 use super::restored_secrets::RestoredSecrets;
-use super::{ArchiveStream, archive, scratch_dir};
+use super::{ArchiveStream, archive, create_scratch_file};
 use crate::error::{ServerError, WriteFailure};
 use crate::server_core::ServerCore;
 
@@ -51,14 +51,14 @@ async fn restore_archive(
     source: ArchiveStream,
     without_keys: bool,
 ) -> Result<Vec<String>, ServerError> {
-    let scratch = scratch_dir(server);
+    let data_dir = server.config.data_dir.clone();
     let (meta, verified, archived) = tokio::task::spawn_blocking(move || {
-        let (meta, mut verified) = archive::read(
+        let (meta, mut verified) = archive::read_with(
             ArchiveReader {
                 source,
                 piece: Bytes::new(),
             },
-            &scratch,
+            &|| create_scratch_file(data_dir.as_deref()),
         )
         .map_err(|cause| ServerError::Invalid(cause.to_string()))?;
         // An unreadable archive must be refused before the first log entry.

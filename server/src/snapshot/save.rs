@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::archive::{self, ArchiveConfiguration, ArchiveMeta, ArchiveServer};
-use super::{ArchiveStream, scratch_dir};
+use super::{ArchiveStream, create_scratch_file};
 use crate::error::ServerError;
 use crate::server_core::ServerCore;
 
@@ -40,11 +40,11 @@ pub(crate) fn save(server: &ServerCore) -> Result<(u64, ArchiveStream), ServerEr
         gossip_keys: super::gossip_keys::seal(server),
         ..ArchiveMeta::default()
     };
-    let scratch = scratch_dir(server);
+    let data_dir = server.config.data_dir.clone();
     let (to, pieces) = mpsc::channel(PIECES_WAITING_MAX);
     spawn_named("snapshot-save", move || {
         let mut out = io::BufWriter::with_capacity(PIECE_BYTES, ArchiveWriter(to.clone()));
-        let done = archive::unnamed_file(&scratch).and_then(|mut file| {
+        let done = create_scratch_file(data_dir.as_deref()).and_then(|mut file| {
             let mut buffered = io::BufWriter::new(&mut file);
             weft_catalog::snapshot::write(&state, &mut buffered).map_err(io::Error::other)?;
             buffered.flush()?;

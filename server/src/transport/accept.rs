@@ -317,7 +317,7 @@ mod tests {
     use std::os::fd::AsFd;
 
     use futures::future::BoxFuture;
-    use rustix::net::sockopt;
+    use socket2::SockRef;
     use tokio::io::AsyncWriteExt;
     use weft_raft::RaftStream;
 
@@ -440,8 +440,11 @@ mod tests {
         .await
         .unwrap();
         for socket in [dialed.as_fd(), same.as_fd()] {
-            assert!(sockopt::socket_keepalive(socket).unwrap());
-            assert_eq!(sockopt::tcp_keepidle(socket).unwrap(), KEEPALIVE_IDLE);
+            assert!(SockRef::from(&socket).keepalive().unwrap());
+            assert_eq!(
+                SockRef::from(&socket).tcp_keepalive_time().unwrap(),
+                KEEPALIVE_IDLE
+            );
         }
     }
 

@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use futures::future::BoxFuture;
-use rustix::net::sockopt;
+use socket2::{SockRef, TcpKeepalive};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 use weft_proto::v1;
@@ -35,6 +35,7 @@ pub use datacenters::DatacenterServers;
 use datacenters::RemoteServers;
 use detour::{ActiveDetours, ServerRoute};
 pub use movable_socket::MovableSocket;
+use weft_base::platform;
 
 /// Protocol of a connection, in its first byte after TLS.
 const RAFT: u8 = 0x01;
@@ -275,11 +276,10 @@ const REMOTE_TCP_USER_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Closes the connection soon after the other machine becomes unreachable, so that callers can retry elsewhere.
 fn detect_dead_peer_soon(tcp: &TcpStream, limit: Duration) -> io::Result<()> {
-    let limit = u32::try_from(limit.as_millis()).unwrap_or(u32::MAX);
-    sockopt::set_tcp_user_timeout(tcp, limit)?;
-    sockopt::set_tcp_keepidle(tcp, Duration::from_secs(1))?;
-    sockopt::set_tcp_keepintvl(tcp, Duration::from_secs(1))?;
-    Ok(())
+    platform::set_acknowledgement_timeout(tcp, limit)?;
+    let second = Duration::from_secs(1);
+    SockRef::from(tcp)
+        .set_tcp_keepalive(&TcpKeepalive::new().with_time(second).with_interval(second))
 }
 
 async fn connect(address: &str) -> io::Result<TcpStream> {
@@ -290,9 +290,9 @@ async fn connect(address: &str) -> io::Result<TcpStream> {
 
 fn prepare(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
-    sockopt::set_socket_keepalive(tcp, true)?;
-    sockopt::set_tcp_keepidle(tcp, KEEPALIVE_IDLE)?;
-    sockopt::set_tcp_keepintvl(tcp, KEEPALIVE_INTERVAL)?;
-    sockopt::set_tcp_keepcnt(tcp, KEEPALIVE_PROBES)?;
-    Ok(())
+    let probes = TcpKeepalive::new()
+        .with_time(KEEPALIVE_IDLE)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(KEEPALIVE_PROBES);
+    SockRef::from(tcp).set_tcp_keepalive(&probes)
 }

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpListener, TcpStream, ToSocketAddrs as _, UdpSocket
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use rustix::process::{Resource, getrlimit};
+use weft_base::platform;
 use weft_config::runtime::{BootstrapSetting, ListenAddr};
 use weft_config::{AgentConfigProblem, ConfigSources, RuntimeConfig};
 use weft_diagnostics::{CheckResult, CheckVerdict, DiagnosticCheck, pass_if_empty};
@@ -171,7 +171,7 @@ impl PreflightFacts {
             ..ConfigSources::default()
         };
         let mut facts = Self {
-            files_max: getrlimit(Resource::Nofile).current,
+            files_max: platform::open_file_limit(),
             ..Self::default()
         };
         match weft_cli::agent_config::load_agent_config(&request) {
@@ -255,8 +255,8 @@ fn test_writable(path: &Path) -> PreflightTest {
 }
 
 fn free_bytes(path: &Path) -> Option<u64> {
-    let found = rustix::fs::statvfs(nearest_existing_dir(path)?).ok()?;
-    Some(found.f_bavail.saturating_mul(found.f_frsize))
+    let space = platform::file_system_space(nearest_existing_dir(path)?).ok()?;
+    Some(space.available_bytes)
 }
 
 /// Connects to an address of `retry_join`: `host`, `host:port` or `[v6]:port`.

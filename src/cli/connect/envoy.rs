@@ -6,17 +6,15 @@
 
 use std::io::Write as _;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::os::fd::AsRawFd as _;
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use rustix::fs::{MemfdFlags, memfd_create};
 use serde_json::Map;
 use serde_json::{Value, json};
 use weft_agent::ENVOY_CA_SECRET;
+use weft_base::platform;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, field_text, note};
@@ -349,10 +347,10 @@ fn start(program: &Path, configuration: &Value, arguments: &[String]) -> CliFail
         let text = format!("cannot start {}: {error}", program.display());
         CliFailure::new(CliExit::Internal, text)
     };
-    let written = memfd_create("envoy-bootstrap", MemfdFlags::empty());
-    let written = written.map_err(std::io::Error::from).and_then(|memory| {
-        let mut memory = std::fs::File::from(memory);
+    let written = platform::memory_file("envoy-bootstrap").and_then(|mut memory| {
         memory.write_all(configuration.to_string().as_bytes())?;
+        std::io::Seek::rewind(&mut memory)?;
+        platform::make_inheritable(&memory)?;
         Ok(memory)
     });
     let memory = match written {
@@ -361,11 +359,11 @@ fn start(program: &Path, configuration: &Value, arguments: &[String]) -> CliFail
     };
     let mut command = Command::new(program);
     command.arg("--config-path");
-    command.arg(format!("/dev/fd/{}", memory.as_raw_fd()));
+    command.arg(platform::path_of_inherited_file(&memory));
     let restarts_hot =
         |argument: &String| HOT_RESTART.iter().any(|flag| argument.starts_with(flag));
     if !arguments.iter().any(restarts_hot) {
         command.arg("--disable-hot-restart");
     }
-    failed(command.args(arguments).exec())
+    failed(platform::replace_process(command.args(arguments)))
 }

@@ -12,12 +12,13 @@ use std::time::Duration;
 
 use http::Method;
 use serde_json::{Map, Value, json};
+use weft_base::platform;
 use weft_cli::child::ForwardedSignals;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, field_text, note};
 use weft_cli::service_names::key_of;
-use weft_config::{address_template, interfaces};
+use weft_config::address_template;
 use weft_proto::service_name::ServiceName;
 
 use super::envoy::{self, EnvoySidecarArgs};
@@ -392,7 +393,7 @@ impl ConnectEnvoyArgs {
 /// Parses an IP address, perhaps with a port. It may contain templates such as `{{ GetInterfaceIP "eth0" }}`.
 fn parse_address(flag: &str, text: &str) -> Result<(String, u16), CliFailure> {
     let expanded = match text.contains("{{") {
-        true => interfaces::list()
+        true => platform::network_interfaces()
             .map_err(|why| why.to_string())
             .and_then(|interfaces| address_template::expand(text, &interfaces)),
         false => Ok(text.to_owned()),

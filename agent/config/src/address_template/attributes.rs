@@ -2,15 +2,17 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
+use weft_base::platform::link_flags;
+
 use super::InterfaceAddress;
 use super::networks::{forwardable, link_local};
 
-/// Flags of links besides `up`, with the kernel's bits.
+/// Flags of links besides `up`.
 const LINK_FLAGS: [(&str, u32); 4] = [
-    ("broadcast", 2),
-    ("loopback", 8),
-    ("point-to-point", 0x10),
-    ("multicast", 0x1000),
+    ("broadcast", link_flags::BROADCAST),
+    ("loopback", link_flags::LOOPBACK),
+    ("point-to-point", link_flags::POINT_TO_POINT),
+    ("multicast", link_flags::MULTICAST),
 ];
 
 /// An address as a number, with the masks of its family and of its hosts.

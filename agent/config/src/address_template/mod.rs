@@ -12,26 +12,10 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 
-use std::net::IpAddr;
-
 pub use networks::{contains, parse_network};
 use syntax::{BlockKeyword, TemplateNode, TemplateOperand, TemplatePipeline};
 
-/// An address of a network interface. An interface with several addresses has several entries.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InterfaceAddress {
-    /// Name of the interface, such as `eth0`.
-    pub name: String,
-    pub address: IpAddr,
-    /// Prefix length of the network, in bits.
-    pub prefix: u8,
-    /// Whether the interface is administratively up.
-    pub up: bool,
-    /// The kernel's `IFF_…` bits.
-    pub link_flags: u32,
-    /// Whether the interface has a default route of the address's family.
-    pub has_default_route: bool,
-}
+pub use weft_base::platform::InterfaceAddress;
 
 /// Maximum length of a text with templates.
 const TEMPLATE_SIZE_MAX_BYTES: usize = 4_096;

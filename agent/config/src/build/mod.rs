@@ -12,12 +12,14 @@ mod docker;
 mod identity;
 mod mesh;
 mod network;
+mod platform_limits;
 mod tuning;
 mod values;
 mod wan;
 
 use std::path::PathBuf;
 
+use weft_base::platform::PlatformFeature;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_catalog::intention::DefaultPolicy;
 use weft_identity::Secret;
@@ -45,6 +47,8 @@ pub struct MachineFacts {
     pub interfaces: Vec<InterfaceAddress>,
     /// Looks up `host:port`; `None`: no name is known.
     pub resolve: Option<fn(&str) -> Option<std::net::SocketAddr>>,
+    /// Settings that need these features are refused.
+    pub unsupported_features: &'static [PlatformFeature],
 }
 
 /// Builds the configuration, or returns every problem: errors first, then warnings.
@@ -75,7 +79,9 @@ pub(super) fn build(
         problems,
         dev,
     };
+    let in_process = raw.proxy.as_ref().and_then(|proxy| proxy.in_process);
     let mut config = assemble(&mut values, raw);
+    values.apply_platform_limits(&mut config, in_process);
     config.written_settings = super::runtime::WrittenSettings(given);
     let (warnings, errors): (Vec<_>, Vec<_>) = values
         .problems

@@ -4,6 +4,7 @@ mod access;
 mod definitions;
 mod duplicates;
 mod network;
+mod platform_limits;
 mod problems;
 mod settings;
 mod sources;
@@ -23,6 +24,7 @@ fn machine() -> MachineFacts {
     MachineFacts {
         resolve: Some(|name| (name == "dns.example:53").then(|| ([192, 0, 2, 53], 53).into())),
         host_name: "vm-7".into(),
+        unsupported_features: &[],
         interfaces: vec![
             one("lo", "127.0.0.1", 8, false),
             one("eth0", "10.0.0.7", 24, true),
@@ -33,6 +35,14 @@ fn machine() -> MachineFacts {
 /// Loads `files`, pairs of name and text, from a new directory, and `flags`, pairs of key and value. Also returns the
 /// directory's path.
 fn load_files(
+    files: &[(&str, &str)],
+    flags: &[(&'static str, &str)],
+) -> (Result<RuntimeConfig, AgentConfigProblems>, String) {
+    load_files_on(&machine(), files, flags)
+}
+
+fn load_files_on(
+    machine: &MachineFacts,
     files: &[(&str, &str)],
     flags: &[(&'static str, &str)],
 ) -> (Result<RuntimeConfig, AgentConfigProblems>, String) {
@@ -51,7 +61,7 @@ fn load_files(
         ..ConfigSources::default()
     };
     (
-        load(&request, &machine()),
+        load(&request, machine),
         format!("{}/", directory.path().display()),
     )
 }

@@ -1,8 +1,10 @@
-//! The `process_*` metrics that every Prometheus client library has, read from `/proc/self`.
+//! The `process_*` metrics that every Prometheus client library has.
 //!
 //! Source: Prometheus docs, "Writing client libraries", "Process metrics".
 
 use std::fmt::Write as _;
+
+use weft_base::platform;
 
 /// Resources that this process uses. Values that cannot be read are left out.
 #[derive(Debug, Default, PartialEq)]
@@ -16,39 +18,13 @@ pub(crate) struct ProcessUsage {
 
 impl ProcessUsage {
     pub(crate) fn read() -> Self {
-        let file = |name| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
-        let open_files = std::fs::read_dir("/proc/self/fd").ok();
+        let memory = platform::memory_usage();
         Self {
-            // Reading the directory opens one file itself.
-            open_files: open_files.map(|files| (files.count() as u64).saturating_sub(1)),
-            ..Self::parse(&file("status"), &file("stat"), &file("limits"))
-        }
-    }
-
-    fn parse(status: &str, stat: &str, limits: &str) -> Self {
-        let memory = |label: &str| {
-            let line = status.lines().find_map(|line| line.strip_prefix(label))?;
-            let kibibytes: u64 = line.trim().strip_suffix("kB")?.trim().parse().ok()?;
-            Some(kibibytes * 1_024)
-        };
-        let max_files = limits
-            .lines()
-            .find_map(|line| line.strip_prefix("Max open files"))
-            .and_then(|line| line.split_whitespace().next()?.parse().ok());
-        // The command's name may contain spaces; the text after its closing parenthesis does not. utime and stime are
-        // fields 14 and 15 in proc(5), and the first one here is field 3.
-        let ticks = stat.rsplit_once(')').and_then(|(_, rest)| {
-            let mut fields = rest.split_whitespace().skip(11);
-            let user: u64 = fields.next()?.parse().ok()?;
-            let system: u64 = fields.next()?.parse().ok()?;
-            Some(user + system)
-        });
-        Self {
-            resident_bytes: memory("VmRSS:"),
-            virtual_bytes: memory("VmSize:"),
-            open_files: None,
-            max_files,
-            cpu_seconds: ticks.map(|ticks| ticks as f64 / TICKS_PER_SECOND),
+            resident_bytes: memory.resident_bytes,
+            virtual_bytes: memory.virtual_bytes,
+            open_files: platform::open_file_count(),
+            max_files: platform::open_file_limit(),
+            cpu_seconds: Some(platform::cpu_time().as_secs_f64()),
         }
     }
 
@@ -99,34 +75,12 @@ impl ProcessUsage {
     }
 }
 
-/// `USER_HZ`, which is 100 on all processors that weft is built for.
-const TICKS_PER_SECOND: f64 = 100.0;
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn figures_are_found_in_procs_files() {
-        let found = ProcessUsage::parse(
-            "Name:\tweft\nVmSize:\t  2048 kB\nVmRSS:\t    12 kB\n",
-            "7 (a) b) S 1 7 7 0 -1 4194560 1 0 0 0 250 50 0 0 20 0 9 0 1 2097152 3",
-            "Limit                     Soft Limit           Hard Limit           Units\nMax open files            1024                 524288               files\n",
-        );
-        assert_eq!(
-            (
-                found.resident_bytes,
-                found.virtual_bytes,
-                found.max_files,
-                found.cpu_seconds
-            ),
-            (Some(12_288), Some(2_097_152), Some(1_024), Some(3.0))
-        );
-        assert_eq!(ProcessUsage::parse("", "", ""), ProcessUsage::default());
-    }
-
-    #[test]
-    fn this_process_has_all_of_them() {
+    fn every_value_that_the_platform_knows_is_reported() {
         let mut text = String::new();
         ProcessUsage::read().print(&mut text, 3);
         for name in [
@@ -136,11 +90,11 @@ mod tests {
             "virtual_memory_bytes",
             "cpu_seconds_total",
         ] {
-            assert!(
-                text.lines()
-                    .any(|line| line.starts_with(&format!("process_{name} "))),
-                "{name}: {text}"
-            );
+            let is_reported = text
+                .lines()
+                .any(|line| line.starts_with(&format!("process_{name} ")));
+            let is_known = !(platform::IS_PORTABLE && name.contains("memory"));
+            assert_eq!(is_reported, is_known, "{name}: {text}");
         }
         assert!(text.contains("\ngo_goroutines 3\n"));
     }

@@ -8,15 +8,12 @@
 
 use std::io;
 use std::net::TcpStream;
-use std::os::fd::AsFd as _;
 use std::time::Duration;
 
-use rustix::io::Errno;
-use rustix::net::{RecvFlags, recv};
 use tokio::io::Interest;
 use tokio::time::timeout;
+use weft_base::platform::{AsFd as _, DisconnectWatch, register_readable};
 
-use super::disconnect_watch::{DisconnectWatch, register_readable};
 use super::read_backlog::{ReadBacklog, ReadBacklogs};
 use super::write_queue::{WriteQueue, WriteQueues};
 
@@ -84,7 +81,8 @@ pub(crate) async fn admit(
 async fn first_bytes(stream: &TcpStream) -> [u8; PEEKED_BYTES] {
     let mut start = [0; PEEKED_BYTES];
     // Usually the request is there already, and needs neither a timer nor an event. After an error, `start` is as it was.
-    if recv(stream, &mut start, RecvFlags::PEEK) == Err(Errno::WOULDBLOCK) {
+    let peeked = stream.peek(&mut start);
+    if peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock) {
         let _ = timeout(FIRST_BYTES_TIMEOUT, peek(stream, &mut start)).await;
     }
     start

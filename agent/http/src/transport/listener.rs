@@ -4,19 +4,16 @@
 //! Never: limits or serves a connection; [`super::serve`] does.
 
 use std::net::SocketAddr;
-use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use rustix::net::{SocketFlags, acceptfrom_with};
 use socket2::SockRef;
 use tokio::io::Interest;
-use tokio::io::unix::AsyncFd;
 use tokio::net::{TcpListener, TcpSocket, UnixListener};
+use weft_base::platform::{self, AsyncFd, DisconnectWatch, register_readable};
 
 use crate::config::{ListenAddress, TlsSource};
-use crate::overload::disconnect_watch::{DisconnectWatch, register_readable};
 
 /// Idle time before the first TCP keep-alive probe. With the number and interval below, the connection of a host that
 /// has lost power is closed within a minute.
@@ -81,12 +78,9 @@ impl TcpEndpoint {
 
     /// Waits for a connection, and meanwhile watches the deferred ones.
     pub(crate) async fn accept(&self) -> std::io::Result<(std::net::TcpStream, SocketAddr)> {
-        let accepting = self.socket.async_io(Interest::READABLE, |socket| {
-            let (stream, peer) =
-                acceptfrom_with(socket, SocketFlags::NONBLOCK | SocketFlags::CLOEXEC)?;
-            let peer = peer.ok_or(std::io::ErrorKind::NotConnected)?;
-            Ok((stream.into(), peer.try_into()?))
-        });
+        let accepting = self
+            .socket
+            .async_io(Interest::READABLE, platform::accept_nonblocking);
         tokio::select! {
             biased;
             Err(error) = self.disconnects.run() => Err(error),
@@ -111,7 +105,7 @@ async fn bind_unix(path: &Path, mode: Option<u32>) -> std::io::Result<UnixListen
     let listener = match UnixListener::bind(path) {
         Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
             let answered = tokio::net::UnixStream::connect(path).await;
-            let is_socket = std::fs::symlink_metadata(path)?.file_type().is_socket();
+            let is_socket = platform::is_socket(&std::fs::symlink_metadata(path)?);
             if !is_socket
                 || !answered
                     .is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
@@ -124,8 +118,7 @@ async fn bind_unix(path: &Path, mode: Option<u32>) -> std::io::Result<UnixListen
         other => other?,
     };
     if let Some(mode) = mode {
-        use std::os::unix::fs::PermissionsExt as _;
-        std::fs::set_permissions(path, std::fs::Permissions::from_mode(mode))?;
+        platform::set_mode(path, mode)?;
     }
     Ok(listener)
 }

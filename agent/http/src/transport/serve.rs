@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use weft_base::platform::DisconnectWatch;
 use weft_catalog::revocation::MachineCertificate;
 
 use super::head_timeout::{ClientTimeouts, RequestProgress, TimeoutStream};
@@ -29,7 +30,6 @@ use crate::config::{HttpApiConfig, HttpDependencies};
 use crate::metrics::http::GaugeGuard;
 use crate::overload::deferred_connection;
 use crate::overload::deferred_connection::{RequestQueue, UNDEFERRED_PER_CLIENT};
-use crate::overload::disconnect_watch::DisconnectWatch;
 use crate::router::{ApiRouter, ConnectionSource};
 use crate::table;
 

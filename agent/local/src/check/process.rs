@@ -5,17 +5,15 @@
 //! Never: decides whether the process may be started, or what its exit code means.
 
 use std::io;
-use std::os::fd::OwnedFd;
-use std::os::unix::process::ExitStatusExt;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use bytes::Bytes;
-use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::io::{AsyncReadExt, AsyncWriteExt as _};
 use tokio::net::unix::pipe;
 use tokio::process::{Child, Command};
 use tokio_util::task::AbortOnDropHandle;
+use weft_base::platform::{self, OwnedFd, Pid, Signal};
 
 use super::output_tail::OutputTail;
 
@@ -96,7 +94,7 @@ pub async fn run_process<S: Send + 'static>(job: ProcessSpec<'_>, permit: S) -> 
         Ok(Ok(Some(status))) => {
             group.keep();
             let code = status.code();
-            if let (None, Some(signal)) = (code, status.signal()) {
+            if let (None, Some(signal)) = (code, platform::terminating_signal(status)) {
                 tail.push(format!("killed by signal {signal}").as_bytes());
             }
             ProcessOutcome::Exited(code, tail)
@@ -123,7 +121,10 @@ fn start(job: &ProcessSpec<'_>) -> io::Result<(Child, pipe::Receiver, ProcessGro
         .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "no program"))?;
     let (reader, writer) = io::pipe()?;
     let reader = pipe::Receiver::from_owned_fd(OwnedFd::from(reader))?;
-    let child = Command::new(program)
+    let mut command = Command::new(program);
+    // The processes that it starts can then be killed together with it.
+    platform::in_new_process_group(command.as_std_mut());
+    let child = command
         .args(rest)
         .envs(job.env.iter().copied())
         .stdin(if job.stdin.is_some() {
@@ -133,12 +134,9 @@ fn start(job: &ProcessSpec<'_>) -> io::Result<(Child, pipe::Receiver, ProcessGro
         })
         .stdout(writer.try_clone()?)
         .stderr(writer)
-        // A new process group, so that the processes it starts can be killed together with it.
-        .process_group(0)
         .kill_on_drop(true)
         .spawn()?;
-    let pid = child.id().and_then(|id| i32::try_from(id).ok());
-    let group = ProcessGroupGuard(pid.and_then(Pid::from_raw));
+    let group = ProcessGroupGuard(child.id().and_then(platform::pid_of));
     Ok((child, reader, group))
 }
 
@@ -217,7 +215,7 @@ impl ProcessGroupGuard {
 impl Drop for ProcessGroupGuard {
     fn drop(&mut self) {
         if let Some(pid) = self.0.take()
-            && let Err(error) = kill_process_group(pid, Signal::KILL)
+            && let Err(error) = platform::signal_process_group(pid, Signal::KILL)
         {
             tracing::debug!(%error, process.group = pid.as_raw_nonzero().get(), "cannot kill the process group of a check; it may have exited already");
         }

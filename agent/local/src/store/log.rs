@@ -10,8 +10,9 @@
 use std::collections::BTreeMap;
 use std::fs::{self, File, OpenOptions};
 use std::io;
-use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
+
+use weft_base::platform;
 
 use super::record::{
     self, ChecksumSalt, FILE_HEADER_BYTES, LogHeaderError, RecordOperation, RegistrationRecord,
@@ -263,7 +264,7 @@ impl RegistrationLog {
         if bytes.is_empty() {
             return Ok(());
         }
-        let written = self.file.write_all_at(&bytes, self.end);
+        let written = platform::write_all_at(&self.file, &bytes, self.end);
         let written = written.and_then(|()| {
             if durable {
                 self.file.sync_data()
@@ -335,7 +336,7 @@ impl RegistrationLog {
         let mut bytes = Vec::new();
         self.salt.encode(self.end, &record, &mut bytes);
         if self.end + bytes.len() as u64 <= self.capacity {
-            self.needs_rewrite = self.file.write_all_at(&bytes, self.end).is_err();
+            self.needs_rewrite = platform::write_all_at(&self.file, &bytes, self.end).is_err();
             self.end += bytes.len() as u64;
         }
     }
@@ -362,7 +363,7 @@ impl RegistrationLog {
 
     fn body(&self, place: RecordOffset) -> io::Result<String> {
         let mut bytes = vec![0; place.len];
-        self.file.read_exact_at(&mut bytes, place.at)?;
+        platform::read_exact_at(&self.file, &mut bytes, place.at)?;
         let record = self.salt.decode_one(&bytes, place.at).ok_or_else(|| {
             let why = format!("{}: damaged at {}", self.dir.join(LOG).display(), place.at);
             io::Error::new(io::ErrorKind::InvalidData, why)
@@ -375,13 +376,12 @@ impl RegistrationLog {
         bodies: impl Iterator<Item = io::Result<(&'a SavedObjectKey, String)>>,
         more: u64,
     ) -> io::Result<Self> {
-        let file = OpenOptions::new()
+        let file = platform::private_file()
             .read(true)
             .write(true)
             .create(true)
             .truncate(true)
             // Registrations may hold tokens.
-            .mode(0o600)
             .open(dir.join(ASIDE))?;
         // A random UUID gives 16 unpredictable bytes.
         let mut salt = [0; 16];
@@ -419,7 +419,7 @@ impl RegistrationLog {
     }
 
     fn write_chunk(&mut self, chunk: &mut Vec<u8>) -> io::Result<()> {
-        self.file.write_all_at(chunk, self.end)?;
+        platform::write_all_at(&self.file, chunk, self.end)?;
         self.end += chunk.len() as u64;
         chunk.clear();
         Ok(())
@@ -432,7 +432,7 @@ impl RegistrationLog {
         while at < end {
             let len = (end - at).min(ZEROS.len() as u64);
             let part = &ZEROS[..usize::try_from(len).unwrap_or(ZEROS.len())];
-            self.file.write_all_at(part, at)?;
+            platform::write_all_at(&self.file, part, at)?;
             at += len;
         }
         self.capacity = end;

@@ -19,9 +19,7 @@ mod sealed_object;
 mod tests;
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::io;
-use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,6 +30,7 @@ use parking_lot::{Condvar, Mutex};
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 use tokio::sync::oneshot;
+use weft_base::platform;
 use weft_identity::SealingKey;
 
 use self::log::RegistrationLog;
@@ -100,8 +99,8 @@ impl RegistrationStore {
             cause,
         };
         // Registrations may hold tokens.
-        let mut builder = fs::DirBuilder::new();
-        builder.recursive(true).mode(0o700);
+        let mut builder = platform::private_dir();
+        builder.recursive(true);
         builder.create(&dir).map_err(failed)?;
         let (log, found) = open_log(root, &dir, id_of, sealing).map_err(failed)?;
         let shared = Arc::new(RegistrationStoreShared::default());

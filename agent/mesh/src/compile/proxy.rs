@@ -10,6 +10,7 @@ use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_base::platform::PlatformFeature;
 use weft_catalog::config_entry::routing::HttpMatch;
 use weft_catalog::config_entry::service::{REQUEST_HEADERS_KB_MAX, RateLimits};
 use weft_catalog::mesh::default_port;
@@ -156,7 +157,12 @@ pub(crate) fn plan(
     let mut problems = Vec::new();
     let registration = known.registration;
     let settings = OpaqueSettings(&registration.config);
-    if registration.is_transparent && !place.resolves_virtual_addresses {
+    // Registrations with this mode are refused, but a config entry can set it for all platforms.
+    let capture = PlatformFeature::TransparentCapture.require();
+    if let (true, Err(error)) = (registration.is_transparent, capture) {
+        let what = format!("Mode transparent has no effect: {error}; {}", error.hint());
+        problems.push(ProxyProblem::new("proxy.transparent", what));
+    } else if registration.is_transparent && !place.resolves_virtual_addresses {
         let what = "Mode transparent has no effect here: only calls to the local ports of upstreams go through the mesh; use a proxy that runs in the agent for it";
         problems.push(ProxyProblem::new("proxy.transparent", what));
     }
@@ -190,7 +196,10 @@ pub(crate) fn plan(
         leaf: known.leaf,
         inbound,
         upstreams,
-        captured: (registration.is_transparent && place.resolves_virtual_addresses).then(|| {
+        captured: (registration.is_transparent
+            && place.resolves_virtual_addresses
+            && capture.is_ok())
+        .then(|| {
             SocketAddr::new(
                 Ipv4Addr::LOCALHOST.into(),
                 captured_port(known.service, registration),

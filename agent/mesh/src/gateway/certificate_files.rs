@@ -5,13 +5,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
-use std::os::unix::fs::MetadataExt as _;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::AbortHandle;
+use weft_base::platform::FileRevision;
 use weft_identity::server_pair::check_server_pair;
 use weft_identity::{CertificateFields, Secret};
 
@@ -42,7 +42,7 @@ pub(super) struct CertificatePair {
 pub(super) type PairResult = Result<Arc<CertificatePair>, String>;
 
 /// What tells whether a file has changed: change time, size and inode. `None`: it cannot be read.
-type FileStamp = Option<(i64, i64, u64, u64)>;
+type FileStamp = Option<FileRevision>;
 
 /// The files that this node's gateways use.
 pub(super) struct CertificateFiles {
@@ -142,7 +142,7 @@ fn read_if_changed(
 
 fn stamp(path: &str) -> FileStamp {
     let file = std::fs::metadata(path).ok()?;
-    Some((file.ctime(), file.ctime_nsec(), file.size(), file.ino()))
+    Some(FileRevision::of(&file))
 }
 
 fn read_pair(paths: &CertificatePaths) -> PairResult {

@@ -4,18 +4,17 @@
 //! Source: Consul docs, "Proxy defaults", `AccessLogs`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::{File, OpenOptions};
+use std::fs::File;
 use std::io::{self, Write as _};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::registry::Registry;
-use rustix::fs::OFlags;
 use serde_json::Value;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
+use weft_base::platform::{self, FileIdentity};
 use weft_proto::v1;
 use weft_proxy::observe::access_log::format::AccessLogFormat;
 use weft_proxy::observe::access_log::line_queue::{LineBatch, LineDestination, LineQueue};
@@ -286,7 +285,7 @@ impl AccessLogFiles {
     fn file(&mut self, path: &str) -> io::Result<&File> {
         let is_same = |file: &File| {
             let (there, ours) = (std::fs::metadata(path)?, file.metadata()?);
-            Ok::<_, io::Error>((there.dev(), there.ino()) == (ours.dev(), ours.ino()))
+            Ok::<_, io::Error>(FileIdentity::of(&there) == FileIdentity::of(&ours))
         };
         if !self
             .open
@@ -296,10 +295,10 @@ impl AccessLogFiles {
             if self.open.len() >= FILES_MAX {
                 self.open.clear();
             }
-            let mut options = OpenOptions::new();
+            let mut options = platform::file_with_mode(MODE);
             // Opening a pipe without a reader would block all proxies' logs.
-            options.custom_flags(OFlags::NONBLOCK.bits() as i32);
-            let file = options.append(true).create(true).mode(MODE).open(path)?;
+            let file =
+                platform::open_without_blocking(options.append(true).create(true), path.as_ref())?;
             if !file.metadata()?.is_file() {
                 return Err(io::Error::other("not a regular file"));
             }

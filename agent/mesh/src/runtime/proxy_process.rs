@@ -5,11 +5,8 @@
 //! restarts.
 //! Never: stops the process because the agent stops: service traffic goes on without the agent (ADR 22).
 
-use std::fs::{File, Permissions};
+use std::fs::File;
 use std::io;
-use std::os::unix::fs::OpenOptionsExt as _;
-use std::os::unix::fs::PermissionsExt as _;
-use std::os::unix::net::{UnixListener, UnixStream as StdStream};
 use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::Arc;
@@ -19,6 +16,7 @@ use bytes::Bytes;
 use tokio::net::UnixStream;
 use tokio::sync::Notify;
 use weft_base::Backoff;
+use weft_base::platform::{self, UnixListener, UnixStream as StdStream};
 use weft_proto::clock::Clock;
 use weft_proxy::data_plane::SnapshotFault;
 use weft_proxy::observe::access_log::line_queue::LineQueue;
@@ -265,11 +263,10 @@ impl ProxyProcessManager {
         link.process.index = index;
         if !self.path(CRASH_LOG).exists() {
             self.make_dir()?;
-            File::options()
+            platform::private_file()
                 .write(true)
                 .create(true)
                 .truncate(true)
-                .mode(0o600)
                 .open(self.path(CRASH_LOG))?;
         }
         self.metrics.applied(index);
@@ -337,7 +334,7 @@ impl ProxyProcessManager {
 
     fn make_dir(&self) -> io::Result<()> {
         std::fs::create_dir_all(&self.config.dir)?;
-        std::fs::set_permissions(&self.config.dir, Permissions::from_mode(0o700))
+        platform::set_mode(&self.config.dir, 0o700)
     }
 
     fn start(&mut self) -> io::Result<()> {
@@ -348,12 +345,11 @@ impl ProxyProcessManager {
             _ => {}
         }
         let control = with_short_path(&path, |path| UnixListener::bind(path))?;
-        std::fs::set_permissions(&path, Permissions::from_mode(0o600))?;
-        let crash_log = File::options()
+        platform::set_mode(&path, 0o600)?;
+        let crash_log = platform::private_file()
             .write(true)
             .create(true)
             .truncate(true)
-            .mode(0o600)
             .open(self.path(CRASH_LOG))?;
         let child = process::start(ProxyProcessOptions {
             program: &self.config.program,
@@ -463,7 +459,7 @@ fn is_not_listening(error: &io::Error) -> bool {
     )
 }
 
-/// Calls `with` with a path that is short enough for a unix socket: long ones go through `/proc/self/fd`.
+/// Calls `with` with a path that is short enough for a unix socket: a long path goes through its open directory.
 fn with_short_path<T>(path: &Path, with: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     if path.as_os_str().len() <= PATH_BYTES_MAX {
         return with(path);
@@ -472,6 +468,5 @@ fn with_short_path<T>(path: &Path, with: impl FnOnce(&Path) -> io::Result<T>) ->
         return with(path);
     };
     let dir = File::open(dir)?;
-    let short = format!("/proc/self/fd/{}", std::os::fd::AsRawFd::as_raw_fd(&dir));
-    with(&Path::new(&short).join(name))
+    with(&platform::path_of_open_file(&dir).join(name))
 }

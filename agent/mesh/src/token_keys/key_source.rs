@@ -5,13 +5,12 @@
 
 use std::fs::OpenOptions;
 use std::io::Read as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::header::{ACCEPT, LOCATION};
 use http::{Request, Uri};
-use rustix::fs::OFlags;
+use weft_base::platform;
 use weft_catalog::config_entry::mesh::{JwtProvider, RemoteJwtKeys, TrustedCa};
 use weft_catalog::config_entry::quantity::GoDuration;
 use weft_identity::jwt::KeySet;
@@ -170,11 +169,7 @@ async fn read_file(path: &str) -> Result<Vec<u8>, String> {
     let owned = path.to_owned();
     let reading = tokio::task::spawn_blocking(move || {
         // Opening a named pipe would wait for a writer.
-        let flags = OFlags::NONBLOCK.bits() as i32;
-        let file = OpenOptions::new()
-            .read(true)
-            .custom_flags(flags)
-            .open(owned);
+        let file = platform::open_without_blocking(OpenOptions::new().read(true), owned.as_ref());
         let file = file.map_err(|error| error.to_string())?;
         let metadata = file.metadata().map_err(|error| error.to_string())?;
         if !metadata.is_file() || metadata.len() > FILE_BYTES_MAX {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use http::Method;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use weft_base::platform;
 
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure};
@@ -142,10 +143,7 @@ impl<'a> BridgeLease<'a> {
     /// Returns the host of another bridge if that one has the key.
     async fn beat(&mut self, report: BridgeReport) -> Result<Option<String>, CliFailure> {
         self.heartbeat += 1;
-        let host = rustix::system::uname()
-            .nodename()
-            .to_string_lossy()
-            .into_owned();
+        let host = platform::host_name();
         let report = BridgeReport {
             host,
             run: self.run.clone(),

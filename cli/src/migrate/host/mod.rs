@@ -13,12 +13,9 @@ mod stop;
 mod undo;
 mod unit;
 
-use std::fs::{DirBuilder, File};
-use std::os::unix::fs::DirBuilderExt as _;
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-
-use rustix::fs::FlockOperation;
 
 use serde_json::json;
 use weft_base::{ShellCommand, shell_word};
@@ -36,6 +33,7 @@ use crate::output;
 use plan::{SwitchPlan, consul_processes};
 use readiness::ExpectedNode;
 use stop::{leave, stop};
+use weft_base::platform::{self, PlatformFeature};
 
 /// Default of `-dir`.
 const DEFAULT_DIRECTORY: &str = "/var/lib/weft-host";
@@ -100,6 +98,7 @@ fn undo_command(directory: &Path) -> ShellCommand {
 }
 
 pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
+    crate::failure::require_feature("weft migrate host", PlatformFeature::HostMigration)?;
     crate::with_client(&args.client, async |agent: AgentHttpClient| {
         let directory = std::path::absolute(&args.dir)?;
         let _lock = if args.dry_run {
@@ -141,9 +140,8 @@ pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
 }
 
 fn lock(directory: &Path) -> Result<File, CliFailure> {
-    let opened = DirBuilder::new()
+    let opened = platform::dir_with_mode(0o755)
         .recursive(true)
-        .mode(0o755)
         .create(directory)
         .and_then(|()| File::open(directory));
     let file = opened.map_err(|why| {
@@ -151,7 +149,7 @@ fn lock(directory: &Path) -> Result<File, CliFailure> {
             .context(&directory.display().to_string())
             .hint("run the command as root, or choose another -dir")
     })?;
-    let locked = rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive);
+    let locked = file.try_lock();
     locked.map(|()| file).map_err(|_| {
         CliFailure::new(
             CliExit::Conflict,

@@ -1,17 +1,13 @@
 //! Processes of this machine: finding them, and starting them again in the same way.
 //!
 //! Never: looks into other network or mount namespaces; a container moves by its image.
-//! Source: proc(5).
 
-use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
-use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
-use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
+use weft_base::platform::{self, Signal};
 
 use super::unit;
 
@@ -30,16 +26,11 @@ pub(super) struct ProcessLaunch {
 
 /// The ids of the processes whose program and arguments `wanted` accepts.
 pub(super) fn find(wanted: impl Fn(&Path, &[String]) -> bool) -> Vec<u32> {
-    let namespaces = |process: &str| {
-        ["net", "mnt"].map(|kind| fs::read_link(format!("/proc/{process}/ns/{kind}")).ok())
-    };
-    let own = namespaces("self");
-    let all = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let ids = all.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    let ids = platform::process_ids().into_iter();
     // A systemd service may have a mount namespace of its own for its protection.
     let is_here = |pid: &u32| {
-        namespaces(&pid.to_string()) == own
-            || (namespaces(&pid.to_string())[0] == own[0] && unit::of_process(*pid).is_some())
+        let shared = platform::shared_namespaces(*pid);
+        shared.network && (shared.mounts || unit::of_process(*pid).is_some())
     };
     ids.filter(|pid| {
         command_line(*pid).is_ok_and(|(program, arguments)| wanted(&program, &arguments))
@@ -49,49 +40,35 @@ pub(super) fn find(wanted: impl Fn(&Path, &[String]) -> bool) -> Vec<u32> {
 }
 
 fn command_line(pid: u32) -> io::Result<(PathBuf, Vec<String>)> {
-    let program = fs::read_link(format!("/proc/{pid}/exe"))?;
-    // A package upgrade has replaced the file.
-    let program = program
-        .to_string_lossy()
-        .trim_end_matches(" (deleted)")
-        .into();
     Ok((
-        program,
-        words(pid, "cmdline")?.into_iter().skip(1).collect(),
+        platform::process_program(pid)?,
+        platform::process_arguments(pid)?,
     ))
-}
-
-fn words(pid: u32, file: &str) -> io::Result<Vec<String>> {
-    let text = fs::read(format!("/proc/{pid}/{file}"))?;
-    Ok(String::from_utf8_lossy(&text)
-        .split_terminator('\0')
-        .map(str::to_owned)
-        .collect())
 }
 
 /// Whether the process has not ended. One that waits for its parent has no program any more.
 pub(super) fn is_running(pid: u32) -> bool {
-    fs::read_link(format!("/proc/{pid}/exe")).is_ok()
+    platform::process_program(pid).is_ok()
 }
 
 pub(super) fn signal(pid: u32, signal: Signal) {
-    if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
+    if let Some(pid) = platform::pid_of(pid) {
         // It may have ended meanwhile.
-        let _ = rustix::process::kill_process(pid, signal);
+        let _ = platform::signal_process(pid, signal);
     }
 }
 
 impl ProcessLaunch {
     pub(super) fn of(pid: u32) -> io::Result<Self> {
         let (program, arguments) = command_line(pid)?;
-        let owner = fs::metadata(format!("/proc/{pid}"))?;
+        let context = platform::process_context(pid)?;
         Ok(Self {
             program,
             arguments,
-            directory: fs::read_link(format!("/proc/{pid}/cwd"))?,
-            environment: words(pid, "environ")?,
-            user: owner.uid(),
-            group: owner.gid(),
+            directory: context.directory,
+            environment: context.environment,
+            user: context.user,
+            group: context.group,
             unit: unit::of_process(pid),
         })
     }
@@ -121,8 +98,8 @@ impl ProcessLaunch {
             .env_clear()
             .envs(variables.filter_map(|pair| pair.split_once('=')))
             .stdin(Stdio::null());
-        if rustix::process::geteuid().as_raw() != self.user {
-            command.uid(self.user).gid(self.group);
+        if platform::effective_user() != self.user {
+            platform::run_as(&mut command, self.user, self.group);
         }
         command
     }
@@ -135,15 +112,13 @@ impl ProcessLaunch {
         if !self.running().is_empty() {
             return Ok(None);
         }
-        let log = File::options()
+        let log = platform::private_file()
             .create(true)
             .append(true)
-            .mode(0o600)
             .open(log)?;
-        self.command()
+        platform::in_new_process_group(&mut self.command())
             .stdout(log.try_clone()?)
             .stderr(log)
-            .process_group(0)
             .spawn()
             .map(Some)
     }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use http::Method;
-use rustix::process::Signal;
 use serde_json::Value;
+use weft_base::platform::Signal;
 
 use super::process::{self, ProcessLaunch};
 use super::unit;

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use http::Method;
-use rustix::process::Signal;
 use serde_json::{Value, json};
+use weft_base::platform::Signal;
 use weft_config::stderr::note;
 use weft_proto::v1::MigrationPhase;
 

@@ -7,6 +7,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use weft_base::platform;
+
 /// Runs `systemctl`, and returns its output.
 pub(super) fn control(arguments: &[&str]) -> io::Result<String> {
     let output = Command::new("systemctl").args(arguments).output()?;
@@ -23,13 +25,9 @@ pub(super) fn control(arguments: &[&str]) -> io::Result<String> {
 
 /// The service of which the process is the main one.
 pub(super) fn of_process(pid: u32) -> Option<String> {
-    let groups = std::fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
-    let name = groups
-        .lines()
-        .filter_map(|line| line.rsplit('/').next())
-        .find(|name| name.ends_with(".service"))?;
-    let main = control(&["show", "--property=MainPID", "--value", name]).ok()?;
-    (main == pid.to_string()).then(|| name.to_owned())
+    let name = platform::service_of_process(pid)?;
+    let main = control(&["show", "--property=MainPID", "--value", &name]).ok()?;
+    (main == pid.to_string()).then_some(name)
 }
 
 fn drop_in_path(unit: &str) -> PathBuf {

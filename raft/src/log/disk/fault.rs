@@ -9,6 +9,7 @@ use std::io::{self, IoSlice};
 use std::sync::Arc;
 
 use parking_lot::Mutex;
+use weft_base::platform;
 
 use super::{DiskFile, DiskLock, DiskSpace, LogDisk};
 
@@ -296,9 +297,7 @@ impl DiskFile for FaultFile {
         let number = model.writes;
         model.writes += 1;
         if model.plan.write_error_at == Some(number) {
-            return Err(io::Error::from_raw_os_error(
-                rustix::io::Errno::IO.raw_os_error(),
-            ));
+            return Err(platform::disk_failure());
         }
         let file = &mut model.files[self.id];
         overwrite(&mut file.bytes, offset, &data);
@@ -312,9 +311,7 @@ impl DiskFile for FaultFile {
         let number = model.syncs;
         model.syncs += 1;
         if model.plan.sync_error_at == Some(number) {
-            return Err(io::Error::from_raw_os_error(
-                rustix::io::Errno::IO.raw_os_error(),
-            ));
+            return Err(platform::disk_failure());
         }
         let file = &mut model.files[self.id];
         file.pending.clear();

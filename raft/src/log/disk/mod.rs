@@ -6,19 +6,14 @@
 
 pub mod fault;
 
-use std::fs::{File, OpenOptions};
+use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, Read as _, Write as _};
-use std::os::unix::fs::FileExt as _;
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation};
+use weft_base::platform;
 
 use super::error::LogError;
-
-/// Maximum number of slices per `pwritev` (`IOV_MAX` on Linux).
-const SLICES_MAX: usize = 1_024;
 
 /// Free space on the file system that contains the folder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,13 +83,9 @@ pub struct FileDisk {
 impl FileDisk {
     /// Uses `dir`. If it does not exist, it is created with mode 0700 and synced in its parents.
     pub fn new(dir: impl Into<PathBuf>) -> io::Result<Self> {
-        use std::os::unix::fs::DirBuilderExt as _;
         let dir = dir.into();
         if !dir.is_dir() {
-            std::fs::DirBuilder::new()
-                .recursive(true)
-                .mode(0o700)
-                .create(&dir)?;
+            platform::private_dir().recursive(true).create(&dir)?;
             for ancestor in dir
                 .ancestors()
                 .skip(1)
@@ -129,22 +120,14 @@ impl LogDisk for FileDisk {
     }
 
     fn create(&self, name: &str, len: u64) -> io::Result<Arc<dyn DiskFile>> {
-        use std::os::unix::fs::OpenOptionsExt as _;
-        let file = OpenOptions::new()
+        let file = platform::private_file()
             .read(true)
             .write(true)
             .create(true)
             .truncate(true)
-            .mode(0o600)
             .open(self.at(name))?;
         if len > 0 {
-            match rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, len) {
-                // Some file systems cannot reserve blocks; use a sparse file of that length there.
-                Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
-                    file.set_len(len)?
-                }
-                other => other?,
-            }
+            platform::reserve_space(&file, len)?;
         }
         Ok(Arc::new(RealFile { file }))
     }
@@ -166,10 +149,10 @@ impl LogDisk for FileDisk {
     }
 
     fn space(&self) -> io::Result<DiskSpace> {
-        let reading = rustix::fs::statvfs(&self.dir)?;
+        let space = platform::file_system_space(&self.dir)?;
         Ok(DiskSpace {
-            total_bytes: reading.f_blocks.saturating_mul(reading.f_frsize),
-            available_bytes: reading.f_bavail.saturating_mul(reading.f_frsize),
+            total_bytes: space.total_bytes,
+            available_bytes: space.available_bytes,
         })
     }
 
@@ -188,36 +171,15 @@ impl DiskFile for RealFile {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        self.file.read_exact_at(buf, offset)
+        platform::read_exact_at(&self.file, buf, offset)
     }
 
-    fn write_at(&self, mut offset: u64, mut slices: &mut [IoSlice<'_>]) -> io::Result<()> {
-        if let [one] = slices {
-            return self.file.write_all_at(one, offset);
-        }
-        IoSlice::advance_slices(&mut slices, 0);
-        while !slices.is_empty() {
-            let count = slices.len().min(SLICES_MAX);
-            match rustix::io::pwritev(&self.file, &slices[..count], offset) {
-                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(written) => {
-                    offset += written as u64;
-                    IoSlice::advance_slices(&mut slices, written);
-                }
-                Err(rustix::io::Errno::INTR) => {}
-                Err(e) => return Err(e.into()),
-            }
-        }
-        Ok(())
+    fn write_at(&self, offset: u64, slices: &mut [IoSlice<'_>]) -> io::Result<()> {
+        platform::write_all_vectored_at(&self.file, slices, offset)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        rustix::fs::fdatasync(&self.file).map_err(|e| {
-            // After a failed fsync Linux marks the lost pages as clean. Drop them, so that later reads return what is
-            // on the disk.
-            let _ = rustix::fs::fadvise(&self.file, 0, None, Advice::DontNeed);
-            io::Error::from(e)
-        })
+        platform::sync_data(&self.file)
     }
 }
 
@@ -230,16 +192,15 @@ impl DiskLock for FileLock {}
 /// Locks the `LOCK` file of `dir` and writes this process's id into it.
 pub(super) fn lock_dir(dir: &Path) -> io::Result<Box<dyn DiskLock>> {
     let path = dir.join("LOCK");
-    let mut file = OpenOptions::new()
+    let mut file = platform::private_file()
         .read(true)
         .write(true)
         .create(true)
         .truncate(false)
-        .mode(0o600)
         .open(&path)?;
-    match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+    match file.try_lock() {
         Ok(()) => {}
-        Err(rustix::io::Errno::WOULDBLOCK) => {
+        Err(TryLockError::WouldBlock) => {
             let mut text = String::new();
             let _ = file.read_to_string(&mut text);
             let holder = text.trim().parse().ok();
@@ -249,7 +210,7 @@ pub(super) fn lock_dir(dir: &Path) -> io::Result<Box<dyn DiskLock>> {
             }
             .into());
         }
-        Err(e) => return Err(e.into()),
+        Err(TryLockError::Error(error)) => return Err(error),
     }
     file.set_len(0)?;
     writeln!(file, "{}", std::process::id())?;

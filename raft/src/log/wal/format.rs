@@ -24,7 +24,8 @@ pub(super) const HEADER_BLOCK: u64 = 4_096;
 pub(super) const RECORD_HEADER: usize = 56;
 /// Alignment of records.
 pub(super) const ALIGN: u64 = 8;
-/// Alignment of writes, so that the kernel never has to read a page in order to change part of it.
+/// Alignment of writes, so that the kernel never has to read a page in order to change part of it. Recovery depends on
+/// this value, so it stays the same on machines with larger pages.
 pub(super) const PAGE: u64 = 4_096;
 
 const MAGIC: &[u8; 8] = b"weft-wal";

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use http::header::{ACCEPT, CONTENT_TYPE, HeaderName, HeaderValue};
+use weft_base::platform::PlatformFeature;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::effect;
 use weft_catalog::mesh;
@@ -56,6 +57,14 @@ pub(crate) async fn register(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     {
         authorize(&call, one)?;
         host_access::authorize(&call, &one.service, &definition.service)?;
+        if weft_catalog::mesh::is_transparent(&one.service) {
+            PlatformFeature::TransparentCapture
+                .require()
+                .map_err(|error| {
+                    ApiError::bad_request("service.setting", format!("Proxy.Mode: {error}"))
+                        .with_hint(error.hint())
+                })?;
+        }
     }
     namespace::require(&call, &definition.service.namespace).await?;
     // The default token is not stored, because it may change. The machine's token for registrations is not the default one.

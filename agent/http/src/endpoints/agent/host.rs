@@ -1,12 +1,14 @@
 //! `/v1/agent/host`: the machine this agent runs on.
 //!
-//! Owns: reading it from /proc and the system, in the form that Consul's tools expect.
-//! Never: fails as a whole: values that cannot be read are left out and listed in `Errors`.
-//! Source: Consul HTTP API, "Retrieve host information"; proc(5), os-release(5).
+//! The response has the form that Consul's tools expect. Values that cannot be read are omitted and listed in `Errors`.
+//! Source: Consul HTTP API, "Retrieve host information"; os-release(5).
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::Path;
 use std::time::Duration;
 
+use weft_base::platform::{self, FileSystemSpace, ProcessorInfo};
 use weft_proto::json::JsonWriter;
 
 use crate::request::call::ApiCall;
@@ -21,7 +23,7 @@ const PROCESSORS_MAX: usize = 1_024;
 pub(crate) async fn show(call: ApiCall) -> Result<ApiReply, ApiError> {
     let wall = call.api.deps.clock.wall();
     let at = Duration::from_millis(wall.get()).as_nanos();
-    // Reading from /proc can block.
+    // Reading these files can block.
     let facts = tokio::task::spawn_blocking(move || HostReport::read(wall.get() / 1_000));
     let facts = facts
         .await
@@ -41,27 +43,23 @@ struct HostReport {
 impl HostReport {
     fn read(now_seconds: u64) -> Self {
         let mut errors = Vec::new();
-        let mut file = |path: &str| match std::fs::read_to_string(path) {
-            Ok(text) => Some(text),
-            Err(error) => {
-                errors.push(format!("{path}: {error}"));
-                None
-            }
-        };
-        let memory = file("/proc/meminfo").map(|text| memory(&text));
-        let processors = file("/proc/cpuinfo").map(|text| processors(&text));
-        let mounts = file("/proc/self/mounts").unwrap_or_default();
-        let disk = match DiskUsage::of(DISK_PATH, &mounts) {
-            Ok(disk) => Some(disk),
-            Err(error) => {
-                errors.push(format!("{DISK_PATH}: {error}"));
-                None
-            }
-        };
+        let memory = record_error(platform::memory_statistics(), &mut errors);
+        let mut processors = record_error(platform::processors(), &mut errors);
+        if let Some(all) = &mut processors {
+            all.truncate(PROCESSORS_MAX);
+        }
+        let file_system_type = record_error(platform::file_system_type(DISK_PATH), &mut errors);
+        let space = platform::file_system_space(Path::new(DISK_PATH))
+            .map_err(|error| io::Error::other(format!("{DISK_PATH}: {error}")));
+        let disk = record_error(space, &mut errors).map(|space| DiskUsage {
+            file_system_type: file_system_type.unwrap_or_default(),
+            space,
+        });
+        let is_virtual = processors.iter().flatten().any(has_hypervisor_flag);
         Self {
             memory,
             processors,
-            host: Some(SystemInfo::read(now_seconds)),
+            host: Some(SystemInfo::read(now_seconds, is_virtual)),
             disk,
             errors,
         }
@@ -94,16 +92,8 @@ impl HostReport {
     }
 }
 
-/// Parses `/proc/meminfo`. Sizes are converted to bytes; values without a unit are counts.
-fn memory(meminfo: &str) -> BTreeMap<String, u64> {
-    let line = |line: &str| {
-        let (name, value) = line.split_once(':')?;
-        let mut words = value.split_whitespace();
-        let value: u64 = words.next()?.parse().ok()?;
-        let unit = if words.next() == Some("kB") { 1_024 } else { 1 };
-        Some((name.to_owned(), value.saturating_mul(unit)))
-    };
-    meminfo.lines().filter_map(line).collect()
+fn record_error<T>(result: io::Result<T>, errors: &mut Vec<String>) -> Option<T> {
+    result.map_err(|error| errors.push(error.to_string())).ok()
 }
 
 /// Consul's names and those of `/proc/meminfo`. Empty: Linux has no such value, or it is computed.
@@ -174,24 +164,29 @@ fn percent(part: u64, whole: u64) -> String {
     format!("{:.4}", part as f64 * 100.0 / whole as f64)
 }
 
-/// Names and values of one processor in `/proc/cpuinfo`.
-type ProcessorInfo = BTreeMap<String, String>;
-
-fn processors(cpuinfo: &str) -> Vec<ProcessorInfo> {
-    let blocks = cpuinfo.split("\n\n").map(|block| {
-        let pairs = block.lines().filter_map(|line| line.split_once(':'));
-        pairs
-            .map(|(name, value)| (name.trim().to_owned(), value.trim().to_owned()))
-            .collect::<ProcessorInfo>()
-    });
-    blocks
-        .filter(|one| one.contains_key("processor"))
-        .take(PROCESSORS_MAX)
-        .collect()
+/// Only x86 processors have this flag.
+fn has_hypervisor_flag(processor: &ProcessorInfo) -> bool {
+    let flags = processor.get("flags").map_or("", String::as_str);
+    flags.split_whitespace().any(|flag| flag == "hypervisor")
 }
 
-fn write_processor(json: &mut JsonWriter, one: &ProcessorInfo) {
-    let text = |name: &str| one.get(name).map_or("", String::as_str);
+/// The names of a processor's values on x86, and on arm64.
+const ARM64_NAMES: [(&str, &str); 5] = [
+    ("vendor_id", "CPU implementer"),
+    ("cpu family", "CPU architecture"),
+    ("model", "CPU part"),
+    ("stepping", "CPU revision"),
+    ("flags", "Features"),
+];
+
+fn write_processor(json: &mut JsonWriter, processor: &ProcessorInfo) {
+    let text = |name: &str| {
+        let on_arm64 = || processor.get(ARM64_NAMES.iter().find(|(x86, _)| *x86 == name)?.1);
+        processor
+            .get(name)
+            .or_else(on_arm64)
+            .map_or("", String::as_str)
+    };
     let number = |name: &str| -> u64 {
         let digits = text(name).split(['.', ' ']).next().unwrap_or_default();
         digits.parse().unwrap_or_default()
@@ -209,19 +204,10 @@ fn write_processor(json: &mut JsonWriter, one: &ProcessorInfo) {
         json.key("mhz").number(number("cpu MHz"));
         // In KiB, as in `/proc/cpuinfo`.
         json.key("cacheSize").number(number("cache size"));
-        let flags = one.get("flags").or_else(|| one.get("Features"));
-        json.key("flags")
-            .strings(flags.map_or("", String::as_str).split_whitespace());
+        json.key("flags").strings(text("flags").split_whitespace());
         json.key("microcode").string(text("microcode"));
     });
 }
-
-/// Files that contain an id of the machine, the most stable first: the last one changes with each boot.
-const HOST_IDS: [&str; 3] = [
-    "/sys/class/dmi/id/product_uuid",
-    "/etc/machine-id",
-    "/proc/sys/kernel/random/boot_id",
-];
 
 /// Formats an id as a UUID; empty if it is none.
 fn uuid_of(text: &str) -> String {
@@ -242,22 +228,15 @@ struct SystemInfo {
 }
 
 impl SystemInfo {
-    fn read(now_seconds: u64) -> Self {
-        // Not /proc/uptime: systemd can restrict a service to the processes in /proc.
-        let uptime = u64::try_from(rustix::system::sysinfo().uptime).unwrap_or_default();
-        let names = rustix::system::uname();
-        let text = |name: &std::ffi::CStr| name.to_string_lossy().into_owned();
+    fn read(now_seconds: u64, virtual_machine: bool) -> Self {
+        let uptime = platform::uptime().as_secs();
+        let names = platform::kernel_names();
         // Any of these files may be missing, for example in a container. Its values are then empty.
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let release = match read("/etc/os-release") {
             text if text.is_empty() => read("/usr/lib/os-release"),
             text => text,
         };
-        let is_process = |entry: &std::fs::DirEntry| {
-            let name = entry.file_name();
-            name.as_encoded_bytes().iter().all(u8::is_ascii_digit)
-        };
-        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
         let mut platform = os_release(&release);
         // Debian's os-release lacks the point release.
         let debian = read("/etc/debian_version");
@@ -265,19 +244,19 @@ impl SystemInfo {
             platform.insert("VERSION_ID".to_owned(), debian.trim().to_owned());
         }
         Self {
-            hostname: text(names.nodename()),
+            hostname: names.host_name,
             uptime,
             boot_time: now_seconds.saturating_sub(uptime),
-            processes: entries.filter(is_process).count() as u64,
+            processes: platform::process_ids().len() as u64,
             platform,
-            kernel: text(names.release()),
-            machine: text(names.machine()),
-            id: HOST_IDS
+            kernel: names.release,
+            machine: names.machine,
+            id: platform::machine_ids()
                 .iter()
-                .map(|path| uuid_of(&read(path)))
+                .map(|id| uuid_of(id))
                 .find(|id| !id.is_empty())
                 .unwrap_or_default(),
-            virtual_machine: read("/proc/cpuinfo").contains(" hypervisor"),
+            virtual_machine,
         }
     }
 
@@ -292,7 +271,7 @@ impl SystemInfo {
             json.key("uptime").number(self.uptime);
             json.key("bootTime").number(self.boot_time);
             json.key("procs").number(self.processes);
-            json.key("os").string(std::env::consts::OS);
+            json.key("os").string(super::go_os_name());
             json.key("platform").string(platform("ID"));
             json.key("platformFamily").string(family);
             json.key("platformVersion").string(platform("VERSION_ID"));
@@ -316,55 +295,28 @@ fn os_release(text: &str) -> BTreeMap<String, String> {
 }
 
 struct DiskUsage {
-    path: &'static str,
-    kind: String,
-    /// In bytes, like the next two. `free` excludes what is reserved for root.
-    total: u64,
-    free: u64,
-    used: u64,
-    inodes: u64,
-    inodes_free: u64,
+    file_system_type: String,
+    space: FileSystemSpace,
 }
 
 impl DiskUsage {
-    fn of(path: &'static str, mounts: &str) -> rustix::io::Result<Self> {
-        let found = rustix::fs::statvfs(path)?;
-        let kind = mounts
-            .lines()
-            .filter_map(|line| {
-                let mut words = line.split(' ').skip(1);
-                (words.next() == Some(path)).then(|| words.next().unwrap_or_default())
-            })
-            // The last mount at a path hides the earlier ones.
-            .next_back()
-            .unwrap_or_default();
-        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        Ok(Self {
-            path,
-            kind: kind.to_owned(),
-            total: bytes(found.f_blocks),
-            free: bytes(found.f_bavail),
-            used: bytes(found.f_blocks.saturating_sub(found.f_bfree)),
-            inodes: found.f_files,
-            inodes_free: found.f_ffree,
-        })
-    }
-
     fn write(&self, json: &mut JsonWriter) {
-        let inodes_used = self.inodes.saturating_sub(self.inodes_free);
+        let space = self.space;
+        let usable_bytes = space.used_bytes + space.available_bytes;
+        let inodes_used = space.inodes.saturating_sub(space.free_inodes);
         json.object(|json| {
-            json.key("path").string(self.path);
-            json.key("fstype").string(&self.kind);
-            json.key("total").number(self.total);
-            json.key("free").number(self.free);
-            json.key("used").number(self.used);
+            json.key("path").string(DISK_PATH);
+            json.key("fstype").string(&self.file_system_type);
+            json.key("total").number(space.total_bytes);
+            json.key("free").number(space.available_bytes);
+            json.key("used").number(space.used_bytes);
             json.key("usedPercent")
-                .raw(&percent(self.used, self.used + self.free));
-            json.key("inodesTotal").number(self.inodes);
+                .raw(&percent(space.used_bytes, usable_bytes));
+            json.key("inodesTotal").number(space.inodes);
             json.key("inodesUsed").number(inodes_used);
-            json.key("inodesFree").number(self.inodes_free);
+            json.key("inodesFree").number(space.free_inodes);
             json.key("inodesUsedPercent")
-                .raw(&percent(inodes_used, self.inodes));
+                .raw(&percent(inodes_used, space.inodes));
         });
     }
 }
@@ -374,25 +326,49 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kernels_tables_are_understood() {
-        let memory = memory("MemTotal: 100 kB\nMemAvailable:  40 kB\nHugePages_Total: 3\nbad\n");
-        assert_eq!(memory["MemTotal"], 102_400);
-        assert_eq!(memory["HugePages_Total"], 3);
+    fn used_memory_is_what_is_not_available() {
+        let memory = [("MemTotal", 102_400), ("MemAvailable", 40_960)];
         let mut json = JsonWriter::default();
-        write_memory(&mut json, &memory);
+        write_memory(
+            &mut json,
+            &memory.map(|(name, bytes)| (name.to_owned(), bytes)).into(),
+        );
         let shown: serde_json::Value = serde_json::from_slice(&json.into_bytes()).unwrap();
         assert_eq!(
             (&shown["used"], &shown["usedPercent"]),
             (&61_440.into(), &60.0.into())
         );
-        let two = "processor\t: 0\nmodel name\t: One\ncpu MHz\t: 2600.004\nflags\t: a b\n\nprocessor\t: 1\n\nHardware: x\n";
-        let found = processors(two);
-        assert_eq!(found.len(), 2);
-        let mut json = JsonWriter::default();
-        write_processor(&mut json, &found[0]);
-        let shown: serde_json::Value = serde_json::from_slice(&json.into_bytes()).unwrap();
-        assert_eq!(shown["mhz"], 2_600);
-        assert_eq!(shown["flags"], serde_json::json!(["a", "b"]));
+    }
+
+    #[test]
+    fn processors_of_both_architectures_are_described() {
+        let show = |values: [(&str, &str); 3]| {
+            let mut json = JsonWriter::default();
+            write_processor(
+                &mut json,
+                &values
+                    .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                    .into(),
+            );
+            serde_json::from_slice::<serde_json::Value>(&json.into_bytes()).unwrap()
+        };
+        let x86 = show([("model", "85"), ("cpu MHz", "2600.004"), ("flags", "a b")]);
+        assert_eq!((&x86["model"], &x86["mhz"]), (&"85".into(), &2_600.into()));
+        assert_eq!(x86["flags"], serde_json::json!(["a", "b"]));
+        let arm64 = show([
+            ("CPU part", "0xd0c"),
+            ("CPU revision", "1"),
+            ("Features", "fp aes"),
+        ]);
+        assert_eq!(
+            (&arm64["model"], &arm64["stepping"]),
+            (&"0xd0c".into(), &1.into())
+        );
+        assert_eq!(arm64["flags"], serde_json::json!(["fp", "aes"]));
+    }
+
+    #[test]
+    fn os_release_values_lose_their_quotes() {
         let release = os_release("ID=debian\nVERSION_ID=\"12\"\n");
         assert_eq!((&*release["ID"], &*release["VERSION_ID"]), ("debian", "12"));
     }
@@ -412,13 +388,23 @@ mod tests {
     #[test]
     fn this_machine_can_be_read() {
         let facts = HostReport::read(2_000_000_000);
-        assert_eq!(facts.errors, [""; 0]);
         let host = facts.host.unwrap();
         assert!(host.uptime > 0 && host.boot_time < 2_000_000_000 && host.processes > 0);
-        let disk = facts.disk.unwrap();
-        assert!(disk.total >= disk.used + disk.free, "root keeps some");
-        assert!(!facts.processors.unwrap().is_empty());
-        assert!(facts.memory.unwrap()["MemTotal"] > 0);
+        let space = facts.disk.unwrap().space;
+        assert!(
+            space.total_bytes >= space.used_bytes + space.available_bytes,
+            "root keeps some"
+        );
+        if platform::IS_PORTABLE {
+            assert_eq!(
+                (facts.errors.len(), facts.memory, facts.processors),
+                (3, None, None)
+            );
+        } else {
+            assert_eq!(facts.errors, [""; 0]);
+            assert!(!facts.processors.unwrap().is_empty());
+            assert!(facts.memory.unwrap()["MemTotal"] > 0);
+        }
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 
 /// Directories whose sockets control the machine.
-const SYSTEM_DIRECTORIES: [&str; 10] = [
+const SYSTEM_DIRECTORIES: [&str; 11] = [
     "/dev",
     "/etc",
     "/proc",
@@ -30,6 +30,8 @@ const SYSTEM_DIRECTORIES: [&str; 10] = [
     "/run/docker.sock",
     "/run/podman",
     "/run/systemd",
+    // macOS has no /run.
+    "/var/run/docker.sock",
 ];
 
 /// Requires the rights for what the proxy `service` listens at and connects to. `application`: the service that is

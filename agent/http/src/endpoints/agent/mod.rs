@@ -152,8 +152,16 @@ fn runtime() -> BTreeMap<String, String> {
         ("cpu_count", processors.to_string()),
         ("goroutines", tokio.num_alive_tasks().to_string()),
         ("max_procs", tokio.num_workers().to_string()),
-        ("os", std::env::consts::OS.to_owned()),
+        ("os", go_os_name().to_owned()),
     ])
+}
+
+/// The name of the operating system in Go, which Consul's clients expect.
+fn go_os_name() -> &'static str {
+    match std::env::consts::OS {
+        "macos" => "darwin",
+        other => other,
+    }
 }
 
 fn section<const N: usize>(pairs: [(&str, String); N]) -> BTreeMap<String, String> {

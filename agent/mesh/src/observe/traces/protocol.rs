@@ -8,6 +8,7 @@ use std::time::{Duration, SystemTime};
 use bytes::Bytes;
 use http::{Request, Response, Version, header};
 use prost::Message as _;
+use weft_base::platform;
 use weft_outbound::retry_after;
 use weft_proxy::observe::trace::SpanEncoding;
 
@@ -102,8 +103,7 @@ impl CollectorTarget {
 
 /// The content type and the body of a request.
 fn encode(batch: &[QueuedSpans], encoding: SpanEncoding) -> (&'static str, Vec<u8>) {
-    let system = rustix::system::uname();
-    let host = system.nodename().to_string_lossy();
+    let host = platform::host_name();
     let otlp = || OtlpRequest::new(batch, &host);
     let json = match encoding {
         SpanEncoding::OtlpGrpc => return ("application/grpc", grpc::frame(&otlp())),

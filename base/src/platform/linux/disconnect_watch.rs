@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
 use std::net::TcpStream;
-use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::os::fd::OwnedFd;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
@@ -20,11 +20,13 @@ use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::oneshot;
 
+use crate::platform::register_readable;
+
 /// Maximum number of events that one system call returns.
 const EVENTS_MAX: usize = 256;
 
 /// Watches connections while [`Self::run`] is polled.
-pub(crate) struct DisconnectWatch {
+pub struct DisconnectWatch {
     epoll: AsyncFd<OwnedFd>,
     next_ticket: AtomicU64,
     /// By ticket. Dropping the sender reports that the client has left.
@@ -32,7 +34,7 @@ pub(crate) struct DisconnectWatch {
 }
 
 impl DisconnectWatch {
-    pub(crate) fn new() -> io::Result<Self> {
+    pub fn new() -> io::Result<Self> {
         let epoll = epoll::create(CreateFlags::CLOEXEC)?;
         Ok(Self {
             epoll: register_readable(epoll)?,
@@ -42,7 +44,7 @@ impl DisconnectWatch {
     }
 
     /// Ends only with an error. Cancel-safe.
-    pub(crate) async fn run(&self) -> io::Result<()> {
+    pub async fn run(&self) -> io::Result<()> {
         loop {
             self.epoll
                 .async_io(Interest::READABLE, |_| self.report())
@@ -68,7 +70,7 @@ impl DisconnectWatch {
     }
 
     /// Waits until the client has closed or reset the connection. hyper would drop its request in both cases.
-    pub(crate) async fn client_left(&self, stream: &TcpStream) {
+    pub async fn client_left(&self, stream: &TcpStream) {
         let ticket = self.next_ticket.fetch_add(1, Ordering::Relaxed);
         let (sender, left) = oneshot::channel();
         self.watched.lock().insert(ticket, sender);
@@ -102,13 +104,4 @@ impl Drop for WatchedConnection<'_> {
             let _ = epoll::delete(&self.watch.epoll, self.stream);
         }
     }
-}
-
-/// Registers a descriptor with the runtime's poller.
-#[expect(
-    deprecated,
-    reason = "its successor is unsafe because of raw descriptors, which `AsFd` excludes"
-)]
-pub(crate) fn register_readable<T: AsFd + AsRawFd>(descriptor: T) -> io::Result<AsyncFd<T>> {
-    AsyncFd::with_interest(descriptor, Interest::READABLE)
 }

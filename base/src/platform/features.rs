@@ -1,0 +1,86 @@
+//! Features of weft that only some operating systems support.
+
+use std::{error, fmt, io};
+
+use super::{PLATFORM_NAME, UNSUPPORTED_FEATURES};
+
+/// A feature that needs Linux.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PlatformFeature {
+    /// Redirecting an application's connections to its proxy with packet filter rules.
+    TransparentCapture,
+    /// Entering the network namespaces of containers and pods.
+    Containers,
+    /// Running the proxies in a process that outlives the agent.
+    ProxyProcess,
+    /// Replacing a running Consul agent, which is found through `/proc` and systemd.
+    HostMigration,
+}
+
+/// A setting or command needs a feature that this platform lacks. Nothing has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UnsupportedFeature(pub PlatformFeature);
+
+impl PlatformFeature {
+    pub const ALL: [Self; 4] = [
+        Self::TransparentCapture,
+        Self::Containers,
+        Self::ProxyProcess,
+        Self::HostMigration,
+    ];
+
+    #[must_use]
+    pub fn is_supported(self) -> bool {
+        !UNSUPPORTED_FEATURES.contains(&self)
+    }
+
+    /// Returns an error unless this build supports the feature.
+    pub fn require(self) -> Result<(), UnsupportedFeature> {
+        if self.is_supported() {
+            Ok(())
+        } else {
+            Err(UnsupportedFeature(self))
+        }
+    }
+}
+
+impl UnsupportedFeature {
+    /// What the user can do instead.
+    #[must_use]
+    pub fn hint(self) -> &'static str {
+        match self.0 {
+            PlatformFeature::TransparentCapture => {
+                "list the service's upstreams with local ports instead"
+            }
+            PlatformFeature::Containers => {
+                "run the agent on the Linux machine that runs the containers, for example from weft's image"
+            }
+            PlatformFeature::ProxyProcess => {
+                "the agent runs the proxies in its own process here, and needs no setting for that"
+            }
+            PlatformFeature::HostMigration => {
+                "stop Consul, and start weft agent with the same configuration"
+            }
+        }
+    }
+}
+
+impl fmt::Display for UnsupportedFeature {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let feature = match self.0 {
+            PlatformFeature::TransparentCapture => "transparent capture",
+            PlatformFeature::Containers => "capturing the traffic of containers and pods",
+            PlatformFeature::ProxyProcess => "a separate proxy process",
+            PlatformFeature::HostMigration => "replacing a running Consul agent",
+        };
+        write!(out, "{feature} is not supported on {PLATFORM_NAME}")
+    }
+}
+
+impl error::Error for UnsupportedFeature {}
+
+impl From<UnsupportedFeature> for io::Error {
+    fn from(error: UnsupportedFeature) -> Self {
+        Self::new(io::ErrorKind::Unsupported, error)
+    }
+}

@@ -1,0 +1,103 @@
+//! Implementations that use only what every Unix system has. `linux` documents each function.
+
+mod interfaces;
+mod processes;
+mod sockets;
+
+use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
+use std::io;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+pub use interfaces::network_interfaces;
+pub use processes::*;
+use rustix::fs::OFlags;
+use rustix::time::{ClockId, clock_gettime};
+pub use sockets::*;
+
+use super::{PlatformFeature, ProcessorInfo, create_and_unlink, effective_user, private_file};
+
+pub const UNSUPPORTED_FEATURES: &[PlatformFeature] = &PlatformFeature::ALL;
+#[cfg(not(target_os = "macos"))]
+pub const PLATFORM_NAME: &str = "the portable build";
+#[cfg(not(target_os = "macos"))]
+pub const SYSLOG_SOCKET: &str = "/dev/log";
+
+#[cfg(not(target_os = "macos"))]
+pub fn sync_data(file: &File) -> io::Result<()> {
+    file.sync_data()
+}
+
+pub fn unnamed_file(dir: &Path) -> io::Result<File> {
+    create_and_unlink(dir)
+}
+
+pub fn memory_file(_name: &str) -> io::Result<File> {
+    create_and_unlink(&std::env::temp_dir())
+}
+
+#[must_use]
+pub fn path_of_open_file(file: &File) -> PathBuf {
+    super::path_of_inherited_file(file)
+}
+
+/// A lock on a name among the processes of this user, which ends with its process.
+#[derive(Debug)]
+pub struct NameLock {
+    _file: File,
+}
+
+impl NameLock {
+    pub fn try_acquire(name: &str) -> io::Result<Option<Self>> {
+        // The empty file stays. Removing it would let two processes lock different files of the same name.
+        let path = std::env::temp_dir().join(format!(".{name}.{}.lock", effective_user()));
+        let file = private_file()
+            .write(true)
+            .create(true)
+            .truncate(false)
+            .custom_flags((OFlags::NOFOLLOW | OFlags::NONBLOCK).bits().cast_signed())
+            .open(path)?;
+        match file.try_lock() {
+            Ok(()) => Ok(Some(Self { _file: file })),
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(error),
+        }
+    }
+}
+
+#[must_use]
+pub fn boot_id() -> Option<String> {
+    None
+}
+
+#[must_use]
+pub fn machine_ids() -> Vec<String> {
+    Vec::new()
+}
+
+#[must_use]
+pub fn uptime() -> Duration {
+    // Linux and macOS start this clock at boot.
+    clock_gettime(ClockId::Monotonic)
+        .try_into()
+        .unwrap_or_default()
+}
+
+pub fn memory_statistics() -> io::Result<BTreeMap<String, u64>> {
+    Err(unavailable("memory statistics"))
+}
+
+pub fn processors() -> io::Result<Vec<ProcessorInfo>> {
+    Err(unavailable("details of processors"))
+}
+
+pub fn file_system_type(_mount_point: &str) -> io::Result<String> {
+    Err(unavailable("types of file systems"))
+}
+
+fn unavailable(what: &str) -> io::Error {
+    let message = format!("{what} are not available on {}", super::PLATFORM_NAME);
+    io::Error::new(io::ErrorKind::Unsupported, message)
+}

@@ -1,0 +1,101 @@
+//! Values that every system reports in the same form.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+
+use super::{Pid, Signal};
+
+/// An address of a network interface. An interface with several addresses has several entries.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct InterfaceAddress {
+    /// Name of the interface, such as `eth0`.
+    pub name: String,
+    pub address: IpAddr,
+    /// Prefix length of the network, in bits.
+    pub prefix: u8,
+    /// Whether the interface is administratively up.
+    pub up: bool,
+    /// The interface's flags, as bits of [`link_flags`].
+    pub link_flags: u32,
+    /// Whether the interface has a default route of the address's family.
+    pub has_default_route: bool,
+}
+
+/// Flags of a network interface. The values are Linux's `IFF_…` on every system.
+pub mod link_flags {
+    pub const UP: u32 = 1;
+    pub const BROADCAST: u32 = 2;
+    pub const LOOPBACK: u32 = 8;
+    pub const POINT_TO_POINT: u32 = 0x10;
+    pub const MULTICAST: u32 = 0x1000;
+}
+
+/// A listening TCP socket of any process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct TcpListenerInfo {
+    pub address: SocketAddr,
+    /// Id of the user who opened the socket.
+    pub user: u32,
+    /// Identifies the socket in [`open_sockets`](super::open_sockets).
+    pub inode: u64,
+}
+
+/// A running process.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProcessInfo {
+    pub pid: Pid,
+    pub parent: Option<Pid>,
+    /// File name of the program; empty if it is hidden from this user.
+    pub program_name: String,
+    pub has_terminal: bool,
+    /// Whether the process is in the group that gets the signals of its terminal.
+    pub is_in_foreground: bool,
+    /// `None`: the system does not report it.
+    pub signals: Option<SignalHandling>,
+}
+
+/// How a process treats signals.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SignalHandling {
+    pub blocked: SignalMask,
+    pub ignored: SignalMask,
+    pub caught: SignalMask,
+}
+
+/// A set of signals, with signal 1 in the lowest bit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SignalMask(pub u64);
+
+impl SignalMask {
+    #[must_use]
+    pub fn contains(self, signal: Signal) -> bool {
+        self.0 & (1 << (signal.as_raw() - 1)) != 0
+    }
+}
+
+/// How a process was started.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ProcessContext {
+    pub directory: std::path::PathBuf,
+    /// Variables in the form `NAME=value`.
+    pub environment: Vec<String>,
+    pub user: u32,
+    pub group: u32,
+}
+
+/// Which of its namespaces another process shares with this process.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SharedNamespaces {
+    pub network: bool,
+    pub mounts: bool,
+}
+
+/// Memory of this process. `None`: the system does not report the value.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryUsage {
+    pub resident_bytes: Option<u64>,
+    pub virtual_bytes: Option<u64>,
+}
+
+/// Names and values of a processor, as in Linux's `/proc/cpuinfo`.
+pub type ProcessorInfo = BTreeMap<String, String>;

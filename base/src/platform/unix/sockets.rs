@@ -1,0 +1,49 @@
+//! Socket types, and the socket calls that neither the standard library nor tokio provides.
+
+use std::io;
+use std::net::TcpListener;
+use std::os::fd::AsRawFd;
+pub use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+pub use std::os::unix::net::{UnixDatagram, UnixListener, UnixStream};
+use std::path::Path;
+
+use rustix::io::Errno;
+use socket2::SockRef;
+use tokio::io::Interest;
+pub use tokio::io::unix::AsyncFd;
+
+use super::is_socket;
+
+/// Registers a descriptor with the runtime's poller.
+#[expect(
+    deprecated,
+    reason = "its successor is unsafe because of raw descriptors, which `AsFd` excludes"
+)]
+pub fn register_readable<T: AsFd + AsRawFd>(descriptor: T) -> io::Result<AsyncFd<T>> {
+    AsyncFd::with_interest(descriptor, Interest::READABLE)
+}
+
+/// Changes the length of the queue of connections that wait to be accepted.
+pub fn set_backlog(listener: &TcpListener, backlog: i32) -> io::Result<()> {
+    SockRef::from(listener).listen(backlog)
+}
+
+/// Whether binding has failed because the machine lacks the address or its whole family, such as IPv6.
+#[must_use]
+pub fn lacks_address(error: &io::Error) -> bool {
+    matches!(
+        Errno::from_io_error(error),
+        Some(Errno::ADDRNOTAVAIL | Errno::AFNOSUPPORT)
+    )
+}
+
+/// Removes a Unix socket from the file system, but no other kind of file.
+pub fn remove_socket(path: &Path) -> io::Result<()> {
+    if !is_socket(&std::fs::symlink_metadata(path)?) {
+        return Err(io::Error::new(
+            io::ErrorKind::AlreadyExists,
+            "the path exists, and is not a socket",
+        ));
+    }
+    std::fs::remove_file(path)
+}
