@@ -3,6 +3,7 @@
 # that hang, shows the output of those that fail, and lists the slowest.
 #   tools/run-tests.sh [FILTER...]             only tests whose name, as in raft/log_faults::power_cuts, contains a FILTER
 #   tools/run-tests.sh --ignored [FILTER...]   instead those that need root, namespaces or other programs; runs them as root
+#   tools/run-tests.sh --portable [FILTER...]  with the feature `portable`, without the tests in tests/linux-only.txt
 # WEFT_TEST_JOBS is the number of processes at a time, and WEFT_TEST_SECONDS the time limit of each.
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -13,10 +14,11 @@ LIMIT_SECONDS=${WEFT_TEST_SECONDS:-600}
 # These begin first, so that the run does not end with one of them alone.
 SLOW='machines::|rotation::|cut_off::|through_gateways::|chaos::|crashes::|^(sim|catalog) .integration'
 
-selection=() runner=(env)
+selection=() runner=(env) features=() excluded=
 case ${1:-} in
   -h | --help) usage ;;
   --ignored) selection=(--ignored) runner=(as_root) && shift ;;
+  --portable) features=(--features weft/portable) excluded=$(grep -v '^#\|^$' tests/linux-only.txt) && shift ;;
 esac
 filters=$(printf '%s\n' "$@")
 work=$(mktemp -d)
@@ -34,14 +36,18 @@ trap clean_up EXIT
 
 # Builds the test programs, and prints the folder of each one's package and its path.
 build() {
-  cargo test --locked --tests --no-run --quiet --message-format=json-render-diagnostics |
+  cargo test --locked --tests --no-run "${features[@]}" --quiet --message-format=json-render-diagnostics |
     sed -n 's|.*"manifest_path":"\([^"]*\)/Cargo.toml".*"profile":{[^}]*"test":true}.*"executable":"\([^"]*\)".*|\1\t\2|p'
+}
+
+without_excluded() {
+  if [ -n "$excluded" ]; then grep -vF "$excluded" || true; else cat; fi
 }
 
 # selected_tests PROGRAM PREFIX
 selected_tests() {
   "$1" --list --format=terse "${selection[@]}" | sed -n "s|^\(.*\): test\$|$2/\1|p" |
-    { grep -F "$filters" || true; } | sed 's|.*/||'
+    { grep -F "$filters" || true; } | without_excluded | sed 's|.*/||'
 }
 
 # Reads the output of `build`, and prints a line for each process: name, folder, program and tests.

@@ -1,5 +1,6 @@
 #!/usr/bin/env python3
 """Checks what keeps the source readable for newcomers: wording, names, references, and the sizes of functions, files and folders.
+Also checks that only the platform layer uses the operating system directly.
 
     tools/tidy.py                 the whole tree; exit code 1 if a rule is broken
     tools/tidy.py proxy raft      only these folders
@@ -53,6 +54,14 @@ MAPPED_TYPE = re.compile(r"`([A-Z][a-z]+[A-Z]\w*)")
 NAME_PARTS = {"life", "asked", "news", "heard", "told", "said", "lent", "office", "seams", "dice", "whoever", "amiss", "anew"}
 COMMENT_OR_TEXT = re.compile(r"""//[^\n]*|b?r(#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.[^']*|[^'\\])'""", re.DOTALL)
 FUNCTION = re.compile(r"^( *)(?:pub(?:\([^)]*\))? )?(?:const )?(?:async )?fn (\w+)[^;{]*\{\n.*?^\1\}", re.DOTALL | re.MULTILINE)
+# Interfaces of the operating system, and conditions on the system.
+SYSTEM_INTERFACE = re.compile(
+    r"\b(?:os::(?:unix|linux|fd|macos|darwin|windows)|(?:rustix|nix|libc)::|(?:signal|io)::unix)"
+    r"|\btarget_(?:os|family|vendor)\b|\bcfg(?:!|_attr)?\([^)]*\b(?:unix|windows)\b"
+    r"""|"/(?:proc|sys)/|read_dir\("/proc|"/dev/(?:fd/|u?random|log)"""
+)
+# The platform layer, the crates that only work on Linux, and the test tools.
+SYSTEM_INTERFACE_USERS = ("base/src/platform/", "capture/", "agent/containers/", "agent/pods/", "kubernetes/", "chaos/")
 TEST_PARTS = {"tests", "benches", "examples", "bench", "fuzz"}
 
 
@@ -150,6 +159,15 @@ def tests_that_never_run() -> Iterator[str]:
             yield f"{path}: its tests never run: add `mod {module.name};` to the parent module"
 
 
+def system_interfaces(path: str, code: str) -> Iterator[str]:
+    """Uses of the operating system outside the platform layer."""
+    if path.startswith(SYSTEM_INTERFACE_USERS):
+        return
+    for number, line in enumerate(code.splitlines(), 1):
+        if not line.lstrip().startswith("//") and (found := SYSTEM_INTERFACE.search(line)):
+            yield f"{path}:{number}: {found[0]!r} depends on the operating system: use or extend weft_base::platform"
+
+
 def faults(path: str, text: str) -> Iterator[str]:
     """What is wrong with one file."""
     lines = text.count("\n")
@@ -161,6 +179,7 @@ def faults(path: str, text: str) -> Iterator[str]:
     yield from unclear_names(path, re.findall(r"\w+", COMMENT_OR_TEXT.sub(" ", text)))
     if is_test(path):
         return
+    yield from system_interfaces(path, without_unit_tests(text))
     for comment in comments(without_unit_tests(text)):
         where = f"{path}:{comment.line}"
         if comment.is_doc and (leaning := LEANING.match(comment.text)):
@@ -189,7 +208,9 @@ def figures_of(files: list[tuple[str, str]]) -> dict[str, Figures]:
         for comment in comments(code):
             figures.words += len(re.findall(r"[A-Za-z']+", comment.text))
             figures.voices += len(VOICES.findall(comment.text))
-        figures.types += [(name, path) for name in TYPE.findall(code)]
+        # The portable implementations have the same names as Linux's, and a build has only one of the two.
+        if not path.startswith("base/src/platform/portable"):
+            figures.types += [(name, path) for name in TYPE.findall(code)]
     return by_crate
 
 

@@ -29,6 +29,8 @@ pub const PLATFORM_NAME: &str = "Linux";
 pub const UNSUPPORTED_FEATURES: &[PlatformFeature] = &[];
 /// Where the syslog daemon listens.
 pub const SYSLOG_SOCKET: &str = "/dev/log";
+/// The program that opens a URL in the user's browser.
+pub const URL_OPENER: &str = "xdg-open";
 
 /// Makes the content of the file durable. After an error the content is undefined, and the call must not be retried.
 pub fn sync_data(file: &File) -> io::Result<()> {

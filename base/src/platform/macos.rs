@@ -9,6 +9,8 @@ pub use super::portable::*;
 pub const PLATFORM_NAME: &str = "macOS";
 /// Where the syslog daemon listens.
 pub const SYSLOG_SOCKET: &str = "/var/run/syslog";
+/// The program that opens a URL in the user's browser.
+pub const URL_OPENER: &str = "open";
 
 /// Makes the content of the file durable. After an error the content is undefined, and the call must not be retried.
 ///

@@ -24,6 +24,8 @@ pub const UNSUPPORTED_FEATURES: &[PlatformFeature] = &PlatformFeature::ALL;
 pub const PLATFORM_NAME: &str = "the portable build";
 #[cfg(not(target_os = "macos"))]
 pub const SYSLOG_SOCKET: &str = "/dev/log";
+#[cfg(not(target_os = "macos"))]
+pub const URL_OPENER: &str = "xdg-open";
 
 #[cfg(not(target_os = "macos"))]
 pub fn sync_data(file: &File) -> io::Result<()> {

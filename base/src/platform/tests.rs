@@ -3,7 +3,7 @@
 use super::*;
 
 macro_rules! contract_tests {
-    ($module:ident, $system:path) => {
+    ($module:ident, $system:path $(, $process_test:meta)?) => {
         mod $module {
             use std::io::{ErrorKind, Read as _, Seek as _, Write as _};
             use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -98,6 +98,7 @@ macro_rules! contract_tests {
             }
 
             #[test]
+            $(#[$process_test])?
             fn child_is_listed_with_its_parent() {
                 let mut child = std::process::Command::new("/bin/sh")
                     .stdin(std::process::Stdio::piped())
@@ -125,7 +126,7 @@ macro_rules! contract_tests {
 #[cfg(all(target_os = "linux", not(feature = "portable")))]
 contract_tests!(linux, crate::platform::linux);
 #[cfg(not(target_os = "macos"))]
-contract_tests!(portable, crate::platform::portable);
+contract_tests!(portable, crate::platform::portable, ignore = "needs ps");
 #[cfg(target_os = "macos")]
 contract_tests!(macos, crate::platform::macos);
 

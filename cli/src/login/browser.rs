@@ -75,14 +75,9 @@ pub(super) async fn log_in(
 
 /// Opens the address, if this machine has a desktop. Otherwise the user opens it.
 fn open_browser(url: &str) {
-    let opener = if cfg!(target_os = "macos") {
-        "open"
-    } else {
-        "xdg-open"
-    };
     // Other addresses could start other programs.
     if url.starts_with("https://") || url.starts_with("http://") {
-        let mut command = std::process::Command::new(opener);
+        let mut command = std::process::Command::new(weft_base::platform::URL_OPENER);
         command.arg(url).stdin(Stdio::null());
         let _ = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn();
     }

@@ -20,6 +20,7 @@ mod early_signals;
 mod inputs;
 mod limits;
 mod migrate;
+mod platform;
 mod prepared_queries;
 mod reload;
 mod restart;
