@@ -34,6 +34,17 @@ TARGET=$(realpath -m "${CARGO_TARGET_DIR:-target}")
 WEFT=$TARGET/debug/weft
 INSTALLED=$TARGET/installed/bin/weft
 
+# The files and directories that a stage writes for later stages, relative to $TARGET, and the stages that use them. A resumed
+# run repeats a producer if a remaining consumer would find other files than those recorded. A producer belongs in LONG_ALONE,
+# before its consumers.
+declare -A PRODUCTS=(
+  [install]=installed/bin/weft
+  [release]=release-files
+)
+declare -A CONSUMERS=(
+  [install]="disks years revocations findings diagnoses jobs vault chaos clusters away gateways streams upgrade oldest"
+)
+
 need_root() { has_root || die "it needs root or sudo"; }
 
 need_namespaces() {
