@@ -193,6 +193,14 @@ case_reverted_change_is_not_credited() {
   expect_remaining "$ALL"
 }
 
+case_new_file_during_a_run_is_named() {
+  hook first 'touch leftover'
+  expect_run 0 first first
+  expect_output '^\?\? leftover$'
+  rm leftover
+  expect_remaining "$ALL"
+}
+
 case_settings_have_separate_records() {
   expect_run 0 first first
   WEFT_LONG_SCALE=10 expect_remaining "$ALL"

@@ -101,6 +101,7 @@ reason_not_to_record() {
   is_recorded_stage "$1" || return 0
   if [ "$(tree_state)" != "$initial_tree_state" ]; then
     echo "the working tree or HEAD has changed since the run began"
+    uncommitted_changes | sed -n 1,10p
     return
   fi
   for producer in $(producers_of "$1"); do
