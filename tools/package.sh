@@ -4,17 +4,35 @@
 #   VERSION=0.3.0~rc1 tools/package.sh target/dist out      another version than Cargo.toml's
 #   COMPRESS=no tools/package.sh target/debug out           larger packages, made in seconds instead of minutes: for tests
 #   QUICK=yes tools/package.sh target/debug out             the same, and a .deb alone
+#   HOST_WEFT=PROGRAM tools/package.sh FOLDER out           for another architecture: PROGRAM writes the completions and man pages
+# The packages get the architecture of the program. Those of a static program do not depend on a C library.
 # What is in them: [package.metadata.deb] and [package.metadata.generate-rpm] in Cargo.toml.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 . tools/lib.sh
+. tools/architectures.sh
 
-[ $# = 2 ] && [ -x "$1/weft" ] || die "usage: tools/package.sh BUILD-FOLDER OUT, with a built weft in BUILD-FOLDER"
+[[ $# = 2 && -x $1/weft ]] || die "usage: tools/package.sh BUILD-FOLDER OUT, with a built weft in BUILD-FOLDER"
 weft=$(realpath "$1/weft") out=$(realpath -m "$2")
 need_deb_builder
-deb_options=() rpm_options=()
+architecture=$(program_architecture "$weft") host_weft=${HOST_WEFT:-$weft}
+machine=$(machine_name "$architecture")
+need_binutils "$architecture"
+[ "$(program_architecture "$host_weft")" = "$(dpkg --print-architecture)" ] ||
+  die "$host_weft does not run on this machine: set HOST_WEFT to a weft of the same version that does"
+
+# Both formats use xz. Debian 11's dpkg cannot read zstd, and rpm 4.14 only can if it was built with that option.
+deb_options=(--compress-type xz) rpm_options=(--payload-compress xz)
 if [ -n "${QUICK:-}" ] || [ "${COMPRESS:-}" = no ]; then
-  deb_options=(--fast) rpm_options=(--payload-compress none)
+  deb_options+=(--fast) rpm_options=(--payload-compress none)
+fi
+if is_static "$weft"; then
+  target=$machine-unknown-linux-musl
+  deb_options+=(--variant static) rpm_options+=(--auto-req disabled)
+else
+  [ "$architecture" = "$(dpkg --print-architecture)" ] || die "$weft is for another architecture, so it must be static"
+  target=$machine-unknown-linux-gnu
+  rpm_options+=(--auto-req builtin)
 fi
 VERSION=${VERSION:-$(cargo pkgid | sed 's/.*[#@]//')}
 
@@ -22,16 +40,20 @@ VERSION=${VERSION:-$(cargo pkgid | sed 's/.*[#@]//')}
 stage=$(mktemp -d)
 trap 'rm -rf "$stage"' EXIT
 export CARGO_TARGET_DIR=$stage
-share=$stage/release/share
+share=$stage/$target/release/share
 mkdir -p "$out" "$share"/{man/man1,bash-completion/completions,fish/vendor_completions.d} \
   "$share"-deb/{doc/weft,zsh/vendor-completions} "$share"-rpm/zsh/site-functions
 # As the profile `dist` does it: names of functions stay, for whoever reads a backtrace.
-strip --strip-debug -o "$stage/release/weft" "$weft"
-"$weft" completion bash >"$share/bash-completion/completions/weft"
-"$weft" completion fish >"$share/fish/vendor_completions.d/weft.fish"
-"$weft" completion zsh | tee "$share-deb/zsh/vendor-completions/_weft" >"$share-rpm/zsh/site-functions/_weft"
-"$weft" man "$share/man/man1" >/dev/null
+"$machine-linux-gnu-strip" --strip-debug -o "$stage/$target/release/weft" "$weft"
+"$host_weft" completion bash >"$share/bash-completion/completions/weft"
+"$host_weft" completion fish >"$share/fish/vendor_completions.d/weft.fish"
+"$host_weft" completion zsh | tee "$share-deb/zsh/vendor-completions/_weft" >"$share-rpm/zsh/site-functions/_weft"
+"$host_weft" man "$share/man/man1" >/dev/null
 gzip -9n "$share"/man/man1/*
+if is_static "$weft"; then
+  mkdir -p "$share-rpm/licenses/weft"
+  tools/static-notices.sh | tee "$share-rpm/licenses/weft/NOTICE" | gzip -9n >"$share-deb/doc/weft/NOTICE.gz"
+fi
 
 # The changes of this version by subject; the date is that of the last commit, so that a package can be made again.
 {
@@ -41,10 +63,10 @@ gzip -9n "$share"/man/man1/*
 } | gzip -9n >"$share-deb/doc/weft/changelog.Debian.gz"
 
 step "deb"
-cargo deb --no-build --no-strip --quiet "${deb_options[@]}" --deb-version "$VERSION-1" --output "$out"
+cargo deb --no-build --no-strip --quiet --target "$target" "${deb_options[@]}" --deb-version "$VERSION-1" --output "$out"
 [ -z "${QUICK:-}" ] || exit 0
 
 step "rpm"
 need_rpm_builder
-cargo generate-rpm --auto-req builtin "${rpm_options[@]}" --set-metadata "version = \"$VERSION\"" --output "$out"
+cargo generate-rpm --target "$target" --arch "$machine" "${rpm_options[@]}" --set-metadata "version = \"$VERSION\"" --output "$out"
 ls -l "$out"
