@@ -1,6 +1,7 @@
 # weft, its programs for Kubernetes and the services of its demo, in an image without a shell.
 #   docker build -f deploy/image/Dockerfile -t weft .
 #   docker build -f deploy/image/Dockerfile --target sidecar -t weft-sidecar .     weft's proxy for Nomad jobs
+# The image has the builder's architecture. tools/release.sh writes images for both amd64 and arm64.
 # `--build-arg WEFT_REVISION=COMMIT` puts the commit into `weft version`; the build does not see `.git`.
 # `--build-arg BUILT=IMAGE` takes /out from an image that has it already, and compiles nothing.
 ARG BUILT=built

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Compiles the programs of the image and of a release into target/dist. Run it in the root of the sources.
+# Compiles the programs of the Dockerfile's image into target/dist, for this machine's architecture. Run it in the root of the sources.
 set -euo pipefail
 
 cargo build --locked --profile dist -p weft -p weft-demo -p weft-kubernetes --bin weft --bin weft-demo --bin weft-kubernetes

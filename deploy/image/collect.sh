@@ -1,12 +1,13 @@
 #!/usr/bin/env bash
-# Puts programs and the libraries that they need into a folder: all that an image holds. Needs nftables and ca-certificates.
-#   deploy/image/collect.sh BUILD-FOLDER OUT
+# Puts programs and the libraries that they need into a folder: all that an image holds. Needs netbase and ca-certificates.
+#   deploy/image/collect.sh BUILD-FOLDER OUT            programs of this machine's architecture, with this machine's nft
+#   deploy/image/collect.sh BUILD-FOLDER OUT PACKAGES   programs of any architecture, with the output of unpack-nftables.sh
 set -euo pipefail
-from=$1 out=$2
+from=$1 out=$2 packages=${3:-}
 PATH=$PATH:/usr/sbin:/sbin
 
-# add PROGRAM PATH-IN-THE-IMAGE
-add() {
+# add_native PROGRAM PATH-IN-THE-IMAGE
+add_native() {
   install -D -s -m755 "$1" "$out$2"
   # `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x…)`, and the loader without an arrow.
   # A static program has none.
@@ -15,13 +16,47 @@ add() {
   done
 }
 
+# add_cross PROGRAM PATH-IN-THE-IMAGE uses readelf, because ldd cannot load a program of another architecture.
+add_cross() {
+  local loader
+  install -D -s --strip-program="$triplet-strip" -m755 "$1" "$out$2"
+  loader=$(LC_ALL=C readelf --program-headers "$1" | sed -n 's/.*program interpreter: \(.*\)]/\1/p')
+  [ -z "$loader" ] || install -D -m755 "$(find_library "${loader##*/}")" "$out$loader"
+  add_needed_libraries "$1"
+}
+
+# add_needed_libraries FILE, recursively. The loader is already in the image, under the path that the program names.
+add_needed_libraries() {
+  local name library
+  for name in $(LC_ALL=C readelf --dynamic "$1" | sed -n 's/.*(NEEDED).*\[\(.*\)]/\1/p'); do
+    [[ $name != ld-linux* && ! -e $out/lib/$triplet/$name ]] || continue
+    library=$(find_library "$name")
+    install -D -m755 "$library" "$out/lib/$triplet/$name"
+    add_needed_libraries "$library"
+  done
+}
+
+# find_library NAME. Debian 12 has libraries in both /lib and /usr/lib.
+find_library() {
+  local library
+  for library in "$packages"{,/usr}"/lib/$triplet/$1"; do
+    [ ! -e "$library" ] || { echo "$library"; return; }
+  done
+  echo "error: $packages lacks the library $1" >&2
+  return 1
+}
+
+if [ -z "$packages" ]; then
+  add=add_native nft=$(command -v nft)
+else
+  add=add_cross nft=$packages/usr/sbin/nft
+  triplet=$(basename "$packages"/usr/lib/*-linux-gnu)
+  for notice in "$packages"/usr/share/doc/*/copyright; do install -D -m644 "$notice" "$out${notice#"$packages"}"; done
+fi
 mkdir -p "$out"/{data,tmp,run,var}
-add "$from/weft" /weft
-add "$from/weft-demo" /weft-demo
-add "$from/weft-kubernetes" /weft-kubernetes
-add "$from/weft-cni" /weft-cni
+for program in weft weft-demo weft-kubernetes weft-cni; do $add "$from/$program" "/$program"; done
 # For `weft capture`. It reads the names of protocols from a file.
-add "$(command -v nft)" /usr/sbin/nft
+$add "$nft" /usr/sbin/nft
 install -D -m644 -t "$out/etc" /etc/protocols
 install -D -m644 -t "$out/etc/ssl/certs" /etc/ssl/certs/ca-certificates.crt
 ln -sf weft "$out/envoy"
