@@ -1,57 +1,60 @@
 #!/usr/bin/env bash
-# Builds a release of the last commit for this machine's architecture: tarball, deb, rpm, image, chart and checksums.
-# It publishes nothing. Runs on Debian or Ubuntu, without Docker; root is only needed to install missing tools.
-#   tools/release.sh VERSION [OUT]                    OUT is new or empty; default: target/weft-VERSION
-#   BUILT=target/debug tools/release.sh VERSION OUT   for tests: takes these programs, compresses little, accepts a changed tree
+# Builds a release of the last commit: static programs for amd64 and arm64 as tarballs, debs, rpms and images, the chart, the
+# install script and checksums. It publishes nothing. Runs on Debian or Ubuntu, without Docker; root is only needed to install tools.
+#   tools/release.sh VERSION [OUT]              OUT is new or empty; default: target/weft-VERSION
+#   BUILT=FOLDER tools/release.sh VERSION OUT   for tests: takes the programs in FOLDER/amd64 and FOLDER/arm64, compresses little,
+#                                               and accepts a changed tree. BUILT_COMMIT names their commit if it is not the last.
 # tests/release.sh checks the result.
 set -euo pipefail
 version=${1:-} out=${2:+$(realpath -m "$2")} built=${BUILT:+$(realpath -e "$BUILT")}
 cd "$(dirname "$0")/.."
 . tools/lib.sh
+. tools/architectures.sh
 umask 022
 
+PROGRAMS=(weft weft-demo weft-kubernetes weft-cni)
+
 main() {
-  local target
   target=$(realpath -m "${CARGO_TARGET_DIR:-target}")
   out=${out:-$target/weft-$version}
   commit=$(git rev-parse --short=8 HEAD)
+  host=$(dpkg --print-architecture)
   check_sources
   [ ! -e "$out" ] || [ -z "$(ls -A "$out")" ] || die "$out is not empty"
   install_tools
-
-  if [ -n "$built" ]; then
-    gzip_level=1 compress_packages=no
-  else
-    step "compiling weft $version at $commit"
-    WEFT_REVISION=$commit CARGO_TARGET_DIR=$target deploy/image/build.sh
-    # The build is long, and the tree may have been edited meanwhile.
-    check_sources
-    built=$target/dist gzip_level=9 compress_packages=yes
-  fi
-  check_program
-
   work=$(mktemp -d)
   trap 'rm -rf "$work"' EXIT
   mkdir "$work/out"
+
+  if [ -n "$built" ]; then
+    programs=$built gzip_level=1 compress_packages=no
+    commit=$(git rev-parse --short=8 "${BUILT_COMMIT:-HEAD}")
+    for_each_architecture check_programs
+    for_each_architecture unpack_nftables
+  else
+    programs=$work/programs gzip_level=9 compress_packages=yes
+    # Before the long build, so that a failed download costs little time.
+    for_each_architecture unpack_nftables
+    for_each_architecture compile
+    # The build is long, and the tree may have been edited meanwhile.
+    check_sources
+    for_each_architecture check_programs
+  fi
+
   SOURCE_DATE_EPOCH=$(git log -1 --format=%ct)
   export SOURCE_DATE_EPOCH
-  architecture=$(dpkg --print-architecture)
-  describe >"$work/out/RELEASE.txt"
-  step "tarball"
-  write_tarball
-  QUICK='' COMPRESS=$compress_packages VERSION=$version tools/package.sh "$built" "$work/out"
-  step "image"
-  write_image
-  step "chart"
-  helm package deploy/helm/weft --destination "$work/out" >/dev/null
-  mv "$work/out/weft-$version.tgz" "$work/out/weft-chart-$version.tgz"
-  (cd "$work/out" && sha256sum -- *) >"$work/SHA256SUMS"
-
+  write_files
   mkdir -p "$out"
   mv "$work"/out/* "$work/SHA256SUMS" "$out"
   step "$out"
   ls -sh1 "$out"
   cat "$out/RELEASE.txt"
+}
+
+# for_each_architecture FUNCTION
+for_each_architecture() {
+  local architecture
+  for architecture in "${ARCHITECTURES[@]}"; do "$1" "$architecture"; done
 }
 
 check_sources() {
@@ -71,76 +74,101 @@ check_version() {
 }
 
 install_tools() {
-  need_deb nft:nftables /etc/protocols:netbase /etc/ssl/certs/ca-certificates.crt:ca-certificates
+  local architecture
+  need_deb jq:jq /etc/protocols:netbase /etc/ssl/certs/ca-certificates.crt:ca-certificates
+  for architecture in "${ARCHITECTURES[@]}"; do
+    need_binutils "$architecture"
+    [ "$architecture" = "$host" ] || need_deb "qemu-$(machine_name "$architecture")-static:qemu-user-static"
+  done
   need_deb_builder
   need_rpm_builder
   need_conda kubernetes-helm 4.2.0 helm
 }
 
-check_program() {
-  local printed
-  printed=$("$built/weft" version)
+# unpack_nftables ARCHITECTURE
+unpack_nftables() {
+  step "nftables for $1"
+  deploy/image/unpack-nftables.sh "$1" "$work/nftables-$1"
+}
+
+# compile ARCHITECTURE
+compile() {
+  local triple
+  triple=$(machine_name "$1")-unknown-linux-musl
+  step "compiling weft $version at $commit for $triple"
+  WEFT_REVISION=$commit CARGO_TARGET_DIR=$target tools/cross.sh "$triple" build --locked --profile dist \
+    -p weft -p weft-demo -p weft-kubernetes -p weft-cni --bin weft --bin weft-demo --bin weft-kubernetes --bin weft-cni
+  mkdir -p "$programs"
+  ln -s "$target/$triple/dist" "$programs/$1"
+}
+
+# check_programs ARCHITECTURE
+check_programs() {
+  local name program found printed emulator=()
+  for name in "${PROGRAMS[@]}"; do
+    program=$programs/$1/$name
+    [ -x "$program" ] || die "$program is missing or not executable"
+    found=$(program_architecture "$program")
+    [ "$found" = "$1" ] || die "$program has the architecture $found, not $1"
+    is_static "$program" || die "$program is not static: build it with tools/cross.sh"
+  done
+  [ "$1" = "$host" ] || emulator=("qemu-$(machine_name "$1")-static")
+  printed=$("${emulator[@]}" "$programs/$1/weft" version)
   if ! grep -qwF "v$version" <<<"$printed" || ! grep -qF "$commit" <<<"$printed"; then
-    die "$built/weft is not version $version at $commit; it prints: $printed"
+    die "$programs/$1/weft is not version $version at $commit; it prints: $printed"
   fi
 }
 
-describe() {
-  local glibc
-  # The loader refuses a program if the machine's glibc lacks one of these symbol versions.
-  glibc=$(readelf --version-info "$built"/weft{,-demo} | grep -o 'GLIBC_[0-9][0-9.]*' | sort -V | tail -n 1)
-  printf 'Version: %s\nCommit: %s\nArchitecture: %s\nOldest glibc: %s\n' "$version" "$commit" "$architecture" "${glibc#GLIBC_}"
+write_files() {
+  local architecture
+  printf 'Version: %s\nCommit: %s\nLinux architectures: %s\nLinux C library: musl, linked statically\n' \
+    "$version" "$commit" "${ARCHITECTURES[*]}" >"$work/out/RELEASE.txt"
+  tools/static-notices.sh >"$work/NOTICE"
+  for architecture in "${ARCHITECTURES[@]}"; do
+    step "tarball for $architecture"
+    write_tarball "$architecture"
+    QUICK='' COMPRESS=$compress_packages VERSION=$version HOST_WEFT=$programs/$host/weft \
+      tools/package.sh "$programs/$architecture" "$work/out"
+    step "image for $architecture"
+    write_layer "$architecture"
+  done
+  step "image archives"
+  GZIP_LEVEL=$gzip_level tools/image-archives.sh "$version" "$commit" "$work/layers" "$work/out"
+  step "chart"
+  helm package deploy/helm/weft --destination "$work/out" >/dev/null
+  mv "$work/out/weft-$version.tgz" "$work/out/weft-chart-$version.tgz"
+  install -m755 tools/install.sh "$work/out"
+  (cd "$work/out" && sha256sum -- *) >"$work/SHA256SUMS"
+}
+
+# write_tarball ARCHITECTURE
+write_tarball() {
+  local name=weft-$version-linux-$1 shell strip
+  local files=$work/$name
+  strip=$(machine_name "$1")-linux-gnu-strip
+  mkdir -p "$files"/{completions,man}
+  # The names of functions stay, for backtraces.
+  "$strip" --strip-debug -o "$files/weft" "$programs/$1/weft"
+  "$strip" -o "$files/weft-demo" "$programs/$1/weft-demo"
+  cp -r tools/try.sh LICENSE "$work/NOTICE" "$work/out/RELEASE.txt" deploy/{dns,systemd,weft.d} "$files"
+  for shell in bash fish zsh; do "$programs/$host/weft" completion $shell >"$files/completions/weft.$shell"; done
+  "$programs/$host/weft" man "$files/man" >/dev/null
+  archive 0 -C "$work" -c "$name" | gzip -n "-$gzip_level" >"$work/out/$name.tar.gz"
+}
+
+# write_layer ARCHITECTURE writes the only layer, which both images share.
+write_layer() {
+  local files=$work/root-$1 layer=$work/layers/$1.tar
+  mkdir -p "$work/layers"
+  deploy/image/collect.sh "$programs/$1" "$files" "$work/nftables-$1"
+  install -D -m644 -t "$files/usr/share/doc/weft" LICENSE "$work/NOTICE"
+  archive 0 -C "$files" -cf "$layer" --exclude=./data --exclude=./tmp .
+  archive 65532 -C "$files" -rf "$layer" ./data ./tmp
 }
 
 # archive OWNER-ID TAR-ARGUMENT... leaves out the user and the clock of this machine.
 archive() {
   tar --sort=name --mtime="@$SOURCE_DATE_EPOCH" --numeric-owner --owner="$1" --group="$1" --mode=go=rX "${@:2}"
-}
-
-write_tarball() {
-  local name=weft-$version-linux-$architecture shell
-  local files=$work/$name
-  mkdir -p "$files"/{completions,man}
-  # The names of functions stay, for backtraces.
-  strip --strip-debug -o "$files/weft" "$built/weft"
-  strip -o "$files/weft-demo" "$built/weft-demo"
-  cp -r tools/try.sh LICENSE "$work/out/RELEASE.txt" deploy/{dns,systemd,weft.d} "$files"
-  for shell in bash fish zsh; do "$built/weft" completion $shell >"$files/completions/weft.$shell"; done
-  "$built/weft" man "$files/man" >/dev/null
-  archive 0 -C "$work" -c "$name" | gzip -n "-$gzip_level" >"$work/out/$name.tar.gz"
-}
-
-# The Dockerfile's two images in the format of `docker save`. They share their only layer.
-write_image() {
-  local files=$work/root image=$work/image layer
-  mkdir "$image"
-  deploy/image/collect.sh "$built" "$files"
-  archive 0 -C "$files" -cf "$image/layer.tar" --exclude=./data --exclude=./tmp .
-  archive 65532 -C "$files" -rf "$image/layer.tar" ./data ./tmp
-  layer=$(sha256sum <"$image/layer.tar" | cut -d' ' -f1)
-  # tests/release.sh compares these settings with the Dockerfile's.
-  image_config "$layer" '"User": "65532:65532", "Entrypoint": ["/weft"], "Volumes": {"/data": {}}' >"$image/weft.json"
-  image_config "$layer" '"User": "101:101", "Entrypoint": ["/envoy"]' >"$image/sidecar.json"
-  cat >"$image/manifest.json" <<END
-[{"Config": "weft.json", "RepoTags": ["weft:$version"], "Layers": ["layer.tar"]},
- {"Config": "sidecar.json", "RepoTags": ["weft-sidecar:$version"], "Layers": ["layer.tar"]}]
-END
-  archive 0 -C "$image" -c manifest.json weft.json sidecar.json layer.tar |
-    gzip -n "-$gzip_level" >"$work/out/weft-image-$version-$architecture.tar.gz"
-}
-
-# image_config LAYER-SHA256 SETTINGS
-image_config() {
-  local created
-  created=$(date --utc --date="@$SOURCE_DATE_EPOCH" +%FT%TZ)
-  cat <<END
-{"architecture": "$architecture", "os": "linux", "created": "$created",
- "config": {$2, "WorkingDir": "/",
-   "Env": ["PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"],
-   "Labels": {"org.opencontainers.image.version": "$version", "org.opencontainers.image.revision": "$commit"}},
- "history": [{"created": "$created", "created_by": "tools/release.sh"}],
- "rootfs": {"type": "layers", "diff_ids": ["sha256:$1"]}}
-END
 }
 
 case $#:$version in
