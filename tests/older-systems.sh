@@ -90,13 +90,14 @@ check_server() {
   expect "a mesh call succeeds" eventually mesh_call
 }
 
-test_empty_root() { check_static_programs true; }
+# The separate proxy process needs /proc and /dev/null.
+test_empty_root() { check_static_programs true 'proxy { in_process = true }'; }
 
 test_container_root() {
   check_static_programs 'mkdir proc dev && mount -t proc proc proc && cp -a /dev/{null,zero,random,urandom} dev'
 }
 
-# check_static_programs SETUP: the shell command SETUP runs in the root's folder, in the machine's namespaces.
+# check_static_programs SETUP [SETTINGS]: the shell command SETUP runs in the root's folder, in the machine's namespaces.
 check_static_programs() {
   local root=$MACHINES/$scenario
   mkdir -p "$root/bin"
@@ -110,7 +111,7 @@ check_static_programs() {
   expect "weft prints its version" prints 'v[0-9]' weft version
   expect "weft generates a key" prints '^.{43}=$' weft keygen
   expect "weft creates certificates" on weft init -acl=false -server=s1=127.0.0.1 -directory=/config -data-dir=/data
-  services_config >"$root/config/services.hcl"
+  { services_config; echo "${2:-}"; } >"$root/config/services.hcl"
   start_api
   start_agent
   expect "KV stores a value" eventually on weft kv put color blue
@@ -123,6 +124,10 @@ check_static_programs() {
   expect "the agent stops cleanly" wait "$agent"
   start_agent
   check_server 8600
+  machine "$scenario" bash -c "kill $(cat "$root/agent.pid")"
+  expect "the agent stops again" wait "$agent"
+  on weft agent -dev -hcl='ports { http = 18500 }' >>"$MACHINES/$scenario.log" 2>&1 &
+  expect "a development agent saves a snapshot without /tmp" eventually on weft snapshot save -http-addr=127.0.0.1:18500 /dev.snap
 }
 
 start_agent() {

@@ -2,19 +2,19 @@
 # The stages of tools/test.sh: their order, what each needs, and what it runs. Sourced after lib.sh.
 
 DEFAULT=(unit try)
-LINT=(format scripts deny lints)
+LINT=(format scripts deny lints macos)
 
 # The tier `system` runs journey_STAGE where there is one, and leaves stage_STAGE to `long`.
 IDLE=(rustdoc)
 # Without the other stages. `privileged` has time limits, and the kernel gives all pods or containers together no more of the
 # processors than a single process beside them.
-ALONE=(privileged kubernetes demo containers compose)
+ALONE=(privileged try_busybox kubernetes demo containers compose)
 # Side by side, the longest first.
-OTHERS=(packages ui migrate credentials handover differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application powercut)
+OTHERS=(packages ui migrate credentials handover differential hashicorp observability clients diagnosis traffic conversations docs explain mesh application installer runner powercut)
 SYSTEM=("${ALONE[@]}" "${OTHERS[@]}" "${IDLE[@]}")
 
 # The first ones use all processor time that they get, or have time limits.
-LONG_ALONE=(install release dockerfile fuzz_targets simulation properties soak disks long_unit demo containers compose manifests)
+LONG_ALONE=(install release older_systems architectures arm64_unit portable dockerfile fuzz_targets simulation properties soak disks long_unit demo containers compose manifests)
 LONG_OTHERS=(years pods revocations findings diagnoses jobs vault chaos clusters away gateways streams upgrade oldest
   traffic docs ui packages differential handover hashicorp clients mesh ${WEFT_GATEWAY_API:+gateway_api})
 LONG=("${LONG_ALONE[@]}" "${LONG_OTHERS[@]}")
@@ -43,6 +43,7 @@ declare -A PRODUCTS=(
 )
 declare -A CONSUMERS=(
   [install]="disks years revocations findings diagnoses jobs vault chaos clusters away gateways streams upgrade oldest"
+  [release]="older_systems architectures"
 )
 
 need_root() { has_root || die "it needs root or sudo"; }
@@ -83,16 +84,29 @@ need_docker() {
 install_for() {
   case $1 in
     format) need_component fmt rustfmt ;;
-    lints | rustdoc) need_component clippy clippy ;;
+    lints | macos | rustdoc) need_component clippy clippy ;;
     scripts)
       need_conda shellcheck 0.9.0 shellcheck
+      need_conda actionlint 1.7.12 actionlint
       need_pip ruff==0.17.8
       need_pip mypy==2.5.0 ;;
     deny) need_conda cargo-deny 0.19.0 cargo-deny ;;
     privileged | long_unit)
       need_root
       need_namespaces
-      need_deb pebble:pebble mkfs.ext4:e2fsprogs script:bsdutils "${NETWORK_FAULTS[@]}" ;;
+      need_deb pebble:pebble /bin/ps:procps mkfs.ext4:e2fsprogs script:bsdutils "${NETWORK_FAULTS[@]}" ;;
+    try_busybox) need_deb busybox:busybox ;;
+    installer)
+      need_deb python3:python3 dash:dash busybox:busybox curl:curl wget:wget shasum:perl bsdtar:libarchive-tools openssl:openssl ;;
+    older_systems)
+      need_root
+      need_namespaces
+      as_root env MACHINES_SUITE=bullseye bash -ec '. tools/lib.sh; . tools/machines.sh; trap machines_down EXIT; machines_prepare' ;;
+    architectures)
+      need_deb python3:python3 busybox:busybox dig:bind9-dnsutils openssl:openssl qemu-aarch64-static:qemu-user-static
+      need_namespaces ;;
+    arm64_unit) need_deb qemu-aarch64-static:qemu-user-static ;;
+    portable) need_deb /bin/ps:procps ;;
     fuzz_targets) need_deb g++:g++ ;;
     application)
       need_deb python3:python3 curl:curl dig:bind9-dnsutils
@@ -215,11 +229,18 @@ stage_lints() {
   cargo clippy --workspace --all-targets --quiet -- -D warnings
 }
 
+# The example is part of the build of tools/try.sh.
+stage_macos() {
+  tools/cross.sh aarch64-apple-darwin clippy --locked --quiet --bin weft --bin weft-demo --example powercut -- -D warnings
+}
+
 # Wording, names and structure of the source. Shell and Python: linted, and types checked where it is no test.
 # `tools/lint-exempt.txt` has the files that are older than this.
 stage_scripts() {
   tools/tidy.py
   tools/module_cycles.py
+  actionlint
+  python_test systemd
   local shell python typed
   mapfile -t shell < <(linted '\.sh$|^\.ci/run$|^deploy/deb/p')
   shellcheck --external-sources --source-path=SCRIPTDIR "${shell[@]}"
@@ -255,6 +276,18 @@ stage_rustdoc() {
 
 stage_try() {
   tests/try.sh "$WEFT"
+}
+
+stage_try_busybox() {
+  tests/try.sh --busybox "$WEFT"
+}
+
+stage_installer() {
+  python_test install_script
+}
+
+stage_runner() {
+  tests/runner.sh
 }
 
 stage_application() {
@@ -440,6 +473,38 @@ stage_release() {
   rm -rf "$TARGET/release-files"
   tools/release.sh "$(cargo pkgid -p weft | sed 's/.*[#@]//')" "$TARGET/release-files"
   as_root tests/release.sh "$TARGET/release-files"
+}
+
+need_release_files() { [ -d "$TARGET/release-files" ] || die "run the stage release first"; }
+
+stage_older_systems() {
+  need_release_files
+  as_root tests/older-systems.sh "$TARGET/release-files"
+}
+
+stage_architectures() {
+  local programs=$TARGET/release-programs architecture
+  need_release_files
+  rm -rf "$programs"
+  for architecture in amd64 arm64; do
+    mkdir -p "$programs/$architecture"
+    tar -C "$programs/$architecture" --strip-components=1 -xf "$TARGET"/release-files/weft-[0-9]*-linux-$architecture.tar.gz
+  done
+  tests/try.sh --busybox "$programs/amd64/weft"
+  tools/with-arm64.sh tests/try.sh "$programs/arm64/weft"
+  python_test long.architectures "$programs"/{amd64,arm64}/weft
+}
+
+stage_arm64_unit() {
+  tools/cross.sh aarch64-unknown-linux-musl test --locked --quiet --no-fail-fast --lib --package=weft-{base,raft,catalog,proto,identity}
+}
+
+# In a directory of its own, because the other stages use the ordinary program.
+stage_portable() {
+  export CARGO_TARGET_DIR=$TARGET/portable
+  stage_build --features weft/portable
+  tests/try.sh "$CARGO_TARGET_DIR/debug/weft"
+  tools/run-tests.sh --portable
 }
 
 stage_dockerfile() {
