@@ -1,5 +1,6 @@
 //! Recovery of saved registrations after a restart, a power failure, damage, and an older version.
 
+use std::fs;
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 
