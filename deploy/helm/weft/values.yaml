@@ -1,4 +1,4 @@
-# Built from deploy/image/Dockerfile. Required.
+# Required. The multi-architecture image of tools/release.sh, or an image built from deploy/image/Dockerfile for the nodes' architecture.
 image: ""
 imagePullSecrets: []
 # Empty: Kubernetes decides by the tag.

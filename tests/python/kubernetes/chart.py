@@ -70,6 +70,10 @@ def main():
     containers, pods = text.count(" image: "), text.count(" containers:")
     report.check("all containers have the pull policy", text.count("imagePullPolicy: Never"), containers)
     report.check("all pods have the labels and annotations", [text.count(part) for part in ('"note":"b"', '"team":"a"', '"team":"c"')], [pods, pods - 1, 1])
+    for values in (ALL_PODS, "cleanNodes=true,nodes.nodeSelector.pool=a,server.nodeSelector.pool=b,controller.nodeSelector.pool=c"):
+        text = render(values)
+        selectors = [text.count('"kubernetes.io/os":"linux"'), text.count("kubernetes.io/arch")]
+        report.check(f"all pods select Linux nodes of any architecture, with {values}", selectors, [text.count(" containers:"), 0])
     with tempfile.TemporaryDirectory() as folder:
         earlier = shutil.copytree(CHART, pathlib.Path(folder, "weft"))
         (earlier / "values.yaml").write_text(json.dumps(VALUES_OF_0_2))
