@@ -21,6 +21,8 @@ use crate::transport::ServerTransport;
 /// Maximum number of channels; beyond it, one is dropped. Clusters have 3 to 7 servers.
 const CHANNELS_MAX: usize = 32;
 const MESSAGE_MAX_BYTES: usize = 16 << 20;
+/// A connection whose setup took longer is not used. Servers close it after `limits.rpc_handshake_timeout`, 5 s by default.
+const DIAL_AGE_MAX: Duration = Duration::from_secs(4);
 
 /// Clients of the other servers.
 #[derive(Clone)]
@@ -90,7 +92,11 @@ impl Forwarder {
             .keep_alive_timeout(Duration::from_secs(5))
             .connect_with_connector_lazy(tower::service_fn(move |_uri: http::Uri| {
                 let (transport, address) = (transport.clone(), address.clone());
-                async move { transport.dial_rpc(&address).await.map(TokioIo::new) }
+                async move {
+                    dial_afresh(|| transport.dial_rpc(&address))
+                        .await
+                        .map(TokioIo::new)
+                }
             }))
     }
 
@@ -237,11 +243,45 @@ fn source_is_dial(status: &tonic::Status) -> bool {
     false
 }
 
+/// Dials again if the first connection may be stale.
+///
+/// A channel drives its dial only while a call waits. If that call is cancelled, the next call resumes the dial, possibly
+/// after the server has closed the silent connection. That call would then fail with an unknown outcome.
+async fn dial_afresh<T, F>(dial: impl Fn() -> F) -> std::io::Result<T>
+where
+    F: Future<Output = std::io::Result<T>>,
+{
+    let began = Instant::now();
+    let connection = dial().await?;
+    if began.elapsed() < DIAL_AGE_MAX {
+        return Ok(connection);
+    }
+    drop(connection);
+    dial().await
+}
+
 #[cfg(test)]
 mod tests {
     use std::future::{pending, ready};
 
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn dial_that_was_suspended_for_long_is_repeated() {
+        for (pause, expected_connection) in
+            [(Duration::from_secs(1), 1), (Duration::from_secs(14), 2)]
+        {
+            let dials = std::cell::Cell::new(0);
+            let mut dialing = std::pin::pin!(dial_afresh(|| async {
+                dials.set(dials.get() + 1);
+                tokio::task::yield_now().await;
+                Ok(dials.get())
+            }));
+            assert!(futures::poll!(&mut dialing).is_pending());
+            tokio::time::advance(pause).await;
+            assert_eq!(dialing.await.unwrap(), expected_connection);
+        }
+    }
 
     #[tokio::test]
     async fn a_request_is_repeated_only_when_its_answer_is_late() {
