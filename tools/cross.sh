@@ -60,7 +60,9 @@ run_for_musl() {
     need_deb "qemu-${target%%-*}-static:qemu-user-static" >&2
     set_for_target RUNNER "qemu-${target%%-*}-static"
   fi
-  MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} exec cargo-zigbuild "$1" --target "$target" "${@:2}"
+  # Zig would remove the names of functions together with the debug information. The release scripts remove only the latter.
+  local keep_symbols=(--config 'profile.dist.package.weft.strip="none"')
+  MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} exec cargo-zigbuild "$1" --target "$target" "${keep_symbols[@]}" "${@:2}"
 }
 
 # Checking types needs no C library, so the build scripts that compile C for the target are replaced by their results.

@@ -143,7 +143,11 @@ install_for() {
     diagnosis | diagnoses | findings)
       need_deb python3:python3 openssl:openssl nft:nftables faketime:faketime "$FAKETIME"
       need_namespaces ;;
-    demo | dockerfile | release) need_docker ;;
+    demo | dockerfile) need_docker ;;
+    release)
+      need_docker
+      need_deb /usr/bin/python3:python3 pgrep:procps
+      as_root tools/kube-cluster.sh install ;;
     containers | compose)
       need_docker
       tools/setup-docker.sh >/dev/null
@@ -473,6 +477,7 @@ stage_release() {
   rm -rf "$TARGET/release-files"
   tools/release.sh "$(cargo pkgid -p weft | sed 's/.*[#@]//')" "$TARGET/release-files"
   as_root tests/release.sh "$TARGET/release-files"
+  as_root python3 -B -m tests.python.kubernetes.architectures "$TARGET/release-files"
 }
 
 need_release_files() { [ -d "$TARGET/release-files" ] || die "run the stage release first"; }
