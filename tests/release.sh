@@ -113,6 +113,7 @@ check_tarball() {
   done
   expect_in "the tarball has musl's notice" "musl as a whole is licensed" "$(<"$folder/NOTICE")"
   for file in weft weft-demo; do expect_static "$1" "$folder/$file"; done
+  expect_in "weft keeps the names of its functions" .symtab "$(readelf --sections --wide "$folder/weft")"
   printed=$(run_as "$1" "$folder/weft" version)
   expect_in "weft prints its version" "weft v$version" "$printed"
   expect_in "weft prints its commit" "$commit" "$printed"
