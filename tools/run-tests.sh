@@ -18,7 +18,7 @@ selection=() runner=(env) features=() excluded=
 case ${1:-} in
   -h | --help) usage ;;
   --ignored) selection=(--ignored) runner=(as_root) && shift ;;
-  --portable) features=(--features weft/portable) excluded=$(grep -v '^#\|^$' tests/linux-only.txt) && shift ;;
+  --portable) features=(--features weft/portable) excluded=$(sed '/^#/d; /^$/d' tests/linux-only.txt) && shift ;;
 esac
 filters=$(printf '%s\n' "$@")
 work=$(mktemp -d)
