@@ -106,7 +106,9 @@ install_for() {
       need_deb python3:python3 busybox:busybox dig:bind9-dnsutils openssl:openssl qemu-aarch64-static:qemu-user-static
       need_namespaces ;;
     arm64_unit) need_deb qemu-aarch64-static:qemu-user-static ;;
-    portable) need_deb /bin/ps:procps ;;
+    portable)
+      need_deb /bin/ps:procps python3:python3 curl:curl dig:bind9-dnsutils
+      need_namespaces ;;
     fuzz_targets) need_deb g++:g++ ;;
     application)
       need_deb python3:python3 curl:curl dig:bind9-dnsutils
@@ -509,6 +511,7 @@ stage_portable() {
   export CARGO_TARGET_DIR=$TARGET/portable
   stage_build --features weft/portable
   tests/try.sh "$CARGO_TARGET_DIR/debug/weft"
+  python_test application "$CARGO_TARGET_DIR/debug/weft" --portable
   tools/run-tests.sh --portable
 }
 

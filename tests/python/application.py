@@ -1,7 +1,8 @@
 """An application in the mesh by `weft run` and `weft apply`, on machines whose join tokens name its services.
 
-    python3 -B -m tests.python.application WEFT
+    python3 -B -m tests.python.application WEFT [--portable]
 
+--portable omits what a build with that feature lacks: signals for the children of a script, and daemons.
 One line per check; exit 1 when any fails."""
 
 import collections
@@ -29,6 +30,7 @@ from .harness import (
 )
 from .harness.cluster import write_secret
 
+IS_PORTABLE = "--portable" in sys.argv[2:]
 # Not a loopback address.
 OUTSIDE = "10.77.0.1"
 SHOP = 'service_defaults "db" { protocol = "http" }\nintention "web" "db" {}\n'
@@ -194,8 +196,9 @@ def check_worker(app):
     until(lambda: len(app.api.get("/health/service/db-sidecar-proxy?passing")), 2)
     app.report.check("a worker is no endpoint", [len(app.api.get(f"/health/{kind}/db")) for kind in ("service", "connect")], [1, 1])
     app.expect("its id cannot be taken", app.weft("run", *flags, "true", token=""), 6, "already running job")
-    worker.process.send_signal(signal.SIGWINCH)
-    app.expect_line("the child of a script gets SIGWINCH", worker, "resized")
+    if not IS_PORTABLE:
+        worker.process.send_signal(signal.SIGWINCH)
+        app.expect_line("the child of a script gets SIGWINCH", worker, "resized")
     worker.process.terminate()
     app.report.check("no child is left", (worker.process.wait(60), is_running(app.folder / "stubborn")), (143, False))
 
@@ -295,7 +298,8 @@ def main():
         (folder / "weft").symlink_to(weft)
         app = Application(folder, stack, report)
         for part in (check_run, check_restart, check_worker, check_daemon, check_rights, check_apply):
-            part(app)
+            if not (IS_PORTABLE and part is check_daemon):
+                part(app)
         if report.failed:
             print_logs(folder)
     print(f"application: {report.failed} failed" if report.failed else "application: all passed")

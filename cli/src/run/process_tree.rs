@@ -82,9 +82,9 @@ pub(super) fn ignores(process: &ProcessInfo, signal: Signal) -> bool {
 }
 
 fn handles(process: &ProcessInfo, signal: Signal) -> bool {
-    // If the system does not report it, only shells are assumed to forward nothing.
+    // If the system does not report handlers, a script's trap must not be bypassed.
     let Some(signals) = process.signals else {
-        return !is_shell(process);
+        return true;
     };
     // Programs block the signals that they read from a signalfd. Shells block all while they fork.
     signals.caught.contains(signal) || (!is_shell(process) && signals.blocked.contains(signal))
@@ -145,9 +145,9 @@ mod tests {
     }
 
     #[test]
-    fn signals_pass_only_through_shells_if_handlers_are_unknown() {
+    fn only_stop_signals_pass_through_shells_if_handlers_are_unknown() {
         check("sh? nginx? worker?", Signal::TERM, &[1, 2]);
-        check("sh? nginx? worker?", Signal::HUP, &[2]);
+        check("sh? sleep?", Signal::HUP, &[1]);
     }
 
     #[test]
