@@ -27,7 +27,7 @@ need_standard_library() {
   (
     flock 9
     [ -d "$sysroot/lib/rustlib/$target" ] || build_standard_library "$version" "$sysroot"
-  ) 9<"$sysroot" >&2
+  ) 9>"$sysroot.lock" >&2
   flags+=(--sysroot "$sysroot")
 }
 
