@@ -37,7 +37,14 @@ pub fn unnamed_file(dir: &Path) -> io::Result<File> {
 }
 
 pub fn memory_file(_name: &str) -> io::Result<File> {
-    create_and_unlink(&std::env::temp_dir())
+    let dir = std::env::temp_dir();
+    create_and_unlink(&dir).map_err(|error| {
+        let message = format!(
+            "cannot create a temporary file in {}: {error}; set TMPDIR to a writable directory",
+            dir.display()
+        );
+        io::Error::new(error.kind(), message)
+    })
 }
 
 #[must_use]

@@ -11,8 +11,8 @@ use crate::platform::{
 };
 
 pub const CAN_ADOPT_ORPHANS: bool = false;
-/// Columns that the `ps` of macOS and of Linux both have. The name is last, because it may contain spaces.
-const PS_COLUMNS: [&str; 6] = ["pid=", "ppid=", "pgid=", "tpgid=", "stat=", "comm="];
+/// Columns that the `ps` of macOS and of Linux both have. The column `comm` would name a script instead of its shell on Linux.
+const PS_COLUMNS: [&str; 6] = ["pid=", "ppid=", "pgid=", "tpgid=", "stat=", "args="];
 
 pub fn adopt_orphans() -> io::Result<()> {
     Ok(())
@@ -73,8 +73,13 @@ fn parse_row(row: &str) -> Option<ProcessInfo> {
     if next_column()?.starts_with('Z') {
         return None;
     }
-    // macOS prints a path, and a login shell's name begins with a hyphen.
-    let name = rest.trim().rsplit('/').next()?.trim_start_matches('-');
+    // A login shell's name begins with a hyphen.
+    let name = rest
+        .split_whitespace()
+        .next()?
+        .rsplit('/')
+        .next()?
+        .trim_start_matches('-');
     Some(ProcessInfo {
         pid,
         parent,
@@ -139,13 +144,13 @@ mod tests {
     fn rows_of_macos_and_linux_are_parsed() {
         for (row, name, has_terminal, is_in_foreground) in [
             (
-                "  501     1   501     0 Ss   /Applications/My App.app/My App",
-                "My App",
+                "  501     1   501     0 Ss   /usr/sbin/httpd -f /etc/a b",
+                "httpd",
                 false,
                 false,
             ),
             ("  501     1   501   501 S+   -zsh", "zsh", true, true),
-            ("501 1 501 777 S /bin/sh", "sh", true, false),
+            ("501 1 501 777 S /bin/sh ./start.sh", "sh", true, false),
             (
                 "    501       1     501      -1 Ssl  nginx",
                 "nginx",
