@@ -467,11 +467,12 @@ fn failure(status: StatusCode, text: &str, sent_token: bool) -> CliFailure {
     } else {
         text
     };
-    // Only Consul's list of several errors has lines of its own. Any other line break comes from a name.
+    // Only Consul's list of several errors and a report about the configuration have lines of their own. Any other line break
+    // comes from a name.
     let is_list = shown
         .lines()
         .next()
-        .is_some_and(|line| line.ends_with(" occurred:"));
+        .is_some_and(|line| line.ends_with(" occurred:") || line.starts_with("error[WFT"));
     let shown = if is_list {
         shown.to_owned()
     } else {

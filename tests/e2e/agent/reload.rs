@@ -49,6 +49,10 @@ fn a_reload_takes_new_services_and_the_log_level_and_refuses_bad_files() {
         "{}",
         output_text(&refused)
     );
+    assert!(
+        !output_text(&refused).contains("\\n"),
+        "the report keeps its lines"
+    );
     assert!(services()["cache"].is_null(), "all or nothing");
     assert_eq!(
         (&services()["db"]["Port"], &services()["web"]["Port"]),
