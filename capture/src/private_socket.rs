@@ -6,7 +6,7 @@ use std::path::Path;
 use socket2::{Domain, Socket, Type};
 use weft_base::platform::{self, UnixListener, UnixStream};
 
-/// Listens at a Unix socket that only this user and root can connect to, in place of one that a process has left behind.
+/// Listens at a Unix socket that only this user and root can connect to. Replaces a stale socket.
 ///
 /// # Errors
 /// Another process listens there, or the path cannot be used.

@@ -172,7 +172,7 @@ pub fn write_all_vectored_at(
 /// Extends an empty file to `length_bytes`, and reserves its blocks so that later writes cannot run out of space.
 pub fn reserve_space(file: &File, length_bytes: u64) -> io::Result<()> {
     match rustix::fs::fallocate(file, FallocateFlags::empty(), 0, length_bytes) {
-        // Some file systems cannot reserve blocks. The two first errors are the same on Linux, but not on macOS.
+        // Some file systems cannot reserve blocks. The first two errors are the same on Linux, but not on macOS.
         Err(error) if [Errno::OPNOTSUPP, Errno::NOTSUP, Errno::NOSYS].contains(&error) => {
             file.set_len(length_bytes)
         }

@@ -25,7 +25,7 @@ pub fn pid_of(id: u32) -> Option<Pid> {
     Pid::from_raw(id.try_into().ok()?)
 }
 
-/// Id of the user as whom this process accesses files.
+/// The effective user id of this process.
 #[must_use]
 pub fn effective_user() -> u32 {
     rustix::process::geteuid().as_raw()
