@@ -10,7 +10,7 @@ use serde_json::json;
 use weft_base::platform::PlatformFeature;
 use weft_base::terminal::printable_line;
 
-use super::output::OutputFormat;
+use super::output::{self, OutputFormat};
 
 /// Exit codes; see `weft-errors(7)`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -137,7 +137,7 @@ impl CliFailure {
             _ if self.message.is_empty() => {}
             OutputFormat::Json => {
                 let error = json!({"error": {"code": self.exit_name, "message": self.message, "hint": self.hint}});
-                weft_config::stderr::note!("{error}");
+                weft_config::stderr::note!("{}", output::stream_item(&error));
             }
             OutputFormat::Table => {
                 weft_config::stderr::note!("{}", self.message);

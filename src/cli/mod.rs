@@ -26,7 +26,7 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
-use weft_cli::output::{self, OutputFormat};
+use weft_cli::output::{self, OutputFormat, OutputStyle};
 use weft_cli::{
     acl, acme, apply, argv, audit, ca, canary, catalog, changes, config, debug, edges, event,
     explain, force_leave, info, init, intention, join, join_token, keygen, keyring, kv, leave,
@@ -174,11 +174,9 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
     let mut command = command_for(&argv);
     let argv = argv::normalize_flags(&command, argv);
     let program = ProgramName::of(&argv);
-    let format = if wants_json(&argv) {
-        OutputFormat::Json
-    } else {
-        OutputFormat::Table
-    };
+    let style = requested_style(&argv);
+    style.select();
+    let format = style.format();
     if let Some(autocomplete) = completion::AutocompleteAction::from_argv(&argv) {
         return Invocation::Finished(exit_code(autocomplete.perform(), format));
     }
@@ -241,13 +239,23 @@ fn built_command() -> clap::Command {
     command
 }
 
-/// Whether the output format is JSON, also for errors of the command line itself. Ignores everything after `--`, which
+/// The value of `-o`, which also applies to errors of the command line itself. Ignores everything after `--`, which
 /// belongs to a child command or is data.
-fn wants_json(argv: &[String]) -> bool {
+fn requested_style(argv: &[String]) -> OutputStyle {
     let ours = argv.split(|word| word == "--").next().unwrap_or_default();
-    let joined = ["-o=json", "-ojson", "--format=json", "--output=json"];
-    ours.iter().any(|word| joined.contains(&word.as_str()))
-        || ours.windows(2).any(|pair| pair == ["-o", "json"])
+    let value_at = |position: usize| {
+        let word = &ours[position];
+        if word == "-o" {
+            return ours.get(position + 1).map(String::as_str);
+        }
+        ["-o=", "-o", "--format=", "--output="]
+            .iter()
+            .find_map(|flag| word.strip_prefix(flag))
+    };
+    (0..ours.len())
+        .filter_map(value_at)
+        .find_map(OutputStyle::parse)
+        .unwrap_or_default()
 }
 
 fn parse_command_line(

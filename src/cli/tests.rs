@@ -256,7 +256,7 @@ fn each_command_has_two_examples_and_all_are_understood() {
 fn usage_errors_are_json_if_weft_parses_the_line() {
     let wants = |line: &str| {
         let argv = line.split_whitespace().map(str::to_owned).collect();
-        wants_json(&argv::normalize_flags(&built_command(), argv))
+        requested_style(&argv::normalize_flags(&built_command(), argv)) == OutputStyle::Json
     };
     for line in [
         "weft kv get -o json a",

@@ -7,6 +7,7 @@
 
 mod settings;
 mod tls;
+mod typed;
 mod warnings;
 
 use std::time::Duration;
@@ -28,6 +29,7 @@ pub(crate) use settings::AgentAddress;
 pub use settings::ClientArgs;
 use settings::ClientSettings;
 pub(crate) use tls::{AgentTlsConnector, TlsFiles};
+pub use typed::decode;
 pub(crate) use warnings::print_warning_headers;
 
 use super::failure::{CliExit, CliFailure};

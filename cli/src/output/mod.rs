@@ -1,8 +1,11 @@
-//! Standard output: tables with Consul's alignment, or JSON.
+//! Standard output: tables with Consul's alignment, JSON or YAML.
 //!
 //! Everything that commands print passes through this module, which escapes control characters. [`line()`], [`table`] and
 //! [`note!`] also escape line breaks, so that a name cannot start a line of its own. Data for programs stays exact unless
 //! it goes to a terminal. A closed pipe is not an error.
+
+mod format;
+mod yaml_document;
 
 use std::io::IsTerminal as _;
 use std::io::Write;
@@ -10,6 +13,7 @@ use std::io::Write;
 use serde_json::Value;
 use weft_base::terminal::{printable, printable_line, printable_lines};
 
+pub use self::format::{FormatArgs, OutputFormat, OutputStyle, is_wide};
 use super::failure::{CliExit, CliFailure, CliResult};
 
 /// Writes one line to standard error.
@@ -21,31 +25,6 @@ macro_rules! note_line {
 }
 
 pub use note_line as note;
-
-/// Output format (`-format`, `-o`).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum OutputFormat {
-    /// Text for users
-    #[default]
-    #[value(alias = "pretty", alias = "text")]
-    Table,
-    /// JSON for programs, including errors
-    Json,
-}
-
-/// The output flag that all commands share.
-#[derive(Clone, Copy, Debug, Default, clap::Args)]
-pub struct FormatArgs {
-    /// Output format
-    #[arg(
-        short = 'o',
-        long = "output",
-        visible_alias = "format",
-        value_enum,
-        default_value_t
-    )]
-    pub output: OutputFormat,
-}
 
 /// Prints the result of a change: a sentence for users, or a JSON object. Commands that print data choose between
 /// [`json`] and [`table`] themselves.
@@ -112,9 +91,21 @@ pub fn text(text: impl AsRef<str>) -> CliResult {
     bytes(format!("{}\n", text.as_ref()).as_bytes())
 }
 
-/// Writes indented JSON.
+/// Writes structured data: indented JSON, or YAML with `-o yaml`.
 pub fn json(value: &Value) -> CliResult {
-    data(format!("{value:#}\n").as_bytes())
+    let document = match OutputStyle::selected() {
+        OutputStyle::Yaml => yaml_document::render(value),
+        _ => format!("{value:#}\n"),
+    };
+    data(document.as_bytes())
+}
+
+/// One item of a stream of structured data, without a final line break: a line of JSON, or a YAML document with `-o yaml`.
+pub fn stream_item(value: &Value) -> String {
+    match OutputStyle::selected() {
+        OutputStyle::Yaml => format!("---\n{}", yaml_document::render(value).trim_end()),
+        _ => value.to_string(),
+    }
 }
 
 /// Writes rows with two spaces between columns; the last column is not padded.

@@ -1,0 +1,37 @@
+//! Reads responses into the types of [`weft_api`].
+
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{AgentHttpClient, AgentResponse, QueryParameters};
+use crate::failure::{CliExit, CliFailure};
+
+/// Reads the JSON of a response as `T`. A command that also prints the response with `-o json` keeps the JSON, because
+/// the types omit fields.
+pub fn decode<T: DeserializeOwned + Default>(response: &Value) -> Result<T, CliFailure> {
+    weft_api::decode(response).map_err(|error| {
+        CliFailure::new(
+            CliExit::Internal,
+            format!("cannot read the agent's response: {error}"),
+        )
+        .hint("check that the address is that of a weft or Consul agent, and use a weft binary at least as new as the agent")
+    })
+}
+
+impl AgentHttpClient {
+    /// Sends a GET request and reads the response as `T`. Any status except success is an error.
+    pub async fn get_as<T: DeserializeOwned + Default>(
+        &self,
+        path: &str,
+        query: QueryParameters<'_>,
+    ) -> Result<T, CliFailure> {
+        decode(&self.get(path, query).await?)
+    }
+}
+
+impl AgentResponse {
+    /// Reads the body as `T`.
+    pub fn decode<T: DeserializeOwned + Default>(&self) -> Result<T, CliFailure> {
+        decode(&self.json()?)
+    }
+}

@@ -1,0 +1,46 @@
+//! Responses of `/v1/catalog/`, and the nodes and services that other responses contain.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+/// A node, as in `/v1/catalog/nodes`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct CatalogNodeEntry {
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub node: String,
+    pub address: String,
+    pub datacenter: String,
+    pub tagged_addresses: BTreeMap<String, String>,
+    /// `/v1/catalog/service/` names this field `NodeMeta`.
+    #[serde(alias = "NodeMeta")]
+    pub meta: BTreeMap<String, String>,
+}
+
+/// An instance of a service, as in `/v1/agent/services`, `/v1/catalog/node/` and `/v1/health/service/`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ServiceInstanceEntry {
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub service: String,
+    pub namespace: String,
+    /// Empty for an ordinary service.
+    pub kind: String,
+    pub address: String,
+    pub port: u16,
+    pub tags: Vec<String>,
+    pub meta: BTreeMap<String, String>,
+}
+
+/// The response of `/v1/catalog/node/NAME`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct NodeServicesResponse {
+    /// Absent if there is no such node.
+    pub node: Option<CatalogNodeEntry>,
+    /// The instances by id.
+    pub services: BTreeMap<String, ServiceInstanceEntry>,
+}

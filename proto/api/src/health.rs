@@ -1,0 +1,33 @@
+//! Responses of `/v1/health/`.
+
+use serde::Deserialize;
+
+use crate::catalog::{CatalogNodeEntry, ServiceInstanceEntry};
+
+/// A health check, as in `/v1/health/state/` and `/v1/agent/checks`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct HealthCheckEntry {
+    pub node: String,
+    #[serde(rename = "CheckID")]
+    pub check_id: String,
+    pub name: String,
+    /// `passing`, `warning` or `critical`.
+    pub status: String,
+    pub notes: String,
+    pub output: String,
+    /// Empty for a check of the node.
+    #[serde(rename = "ServiceID")]
+    pub service_id: String,
+    pub service_name: String,
+    pub namespace: String,
+}
+
+/// An instance with its node and checks, as in `/v1/health/service/NAME`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ServiceHealthEntry {
+    pub node: CatalogNodeEntry,
+    pub service: ServiceInstanceEntry,
+    pub checks: Vec<HealthCheckEntry>,
+}

@@ -1,0 +1,16 @@
+//! Response types of the HTTP API, for programs that read them.
+//!
+//! The types also read the responses of older agents and of Consul, so they follow three rules:
+//!
+//! - Every struct has `#[serde(default)]`, because an older agent omits newer fields. A field whose absence must be
+//!   distinguished from zero is an `Option`.
+//! - Unknown fields are ignored, and a value that a newer agent may extend is a `String`.
+//! - Responses are read with [`decode`], which treats `null` as an absent field.
+//!
+//! A type has only the fields that a reader needs. To print a response or send it back, keep the original JSON.
+
+pub mod catalog;
+mod decoding;
+pub mod health;
+
+pub use decoding::{ResponseDecodeError, decode};
