@@ -58,7 +58,7 @@ fi
 # The changes of this version by subject; the date is that of the last commit, so that a package can be made again.
 {
   printf 'weft (%s-1) unstable; urgency=medium\n\n' "$VERSION"
-  sed -n 's/^## \(.*\)/\n  [ \1 ]/p; s/^[* ]/  &/p' "$(printf '%s\n' changes/[0-9]*.md | sort -V | tail -n 1)"
+  sed -n 's/^## \(.*\)/\n  [ \1 ]/p; s/^[* ]/  &/p' "$(printf '%s\n' docs/src/releases/[0-9]*.md | sort -V | tail -n 1)"
   printf '\n -- The weft maintainers <weft@example.invalid>  %s\n' "$(git log -1 --format=%cD 2>/dev/null || date -R)"
 } | gzip -9n >"$share-deb/doc/weft/changelog.Debian.gz"
 

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs a tier of the tests. docs/src/testing.md describes each stage, and tools/stages.sh defines them.
+# Runs a tier of the tests. tests/STAGES.md describes each stage, and tools/stages.sh defines them.
 #   tools/test.sh              the tests that need only Rust, gcc and git: any Linux, no root, nothing is installed
 #   tools/test.sh lint         format, scripts, licences and clippy; needs Python 3.11 with venv, but no root
 #   tools/test.sh system       one journey with each platform and real program; needs Debian 12, and root or sudo

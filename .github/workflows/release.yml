@@ -104,6 +104,6 @@ jobs:
           mv artifacts/*/* out
           cd out
           sha256sum --check --strict SHA256SUMS
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file "changes/${GITHUB_REF_NAME#v}.md" out/*
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file "docs/src/releases/${GITHUB_REF_NAME#v}.md" out/*
         env:
           GH_TOKEN: ${{ github.token }}

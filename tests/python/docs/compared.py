@@ -6,7 +6,7 @@ import re
 import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
-PAGE = ROOT / "docs/src/explanation/compared.md"
+PAGE = ROOT / "docs/src/reference/compared.md"
 
 FOOTNOTE = re.compile(r"^\[\^(\w+)\]: (.*(?:\n {4}.*)*)", re.MULTILINE)
 TEST = re.compile(r"`([^`]+)::(\w+)`")

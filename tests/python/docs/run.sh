@@ -15,6 +15,8 @@ weft=$(realpath "$1"); shift
 failed=0
 
 python3 -B -m tests.python.docs.generate --check "$weft" || failed=1
+python3 -B -m unittest -q tests.python.docs.test_rules || failed=1
+python3 -B -m tests.python.docs.structure || failed=1
 python3 -B -m tests.python.docs.pages "$weft" "$@" || failed=1
 python3 -B -m tests.python.docs.links docs/src ./*.md bench/*.md {fuzz,tests}/README.md docs/adr/*.md || failed=1
 python3 -B -m tests.python.docs.compared || failed=1

@@ -1,0 +1,3 @@
+# shellcheck shell=bash
+# A development agent without services.
+sample_agent

@@ -1,0 +1,2 @@
+# shellcheck shell=bash
+# Starts nothing. For pages that start their own agents.
