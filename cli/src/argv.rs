@@ -1,7 +1,7 @@
 //! Converts Go's flag syntax into the syntax that clap parses.
 //!
-//! Owns: `-flag`, `-flag=value`, `-flag value`, boolean flags without a value, and where flags end.
-//! Never: knows a flag's meaning; it reads the command's clap definition.
+//! Handles `-flag`, `-flag=value`, `-flag value`, boolean flags without a value, and where flags end. The flags themselves come
+//! from the command's clap definition.
 //! Source: Go documentation, package `flag`, "Command line flag syntax".
 
 use clap::{ArgAction, Command};
@@ -107,7 +107,7 @@ fn takes_any_value(command: &Command, name: &str) -> bool {
 }
 
 /// Whether the flag `name` needs a value; `None` if there is no such flag.
-fn flag_takes_value(command: &Command, name: &str) -> Option<bool> {
+pub fn flag_takes_value(command: &Command, name: &str) -> Option<bool> {
     if name == "help" {
         return Some(false);
     }

@@ -1,12 +1,19 @@
 //! `weft catalog nodes|services|datacenters`.
 
-use serde_json::Value;
-use weft_proto::service_name::WILDCARD;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::client::{AgentHttpClient, ClientArgs};
+use serde_json::Value;
+use weft_api::catalog::{CatalogNodeEntry, NodeServicesResponse};
+use weft_proto::service_name::{ServiceName, WILDCARD};
+
+use super::catalog_names;
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, note, row};
-use super::service_names::{key_of, locate};
+use super::output::{self, OutputFormat, key_value_list, note, row};
+use super::service_names::locate;
+
+/// The tags of each service, as in `/v1/catalog/services`.
+type TagsByService = BTreeMap<String, Vec<String>>;
 
 /// List nodes, services and datacenters in the catalog
 #[derive(clap::Args)]
@@ -25,12 +32,12 @@ enum CatalogSubcommand {
         after_help = "Examples:\n  weft catalog datacenters\n  weft catalog datacenters -o json"
     )]
     Datacenters(DatacentersArgs),
-    /// List nodes
+    /// List nodes; `weft nodes` also shows their health
     #[command(
         after_help = "Examples:\n  weft catalog nodes -detailed\n  weft catalog nodes -service=web -node-meta=rack=r2"
     )]
     Nodes(CatalogNodesArgs),
-    /// List services
+    /// List the names of services; `weft services list` also shows their health
     #[command(
         after_help = "Examples:\n  weft catalog services -tags\n  weft catalog services -node=vm-7\n  weft catalog services -namespace='*'"
     )]
@@ -107,13 +114,7 @@ async fn datacenters(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
-    let names: Vec<&str> = answer
-        .as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect();
-    output::lines(names)
+    output::lines(decode::<Vec<String>>(&answer)?)
 }
 
 async fn nodes(client: AgentHttpClient, args: &CatalogNodesArgs) -> CliResult {
@@ -131,71 +132,51 @@ async fn nodes(client: AgentHttpClient, args: &CatalogNodesArgs) -> CliResult {
         }
         None => (client, "/v1/catalog/nodes".into()),
     };
-    let answer = client.get(&path, &query).await?;
-    let mut nodes: Vec<Value> = answer.as_array().cloned().unwrap_or_default();
+    let mut nodes: Vec<(CatalogNodeEntry, Value)> = client.get_items(&path, &query).await?;
     // Two instances on one node are one node.
-    let mut seen = std::collections::BTreeSet::new();
-    nodes.retain(|node| seen.insert(field_text(node, "Node")));
+    let mut seen = BTreeSet::new();
+    nodes.retain(|(node, _)| seen.insert(node.node.clone()));
     if args.near.is_none() {
-        nodes.sort_by_cached_key(|node| field_text(node, "Node"));
+        nodes.sort_by(|(a, _), (b, _)| a.node.cmp(&b.node));
     }
+    let (nodes, originals): (Vec<_>, Vec<_>) = nodes.into_iter().unzip();
     if client.format() == OutputFormat::Json {
-        return output::json(&nodes.into());
+        return output::json(&originals.into());
     }
     if nodes.is_empty() {
-        // No failure in Consul, and scripts rely on that.
-        note!("No nodes match the given query - try expanding your search.");
+        note_no_match(&client, "nodes");
+        if let Some(service) = args.service.as_deref() {
+            catalog_names::warn_if_unknown(&client, &[&client.key(service)]).await;
+        }
         return Ok(());
     }
-    output::table(&if args.detailed {
-        detailed_node_rows(&nodes)
-    } else {
-        node_rows(&nodes)
-    })
+    output::table(&node_rows(&nodes, args.detailed || output::is_wide()))
 }
 
-fn node_rows(nodes: &[Value]) -> Vec<Vec<String>> {
-    let mut rows = vec![row(["Node", "ID", "Address", "DC"])];
-    for node in nodes {
-        let id: String = field_text(node, "ID").chars().take(8).collect();
-        rows.push(vec![
-            field_text(node, "Node"),
-            id,
-            field_text(node, "Address"),
-            field_text(node, "Datacenter"),
-        ]);
+/// Prints Consul's message, unless ACLs are the likely cause. An empty result is no failure in Consul, and scripts rely on
+/// that.
+fn note_no_match(client: &AgentHttpClient, what: &str) {
+    if client.empty_result_explanation().is_none() {
+        note!("No {what} match the given query - try expanding your search.");
     }
-    rows
 }
 
-fn detailed_node_rows(nodes: &[Value]) -> Vec<Vec<String>> {
-    let mut rows = vec![row([
-        "Node",
-        "ID",
-        "Address",
-        "DC",
-        "TaggedAddresses",
-        "Meta",
-    ])];
+fn node_rows(nodes: &[CatalogNodeEntry], is_detailed: bool) -> Vec<Vec<String>> {
+    let mut rows = vec![row(["Node", "ID", "Address", "DC"])];
+    if is_detailed {
+        rows[0].extend(row(["TaggedAddresses", "Meta"]));
+    }
     for node in nodes {
-        let meta = if node["NodeMeta"].is_object() {
-            &node["NodeMeta"]
-        } else {
-            &node["Meta"]
-        };
-        let names = ["Node", "ID", "Address", "Datacenter"];
-        let mut cells: Vec<String> = names.iter().map(|name| field_text(node, name)).collect();
-        cells.extend([pairs(&node["TaggedAddresses"]), pairs(meta)]);
+        let id_length = if is_detailed { usize::MAX } else { 8 };
+        let id: String = node.id.chars().take(id_length).collect();
+        let mut cells = row([&node.node, &id, &node.address, &node.datacenter]);
+        if is_detailed {
+            cells.push(key_value_list(&node.tagged_addresses, ", "));
+            cells.push(key_value_list(&node.meta, ", "));
+        }
         rows.push(cells);
     }
     rows
-}
-
-fn pairs(map: &Value) -> String {
-    let all = map.as_object().into_iter().flatten();
-    all.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
-        .collect::<Vec<_>>()
-        .join(", ")
 }
 
 async fn services(client: AgentHttpClient, args: &CatalogServicesArgs) -> CliResult {
@@ -204,59 +185,52 @@ async fn services(client: AgentHttpClient, args: &CatalogServicesArgs) -> CliRes
         .iter()
         .map(|pair| ("node-meta", pair.as_str()))
         .collect();
-    let services = match &args.node {
-        Some(node) => services_of_node(
-            &client
-                .get(&format!("/v1/catalog/node/{node}"), &query)
-                .await?,
-            client.namespace(),
-        ),
+    let response = match &args.node {
+        Some(node) => {
+            let path = format!("/v1/catalog/node/{node}");
+            let node = client.get_as(&path, &query).await?;
+            serde_json::json!(services_of_node(&node, client.namespace()))
+        }
         None => client.get("/v1/catalog/services", &query).await?,
     };
     if client.format() == OutputFormat::Json {
-        return output::json(&services);
+        return output::json(&response);
     }
-    let mut rows = Vec::new();
-    for (name, tags) in services.as_object().into_iter().flatten() {
-        let tags: Vec<&str> = tags
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(Value::as_str)
-            .collect();
-        // Without tags there is no second column to align.
-        rows.push(if args.tags && !tags.is_empty() {
-            vec![name.clone(), tags.join(",")]
-        } else {
-            vec![name.clone()]
-        });
-    }
+    let shows_tags = args.tags || output::is_wide();
+    let rows: Vec<Vec<String>> = decode::<TagsByService>(&response)?
+        .into_iter()
+        .map(|(name, tags)| {
+            // Without tags there is no second column to align.
+            if shows_tags && !tags.is_empty() {
+                vec![name, tags.join(",")]
+            } else {
+                vec![name]
+            }
+        })
+        .collect();
     if rows.is_empty() {
-        note!("No services match the given query - try expanding your search.");
+        note_no_match(&client, "services");
+        if let Some(node) = &args.node {
+            catalog_names::warn_if_unknown_node(&client, node).await;
+        }
         return Ok(());
     }
     output::table_with_gap(&rows, 6)
 }
 
-/// Converts a node's services to the format of `/v1/catalog/services`: names with their tags.
-fn services_of_node(answer: &Value, namespace: &str) -> Value {
-    let mut out: std::collections::BTreeMap<String, Vec<Value>> = std::collections::BTreeMap::new();
-    for service in answer["Services"]
-        .as_object()
-        .into_iter()
-        .flatten()
-        .map(|(_, service)| service)
-    {
+fn services_of_node(node: &NodeServicesResponse, namespace: &str) -> TagsByService {
+    let mut services = TagsByService::new();
+    for instance in node.services.values() {
         let name = match namespace {
-            WILDCARD => key_of(service, "Service"),
-            _ => field_text(service, "Service"),
+            WILDCARD => ServiceName::new(&instance.namespace, &instance.service).key(),
+            _ => instance.service.as_str().into(),
         };
-        let tags = out.entry(name).or_default();
-        for tag in service["Tags"].as_array().into_iter().flatten() {
+        let tags = services.entry(name.into_owned()).or_default();
+        for tag in &instance.tags {
             if !tags.contains(tag) {
                 tags.push(tag.clone());
             }
         }
     }
-    serde_json::json!(out)
+    services
 }

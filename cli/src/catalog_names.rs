@@ -1,10 +1,10 @@
-//! Names of services that the catalog does not have: probably misspelled.
+//! Warnings about names that the catalog does not have, with the closest existing name.
 //!
-//! Owns: the warning, and the name that was probably meant.
-//! Never: prevents a command: a service may be registered later.
+//! A warning does not prevent a command, because a service may be registered later.
 
 use bytes::Bytes;
 use http::Method;
+use weft_api::catalog::CatalogNodeEntry;
 use weft_proto::service_name::{ServiceName, WILDCARD};
 
 use super::client::AgentHttpClient;
@@ -29,8 +29,7 @@ async fn warn_if_unknown_in(client: &AgentHttpClient, services: &[&str]) {
     let Ok(answer) = client.send(Method::GET, path, &[], Bytes::new()).await else {
         return;
     };
-    let is_partial = answer.headers.get("x-consul-results-filtered-by-acls");
-    let is_partial = is_partial.is_some_and(|value| value.as_bytes() == b"true");
+    let is_partial = answer.is_filtered_by_acls() || answer.may_be_hidden_without_token();
     let known = answer.json().unwrap_or_default();
     let Some(known) = known
         .as_object()
@@ -46,6 +45,34 @@ async fn warn_if_unknown_in(client: &AgentHttpClient, services: &[&str]) {
     }
 }
 
+/// Warns on standard error if the token can see nodes, but none with this name.
+pub(crate) async fn warn_if_unknown_node(client: &AgentHttpClient, name: &str) {
+    let client = client.without_namespace();
+    let nodes: Vec<CatalogNodeEntry> = client
+        .get_as("/v1/catalog/nodes", &[])
+        .await
+        .unwrap_or_default();
+    let names = nodes.iter().map(|node| node.node.as_str());
+    if nodes.is_empty() || names.clone().any(|known| known.eq_ignore_ascii_case(name)) {
+        return;
+    }
+    match closest_name(name, names) {
+        Some(closest) => note!("warning: no node {name} in the catalog; did you mean {closest}?"),
+        None => note!("warning: no node {name} in the catalog"),
+    }
+}
+
+/// The known name that `written` is most likely a misspelling of. Case is ignored.
+pub(crate) fn closest_name<'a>(
+    written: &str,
+    known: impl IntoIterator<Item = &'a str>,
+) -> Option<&'a str> {
+    let known = known
+        .into_iter()
+        .map(|name| (name.to_ascii_lowercase(), name));
+    weft_base::nearest_name(&written.to_ascii_lowercase(), known, 1 + written.len() / 4)
+}
+
 /// The warning for a name, unless it is in the catalog.
 fn warning(service: ServiceName<'_>, known: &[&str]) -> Option<String> {
     let name = service.name();
@@ -54,18 +81,13 @@ fn warning(service: ServiceName<'_>, known: &[&str]) -> Option<String> {
     if name == WILDCARD || is_known(name) || is_known(&format!("{name}-sidecar-proxy")) {
         return None;
     }
-    let known = known
-        .iter()
-        .map(|known| (known.to_ascii_lowercase(), known));
-    Some(
-        match weft_base::nearest_name(&name.to_ascii_lowercase(), known, 1 + name.len() / 4) {
-            Some(nearest) => format!(
-                "no service {service} in the catalog; did you mean {}?",
-                service.sibling(nearest)
-            ),
-            None => format!("no service {service} in the catalog"),
-        },
-    )
+    Some(match closest_name(name, known.iter().copied()) {
+        Some(nearest) => format!(
+            "no service {service} in the catalog; did you mean {}?",
+            service.sibling(nearest)
+        ),
+        None => format!("no service {service} in the catalog"),
+    })
 }
 
 #[cfg(test)]

@@ -1,10 +1,12 @@
 //! `weft info`.
 
-use super::client::{AgentHttpClient, ClientArgs};
+use weft_api::agent_self::AgentSelfResponse;
+
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::CliResult;
 use super::output::{self, OutputFormat};
 
-/// Show runtime information about the agent
+/// Show runtime information about one agent; see `weft status` for the cluster
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft info\n  weft info -o json -http-addr=10.0.0.7:8500")]
 pub struct InfoArgs {
@@ -17,19 +19,16 @@ pub fn run(args: InfoArgs) -> CliResult {
 }
 
 async fn show(client: AgentHttpClient) -> CliResult {
-    let answer = client.get("/v1/agent/self", &[]).await?;
-    let stats = &answer["Stats"];
+    let response = client.get("/v1/agent/self", &[]).await?;
     if client.format() == OutputFormat::Json {
-        return output::json(stats);
+        return output::json(&response["Stats"]);
     }
+    let agent: AgentSelfResponse = decode(&response)?;
     let mut text = String::new();
-    for (section, values) in stats.as_object().into_iter().flatten() {
+    for (section, values) in &agent.stats {
         text.push_str(&format!("{section}:\n"));
-        for (name, value) in values.as_object().into_iter().flatten() {
-            text.push_str(&format!(
-                "\t{name} = {}\n",
-                value.as_str().unwrap_or_default()
-            ));
+        for (name, value) in values {
+            text.push_str(&format!("\t{name} = {value}\n"));
         }
     }
     output::bytes(text.as_bytes())

@@ -5,9 +5,8 @@
 //! the exit code. [`CliExit`] lists the codes; [`client`] chooses one by the status of the agent's response.
 //! `weft agent` has exit codes of its own, in `weft_agent::run`.
 //!
-//! Owns: their arguments and output, the HTTP client, exit codes, and the syntax of flags.
-//! Never: runs an agent, a server or a proxy, or depends on a crate that does; the binary has these commands and the
-//! tree of all commands.
+//! This crate does not run an agent, a server or a proxy, and depends on no crate that does. The binary has these
+//! commands and the tree of all commands.
 //! Source: Consul docs, "Consul commands (CLI)".
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
@@ -42,6 +41,7 @@ pub mod info;
 pub mod init;
 pub mod input;
 pub mod intention;
+mod inventory;
 pub mod join;
 pub mod join_token;
 pub mod keygen;
@@ -57,6 +57,7 @@ pub mod members;
 pub mod migrate;
 pub mod monitor;
 pub mod namespace;
+pub mod nodes;
 mod object_file;
 mod observation;
 pub mod operator;
@@ -65,6 +66,7 @@ mod peered_services;
 pub mod peering;
 mod plan_text;
 pub mod progress;
+pub mod proxy_list;
 mod proxy_wait;
 pub mod redirect;
 pub mod reload;
@@ -72,12 +74,15 @@ mod request_tap;
 pub mod revoke;
 pub mod rtt;
 pub mod run;
+mod service_list;
 pub mod service_names;
 pub mod services;
 pub mod session;
+pub mod status;
 pub mod tap;
 pub mod tls;
 mod tls_ca;
+mod traffic_rates;
 mod upgrade;
 pub mod validate;
 pub mod views;
@@ -98,7 +103,24 @@ where
     F: Future<Output = CliResult>,
 {
     let client = AgentHttpClient::new(args)?;
-    block_on(pin!(work(client)))
+    let result = block_on(pin!(work(client.clone())));
+    explain_empty_result(&client, &result);
+    result
+}
+
+/// Prevents a result that ACLs have emptied from looking like an empty cluster.
+fn explain_empty_result(client: &AgentHttpClient, result: &CliResult) {
+    let is_relevant = match result {
+        Ok(()) => true,
+        // With `-o json`, programs parse standard error after a failure.
+        Err(failure) => {
+            client.format() == output::OutputFormat::Table
+                && (failure.has_exit(CliExit::NotFound) || failure.has_exit(CliExit::Negative))
+        }
+    };
+    if let Some(explanation) = client.empty_result_explanation().filter(|_| is_relevant) {
+        output::note!("note: {explanation}");
+    }
 }
 
 /// Not generic, so that the runtime is compiled once and not for each command.

@@ -1,12 +1,15 @@
 //! `weft members`.
 
 use serde_json::Value;
+use weft_api::members::GossipMemberEntry;
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, row};
+use super::output::{self, OutputFormat, cell, key_value_list, row};
 
-/// List the members of the cluster
+/// List the agents in the gossip pool, and whether they are alive
+///
+/// The column Build has the version of Consul's API that an agent implements. `-o wide` adds the version of weft.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft members\n  weft members -status='^(failed|left)$' -detailed"
@@ -52,8 +55,8 @@ async fn list(client: AgentHttpClient, args: &MembersArgs) -> CliResult {
     query.extend(args.why.then_some(("why", "1")));
     query.extend(args.filter.as_deref().map(|filter| ("filter", filter)));
     query.extend(args.segment.as_deref().map(|segment| ("segment", segment)));
-    let answer = client.get("/v1/agent/members", &query).await?;
-    let mut members: Vec<Value> = answer.as_array().cloned().unwrap_or_default();
+    let mut members: Vec<(GossipMemberEntry, Value)> =
+        client.get_items("/v1/agent/members", &query).await?;
     // An agent is always a member of its own pool.
     if members.is_empty() && query.iter().all(|(name, _)| *name == "why") {
         let why = "the agent shows no member: you have no token, or it may read no node";
@@ -61,12 +64,11 @@ async fn list(client: AgentHttpClient, args: &MembersArgs) -> CliResult {
             CliFailure::new(CliExit::Denied, why).hint("set WEFT_HTTP_TOKEN, or use -token-file")
         );
     }
-    members.retain(|member| wanted.is_match(status(member)));
-    members.sort_by_cached_key(|member| {
-        (member["Tags"]["dc"].to_string(), field_text(member, "Name"))
-    });
+    members.retain(|(member, _)| wanted.is_match(member.status_name()));
+    members.sort_by_cached_key(|(member, _)| (member.tag("dc").to_owned(), member.name.clone()));
+    let (members, originals): (Vec<_>, Vec<_>) = members.into_iter().unzip();
     if client.format() == OutputFormat::Json {
-        return output::json(&members.into());
+        return output::json(&originals.into());
     }
     if members.is_empty() {
         return Err(CliFailure::new(CliExit::Usage, "No members match"));
@@ -74,37 +76,25 @@ async fn list(client: AgentHttpClient, args: &MembersArgs) -> CliResult {
     output::table(&if args.why {
         diagnostic_rows(&members)
     } else if args.detailed {
-        detailed(&members)
+        detailed_rows(&members)
     } else {
-        standard_rows(&members)
+        standard_rows(&members, output::is_wide())
     })
 }
 
-fn status(member: &Value) -> &'static str {
-    match member["Status"].as_u64() {
-        Some(1) => "alive",
-        Some(2) => "leaving",
-        Some(3) => "left",
-        Some(4) => "failed",
-        _ => "none",
-    }
-}
-
-fn address(member: &Value) -> String {
-    let (host, port) = (field_text(member, "Addr"), field_text(member, "Port"));
-    if host.contains(':') {
-        format!("[{host}]:{port}")
+/// The cells Node, Address and Status, with which every table begins.
+fn leading_cells(member: &GossipMemberEntry) -> Vec<String> {
+    let GossipMemberEntry { addr, port, .. } = member;
+    let address = if addr.contains(':') {
+        format!("[{addr}]:{port}")
     } else {
-        format!("{host}:{port}")
-    }
-}
-
-fn tag(member: &Value, name: &str) -> String {
-    field_text(&member["Tags"], name)
+        format!("{addr}:{port}")
+    };
+    row([&member.name, &address, member.status_name()])
 }
 
 /// Members with Consul's columns.
-fn standard_rows(members: &[Value]) -> Vec<Vec<String>> {
+fn standard_rows(members: &[GossipMemberEntry], is_wide: bool) -> Vec<Vec<String>> {
     let mut rows = vec![row([
         "Node",
         "Address",
@@ -116,34 +106,35 @@ fn standard_rows(members: &[Value]) -> Vec<Vec<String>> {
         "Partition",
         "Segment",
     ])];
+    rows[0].extend(is_wide.then(|| "Version".to_owned()));
     for member in members {
-        let server = tag(member, "role") == "consul";
-        let build = tag(member, "build");
-        let named = |name: &str, default: &str| {
-            let text = tag(member, name);
-            if text.is_empty() {
-                default.to_owned()
-            } else {
-                text
-            }
+        let tag_or = |name, default| {
+            Some(member.tag(name))
+                .filter(|tag| !tag.is_empty())
+                .unwrap_or(default)
         };
-        rows.push(vec![
-            field_text(member, "Name"),
-            address(member),
-            status(member).into(),
-            if server { "server" } else { "client" }.into(),
-            build.split(':').next().unwrap_or_default().to_owned(),
-            tag(member, "vsn"),
-            tag(member, "dc"),
-            named("ap", "default"),
-            named("segment", if server { "<all>" } else { "<default>" }),
-        ]);
+        let (role, default_segment) = if member.is_server() {
+            ("server", "<all>")
+        } else {
+            ("client", "<default>")
+        };
+        let mut cells = leading_cells(member);
+        cells.extend(row([
+            role,
+            member.tag("build").split(':').next().unwrap_or_default(),
+            member.tag("vsn"),
+            member.tag("dc"),
+            tag_or("ap", "default"),
+            tag_or("segment", default_segment),
+        ]));
+        cells.extend(is_wide.then(|| cell(member.weft_version().unwrap_or_default())));
+        rows.push(cells);
     }
     rows
 }
 
-/// Members with the details behind their status.
-fn diagnostic_rows(members: &[Value]) -> Vec<Vec<String>> {
+/// Members with the probe results behind their status.
+fn diagnostic_rows(members: &[GossipMemberEntry]) -> Vec<Vec<String>> {
     let mut rows = vec![row([
         "Node",
         "Address",
@@ -157,72 +148,98 @@ fn diagnostic_rows(members: &[Value]) -> Vec<Vec<String>> {
         "Rivals",
     ])];
     for member in members {
-        let why = &member["Why"];
-        let or = |name: &str, none: &str| why[name].as_str().unwrap_or(none).to_owned();
-        let accusers: Vec<String> = why["AccusedBy"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|by| format!("{} {} ago", field_text(by, "Node"), field_text(by, "Ago")))
+        let why = &member.why;
+        let accusers: Vec<String> = why
+            .accused_by
+            .iter()
+            .map(|accusation| format!("{} {} ago", accusation.node, accusation.ago))
             .collect();
-        let suspected = match (why["Suspected"] == true, accusers.is_empty()) {
+        let suspected = match (why.suspected, accusers.is_empty()) {
             (false, true) => "no".to_owned(),
             (true, true) => "yes".to_owned(),
             // The member has failed, or may fail soon.
             (_, false) => format!("by {}", accusers.join(", ")),
         };
-        let rivals = why["Rivals"].as_array().into_iter().flatten();
-        let rivals: Vec<&str> = rivals.filter_map(Value::as_str).collect();
-        rows.push(vec![
-            field_text(member, "Name"),
-            address(member),
-            status(member).into(),
-            or("Since", "-"),
-            suspected,
-            why["ProbedAgo"]
-                .as_str()
-                .map_or("-".to_owned(), |ago| format!("{ago} ago")),
-            if why["Answered"] == false {
-                "no answer".to_owned()
-            } else {
-                or("RTT", "-")
-            },
-            field_text(why, "Incarnation"),
-            match why["ClockAhead"].as_str() {
-                None => "-".to_owned(),
-                Some(ahead) => match ahead.strip_prefix('-') {
-                    Some(behind) => format!("{behind} behind"),
-                    None => format!("{ahead} ahead"),
-                },
-            },
-            if rivals.is_empty() {
-                "-".to_owned()
-            } else {
-                rivals.join(",")
-            },
-        ]);
+        let round_trip_time = if why.answered == Some(false) {
+            Some("no answer".to_owned())
+        } else {
+            why.round_trip_time.clone()
+        };
+        let clock = why
+            .clock_ahead
+            .as_ref()
+            .map(|ahead| match ahead.strip_prefix('-') {
+                Some(behind) => format!("{behind} behind"),
+                None => format!("{ahead} ahead"),
+            });
+        let details = [
+            why.since.clone(),
+            Some(suspected),
+            why.probed_ago.as_ref().map(|ago| format!("{ago} ago")),
+            round_trip_time,
+            why.incarnation.map(|number| number.to_string()),
+            clock,
+            Some(why.rivals.join(",")),
+        ];
+        let mut cells = leading_cells(member);
+        cells.extend(details.map(|detail| cell(detail.unwrap_or_default())));
+        rows.push(cells);
     }
     rows
 }
 
-fn detailed(members: &[Value]) -> Vec<Vec<String>> {
+fn detailed_rows(members: &[GossipMemberEntry]) -> Vec<Vec<String>> {
     let mut rows = vec![row(["Node", "Address", "Status", "Tags"])];
     for member in members {
-        let tags = member["Tags"].as_object().into_iter().flatten();
+        let mut tags = member.tags.clone();
         // Consul shows that servers are in every segment.
-        let shown = |name: &str, value: &Value| match (name, value.as_str().unwrap_or_default()) {
-            ("segment", "") => "<all>".to_owned(),
-            (_, text) => text.to_owned(),
-        };
-        let tags: Vec<String> = tags
-            .map(|(name, value)| format!("{name}={}", shown(name, value)))
-            .collect();
-        rows.push(vec![
-            field_text(member, "Name"),
-            address(member),
-            status(member).into(),
-            tags.join(","),
-        ]);
+        if let Some(segment) = tags.get_mut("segment").filter(|segment| segment.is_empty()) {
+            "<all>".clone_into(segment);
+        }
+        let mut cells = leading_cells(member);
+        cells.push(key_value_list(&tags, ","));
+        rows.push(cells);
     }
     rows
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    fn members() -> Vec<GossipMemberEntry> {
+        let tags = json!({"build": "1.22.0:weft-0.3.0", "dc": "dc1", "role": "consul", "segment": "", "vsn": "2"});
+        let why = json!({"Since": "5s", "Suspected": true, "AccusedBy": [{"Node": "s2", "Ago": "1s"}], "ProbedAgo": "2s",
+            "Answered": false, "RTT": "1ms", "Incarnation": 3, "ClockAhead": "-4s", "Rivals": null});
+        let member = json!({"Name": "s1", "Addr": "::1", "Port": 8301, "Status": 4, "Tags": tags, "Why": why});
+        weft_api::decode(&json!([member])).unwrap()
+    }
+
+    #[test]
+    fn only_the_wide_table_adds_to_consuls_columns() {
+        let standard = "s1 [::1]:8301 failed server 1.22.0 2 dc1 default <all>";
+        assert_eq!(standard_rows(&members(), false)[1].join(" "), standard);
+        assert_eq!(
+            standard_rows(&members(), true)[1].join(" "),
+            format!("{standard} 0.3.0")
+        );
+    }
+
+    #[test]
+    fn probe_results_are_shown() {
+        assert_eq!(
+            diagnostic_rows(&members())[1][3..],
+            [
+                "5s",
+                "by s2 1s ago",
+                "2s ago",
+                "no answer",
+                "3",
+                "4s behind",
+                "-"
+            ]
+        );
+    }
 }

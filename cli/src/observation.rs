@@ -1,15 +1,15 @@
 //! Reads what the agents observe: traffic, calls and failed requests.
 //!
-//! Owns: repeating a read until all agents have reported, which they begin to do at the first request.
-//! Never: interprets the observations.
+//! Agents begin to report when the first request arrives, so a read is repeated until all of them have reported.
 
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_api::observation::{ObservationCoverage, UnreachableServerEntry};
 
 use super::client::{AgentHttpClient, QueryParameters};
 use super::failure::CliFailure;
-use super::output::{field_text, note};
+use super::output::{abbreviated_list, note};
 
 /// Maximum number of reads until all agents have reported: three seconds.
 pub(crate) const READS_MAX: usize = 12;
@@ -36,9 +36,12 @@ pub(crate) async fn read(
 }
 
 /// Whether all expected nodes have reported.
-pub(crate) fn is_complete(answer: &Value) -> bool {
-    let missing = answer["Nodes"]["Missing"].as_array();
-    missing.is_none_or(Vec::is_empty)
+pub(crate) fn is_complete(response: &Value) -> bool {
+    coverage(response).is_ok_and(|coverage| coverage.nodes.missing.is_empty())
+}
+
+fn coverage(response: &Value) -> Result<ObservationCoverage, weft_api::ResponseDecodeError> {
+    weft_api::decode(response)
 }
 
 /// Prints what is missing in the observations, on standard error.
@@ -49,26 +52,25 @@ pub(crate) fn note_missing(answer: &Value) {
 }
 
 /// What is missing, in one sentence each.
-pub(crate) fn missing(answer: &Value) -> Vec<String> {
-    let nodes = &answer["Nodes"];
-    let names = nodes["Missing"].as_array().into_iter().flatten();
-    let names: Vec<&str> = names.filter_map(Value::as_str).collect();
+pub(crate) fn missing(response: &Value) -> Vec<String> {
+    let coverage = match coverage(response) {
+        Ok(coverage) => coverage,
+        Err(error) => return vec![format!("cannot tell which machines have reported: {error}")],
+    };
+    let names = &coverage.nodes.missing;
     let mut notes = Vec::new();
     if !names.is_empty() {
-        let more = match names.len().saturating_sub(NAMES_MAX) {
-            0 => String::new(),
-            more => format!(" and {more} more"),
-        };
-        let shown = names[..names.len().min(NAMES_MAX)].join(", ");
-        let expected = field_text(nodes, "Expected");
         notes.push(format!(
-            "{} of {expected} machines have not reported: {shown}{more}",
-            names.len()
+            "{} of {} machines have not reported: {}",
+            names.len(),
+            coverage.nodes.expected,
+            abbreviated_list(names, NAMES_MAX)
         ));
     }
-    for server in answer["Unreachable"].as_array().into_iter().flatten() {
-        let [name, error] = ["Server", "Error"].map(|name| field_text(server, name));
-        notes.push(format!("server {name} and its agents are missing: {error}"));
+    for UnreachableServerEntry { server, error } in &coverage.unreachable {
+        notes.push(format!(
+            "server {server} and its agents are missing: {error}"
+        ));
     }
     notes
 }

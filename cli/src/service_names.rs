@@ -9,7 +9,7 @@ use weft_base::ShellCommand;
 use weft_proto::service_name::{ServiceName, WILDCARD, is_default};
 
 use super::client::AgentHttpClient;
-use super::output::{field_in_any_case, field_text, note};
+use super::output::{field_in_any_case, note};
 
 /// The key of the name or id in `field` of a record or an entry.
 #[must_use]
@@ -70,6 +70,12 @@ pub(crate) struct KnownNamespaces {
     is_complete: bool,
 }
 
+#[derive(serde::Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct NamespaceName {
+    name: String,
+}
+
 impl KnownNamespaces {
     /// There are none if the agent is of an older version.
     pub(crate) async fn read(client: &AgentHttpClient) -> Self {
@@ -78,14 +84,15 @@ impl KnownNamespaces {
         let Ok(response) = response.await else {
             return Self::default();
         };
-        let all = response.json().unwrap_or_default();
-        let rows = all.as_array().into_iter().flatten();
+        let Ok(namespaces) = response.decode::<Vec<NamespaceName>>() else {
+            return Self::default();
+        };
         Self {
-            names: rows.map(|row| field_text(row, "Name")).collect(),
-            is_complete: all.is_array()
-                && !response
-                    .headers
-                    .contains_key("x-consul-results-filtered-by-acls"),
+            names: namespaces
+                .into_iter()
+                .map(|namespace| namespace.name)
+                .collect(),
+            is_complete: !response.is_filtered_by_acls(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! `weft services register|deregister`, and the commands about peers in `peered_services`.
+//! `weft services register|deregister`. `list` is in `service_list`, and the commands about peers are in `peered_services`.
 
 use std::path::PathBuf;
 
@@ -10,12 +10,13 @@ use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, OutputFormat, field_in_any_case};
 use super::peered_services::{self, ExportArgs, PeeredServicesArgs};
+use super::service_list::{self, ServiceListArgs};
 use super::service_names::{KnownNamespaces, locate};
 
-/// Register and deregister services of the agent, and share them with peers
+/// List, register and deregister services, and share them with peers
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  weft services register web.hcl\n  weft services deregister -id=web"
+    after_help = "Examples:\n  weft services list\n  weft services register web.hcl\n  weft services deregister -id=web"
 )]
 pub struct ServicesCommandArgs {
     #[command(subcommand)]
@@ -24,7 +25,16 @@ pub struct ServicesCommandArgs {
 
 #[derive(clap::Subcommand)]
 enum ServicesSubcommand {
-    /// Deregister services by file or -id
+    /// List the services of the cluster with their health and traffic, or the instances of one service
+    ///
+    /// An instance is healthy unless a check of the instance, of its sidecar proxy or of its node is critical. The rates are
+    /// those of the last minute, and count connections for a service without HTTP. Without -namespace, all namespaces are
+    /// listed.
+    #[command(
+        after_help = "Examples:\n  weft services list\n  weft services list -sidecars -o wide\n  weft services list consul"
+    )]
+    List(ServiceListArgs),
+    /// Deregister services of the agent, by file or -id
     #[command(
         after_help = "Examples:\n  weft services deregister -id=web-1\n  weft services deregister web.hcl"
     )]
@@ -44,7 +54,7 @@ enum ServicesSubcommand {
         after_help = "Examples:\n  weft services imported-services\n  weft services imported-services -filter='SourcePeer == east'"
     )]
     ImportedServices(PeeredServicesArgs),
-    /// Register services from files or flags
+    /// Register services with the agent, from files or flags
     #[command(
         after_help = "Examples:\n  weft services register -name=web -port=8080 -tag=v2\n  weft services register web.hcl db.json"
     )]
@@ -59,7 +69,7 @@ struct ServiceRegisterArgs {
     /// Id of the service; default: its name
     #[arg(long)]
     id: Option<String>,
-    /// Kind of the service
+    /// Kind of the service, such as api-gateway or ingress-gateway
     #[arg(long)]
     kind: Option<String>,
     /// Metadata key=value; may be repeated
@@ -107,6 +117,7 @@ struct ServiceDeregisterArgs {
 
 pub fn run(args: ServicesCommandArgs) -> CliResult {
     match args.what {
+        ServicesSubcommand::List(args) => service_list::run(&args),
         ServicesSubcommand::Register(args) => {
             super::with_client(&args.client, |client| register(client, &args))
         }

@@ -1,7 +1,5 @@
 //! Consul's commands that weft does not have, with alternatives.
 //!
-//! Owns: the error message for these commands.
-//! Never: runs anything.
 //! Source: Consul docs, "Consul commands (CLI)".
 
 use clap::Command;
@@ -26,7 +24,7 @@ const MISSING: &[MissingCommand] = &[
     (
         "operator area",
         ENTERPRISE,
-        "weft has the one pool of a datacenter: `weft members`",
+        "each datacenter has a single gossip pool: `weft members`",
     ),
     (
         "operator utilization",
@@ -36,7 +34,7 @@ const MISSING: &[MissingCommand] = &[
     (
         "partition",
         ENTERPRISE,
-        "weft has the one partition \"default\"",
+        "weft has only the partition \"default\"; see `weft namespace`",
     ),
     (
         "resource",
@@ -55,8 +53,8 @@ const MISSING: &[MissingCommand] = &[
     ),
     (
         "tls cert renew",
-        "weft makes a new certificate instead",
-        "`weft tls cert create`; agents that joined with a token renew theirs by themselves",
+        "weft creates a new certificate instead",
+        "`weft tls cert create`; agents that joined with a token renew their certificates automatically",
     ),
     (
         "troubleshoot",

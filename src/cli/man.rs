@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output;
 
-/// Write the manual pages to a directory: weft.1, weft-kv.1, weft-kv-get.1 and so on
+/// Write the manual pages to a directory
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft man pages\n  weft man pages && ls pages")]
 pub(crate) struct ManArgs {

@@ -1,7 +1,7 @@
 //! The command line: the tree of all commands, and those that need the agent's crates.
 //!
-//! Owns: argument parsing, and one file per command that starts a process of weft's or uses a crate of the agent's.
-//! Never: does an agent's work; `agent` passes its configuration to the run loop. All other commands are in `weft_cli`.
+//! This module parses the arguments, and has one file for each command that starts a process of weft's or uses a crate of the
+//! agent's. All other commands are in `weft_cli`. `agent` only passes its configuration to the run loop.
 //! Source: Consul docs, "Consul commands (CLI)".
 
 pub(crate) mod agent;
@@ -11,10 +11,12 @@ mod completion;
 mod connect;
 mod consul_commands;
 mod discover;
+mod help;
 mod man;
 mod proxy;
 mod recover;
 mod settings_without_effect;
+mod shorthands;
 mod sidecar;
 mod snapshot;
 #[cfg(test)]
@@ -25,13 +27,13 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
-use weft_cli::failure::{CliExit, CliFailure, CliResult};
+use weft_cli::failure::{CliFailure, CliResult};
 use weft_cli::output::{self, OutputFormat, OutputStyle};
 use weft_cli::{
     acl, acme, apply, argv, audit, ca, canary, catalog, changes, config, debug, edges, event,
     explain, force_leave, info, init, intention, join, join_token, keygen, keyring, kv, leave,
-    lock, login, machine, maint, members, migrate, monitor, namespace, operator, peering, reload,
-    revoke, rtt, run, services, session, tap, tls, validate, views, watch,
+    lock, login, machine, maint, members, migrate, monitor, namespace, nodes, operator, peering,
+    reload, revoke, rtt, run, services, session, status, tap, tls, validate, views, watch,
 };
 
 use version::ProgramName;
@@ -44,7 +46,7 @@ pub(crate) enum Invocation {
     Finished(ExitCode),
 }
 
-/// A service mesh for VMs and containers in one binary: discovery, KV, DNS, locks
+/// A service mesh for VMs and containers
 #[derive(Parser)]
 #[command(
     name = "weft",
@@ -91,6 +93,7 @@ enum TopLevelCommand {
     Event(event::EventArgs),
     Explain(explain::ExplainArgs),
     ForceLeave(force_leave::ForceLeaveArgs),
+    Help(help::HelpArgs),
     Info(info::InfoArgs),
     Init(init::InitArgs),
     Intention(intention::IntentionArgs),
@@ -110,6 +113,7 @@ enum TopLevelCommand {
     Migrate(migrate::MigrateArgs),
     Monitor(monitor::MonitorArgs),
     Namespace(namespace::NamespaceArgs),
+    Nodes(nodes::NodeListArgs),
     Operator(operator::OperatorArgs),
     Peering(peering::PeeringArgs),
     Proxy(proxy::ProxyCommandArgs),
@@ -122,6 +126,7 @@ enum TopLevelCommand {
     Session(session::SessionArgs),
     Snapshot(snapshot::SnapshotArgs),
     Stat(edges::StatArgs),
+    Status(status::ClusterStatusArgs),
     Tap(tap::TapArgs),
     Tls(tls::TlsArgs),
     Top(edges::TopArgs),
@@ -161,6 +166,11 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
             OutputFormat::Table,
         ));
     }
+    if sidecar::is_called_envoy(&argv) {
+        weft_base::platform::raise_open_file_limit();
+        return Invocation::Finished(exit_code(sidecar::run(&argv[1..]), OutputFormat::Table));
+    }
+    let (mut command, argv) = prepare_parsing(argv);
     // These hold few files, and would pass the limit on to a program that may not expect it.
     if !matches!(
         argv.get(1).map(String::as_str),
@@ -168,11 +178,6 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
     ) {
         weft_base::platform::raise_open_file_limit();
     }
-    if sidecar::is_called_envoy(&argv) {
-        return Invocation::Finished(exit_code(sidecar::run(&argv[1..]), OutputFormat::Table));
-    }
-    let mut command = command_for(&argv);
-    let argv = argv::normalize_flags(&command, argv);
     let program = ProgramName::of(&argv);
     let style = requested_style(&argv);
     style.select();
@@ -198,28 +203,42 @@ pub(crate) fn main(argv: impl Iterator<Item = std::ffi::OsString>) -> Invocation
                 format,
             ))
         }
-        Err(error) => {
-            let missing = (error.kind() == ErrorKind::InvalidSubcommand)
-                .then(|| consul_commands::missing_command(&command, &argv));
-            Invocation::Finished(print_usage_error(&error, missing.flatten(), format))
-        }
+        Err(error) => Invocation::Finished(print_usage_error(&error, &command, &argv, format)),
     }
 }
 
-/// Prints the error of an invalid command line. `missing` is set if the command exists only in Consul.
+/// The tree of commands that `argv` needs, and `argv` in the syntax that clap parses.
+fn prepare_parsing(argv: Vec<String>) -> (clap::Command, Vec<String>) {
+    let mut command = command_for(&argv);
+    let argv = shorthands::expand(&command, argv);
+    // clap would list all commands alphabetically.
+    if argv.get(1).is_none_or(|word| word.starts_with('-')) {
+        command = command.override_help(help::overview());
+    }
+    let argv = argv::normalize_flags(&command, argv);
+    (command, argv)
+}
+
+/// Prints the error of an invalid command line.
 fn print_usage_error(
     error: &clap::Error,
-    missing: Option<CliFailure>,
+    root: &clap::Command,
+    argv: &[String],
     format: OutputFormat,
 ) -> ExitCode {
-    match (missing, format) {
-        (Some(missing), _) => missing.report(format),
-        (None, OutputFormat::Json) => CliFailure::usage(error.to_string()).report(format),
-        (None, OutputFormat::Table) => {
-            weft_config::stderr::note!("{}", error.to_string().trim_end());
-            ExitCode::from(CliExit::Usage as u8)
+    let mut message = error.to_string();
+    if error.kind() == ErrorKind::InvalidSubcommand {
+        if let Some(missing) = consul_commands::missing_command(root, argv) {
+            return missing.report(format);
         }
+        message = help::unknown_command_message(root, argv);
     }
+    CliFailure::usage(if format == OutputFormat::Json {
+        &message
+    } else {
+        message.trim_end()
+    })
+    .report(format)
 }
 
 /// As much of the tree as `argv` needs.
@@ -262,7 +281,14 @@ fn parse_command_line(
     command: &mut clap::Command,
     argv: &[String],
 ) -> Result<TopLevelCommand, clap::Error> {
-    let matches = command.try_get_matches_from_mut(argv)?;
+    let matches = command
+        .try_get_matches_from_mut(argv)
+        .map_err(|mut error| {
+            if error.kind() == ErrorKind::UnknownArgument {
+                help::add_flag_suggestion(&mut error, command, argv);
+            }
+            error
+        })?;
     kv::refuse_flag_in_place_of_value(&matches)
         .map_err(|why| clap::Error::raw(ErrorKind::ArgumentConflict, why))?;
     CommandLine::<TopLevelCommand>::from_arg_matches(&matches).map(|cli| cli.command)
@@ -270,8 +296,7 @@ fn parse_command_line(
 
 #[cfg(test)]
 fn parse(argv: Vec<String>) -> Result<TopLevelCommand, clap::Error> {
-    let mut command = command_for(&argv);
-    let argv = argv::normalize_flags(&command, argv);
+    let (mut command, argv) = prepare_parsing(argv);
     parse_command_line(&mut command, &argv)
 }
 
@@ -305,6 +330,7 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Event(args) => event::run(args),
         TopLevelCommand::Explain(args) => explain::run(args),
         TopLevelCommand::ForceLeave(args) => force_leave::run(args),
+        TopLevelCommand::Help(args) => help::run(&args, &command()),
         TopLevelCommand::Info(args) => info::run(args),
         TopLevelCommand::Init(args) => init::run(args),
         TopLevelCommand::Intention(args) => intention::run(args),
@@ -324,6 +350,7 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Migrate(args) => migrate::run(args),
         TopLevelCommand::Monitor(args) => monitor::run(args),
         TopLevelCommand::Namespace(args) => namespace::run(args),
+        TopLevelCommand::Nodes(args) => nodes::run(args),
         TopLevelCommand::Operator(args) => operator::run(args),
         TopLevelCommand::Peering(args) => peering::run(args),
         TopLevelCommand::Proxy(args) => proxy::run(args),
@@ -336,6 +363,7 @@ fn run_command(verb: TopLevelCommand, program: ProgramName) -> CliResult {
         TopLevelCommand::Session(args) => session::run(args),
         TopLevelCommand::Snapshot(args) => snapshot::run(args),
         TopLevelCommand::Stat(args) => edges::stat(args),
+        TopLevelCommand::Status(args) => status::run(args, check::open_findings),
         TopLevelCommand::Tap(args) => tap::run(args),
         TopLevelCommand::Tls(args) => tls::run(args),
         TopLevelCommand::Top(args) => edges::top(args),

@@ -7,11 +7,12 @@ use serde_json::Value;
 use weft_base::platform::PlatformFeature;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
-use weft_cli::output::{self, OutputFormat, field_text, row};
+use weft_cli::output::{self, OutputFormat, field_text, note, row};
+use weft_cli::proxy_list::list_cluster_proxies;
 
 use super::settings_without_effect::settings_without_effect;
 
-/// Inspect the proxies of the agent's services
+/// Inspect the state and the configuration of proxies
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft proxy status\n  weft proxy config web-sidecar-proxy -diff"
@@ -23,8 +24,8 @@ pub(crate) struct ProxyCommandArgs {
 
 #[derive(clap::Subcommand)]
 enum ProxySubcommand {
-    /// Show the agent's proxies: address, configuration index, upstreams and problems
-    #[command(after_help = "Examples:\n  weft proxy status\n  weft proxy status -o json")]
+    /// List proxies with their address, configuration index, upstreams and problems
+    #[command(after_help = "Examples:\n  weft proxy status -cluster\n  weft proxy status -o json")]
     Status(ProxyStatusArgs),
     /// Show a proxy's configuration: intentions, routes and endpoints
     #[command(
@@ -43,7 +44,7 @@ pub(super) struct ProxyRunArgs {
     /// Path of the control socket; must match proxy.socket of the agent
     #[arg(long, value_name = "PATH")]
     socket: Option<std::path::PathBuf>,
-    /// Take the listeners from a process at that path. After SIGTERM, wait a minute for the next process to do the same
+    /// Take over the listeners of the process that runs at that socket. After SIGTERM, wait a minute for a successor
     #[arg(long, requires = "socket")]
     take_over: bool,
 }
@@ -62,6 +63,9 @@ struct ProxyConfigArgs {
 
 #[derive(clap::Args)]
 struct ProxyStatusArgs {
+    /// Show the proxies of all agents in the datacenter; default: only those of the queried agent
+    #[arg(long)]
+    cluster: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -69,6 +73,9 @@ struct ProxyStatusArgs {
 pub(crate) fn run(args: ProxyCommandArgs) -> CliResult {
     match args.what {
         ProxySubcommand::Run(args) => run_proxy_process(&args),
+        ProxySubcommand::Status(args) if args.cluster => {
+            weft_cli::with_client(&args.client, list_cluster_proxies)
+        }
         ProxySubcommand::Status(args) => weft_cli::with_client(&args.client, status),
         ProxySubcommand::Config(args) => {
             weft_cli::with_client(&args.client, |client| config(client, &args))
@@ -172,6 +179,7 @@ async fn status(client: AgentHttpClient) -> CliResult {
         return output::json(&proxies);
     }
     output::table(&rows(&proxies))?;
+    note!("note: {}", client.single_agent_notice("proxies"));
     let turned_away = refused_caller_rows(&proxies);
     if turned_away.len() > 1 {
         output::line("")?;

@@ -244,7 +244,10 @@ fn each_command_has_two_examples_and_all_are_understood() {
             let ours: Vec<_> = ours.filter(|words| words[0] == "weft").collect();
             assert!(!ours.is_empty(), "{path}: {example}");
             for words in ours {
-                if let Err(error) = parse(words) {
+                // clap reports a request for help as an error.
+                if let Err(error) = parse(words)
+                    && error.kind() != ErrorKind::DisplayHelp
+                {
                     panic!("{path}: {example}\n{error}");
                 }
             }
@@ -290,7 +293,7 @@ fn each_command_supports_json() {
     });
     assert_eq!(
         without,
-        ["agent", "capture", "completion", "man", "proxy run"]
+        ["agent", "capture", "completion", "help", "man", "proxy run"]
     );
 }
 

@@ -4,6 +4,7 @@
 
 mod acl;
 mod agent;
+mod cli;
 mod cluster;
 mod clusters;
 mod gateway;

@@ -5,11 +5,13 @@
 //! Never: retries a request, because it may not be idempotent.
 //! Source: Consul docs, "Commands: environment variables".
 
+mod empty_results;
 mod settings;
 mod tls;
 mod typed;
 mod warnings;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -25,6 +27,7 @@ use weft_base::terminal::printable_line;
 use weft_proto::migration::CLUSTER_HEADER;
 use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName, WILDCARD, is_default};
 
+use empty_results::EmptyResultTracker;
 pub(crate) use settings::AgentAddress;
 pub use settings::ClientArgs;
 use settings::ClientSettings;
@@ -63,6 +66,8 @@ pub struct AgentHttpClient {
     settings: ClientSettings,
     /// The cluster that is to answer during a migration; `None`: the owner of the data.
     cluster: Option<&'static str>,
+    /// Shared by all clones, and so by all requests of a command.
+    empty_results: Arc<EmptyResultTracker>,
 }
 
 /// A complete response.
@@ -86,6 +91,7 @@ impl AgentHttpClient {
         Ok(Self {
             settings: ClientSettings::resolve(args, &variable)?,
             cluster: None,
+            empty_results: Arc::default(),
         })
     }
 
@@ -103,6 +109,40 @@ impl AgentHttpClient {
         given
             .filter(|name| !is_default(name))
             .unwrap_or(DEFAULT_NAMESPACE)
+    }
+
+    /// Whether `-namespace` or its environment variable is set.
+    pub(crate) fn has_explicit_namespace(&self) -> bool {
+        self.settings
+            .namespace
+            .as_ref()
+            .is_some_and(|name| !name.is_empty())
+    }
+
+    /// The datacenter of `-datacenter`.
+    pub(crate) fn datacenter(&self) -> Option<&str> {
+        self.settings.datacenter.as_deref()
+    }
+
+    /// A client whose reads any server may answer, also without a leader.
+    #[must_use]
+    pub(crate) fn with_stale_reads(&self) -> Self {
+        let mut client = self.clone();
+        client.settings.stale = true;
+        client
+    }
+
+    /// The notice of a command that shows the data of one agent, and that has the flag `-cluster`.
+    pub fn single_agent_notice(&self, what: &str) -> String {
+        format!(
+            "this shows only the {what} of the agent at {}; add -cluster for all agents",
+            self.address()
+        )
+    }
+
+    /// Why ACLs may be the reason that all reads of this command were empty; `None` if they are not.
+    pub(crate) fn empty_result_explanation(&self) -> Option<&'static str> {
+        self.empty_results.explanation()
     }
 
     /// A client of the same agent for another namespace.
@@ -227,6 +267,7 @@ impl AgentHttpClient {
         query: QueryParameters<'_>,
         body: Bytes,
     ) -> Result<AgentResponse, CliFailure> {
+        let is_read = method == Method::GET;
         let response = self
             .stream(method, path, query, complete_body(body))
             .await?;
@@ -237,13 +278,15 @@ impl AgentHttpClient {
         let body = collected
             .map_err(|error| self.connection_failure(&error_with_causes(&*error)))?
             .to_bytes();
-        Ok(AgentResponse {
+        let response = AgentResponse {
             status: parts.status,
             headers: parts.headers,
             body,
             sent_token: self.token().is_some(),
             has_path_prefix: self.is_behind_reverse_proxy(),
-        })
+        };
+        self.empty_results.record(is_read, path, &response);
+        Ok(response)
     }
 
     /// Sends a request and streams both bodies. Any status except success is an error.

@@ -111,10 +111,10 @@ pub(crate) struct ClientSettings {
     pub(crate) token: Option<String>,
     pub(crate) basic_auth: Option<String>,
     pub(crate) format: OutputFormat,
-    datacenter: Option<String>,
+    pub(super) datacenter: Option<String>,
     pub(super) namespace: Option<String>,
     partition: Option<String>,
-    stale: bool,
+    pub(super) stale: bool,
 }
 
 type EnvironmentLookup<'a> = &'a dyn Fn(&str) -> Option<String>;

@@ -27,9 +27,28 @@ impl AgentHttpClient {
     ) -> Result<T, CliFailure> {
         decode(&self.get(path, query).await?)
     }
+
+    /// Reads a list, and returns each item with its original JSON, for commands that filter or sort what they print.
+    pub(crate) async fn get_items<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        query: QueryParameters<'_>,
+    ) -> Result<Vec<(T, Value)>, CliFailure> {
+        let response = self.get(path, query).await?;
+        let items: Vec<T> = decode(&response)?;
+        let originals = response.as_array().into_iter().flatten().cloned();
+        Ok(items.into_iter().zip(originals).collect())
+    }
 }
 
 impl AgentResponse {
+    /// Whether the agent reports that ACLs have removed items from the response. It does not report that to requests
+    /// without a token, except below `/v1/internal/ui/`.
+    pub(crate) fn is_filtered_by_acls(&self) -> bool {
+        let header = self.headers.get("x-consul-results-filtered-by-acls");
+        header.is_some_and(|value| value == "true")
+    }
+
     /// Reads the body as `T`.
     pub fn decode<T: DeserializeOwned + Default>(&self) -> Result<T, CliFailure> {
         decode(&self.json()?)

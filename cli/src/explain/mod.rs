@@ -1,8 +1,6 @@
-//! `weft explain`: why a call, a request, a DNS answer, the health of a service or a lock is as it is, and what a reason
-//! id means.
+//! `weft explain`: explains a call, a request, a DNS answer, the health of a service, a lock or a reason id.
 //!
-//! Owns: the arguments, and the output of explanations.
-//! Never: finds a cause: the servers do, from the catalog and the reports of the agents.
+//! The servers find the cause, from the catalog and the reports of the agents. This module only prints their explanation.
 
 mod explanation;
 mod live_request;
@@ -10,30 +8,36 @@ mod pod;
 mod reason;
 
 use super::client::{AgentHttpClient, ClientArgs, QueryParameters};
-use super::failure::CliResult;
-use super::output::{FormatArgs, OutputFormat};
+use super::failure::{CliExit, CliFailure, CliResult};
+use super::inventory::{ClusterInventory, summarize_services};
+use super::service_list::closest_service;
+use super::with_client;
 use live_request::LiveRequest;
 
-/// Explain why a call fails, or what a reason id means
+/// Explain why a call fails, why a service is unhealthy, or what a reason id means
 ///
-/// `weft explain call web db` examines each step of a call, and shows the cause with a suggested fix. The exit code is 0
-/// if the call works, 1 if it fails, 8 if neither can be confirmed, and 5 if no server can be reached.
+/// `weft explain web db` is short for `weft explain call web db`. It examines each step of the call, and shows the cause with a
+/// suggested fix. The exit code is 0 if the call works, 1 if it fails, 8 if neither can be confirmed, and 5 if no server can be
+/// reached.
 ///
-/// With a reason id, such as raft.no_leader, it shows what happened, whether anything was changed, and what to do. Reason
-/// ids appear in the header X-Weft-Reason, in the log and in metrics; codes such as WFT2004 in configuration errors.
+/// `weft explain db` is short for `weft explain health db`. A URL or a DNS name also needs no subcommand.
+///
+/// With a reason id, such as raft.no_leader, the command shows what happened, whether anything was changed, and what to do. Reason
+/// ids appear in the header X-Weft-Reason, in the log and in metrics; codes such as WFT2004 appear in configuration errors.
 #[derive(clap::Args)]
 #[command(
     subcommand_negates_reqs = true,
-    after_help = "Examples:\n  weft explain call web db\n  weft explain raft.no_leader\n  weft explain -o json WFT2004"
+    override_usage = "weft explain [OPTIONS] <SOURCE> <DESTINATION>\n       weft explain [OPTIONS] <SERVICE|REASON>\n       weft explain <COMMAND>",
+    after_help = "Examples:\n  weft explain call web db\n  weft explain consul\n  weft explain raft.no_leader\n  weft explain -o json WFT2004"
 )]
 pub struct ExplainArgs {
     #[command(subcommand)]
     what: Option<ExplainSubcommand>,
-    /// Reason id or error code
-    #[arg(required = true)]
-    reason: Option<String>,
+    /// Name of a service, reason id or error code
+    #[arg(required = true, value_name = "SERVICE|REASON")]
+    subject: Option<String>,
     #[command(flatten)]
-    format: FormatArgs,
+    client: ClientArgs,
 }
 
 #[derive(clap::Subcommand)]
@@ -122,7 +126,7 @@ struct ExplainDnsArgs {
     /// Type of the records, such as A, AAAA, SRV or TXT
     #[arg(long = "type", value_name = "TYPE")]
     record_type: Option<String>,
-    /// Node whose agent is queried; default: this one
+    /// Node whose agent is queried; default: the queried agent
     #[arg(long, value_name = "NAME")]
     node: Option<String>,
     #[command(flatten)]
@@ -146,41 +150,64 @@ struct ExplainLockArgs {
 }
 
 pub fn run(args: ExplainArgs) -> CliResult {
-    let format = args.format;
     match args.what {
-        None => reason::show(&args.reason.unwrap_or_default(), format.output),
+        None => {
+            let subject = args.subject.unwrap_or_default();
+            if reason::is_known(&subject) {
+                return reason::show(&subject, args.client.format.output);
+            }
+            with_client(&args.client, |client| service_or_unknown(client, &subject))
+        }
         Some(ExplainSubcommand::Call(args)) => {
-            with_client(&args.client, format, |client| call(client, &args))
+            with_client(&args.client, |client| call(client, &args))
         }
         Some(ExplainSubcommand::Request(args)) => {
-            with_client(&args.client, format, |client| request(client, &args))
+            with_client(&args.client, |client| request(client, &args))
         }
         Some(ExplainSubcommand::Dns(args)) => {
-            with_client(&args.client, format, |client| dns(client, &args))
+            with_client(&args.client, |client| dns(client, &args))
         }
         Some(ExplainSubcommand::Health(args)) => {
-            with_client(&args.client, format, |client| health(client, &args))
+            with_client(&args.client, |client| health(client, &args.service))
         }
         Some(ExplainSubcommand::Lock(args)) => {
-            with_client(&args.client, format, |client| lock(client, &args))
+            with_client(&args.client, |client| lock(client, &args))
         }
     }
 }
 
-/// Like [`crate::with_client`], with an output format that was given before the name of the subcommand.
-fn with_client<F>(
-    args: &ClientArgs,
-    outer: FormatArgs,
-    work: impl FnOnce(AgentHttpClient) -> F,
-) -> CliResult
-where
-    F: Future<Output = CliResult>,
-{
-    let mut args = args.clone();
-    if outer.output == OutputFormat::Json {
-        args.format = outer;
-    }
-    crate::with_client(&args, work)
+/// Explains the health of the service with this name. If there is none, the exit code is that of an unknown reason id.
+async fn service_or_unknown(client: AgentHttpClient, name: &str) -> CliResult {
+    let key = client.key(name);
+    let (message, closest) = match ClusterInventory::read(&client.without_namespace()).await {
+        Ok(inventory) => {
+            let services = summarize_services(&inventory.nodes, true);
+            if services
+                .iter()
+                .any(|service| service.name.eq_ignore_ascii_case(&key))
+            {
+                return health(client, name).await;
+            }
+            let visibility = if inventory.is_filtered {
+                " that this token may read"
+            } else {
+                ""
+            };
+            let message = format!("{name:?} is neither a reason id nor a service{visibility}");
+            (message, closest_service(&key, &services).map(str::to_owned))
+        }
+        Err(failure) => (
+            format!("{name:?} is not a reason id, and the services are unknown: {failure}"),
+            None,
+        ),
+    };
+    let hint = match closest {
+        Some(closest) => format!("did you mean {closest}?"),
+        None => reason::similar_ids_hint(name).unwrap_or_else(|| {
+            "`weft services list` shows the services, and \"Errors and exit codes\" in the guide has the reason ids".to_owned()
+        }),
+    };
+    Err(CliFailure::new(CliExit::NotFound, message).hint(hint))
 }
 
 async fn call(client: AgentHttpClient, args: &ExplainCallArgs) -> CliResult {
@@ -230,9 +257,9 @@ async fn dns(client: AgentHttpClient, args: &ExplainDnsArgs) -> CliResult {
     show(&client, &format!("DNS name {name}"), &path, &query).await
 }
 
-async fn health(client: AgentHttpClient, args: &ExplainHealthArgs) -> CliResult {
+async fn health(client: AgentHttpClient, service: &str) -> CliResult {
     let (client, service) =
-        crate::service_names::locate(&client, crate::require_path_segment(&args.service)?).await;
+        crate::service_names::locate(&client, crate::require_path_segment(service)?).await;
     let path = format!("/v1/agent/explain/health/{service}");
     show(&client, &format!("health of {service}"), &path, &[]).await
 }

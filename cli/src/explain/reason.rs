@@ -1,29 +1,32 @@
 //! The meaning of a reason id or error code.
 //!
-//! Owns: searching the guide's page of errors, which is compiled into the program.
-//! Never: has a text of its own about a reason id: that page is the only source.
+//! The only source is the guide's page of errors, which is compiled into the program.
 
 use serde_json::{Map, Value, json};
 
-use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::catalog_names::closest_name;
+use crate::failure::CliResult;
 use crate::output::{self, OutputFormat};
 
 const ERRORS_PAGE: &str = include_str!("../../../docs/src/reference/errors-and-exit-codes.md");
 
-/// Prints what a reason id means.
+pub(super) fn is_known(reason: &str) -> bool {
+    !find(reason).is_empty()
+}
+
+/// Suggests the closest reason id, or else the ids of the same family.
+pub(super) fn similar_ids_hint(reason: &str) -> Option<String> {
+    if let Some(closest) = closest_name(reason, names()) {
+        return Some(format!("did you mean {closest}?"));
+    }
+    let family = format!("{}.", reason.split('.').next().unwrap_or_default());
+    let similar: Vec<&str> = names().filter(|name| name.starts_with(&family)).collect();
+    (!similar.is_empty()).then(|| format!("similar reason ids: {}", similar.join(", ")))
+}
+
+/// Prints what a known reason id means.
 pub(super) fn show(reason: &str, format: OutputFormat) -> CliResult {
     let found = find(reason);
-    if found.is_empty() {
-        let message = format!("unknown reason {reason:?}");
-        let family = reason.split('.').next().unwrap_or_default();
-        let like: Vec<&str> = names().filter(|name| name.starts_with(family)).collect();
-        return Err(
-            CliFailure::new(CliExit::NotFound, message).hint(match like.len() {
-                0 => "see \"Errors and exit codes\" in the guide".to_owned(),
-                _ => format!("similar ones: {}", like.join(", ")),
-            }),
-        );
-    }
     if format == OutputFormat::Json {
         let meanings = found.iter().map(|one| {
             let facts = one.facts.iter();

@@ -100,6 +100,16 @@ pub fn json(value: &Value) -> CliResult {
     data(document.as_bytes())
 }
 
+/// Writes what separates two results of a command that repeats: an empty line between tables, and `---` between YAML
+/// documents.
+pub(crate) fn separate_results(format: OutputFormat) -> CliResult {
+    match (format, OutputStyle::selected()) {
+        (OutputFormat::Table, _) => line(""),
+        (_, OutputStyle::Yaml) => line("---"),
+        _ => Ok(()),
+    }
+}
+
 /// One item of a stream of structured data, without a final line break: a line of JSON, or a YAML document with `-o yaml`.
 pub fn stream_item(value: &Value) -> String {
     match OutputStyle::selected() {
@@ -118,7 +128,8 @@ pub(crate) fn table_with_gap(rows: &[Vec<String>], gap: usize) -> CliResult {
     bytes(aligned(rows, gap).as_bytes())
 }
 
-fn aligned(rows: &[Vec<String>], gap: usize) -> String {
+/// The text of a table.
+pub(crate) fn aligned(rows: &[Vec<String>], gap: usize) -> String {
     let rows: Vec<Vec<_>> = rows
         .iter()
         .map(|row| row.iter().map(|cell| printable_line(cell)).collect())
@@ -187,6 +198,48 @@ pub(crate) fn fixed_columns(cells: &[String], widths: &[usize]) -> String {
         line.push_str(&format!("{cell:<width$}  "));
     }
     line.trim_end().to_owned()
+}
+
+/// The first names of a list, and the number of the others: `a, b and 3 more`.
+pub fn abbreviated_list(names: &[impl AsRef<str>], shown_max: usize) -> String {
+    let shown: Vec<&str> = names.iter().take(shown_max).map(AsRef::as_ref).collect();
+    match names.len() - shown.len() {
+        0 => shown.join(", "),
+        more => format!("{} and {more} more", shown.join(", ")),
+    }
+}
+
+/// A table cell that is `-` instead of empty, so that programs which split at blanks find every column.
+pub(crate) fn cell(text: impl Into<String>) -> String {
+    let text = text.into();
+    if text.is_empty() {
+        "-".to_owned()
+    } else {
+        text
+    }
+}
+
+/// The members of a map as `key=value`, separated by `separator`.
+pub(crate) fn key_value_list<V: std::fmt::Display>(
+    map: &std::collections::BTreeMap<String, V>,
+    separator: &str,
+) -> String {
+    let pairs: Vec<String> = map
+        .iter()
+        .map(|(key, value)| format!("{key}={value}"))
+        .collect();
+    pairs.join(separator)
+}
+
+/// Writes a value of the CLI's own types as structured data.
+pub(crate) fn serialized(value: &impl serde::Serialize) -> CliResult {
+    let value = serde_json::to_value(value).map_err(|error| {
+        CliFailure::new(
+            CliExit::Internal,
+            format!("cannot encode the output: {error}"),
+        )
+    })?;
+    json(&value)
 }
 
 /// Converts texts to a table row.

@@ -33,6 +33,16 @@ pub struct ServiceInstanceEntry {
     pub port: u16,
     pub tags: Vec<String>,
     pub meta: BTreeMap<String, String>,
+    pub proxy: ProxyDestinationEntry,
+}
+
+/// The instance that a sidecar proxy belongs to. Empty for other services.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ProxyDestinationEntry {
+    pub destination_service_name: String,
+    #[serde(rename = "DestinationServiceID")]
+    pub destination_service_id: String,
 }
 
 /// The response of `/v1/catalog/node/NAME`.

@@ -23,6 +23,16 @@ pub struct HealthCheckEntry {
     pub namespace: String,
 }
 
+/// A node with its instances and all their checks, as in `/v1/internal/ui/nodes`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct NodeHealthEntry {
+    #[serde(flatten)]
+    pub node: CatalogNodeEntry,
+    pub services: Vec<ServiceInstanceEntry>,
+    pub checks: Vec<HealthCheckEntry>,
+}
+
 /// An instance with its node and checks, as in `/v1/health/service/NAME`.
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]

@@ -9,8 +9,13 @@
 //!
 //! A type has only the fields that a reader needs. To print a response or send it back, keep the original JSON.
 
+pub mod agent_self;
 pub mod catalog;
 mod decoding;
 pub mod health;
+pub mod members;
+pub mod observation;
+pub mod proxies;
+pub mod traffic;
 
 pub use decoding::{ResponseDecodeError, decode};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
+use weft_cli::status::OpenFinding;
 use weft_diagnostics::{CheckGroupReport, NodeFinding};
 use weft_explain::{CauseGroup, group_by_cause};
 
@@ -49,6 +50,20 @@ impl GroupedFindings {
             .iter()
             .filter(|group| group.is_critical == is_critical)
             .count()
+    }
+
+    /// The causes without their consequences.
+    pub(super) fn causes(&self) -> Vec<OpenFinding> {
+        let cause = |group: &CauseGroup| {
+            let found = &self.findings[group.cause];
+            OpenFinding {
+                id: found.finding.id.clone(),
+                is_critical: group.is_critical,
+                detail: headline(found),
+                hint: found.finding.hint.clone(),
+            }
+        };
+        self.groups.iter().map(cause).collect()
     }
 
     pub(super) fn lines(&self, is_verbose: bool) -> Vec<String> {

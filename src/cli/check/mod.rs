@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, OutputFormat};
+use weft_cli::status::OpenFinding;
 use weft_diagnostics::{AGENT_ANSWERS, CheckDescription, CheckGroupReport, FactSource};
 use weft_proto::clock::{Clock, SystemClock};
 use weft_proto::duration;
@@ -110,23 +111,38 @@ pub(crate) fn run(args: HealthCheckArgs) -> CliResult {
         return print_reports(args.client.format.output, &[report], args.verbose);
     }
     weft_cli::with_client(&args.client, async |client: AgentHttpClient| {
-        let (format, clock) = (client.format(), SystemClock::new());
-        let agent = QueriedAgent(client.without_namespace());
-        let reports = loop {
-            let reports = weft_diagnostics::run_checks(&agent, &clock, &is_wanted).await;
-            let give_up_at = match report::first_failure(&reports) {
-                None => break reports,
-                // If there is no agent, nothing changes soon.
-                Some(AGENT_ANSWERS) => args.wait,
-                Some(_) => args.wait.max(SETTLE_TIME),
-            };
-            if clock.monotonic() + REPEAT_INTERVAL > give_up_at {
-                break reports;
-            }
-            tokio::time::sleep(REPEAT_INTERVAL).await;
-        };
-        print_reports(format, &reports, args.verbose)
+        let reports = run_until_settled(&client, &is_wanted, args.wait).await;
+        print_reports(client.format(), &reports, args.verbose)
     })
+}
+
+/// The causes that all checks find, failures first; for `weft status`.
+pub(super) async fn open_findings(client: &AgentHttpClient) -> Vec<OpenFinding> {
+    let reports = run_until_settled(client, &|_| true, Duration::ZERO).await;
+    finding_list::GroupedFindings::of(&reports).causes()
+}
+
+/// Runs the checks, and repeats them while any fails, for `wait` or for [`SETTLE_TIME`].
+async fn run_until_settled(
+    client: &AgentHttpClient,
+    is_wanted: &(dyn Fn(&str) -> bool + Sync),
+    wait: Duration,
+) -> Vec<CheckGroupReport> {
+    let clock = SystemClock::new();
+    let agent = QueriedAgent(client.without_namespace());
+    loop {
+        let reports = weft_diagnostics::run_checks(&agent, &clock, is_wanted).await;
+        let give_up_at = match report::first_failure(&reports) {
+            None => return reports,
+            // If there is no agent, nothing changes soon.
+            Some(AGENT_ANSWERS) => wait,
+            Some(_) => wait.max(SETTLE_TIME),
+        };
+        if clock.monotonic() + REPEAT_INTERVAL > give_up_at {
+            return reports;
+        }
+        tokio::time::sleep(REPEAT_INTERVAL).await;
+    }
 }
 
 /// The checks of a running agent, and those of `-pre`.

@@ -190,7 +190,17 @@ fn the_examples_of_every_help_run() {
 /// Every verb's examples, as `weft <verb> -h` shows them.
 fn examples() -> Vec<(String, String)> {
     let mut out = Vec::new();
-    let mut verbs = vec![String::new()];
+    let all = Command::new(weft())
+        .args(["help", "--all"])
+        .output()
+        .unwrap();
+    let all = String::from_utf8(all.stdout).unwrap();
+    let top_level = all
+        .lines()
+        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let mut verbs: Vec<String> = top_level.map(str::to_owned).collect();
+    // Later examples depend on what earlier ones have written, in this order.
+    verbs.sort();
     while let Some(verb) = verbs.pop() {
         let help = Command::new(weft())
             .args(verb.split_whitespace())

@@ -40,20 +40,20 @@ def commands(weft):
 
     def walk(verb):
         nonlocal shared
-        text = help_of(weft, verb)
+        text = help_of(weft, verb) if verb else subprocess.run([weft, "help", "--all"], check=True, capture_output=True, text=True).stdout.rstrip()
         agent = section(text, "Agent")
         shared = shared or agent
         note = "Also takes the [options to reach the agent](#options-to-reach-the-agent)."
         # A command with other options in this section (debug) shows the whole section.
         if agent == shared:
             text = re.sub(r"^Agent:\n.*?(?=^\S|\Z)", "", text, flags=re.M | re.S).rstrip()
-        children = re.findall(r"^  ([a-z][a-z-]*) ", section(text, "Commands"), re.M)
+        children = re.findall(r"^  ([a-z][a-z-]*) ", section(text, "Commands") if verb else text, re.M)
         if verb:
             folded = agent and agent == shared
             pages.append(f"## weft {' '.join(verb)}\n\n```text\n{text}\n```" + (f"\n\n{note}" if folded else ""))
         else:
             pages.append(f"```text\n{text}\n```")
-        for child in children:
+        for child in sorted(children):
             walk([*verb, child])
 
     walk([])

@@ -1,0 +1,126 @@
+//! Detects that a command's result is empty because of ACLs.
+//!
+//! As in Consul, a list responds with status 200 and omits the items that the token may not read. Without an explanation,
+//! a missing token would look like an empty cluster.
+
+use std::sync::{Mutex, PoisonError};
+
+use http::StatusCode;
+
+use super::AgentResponse;
+
+const WITHOUT_TOKEN: &str = "the result may be empty because ACLs are enabled and the request had no token; set WEFT_HTTP_TOKEN, or use -token-file";
+const FILTERED: &str = "the result may be empty because the token lacks the permission to read it; `weft acl token read -self` shows the token's policies";
+/// Commands read these paths to interpret their arguments, and not for their result.
+const AUXILIARY_PATHS: [&str; 3] = ["/v1/namespaces", "/v1/agent/self", "/v1/status/"];
+
+/// What the responses to the requests of one command had in common.
+#[derive(Default)]
+pub(super) struct EmptyResultTracker(Mutex<ObservedResults>);
+
+#[derive(Default)]
+struct ObservedResults {
+    /// The command has written, or has received data.
+    has_result: bool,
+    explanation: Option<&'static str>,
+}
+
+impl EmptyResultTracker {
+    pub(super) fn record(&self, is_read: bool, path: &str, response: &AgentResponse) {
+        let mut observed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if !is_read {
+            observed.has_result = true;
+        } else if response.may_be_hidden_without_token() {
+            observed.explanation = Some(WITHOUT_TOKEN);
+        } else if response.is_empty_result() {
+            if response.is_filtered_by_acls() {
+                observed.explanation = Some(FILTERED);
+            }
+        } else if response.status.is_success() {
+            let is_auxiliary = AUXILIARY_PATHS
+                .iter()
+                .any(|prefix| path.starts_with(prefix));
+            observed.has_result |= !is_auxiliary;
+        }
+    }
+
+    pub(super) fn explanation(&self) -> Option<&'static str> {
+        let observed = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        observed.explanation.filter(|_| !observed.has_result)
+    }
+}
+
+impl AgentResponse {
+    fn is_empty_result(&self) -> bool {
+        let is_empty_json = matches!(self.body.trim_ascii(), b"[]" | b"{}" | b"null");
+        self.status == StatusCode::OK && is_empty_json || self.is_missing_key()
+    }
+
+    /// Whether the response is empty, the request had no token, and ACLs deny by default.
+    pub(crate) fn may_be_hidden_without_token(&self) -> bool {
+        let policy = self.headers.get("x-consul-default-acl-policy");
+        !self.sent_token && policy.is_some_and(|policy| policy == "deny") && self.is_empty_result()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const DENY: (&str, &str) = ("x-consul-default-acl-policy", "deny");
+    const HIDDEN: (&str, &str) = ("x-consul-results-filtered-by-acls", "true");
+
+    fn response(
+        body: &'static str,
+        header: (&'static str, &'static str),
+        sent_token: bool,
+    ) -> AgentResponse {
+        let mut headers = http::HeaderMap::new();
+        headers.insert(header.0, header.1.parse().unwrap());
+        AgentResponse {
+            status: StatusCode::OK,
+            headers,
+            body: body.into(),
+            sent_token,
+            has_path_prefix: false,
+        }
+    }
+
+    fn explanation_of(response: &AgentResponse) -> Option<&'static str> {
+        let tracker = EmptyResultTracker::default();
+        tracker.record(true, "/v1/catalog/nodes", response);
+        tracker.explanation()
+    }
+
+    #[test]
+    fn only_an_empty_result_under_acls_is_explained() {
+        assert_eq!(
+            explanation_of(&response("[]\n", DENY, false)),
+            Some(WITHOUT_TOKEN)
+        );
+        assert_eq!(
+            explanation_of(&response("{}", HIDDEN, true)),
+            Some(FILTERED)
+        );
+        assert_eq!(explanation_of(&response("[]", DENY, true)), None);
+        assert_eq!(explanation_of(&response("[1]", DENY, false)), None);
+        assert_eq!(
+            explanation_of(&response("[]", (DENY.0, "allow"), false)),
+            None
+        );
+    }
+
+    #[test]
+    fn a_command_that_has_written_or_received_data_needs_no_explanation() {
+        for (is_read, path, expected) in [
+            (true, "/v1/namespaces", Some(WITHOUT_TOKEN)),
+            (true, "/v1/kv/a", None),
+            (false, "/v1/agent/service/register", None),
+        ] {
+            let tracker = EmptyResultTracker::default();
+            tracker.record(is_read, path, &response("[1]", DENY, false));
+            tracker.record(true, "/v1/catalog/nodes", &response("[]", DENY, false));
+            assert_eq!(tracker.explanation(), expected, "{path}");
+        }
+    }
+}

@@ -1,0 +1,249 @@
+//! `weft edges`, `weft stat` and `weft top`: the traffic between services, of one agent or of the whole datacenter.
+
+mod agent_tables;
+mod cluster_tables;
+
+use std::io::IsTerminal as _;
+use std::time::Duration;
+
+use serde_json::Value;
+use weft_api::traffic::{AgentEdgeEntry, AgentEdgesResponse};
+
+use super::client::{AgentHttpClient, ClientArgs, decode};
+use super::failure::{CliFailure, CliResult};
+use super::inventory::{ClusterInventory, in_listed_namespaces};
+use super::output::{self, OutputFormat, note};
+use super::traffic_rates::TRAFFIC_PATH;
+use super::{catalog_names, observation};
+
+/// Terminal sequence that moves the cursor to the top left and clears the screen.
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
+
+/// Show which services call each other, with request rates, failures and latency
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  weft edges -cluster\n  weft edges -window=10m -o json")]
+pub struct EdgesArgs {
+    /// Time window of the metrics, up to 15m
+    #[arg(long, default_value = "1m", value_name = "DURATION")]
+    window: String,
+    #[command(flatten)]
+    scope: TrafficScopeArgs,
+}
+
+/// Show the inbound and outbound traffic of each service
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  weft stat -cluster\n  weft stat web -window=5m")]
+pub struct StatArgs {
+    /// Only show this service
+    service: Option<String>,
+    /// Time window of the metrics, up to 15m
+    #[arg(long, default_value = "1m", value_name = "DURATION")]
+    window: String,
+    #[command(flatten)]
+    scope: TrafficScopeArgs,
+}
+
+/// Watch the traffic between services, busiest first
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  weft top\n  weft top -cluster -every=5s -count=1")]
+pub struct TopArgs {
+    /// Time between two updates
+    #[arg(long, default_value = "2s", value_name = "DURATION")]
+    every: String,
+    /// Number of updates; 0: run until interrupted
+    #[arg(long, default_value_t = 0, value_name = "UPDATES")]
+    count: u64,
+    /// Time window of the metrics; with -cluster, it is rounded up to a multiple of 15s
+    #[arg(long, default_value = "10s", value_name = "DURATION")]
+    window: String,
+    #[command(flatten)]
+    scope: TrafficScopeArgs,
+}
+
+#[derive(clap::Args)]
+struct TrafficScopeArgs {
+    /// Show the traffic of all agents in the datacenter; default: only the proxies of the queried agent
+    #[arg(long)]
+    cluster: bool,
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// The table that a command prints.
+#[derive(Clone, Copy)]
+enum TrafficTable<'a> {
+    /// One row for each pair of services.
+    Edges(EdgeOrder),
+    /// One row for each service and direction; optionally of a single service.
+    Services(Option<&'a str>),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum EdgeOrder {
+    Name,
+    BusiestFirst,
+}
+
+/// One reading of the traffic.
+struct TrafficReading {
+    response: Value,
+    rows: Vec<Vec<String>>,
+    /// What the reading does not cover.
+    notes: Vec<String>,
+}
+
+pub fn edges(args: EdgesArgs) -> CliResult {
+    super::with_client(&args.scope.client, async |client: AgentHttpClient| {
+        let table = TrafficTable::Edges(EdgeOrder::Name);
+        let reading =
+            TrafficReading::read(&client, args.scope.cluster, &args.window, table).await?;
+        reading.print(client.format())
+    })
+}
+
+pub fn stat(args: StatArgs) -> CliResult {
+    super::with_client(&args.scope.client, async |client: AgentHttpClient| {
+        let service = args.service.as_deref().map(|name| client.key(name));
+        let client = service
+            .as_deref()
+            .map_or(client.clone(), |key| client.in_namespace_of(key));
+        let table = TrafficTable::Services(service.as_deref());
+        let reading =
+            TrafficReading::read(&client, args.scope.cluster, &args.window, table).await?;
+        reading.print(client.format())?;
+        if let Some(service) = service.filter(|_| reading.rows.len() == 1) {
+            catalog_names::warn_if_unknown(&client, &[&service]).await;
+        }
+        Ok(())
+    })
+}
+
+pub fn top(args: TopArgs) -> CliResult {
+    let every = weft_proto::duration::parse(&args.every)
+        .map_err(|why| CliFailure::usage(format!("-every {:?}: {why}", args.every)))?;
+    let every = every.max(Duration::from_millis(100));
+    super::with_client(&args.scope.client, async |client: AgentHttpClient| {
+        let is_text = client.format() == OutputFormat::Table;
+        let table = TrafficTable::Edges(EdgeOrder::BusiestFirst);
+        let mut updates = 0;
+        loop {
+            let mut reading =
+                TrafficReading::read(&client, args.scope.cluster, &args.window, table).await?;
+            if is_text && std::io::stdout().is_terminal() {
+                output::unchanged(CLEAR_SCREEN.as_bytes())?;
+            } else if updates > 0 {
+                output::separate_results(client.format())?;
+                // The note about the scope does not change.
+                reading.notes.retain(|_| args.scope.cluster);
+            }
+            reading.print(client.format())?;
+            updates += 1;
+            if updates == args.count {
+                return Ok(());
+            }
+            tokio::time::sleep(every).await;
+        }
+    })
+}
+
+impl TrafficReading {
+    async fn read(
+        client: &AgentHttpClient,
+        is_cluster: bool,
+        window: &str,
+        table: TrafficTable<'_>,
+    ) -> Result<Self, CliFailure> {
+        if is_cluster {
+            Self::read_cluster(client, window, table).await
+        } else {
+            Self::read_agent(client, window, table).await
+        }
+    }
+
+    async fn read_cluster(
+        client: &AgentHttpClient,
+        window: &str,
+        table: TrafficTable<'_>,
+    ) -> Result<Self, CliFailure> {
+        let mut query = vec![("window", window)];
+        let client = if let TrafficTable::Services(Some(service)) = table {
+            query.push(("service", service));
+            client.without_namespace()
+        } else {
+            in_listed_namespaces(client)
+        };
+        let response = observation::read(&client, TRAFFIC_PATH, &query).await?;
+        let traffic = decode(&response)?;
+        let rows = match table {
+            TrafficTable::Edges(order) => {
+                cluster_tables::edge_rows(&traffic, order, output::is_wide())
+            }
+            TrafficTable::Services(only) => cluster_tables::service_rows(&traffic, only),
+        };
+        let mut notes = observation::missing(&response);
+        if rows.len() == 1 {
+            notes.extend(ClusterInventory::hidden_services_notice(&client).await);
+        }
+        Ok(Self {
+            response,
+            rows,
+            notes,
+        })
+    }
+
+    async fn read_agent(
+        client: &AgentHttpClient,
+        window: &str,
+        table: TrafficTable<'_>,
+    ) -> Result<Self, CliFailure> {
+        let grouping = match table {
+            TrafficTable::Edges(_) => "edge",
+            TrafficTable::Services(_) => "service",
+        };
+        let query = [("window", window), ("by", grouping)];
+        let mut response = client.get("/v1/agent/connect/edges", &query).await?;
+        if let (TrafficTable::Services(Some(service)), Some(edges)) =
+            (table, response["Edges"].as_array_mut())
+        {
+            edges.retain(|edge| {
+                // An edge that cannot be read stays, and is reported below.
+                decode::<AgentEdgeEntry>(edge).map_or(true, |edge| {
+                    edge.local_service().eq_ignore_ascii_case(service)
+                })
+            });
+        }
+        let edges = decode::<AgentEdgesResponse>(&response)?.edges;
+        let rows = match table {
+            TrafficTable::Edges(order) => agent_tables::edge_rows(&edges, order, output::is_wide()),
+            TrafficTable::Services(_) => agent_tables::service_rows(&edges, output::is_wide()),
+        };
+        Ok(Self {
+            response,
+            rows,
+            notes: vec![client.single_agent_notice("traffic")],
+        })
+    }
+
+    fn print(&self, format: OutputFormat) -> CliResult {
+        if format == OutputFormat::Json {
+            return output::json(&self.response);
+        }
+        output::table(&self.rows)?;
+        for text in &self.notes {
+            note!("note: {text}");
+        }
+        Ok(())
+    }
+}
+
+fn latency_cell(millis: Option<f64>) -> String {
+    output::cell(millis.map(output::short_millis).unwrap_or_default())
+}
+
+fn bytes_cell(count: f64) -> String {
+    match count {
+        count if count < 1_024.0 => format!("{count:.0}B"),
+        count if count < 1_048_576.0 => format!("{:.1}KiB", count / 1_024.0),
+        count => format!("{:.1}MiB", count / 1_048_576.0),
+    }
+}

@@ -1,0 +1,302 @@
+//! `weft status`: the health of a datacenter on one screen.
+//!
+//! Each part of the report is read separately. A part that cannot be read is reported as unknown with the reason, and
+//! the datacenter is then never reported as healthy.
+
+mod servers;
+mod text;
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use http::Method;
+use serde::Serialize;
+
+use self::servers::QuorumStatus;
+use super::client::{AgentHttpClient, ClientArgs};
+use super::failure::{CliExit, CliFailure, CliResult};
+use super::inventory::{
+    ClusterInventory, NodeCondition, NodeSummary, ServiceCondition, summarize_nodes,
+    summarize_services,
+};
+use super::output::{self, OutputFormat};
+use super::service_list::ListedService;
+use super::traffic_rates::{ClusterTraffic, TrafficRates};
+
+/// Show whether the cluster is healthy: servers, nodes, services, traffic and findings
+///
+/// The cluster is unhealthy (exit code 1) if it has no leader, or if `weft check` finds a failure. It is degraded (0) if a
+/// server, a node or an instance is down without that. If the token may not read a part, the result is unknown (8). A complete
+/// report needs read permission for operator, agents, nodes and services. Rates are those of the last minute.
+#[derive(clap::Args)]
+#[command(after_help = "Examples:\n  weft status\n  weft status -o json")]
+pub struct ClusterStatusArgs {
+    #[command(flatten)]
+    client: ClientArgs,
+}
+
+/// A cause that `weft check` has found.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct OpenFinding {
+    /// The id of the check.
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// A failure, and not only a warning.
+    #[serde(rename = "Critical")]
+    pub is_critical: bool,
+    pub detail: String,
+    pub hint: String,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum ClusterCondition {
+    Healthy,
+    Degraded,
+    Unhealthy,
+    Unknown,
+}
+
+/// The parts of the report that can be unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+enum StatusPart {
+    Leader,
+    Quorum,
+    Nodes,
+    Services,
+    Traffic,
+    Findings,
+}
+
+#[derive(Debug, Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct StatusReport {
+    datacenter: Option<String>,
+    /// The Raft address of the leader.
+    leader: Option<String>,
+    quorum: Option<QuorumStatus>,
+    nodes: Option<Vec<NodeSummary>>,
+    /// The least healthy first, then the busiest.
+    services: Option<Vec<ListedService>>,
+    traffic: Option<TrafficRates>,
+    findings: Option<Vec<OpenFinding>>,
+    /// Why a part is absent or incomplete.
+    unknown: BTreeMap<StatusPart, String>,
+    /// ACLs have made a part unknown or incomplete.
+    #[serde(skip)]
+    is_restricted: bool,
+    #[serde(skip)]
+    has_token: bool,
+}
+
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct ReportWithCondition<'a> {
+    status: ClusterCondition,
+    #[serde(flatten)]
+    report: &'a StatusReport,
+}
+
+/// `run_checks` returns the findings of `weft check`, whose crate this crate does not depend on.
+pub fn run(
+    args: ClusterStatusArgs,
+    run_checks: impl AsyncFnOnce(&AgentHttpClient) -> Vec<OpenFinding>,
+) -> CliResult {
+    let client = AgentHttpClient::new(&args.client)?;
+    // Not through `with_client`: the report itself explains what ACLs hide.
+    super::block_on(std::pin::pin!(async {
+        let report = StatusReport::read(&client, run_checks).await?;
+        let status = report.condition();
+        match client.format() {
+            OutputFormat::Json => output::serialized(&ReportWithCondition {
+                status,
+                report: &report,
+            })?,
+            OutputFormat::Table => output::text(text::render(&report, output::is_wide()))?,
+        }
+        match status {
+            ClusterCondition::Healthy | ClusterCondition::Degraded => Ok(()),
+            ClusterCondition::Unhealthy => Err(CliFailure::exit_with(CliExit::Negative as u8)),
+            ClusterCondition::Unknown => Err(CliFailure::exit_with(CliExit::Unknown as u8)),
+        }
+    }))
+}
+
+impl StatusReport {
+    async fn read(
+        client: &AgentHttpClient,
+        run_checks: impl AsyncFnOnce(&AgentHttpClient) -> Vec<OpenFinding>,
+    ) -> Result<Self, CliFailure> {
+        let agent = client.without_namespace();
+        // An unreachable agent or an unknown datacenter fails the command before the checks run.
+        Self::default().read_leader(&agent).await?;
+        // The checks wait for a cluster that has just started or is electing a leader, so everything else is read afterwards.
+        let mut report = Self {
+            findings: Some(run_checks(&agent).await),
+            has_token: client.token().is_some(),
+            ..Self::default()
+        };
+        report.read_leader(&agent).await?;
+        let has_leader = report.leader.is_some();
+        // Without a leader, the catalog of any server still shows which nodes and services were last known.
+        let reader = if has_leader {
+            client.clone()
+        } else {
+            client.with_stale_reads()
+        };
+        let quorum = async {
+            if has_leader {
+                QuorumStatus::read(&agent).await
+            } else {
+                Err(CliFailure::new(CliExit::Unreachable, "there is no leader"))
+            }
+        };
+        let (datacenter, quorum, inventory, traffic) = tokio::join!(
+            datacenter_name(&agent),
+            quorum,
+            ClusterInventory::read(&reader),
+            ClusterTraffic::read(&reader),
+        );
+        let inventory = match inventory {
+            // Every existing token may list nodes, so the token does not exist. The cluster may be healthy.
+            Err(failure) if failure.has_exit(CliExit::Denied) => return Err(failure),
+            other => other,
+        };
+        report.datacenter = datacenter;
+        match quorum {
+            Err(failure) if failure.has_exit(CliExit::Denied) => {
+                report.restrict(
+                    StatusPart::Quorum,
+                    "the token lacks the permission operator:read",
+                );
+            }
+            quorum => report.quorum = report.known(StatusPart::Quorum, quorum),
+        }
+        let traffic = report.known(StatusPart::Traffic, traffic);
+        report.add_inventory(inventory, traffic);
+        Ok(report)
+    }
+
+    async fn read_leader(&mut self, agent: &AgentHttpClient) -> CliResult {
+        let response = agent
+            .send(Method::GET, "/v1/status/leader", &[], Bytes::new())
+            .await?;
+        if response.status.is_success() {
+            self.leader = Some(response.decode::<String>()?).filter(|address| !address.is_empty());
+        } else if response.status.is_client_error() || agent.datacenter().is_some() {
+            return Err(response.failure_of_status());
+        } else {
+            // A client agent that reaches no server.
+            self.unknown
+                .insert(StatusPart::Leader, response.failure_of_status().to_string());
+        }
+        Ok(())
+    }
+
+    /// Returns the value of a part, or records why the part is unknown.
+    fn known<T>(&mut self, part: StatusPart, result: Result<T, CliFailure>) -> Option<T> {
+        result
+            .map_err(|failure| self.unknown.insert(part, failure.to_string()))
+            .ok()
+    }
+
+    /// Records that ACLs make a part unknown or incomplete.
+    fn restrict(&mut self, part: StatusPart, reason: &str) {
+        let reason = if self.has_token {
+            reason
+        } else {
+            "ACLs are enabled, and the request had no token"
+        };
+        self.unknown.insert(part, reason.to_owned());
+        self.is_restricted = true;
+    }
+
+    fn add_inventory(
+        &mut self,
+        inventory: Result<ClusterInventory, CliFailure>,
+        traffic: Option<ClusterTraffic>,
+    ) {
+        if let Some(traffic) = &traffic {
+            self.traffic = Some(traffic.total);
+            if !traffic.gaps.is_empty() {
+                self.unknown
+                    .insert(StatusPart::Traffic, traffic.gaps.join("; "));
+            }
+        }
+        let Some(inventory) = self.known(StatusPart::Nodes, inventory) else {
+            let reason = self.unknown[&StatusPart::Nodes].clone();
+            self.unknown.insert(StatusPart::Services, reason);
+            return;
+        };
+        if inventory.is_filtered {
+            for part in [
+                StatusPart::Nodes,
+                StatusPart::Services,
+                StatusPart::Traffic,
+                StatusPart::Findings,
+            ] {
+                self.restrict(part, "ACLs may hide nodes or services from this token");
+            }
+            if inventory.nodes.is_empty() {
+                (self.traffic, self.findings) = (None, None);
+                return;
+            }
+        }
+        let mut services: Vec<ListedService> = summarize_services(&inventory.nodes, false)
+            .into_iter()
+            .map(|summary| ListedService::new(summary, traffic.as_ref()))
+            .collect();
+        services.sort_by_key(|service| {
+            let traffic = service.traffic.unwrap_or_default();
+            Reverse((
+                service.summary.status,
+                traffic.failures > 0,
+                traffic.requests,
+            ))
+        });
+        self.nodes = Some(summarize_nodes(&inventory.nodes, &[]));
+        self.services = Some(services);
+    }
+
+    fn condition(&self) -> ClusterCondition {
+        let has_failure = self
+            .findings
+            .iter()
+            .flatten()
+            .any(|finding| finding.is_critical);
+        let is_degraded = self
+            .quorum
+            .as_ref()
+            .is_some_and(|quorum| !quorum.unhealthy_servers.is_empty())
+            || self
+                .nodes
+                .iter()
+                .flatten()
+                .any(|node| node.status >= NodeCondition::Critical)
+            || self
+                .services
+                .iter()
+                .flatten()
+                .any(|service| service.summary.status >= ServiceCondition::Degraded);
+        if self.leader.is_none() || has_failure {
+            ClusterCondition::Unhealthy
+        } else if is_degraded {
+            ClusterCondition::Degraded
+        } else if self.unknown.is_empty() {
+            ClusterCondition::Healthy
+        } else {
+            ClusterCondition::Unknown
+        }
+    }
+}
+
+/// The list of datacenters begins with the agent's own, and needs no token.
+async fn datacenter_name(client: &AgentHttpClient) -> Option<String> {
+    if let Some(name) = client.datacenter() {
+        return Some(name.to_owned());
+    }
+    let names: Vec<String> = client.get_as("/v1/catalog/datacenters", &[]).await.ok()?;
+    names.into_iter().next()
+}

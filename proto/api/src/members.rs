@@ -1,0 +1,76 @@
+//! Responses of `/v1/agent/members`.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+/// A member of a gossip pool.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct GossipMemberEntry {
+    pub name: String,
+    pub addr: String,
+    pub port: u16,
+    pub tags: BTreeMap<String, String>,
+    /// Serf's code of the status; see [`Self::status_name`].
+    pub status: u64,
+    /// Only with the parameter `why`.
+    pub why: MemberProbeDetails,
+}
+
+impl GossipMemberEntry {
+    #[must_use]
+    pub fn status_name(&self) -> &'static str {
+        match self.status {
+            1 => "alive",
+            2 => "leaving",
+            3 => "left",
+            4 => "failed",
+            _ => "none",
+        }
+    }
+
+    /// The value of a tag, or an empty string.
+    #[must_use]
+    pub fn tag(&self, name: &str) -> &str {
+        self.tags.get(name).map_or("", String::as_str)
+    }
+
+    #[must_use]
+    pub fn is_server(&self) -> bool {
+        self.tag("role") == "consul"
+    }
+
+    /// The member's version of weft. Its tag `build` begins with the version of Consul's API: `1.22.0:weft-0.3.0`.
+    #[must_use]
+    pub fn weft_version(&self) -> Option<&str> {
+        let (_, version) = self.tag("build").split_once(":weft-")?;
+        Some(version)
+    }
+}
+
+/// What the queried agent's probes have found about a member. Durations are in Go's format.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct MemberProbeDetails {
+    pub since: Option<String>,
+    pub suspected: bool,
+    pub accused_by: Vec<MemberAccusation>,
+    pub probed_ago: Option<String>,
+    pub answered: Option<bool>,
+    #[serde(rename = "RTT")]
+    pub round_trip_time: Option<String>,
+    pub incarnation: Option<u64>,
+    /// Negative if the member's clock is behind.
+    pub clock_ahead: Option<String>,
+    /// Other addresses that claim the member's name.
+    pub rivals: Vec<String>,
+}
+
+/// A member's report that another member does not respond.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct MemberAccusation {
+    pub node: String,
+    pub ago: String,
+}

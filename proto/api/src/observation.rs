@@ -1,0 +1,26 @@
+//! The part that all responses have which are collected from the reports of agents.
+
+use serde::Deserialize;
+
+/// Which agents have contributed to a response below `/v1/internal/ui/`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ObservationCoverage {
+    pub nodes: ReportingNodes,
+    pub unreachable: Vec<UnreachableServerEntry>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ReportingNodes {
+    pub expected: u64,
+    pub missing: Vec<String>,
+}
+
+/// A server that did not return the reports of its agents.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct UnreachableServerEntry {
+    pub server: String,
+    pub error: String,
+}

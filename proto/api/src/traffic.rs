@@ -1,0 +1,84 @@
+//! Traffic between services, as one agent or the whole datacenter measures it.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+/// The response of `/v1/agent/connect/edges`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct AgentEdgesResponse {
+    pub edges: Vec<AgentEdgeEntry>,
+}
+
+/// The traffic between two services, as a proxy of the queried agent has counted it.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct AgentEdgeEntry {
+    /// `inbound` or `outbound`.
+    pub direction: String,
+    pub source: String,
+    pub destination: String,
+    pub requests: u64,
+    pub requests_per_second: f64,
+    pub failures: u64,
+    pub retries: u64,
+    pub p50_millis: Option<f64>,
+    pub p95_millis: Option<f64>,
+    pub p99_millis: Option<f64>,
+    pub connections_open: i64,
+    pub connections_opened: u64,
+    pub request_bytes_per_second: f64,
+    pub response_bytes_per_second: f64,
+    /// Counts by reason id.
+    pub reasons: BTreeMap<String, u64>,
+}
+
+impl AgentEdgeEntry {
+    #[must_use]
+    pub fn is_inbound(&self) -> bool {
+        self.direction == "inbound"
+    }
+
+    /// The service of this edge that runs on the queried agent.
+    #[must_use]
+    pub fn local_service(&self) -> &str {
+        if self.is_inbound() {
+            &self.destination
+        } else {
+            &self.source
+        }
+    }
+}
+
+/// The response of `/v1/internal/ui/traffic`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ClusterTrafficResponse {
+    pub calls: Vec<ClusterCallEntry>,
+    /// What gateways have received. These requests are also in `calls`, with the gateway as their source.
+    pub clients: Vec<ClusterCallEntry>,
+}
+
+/// The traffic between two services in the whole datacenter.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ClusterCallEntry {
+    pub source: String,
+    pub destination: String,
+    /// Connections, unless the destination uses HTTP.
+    pub requests: u64,
+    pub per_second: f64,
+    pub failures: u64,
+    /// Requests that an intention has denied.
+    pub refusals: u64,
+    pub retries: u64,
+    #[serde(rename = "UsesHTTP")]
+    pub uses_http: bool,
+    pub p50_millis: f64,
+    pub p95_millis: f64,
+    pub p99_millis: f64,
+    pub bytes_per_second: f64,
+    /// Counts by reason id.
+    pub reasons: BTreeMap<String, u64>,
+}

@@ -1,0 +1,4 @@
+//! The commands that a new user tries first.
+
+mod first_commands;
+mod status;
