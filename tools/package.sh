@@ -55,10 +55,24 @@ if is_static "$weft"; then
   tools/static-notices.sh | tee "$share-rpm/licenses/weft/NOTICE" | gzip -9n >"$share-deb/doc/weft/NOTICE.gz"
 fi
 
+# changelog_entries PAGE prints a page of the release notes as plain text, with lines that are short enough for lintian.
+changelog_entries() {
+  local line
+  # Each paragraph and list item becomes one line first, because a link can span lines.
+  sed -zE 's/([^\n])\n *([^\n* ]|\*\*)/\1 \2/g' "$1" | sed -E 's/\[([^]]*)\]\([^)]*\)/\1/g; s/\*\*//g' |
+    while IFS= read -r line; do
+      case $line in
+        '' | '# '*) ;;
+        '##'*) printf '\n  [ %s ]\n' "${line#* }" ;;
+        *) fold -s -w 74 <<<"${line#\* }" | sed 's/ *$//; 1s/^/  * /; 2,$s/^/    /' ;;
+      esac
+    done
+}
+
 # The changes of this version by subject; the date is that of the last commit, so that a package can be made again.
 {
-  printf 'weft (%s-1) unstable; urgency=medium\n\n' "$VERSION"
-  sed -n 's/^## \(.*\)/\n  [ \1 ]/p; s/^[* ]/  &/p' "$(printf '%s\n' docs/src/releases/[0-9]*.md | sort -V | tail -n 1)"
+  printf 'weft (%s-1) unstable; urgency=medium\n' "$VERSION"
+  changelog_entries "$(printf '%s\n' docs/src/releases/[0-9]*.md | sort -V | tail -n 1)"
   printf '\n -- The weft maintainers <weft@example.invalid>  %s\n' "$(git log -1 --format=%cD 2>/dev/null || date -R)"
 } | gzip -9n >"$share-deb/doc/weft/changelog.Debian.gz"
 

@@ -91,7 +91,7 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-          sparse-checkout: changes
+          sparse-checkout: docs/src/releases
       # Each artifact gets its own folder, because both have a SHA256SUMS.
       - uses: actions/download-artifact@v4
         with:
@@ -104,6 +104,10 @@ jobs:
           mv artifacts/*/* out
           cd out
           sha256sum --check --strict SHA256SUMS
-      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file "docs/src/releases/${GITHUB_REF_NAME#v}.md" out/*
+      - name: Make the links of the release notes absolute
+        run: |
+          guide=$GITHUB_SERVER_URL/$GITHUB_REPOSITORY/blob/$GITHUB_REF_NAME/docs/src
+          sed "s|](\.\./|]($guide/|g" "docs/src/releases/${GITHUB_REF_NAME#v}.md" >notes.md
+      - run: gh release create "$GITHUB_REF_NAME" --draft --verify-tag --notes-file notes.md out/*
         env:
           GH_TOKEN: ${{ github.token }}
