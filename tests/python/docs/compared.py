@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Checks the comparison with other meshes: each "yes" has a footnote that names tests of this repository."""
+"""Checks the comparison with other meshes: tests/PROMISES.md names an existing test for each "yes"."""
 
 import pathlib
 import re
@@ -7,8 +7,8 @@ import sys
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
 PAGE = ROOT / "docs/src/reference/compared.md"
+FEATURE_TESTS = ROOT / "tests/PROMISES.md"
 
-FOOTNOTE = re.compile(r"^\[\^(\w+)\]: (.*(?:\n {4}.*)*)", re.MULTILINE)
 TEST = re.compile(r"`([^`]+)::(\w+)`")
 
 
@@ -21,22 +21,27 @@ def is_test(file, function):
     return path.is_file() and re.search(pattern, path.read_text()) is not None
 
 
-def problems(text):
-    tests = {name: TEST.findall(body) for name, body in FOOTNOTE.findall(text)}
-    rows = [line.strip("|").split("|") for line in text.splitlines() if line.startswith("| ")]
-    answers = {row[0].strip(): row[1].strip() for row in rows}
-    if not any("yes" in answer for answer in answers.values()):
+def table_rows(path, heading):
+    """The second column of the tables after a heading, by their first column."""
+    section = path.read_text().partition(f"\n## {heading}\n")[2]
+    rows = [line.strip("|").split("|") for line in section.splitlines() if line.startswith("| ")]
+    return {row[0].strip(): row[1].strip() for row in rows if row[0].strip() != "Feature"}
+
+
+def problems():
+    supported = {feature for feature, cell in table_rows(PAGE, "Features of other meshes").items() if re.search(r"\byes\b", cell)}
+    tests = {feature: TEST.findall(cell) for feature, cell in table_rows(FEATURE_TESTS, "Features").items()}
+    if not supported:
         yield "no row has a yes: the tables have another form than this check expects"
-    for feature, answer in answers.items():
-        named = re.findall(r"\[\^(\w+)\]", answer)
-        if "yes" in answer and not any(tests.get(name) for name in named):
-            yield f"{feature}: the yes names no test"
-    for name, found in tests.items():
-        yield from (f"[^{name}]: no test {function} in {file}" for file, function in found if not is_test(file, function))
+    yield from (f"{feature}: tests/PROMISES.md names no test" for feature in sorted(supported) if not tests.get(feature))
+    for feature, found in tests.items():
+        if feature not in supported:
+            yield f"{feature}: the comparison has no yes for this row of tests/PROMISES.md"
+        yield from (f"{feature}: no test {function} in {file}" for file, function in found if not is_test(file, function))
 
 
 def main():
-    found = list(problems(PAGE.read_text()))
+    found = list(problems())
     print("\n      ".join(["FAIL  comparison with other meshes", *found]) if found else "ok    comparison with other meshes")
     sys.exit(1 if found else 0)
 
