@@ -18,8 +18,9 @@ python3 -B -m tests.python.docs.generate --check "$weft" || failed=1
 python3 -B -m unittest -q tests.python.docs.test_rules || failed=1
 python3 -B -m tests.python.docs.structure || failed=1
 python3 -B -m tests.python.docs.pages "$weft" "$@" || failed=1
-python3 -B -m tests.python.docs.links docs/src ./*.md bench/*.md {fuzz,tests}/README.md docs/adr/*.md || failed=1
+python3 -B -m tests.python.docs.links docs/src ./*.md bench/*.md fuzz/README.md tests/*.md docs/adr/*.md || failed=1
 python3 -B -m tests.python.docs.compared || failed=1
+python3 -B -m tests.python.docs.readme_figures || failed=1
 
 mdbook=${MDBOOK:-$(command -v mdbook || echo "$HOME/.cache/weft-tools/bin/mdbook")}
 out=$(mktemp -d)
