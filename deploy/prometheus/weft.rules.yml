@@ -1,7 +1,7 @@
 # Alert rules for weft. List this file under `rule_files` of Prometheus; prometheus.yml, beside it, scrapes the metrics.
 #   promtool test rules weft.rules.test.yml
 # `critical`: something that people use does not work, or will soon stop working. `warning`: can wait until the next morning.
-# docs/src/how-to/alerts.md explains each alert and where to look first. Recording rules are not needed: even the most
+# docs/src/reference/alerts.md explains each alert and where to look first. Recording rules are not needed: even the most
 # expensive expression reads only a few series for each pair of services.
 groups:
 - name: weft-servers
@@ -16,7 +16,7 @@ groups:
       description: >-
         Writes and default reads fail. DNS, `cached` and `stale` reads and the mesh continue with the last known data.
         Check that most servers are running and can reach each other.
-      runbook: docs/src/how-to/alerts.md#weftnoleader
+      runbook: docs/src/reference/alerts.md#weftnoleader
 
   - alert: WeftServerDown
     # An agent counts as a server if it had a Raft term within the last day; after that, WeftAgentDown covers it.
@@ -28,7 +28,7 @@ groups:
       description: >-
         The cluster works as long as most of its servers are running: of three servers, no other one may fail now.
         Check the machine, then the end of the log of the server.
-      runbook: docs/src/how-to/alerts.md#weftserverdown
+      runbook: docs/src/reference/alerts.md#weftserverdown
 
   - alert: WeftLeaderChanges
     expr: max by (datacenter) (increase(weft_raft_leader_changes_total[15m])) >= 4
@@ -38,7 +38,7 @@ groups:
       description: >-
         Each change delays writes by up to a second. Check the servers for a slow disk, an overloaded processor and
         lost packets.
-      runbook: docs/src/how-to/alerts.md#weftleaderchanges
+      runbook: docs/src/reference/alerts.md#weftleaderchanges
 
   - alert: WeftSlowWrites
     expr: >-
@@ -50,7 +50,7 @@ groups:
       description: >-
         Registrations, locks and changes of health take effect late. Check the disks of the servers: usually one of
         them syncs slowly.
-      runbook: docs/src/how-to/alerts.md#weftslowwrites
+      runbook: docs/src/reference/alerts.md#weftslowwrites
 
   - alert: WeftDiskNearlyFull
     # A server refuses writes below the reserve: 5 % of the disk, or 4 GiB if that is less.
@@ -62,7 +62,7 @@ groups:
       description: >-
         It will soon refuse writes, and if it is the leader, all writes in the datacenter will fail; reads and the
         mesh will continue. Free some space on the disk of its `data_dir`.
-      runbook: docs/src/how-to/alerts.md#weftdisknearlyfull
+      runbook: docs/src/reference/alerts.md#weftdisknearlyfull
 
   - alert: WeftStateMismatch
     expr: increase(weft_server_state_mismatch_total[1h]) > 0
@@ -73,7 +73,7 @@ groups:
         The server with the wrong state stops by itself, and the others continue. Search the logs of the servers for
         `state.mismatch`, and test the memory of the server that stopped. If its memory is good, this is a bug in
         weft.
-      runbook: docs/src/how-to/alerts.md#weftstatemismatch
+      runbook: docs/src/reference/alerts.md#weftstatemismatch
 
 - name: weft-agents
   rules:
@@ -86,7 +86,7 @@ groups:
       description: >-
         If the machine is running, its services can still be reached through the mesh, but DNS and health checks have
         stopped there. Check the machine and its network, then the log of the agent.
-      runbook: docs/src/how-to/alerts.md#weftagentdown
+      runbook: docs/src/reference/alerts.md#weftagentdown
 
   - alert: WeftAgentWithoutServers
     expr: weft_autonomy_seconds > 60
@@ -96,7 +96,7 @@ groups:
       description: >-
         DNS, `cached` reads and the mesh continue there with the last known data; writes and other reads fail. Check
         the network between this machine and port 8300 of the servers.
-      runbook: docs/src/how-to/alerts.md#weftagentwithoutservers
+      runbook: docs/src/reference/alerts.md#weftagentwithoutservers
 
   - alert: WeftOutOfSync
     expr: weft_agent_out_of_sync > 0
@@ -107,7 +107,7 @@ groups:
       description: >-
         Other machines do not see the new services of this machine, or the current state of its checks. Check the log
         of its agent for the reason why the servers reject them.
-      runbook: docs/src/how-to/alerts.md#weftoutofsync
+      runbook: docs/src/reference/alerts.md#weftoutofsync
 
   - alert: WeftRequestsFail
     expr: >-
@@ -120,7 +120,7 @@ groups:
       description: >-
         Programs that use this API for services, keys or locks receive errors; DNS and the mesh do not depend on it.
         Run `weft monitor -log-level=debug` on this machine to see the reasons.
-      runbook: docs/src/how-to/alerts.md#weftrequestsfail
+      runbook: docs/src/reference/alerts.md#weftrequestsfail
 
   - alert: WeftClockSkew
     expr: weft_gossip_clock_skew_seconds > 2
@@ -131,7 +131,7 @@ groups:
       description: >-
         A machine whose clock is slow may reject new certificates, because they are not valid yet. Run `weft members
         -why` to find the machine with the wrong clock, and repair its time synchronization.
-      runbook: docs/src/how-to/alerts.md#weftclockskew
+      runbook: docs/src/reference/alerts.md#weftclockskew
 
   - alert: WeftLimitNearlyReached
     expr: weft_limit_used / weft_limit_max >= 0.8
@@ -141,7 +141,7 @@ groups:
       summary: '{{ $labels.instance }} uses {{ $value | humanizePercentage }} of the limit {{ $labels.limit }}'
       description: >-
         At the limit, weft refuses or drops what exceeds it. `weft check` names the setting or command that helps.
-      runbook: docs/src/how-to/alerts.md#weftlimitnearlyreached
+      runbook: docs/src/reference/alerts.md#weftlimitnearlyreached
 
 - name: weft-mesh
   rules:
@@ -157,7 +157,7 @@ groups:
       description: >-
         The called service responds with errors, or the proxies cannot reach it. Other services are not affected. Run
         `weft edges` on the machine of {{ $labels.source }} to see the reasons.
-      runbook: docs/src/how-to/alerts.md#weftcallsfail
+      runbook: docs/src/reference/alerts.md#weftcallsfail
 
   - alert: WeftServiceUnreachable
     expr: >-
@@ -170,7 +170,7 @@ groups:
       description: >-
         No instance passes its checks, or nothing listens on the registered port. Other services are not affected.
         Check the health of {{ $labels.destination }}, and the port on which it listens.
-      runbook: docs/src/how-to/alerts.md#weftserviceunreachable
+      runbook: docs/src/reference/alerts.md#weftserviceunreachable
 
   - alert: WeftCallsDenied
     expr: >-
@@ -184,7 +184,7 @@ groups:
         The proxies refuse these calls; permitted calls are not affected. If the calls are intended, create an
         intention that allows them. If not, find out why {{ $labels.source }} makes them: its machine may be
         compromised.
-      runbook: docs/src/how-to/alerts.md#weftcallsdenied
+      runbook: docs/src/reference/alerts.md#weftcallsdenied
 
   - alert: WeftCallersUnproven
     expr: sum by (datacenter, destination, reason) (rate(weft_proxy_handshakes_refused_total[5m])) > 0
@@ -196,7 +196,7 @@ groups:
         Clients with a valid certificate of the mesh are not affected. Find the address of the client in the log on
         the machine of {{ $labels.destination }}, and check why it connects directly or what is wrong with its
         certificate.
-      runbook: docs/src/how-to/alerts.md#weftcallersunproven
+      runbook: docs/src/reference/alerts.md#weftcallersunproven
 
   - alert: WeftProxyFaults
     expr: weft_proxy_faults > 0
@@ -207,7 +207,7 @@ groups:
       description: >-
         The other proxies and upstreams on this machine work. Run `weft proxy status` there to see the reasons.
         Usually another program uses a port that a proxy needs.
-      runbook: docs/src/how-to/alerts.md#weftproxyfaults
+      runbook: docs/src/reference/alerts.md#weftproxyfaults
 
   - alert: WeftProxyRestarts
     expr: increase(weft_proxy_process_restarts_total[30m]) >= 2
@@ -217,7 +217,7 @@ groups:
       description: >-
         It is restarted at once, but each time the services of this machine lose their open connections. Check whether
         the machine has run out of memory. If not, this is a bug in weft.
-      runbook: docs/src/how-to/alerts.md#weftproxyrestarts
+      runbook: docs/src/reference/alerts.md#weftproxyrestarts
 
 - name: weft-certificates
   rules:
@@ -234,7 +234,7 @@ groups:
       description: >-
         After that, other services refuse connections of this service, and it cannot be called. Check the log of the
         agent for the reason, and whether `weft ca status` reports a problem.
-      runbook: docs/src/how-to/alerts.md#weftleafnotrenewed
+      runbook: docs/src/reference/alerts.md#weftleafnotrenewed
 
   - alert: WeftTlsCertificateExpires
     # WeftAgentCertificateExpires is for those from join tokens, which are short-lived.
@@ -248,7 +248,7 @@ groups:
       description: >-
         After that, the other agents refuse its connections, and it cannot start. Renew the certificate, and run
         `weft reload`.
-      runbook: docs/src/how-to/alerts.md#wefttlscertificateexpires
+      runbook: docs/src/reference/alerts.md#wefttlscertificateexpires
 
   - alert: WeftClusterCaExpires
     expr: >-
@@ -259,7 +259,7 @@ groups:
       summary: The CA of servers and agents in {{ $labels.datacenter }} expires in {{ $value | humanizeDuration }}
       description: >-
         After that, no machine accepts another one. Move to a new CA with `weft tls ca replace`.
-      runbook: docs/src/how-to/alerts.md#weftclustercaexpires
+      runbook: docs/src/reference/alerts.md#weftclustercaexpires
 
   - alert: WeftGatewayTlsExpires
     expr: >-
@@ -271,7 +271,7 @@ groups:
       summary: A certificate of the gateway {{ $labels.gateway }} expires in {{ $value | humanizeDuration }}
       description: >-
         After that, its TLS handshakes fail. Replace the certificate in {{ $labels.source }}.
-      runbook: docs/src/how-to/alerts.md#weftgatewaytlsexpires
+      runbook: docs/src/reference/alerts.md#weftgatewaytlsexpires
 
   - alert: WeftRootExpires
     # Only the leader reports the time; other servers report 0. weft replaces a root that it created itself a year before.
@@ -283,7 +283,7 @@ groups:
       description: >-
         After that, the services of the mesh refuse all connections to each other. Replace the certificate: test this
         with `weft ca drill`, then run `weft ca rotate`.
-      runbook: docs/src/how-to/alerts.md#weftrootexpires
+      runbook: docs/src/reference/alerts.md#weftrootexpires
 
   - alert: WeftGatewayCertificateExpires
     # A renewal is overdue by an hour, or by as much time as the certificate has left. The latter covers very short lifetimes,
@@ -302,7 +302,7 @@ groups:
       description: >-
         After that, clients refuse to connect to the gateways that serve it. The certificate authority has issued no new
         one: `weft acme list` shows why.
-      runbook: docs/src/how-to/alerts.md#weftgatewaycertificateexpires
+      runbook: docs/src/reference/alerts.md#weftgatewaycertificateexpires
 
   - alert: WeftAgentCertificateExpires
     # The certificate is valid for 30 days and renewed before half of that. With another join_tokens.certificate_ttl, use a
@@ -315,4 +315,4 @@ groups:
       description: >-
         After that, the servers refuse this agent, and it continues with the last known data. Check its log for the
         reason (`join.renewal`), or let the machine join again with a new token.
-      runbook: docs/src/how-to/alerts.md#weftagentcertificateexpires
+      runbook: docs/src/reference/alerts.md#weftagentcertificateexpires
