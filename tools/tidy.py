@@ -62,6 +62,9 @@ SYSTEM_INTERFACE = re.compile(
 )
 # The platform layer, the crates that only work on Linux, and the test tools.
 SYSTEM_INTERFACE_USERS = ("base/src/platform/", "capture/", "agent/containers/", "agent/pods/", "kubernetes/", "chaos/")
+# A misspelt key reads as null, so commands use the types of weft-api. Lookups remain in code for documents that users write.
+JSON_LOOKUP = re.compile(r"""\["[\w.-]+"\]|\.get(?:_mut)?\("[^/]|\.pointer(?:_mut)?\(|\bfield_(?:text|in_any_case)\(""")
+CLI_JSON_LOOKUPS_MAX = 99
 TEST_PARTS = {"tests", "benches", "examples", "bench", "fuzz"}
 
 
@@ -198,6 +201,13 @@ def unknown_types(files: list[tuple[str, str]]) -> Iterator[str]:
                 yield f"ARCHITECTURE.md:{number}: {name!r} is not in the code: search for its new name"
 
 
+def json_lookups(files: list[tuple[str, str]]) -> Iterator[str]:
+    commands = (text for path, text in files if path.startswith("cli/") and not is_test(path))
+    count = sum(len(JSON_LOOKUP.findall(without_unit_tests(text))) for text in commands)
+    if count > CLI_JSON_LOOKUPS_MAX:
+        yield f"cli: {count} lookups of JSON by string; at most {CLI_JSON_LOOKUPS_MAX}: read responses into the types of weft-api"
+
+
 def figures_of(files: list[tuple[str, str]]) -> dict[str, Figures]:
     by_crate: dict[str, Figures] = defaultdict(Figures)
     for path, text in files:
@@ -239,7 +249,7 @@ def main(arguments: list[str]) -> int:
     if rate > VOICES_MAX:
         found.append(f"comments: {rate:.1f} voices per 1,000 words; at most {VOICES_MAX}: --counts shows where")
     if not folders:
-        found += [*unknown_types(files), *crowded_folders(), *tests_that_never_run(), *script_and_adr_faults()]
+        found += [*unknown_types(files), *json_lookups(files), *crowded_folders(), *tests_that_never_run(), *script_and_adr_faults()]
         several = sorted(name for name, count in uses.items() if count > 1)
         found += [f"types: {name!r} is several types: give each a name that says which" for name in several]
         if one_word > ONE_WORD_TYPES_MAX:

@@ -31,7 +31,7 @@ pub enum OutputStyle {
     Wide,
     /// JSON for programs, including errors
     Json,
-    /// The same data as YAML
+    /// YAML, with the same data as JSON
     #[value(alias = "yml")]
     Yaml,
 }

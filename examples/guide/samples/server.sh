@@ -16,7 +16,8 @@ sample_start_server() {
 }
 
 restart_server() {
-  kill "$SAMPLE_SERVER" && wait "$SAMPLE_SERVER" || true
+  kill "$SAMPLE_SERVER" || true
+  wait "$SAMPLE_SERVER" || true
   sample_start_server
 }
 
