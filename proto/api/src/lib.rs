@@ -10,12 +10,26 @@
 //! A type has only the fields that a reader needs. To print a response or send it back, keep the original JSON.
 
 pub mod agent_self;
+pub mod acme;
+pub mod ca;
 pub mod catalog;
+pub mod changes;
+pub mod coordinates;
 mod decoding;
+pub mod events;
+pub mod explain;
 pub mod health;
 pub mod members;
 pub mod observation;
 pub mod proxies;
 pub mod traffic;
+pub mod join_tokens;
+pub mod keyring;
+pub mod kv;
+pub mod operator;
+pub mod peering;
+pub mod sessions;
+pub mod tap;
+pub mod views;
 
 pub use decoding::{ResponseDecodeError, decode};

@@ -1,0 +1,95 @@
+//! Responses about the mesh's CA (`/v1/connect/ca/`, `/v1/operator/ca/`) and the cluster's CA (`/v1/operator/tls/ca`).
+//!
+//! Times are in RFC 3339 format.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+/// The response of `/v1/connect/ca/roots`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct MeshRootsResponse {
+    pub trust_domain: String,
+    pub roots: Vec<MeshRootEntry>,
+}
+
+/// A root certificate of the mesh.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct MeshRootEntry {
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub active: bool,
+    pub not_before: String,
+    pub not_after: String,
+    /// Empty for the active root.
+    pub rotated_out_at: String,
+    pub private_key_type: String,
+    pub private_key_bits: u32,
+}
+
+/// The response of `/v1/operator/ca/leaves`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct IssuedLeavesResponse {
+    /// Sorted by expiry, earliest first.
+    pub leaves: Vec<IssuedLeafEntry>,
+}
+
+/// A leaf certificate that the CA has issued.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct IssuedLeafEntry {
+    pub node: String,
+    pub service: String,
+    pub valid_before: String,
+    pub serial_number: String,
+    #[serde(rename = "RootID")]
+    pub root_id: String,
+}
+
+/// The response of `/v1/operator/ca/provider`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct CaProviderResponse {
+    pub provider: String,
+    /// Reason ID; empty if the provider can sign certificates.
+    pub reason: String,
+    pub problem: String,
+}
+
+/// The response to a rotation, a cut-off or the retirement of a root.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct CaChangeResponse {
+    #[serde(rename = "ActiveRootID")]
+    pub active_root_id: String,
+    pub report: String,
+}
+
+/// The response of `/v1/operator/tls/ca`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ClusterCaResponse {
+    /// The current CA, followed by the CAs that are being replaced.
+    pub roots: Vec<ClusterCaRootEntry>,
+    /// Whether the servers can sign certificates with the current CA.
+    pub has_signer: bool,
+    /// Nodes that do not trust the current CA yet.
+    pub not_trusting: Vec<String>,
+    /// Nodes that have no certificate of the current CA yet.
+    pub not_renewed: Vec<String>,
+    /// What prevents a node from switching to the current CA, by node name.
+    pub obstacles: BTreeMap<String, String>,
+}
+
+/// A CA that the cluster trusts.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ClusterCaRootEntry {
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub name: String,
+    pub not_after: String,
+}

@@ -1,0 +1,37 @@
+//! Responses of `/v1/operator/join-token` and `/v1/operator/join-tokens`.
+
+use serde::Deserialize;
+
+/// A new join token, including its secret.
+#[derive(Clone, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct CreatedJoinTokenResponse {
+    #[serde(rename = "ID")]
+    pub id: String,
+    pub node: String,
+    pub token: String,
+    pub expires_at: String,
+    /// Absent if there are no additional namespaces, or if the server is too old to support them.
+    pub read_namespaces: Option<Vec<String>>,
+}
+
+/// A join token in the list.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct JoinTokenEntry {
+    #[serde(rename = "ID")]
+    pub id: String,
+    /// Empty in a token for a group.
+    pub node: String,
+    /// Present only in a token for a group, as are `uses` and `max_uses`.
+    pub node_prefix: Option<String>,
+    pub uses: u32,
+    pub max_uses: u32,
+    /// `open`, `used` or `expired`.
+    pub status: String,
+    pub services: Vec<String>,
+    pub gateways: Vec<String>,
+    pub read_namespaces: Vec<String>,
+    pub created_at: String,
+    pub expires_at: String,
+}
