@@ -6,10 +6,10 @@ use serde_json::{Value, json};
 use weft_audit::AuditReport;
 
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, FormatArgs, OutputFormat, row};
+use super::output::{self, FormatArgs, OutputFormat, note, row};
 use super::progress::TransferProgress;
 
-/// Exit code for a log that was changed, as for other answers that are not errors (`weft intention check`).
+/// Exit code for a log that was changed, as for other negative results that are not errors (`weft intention check`).
 const CHANGED_EXIT_CODE: u8 = 2;
 
 /// Verify audit logs
@@ -26,8 +26,9 @@ pub struct AuditArgs {
 enum AuditSubcommand {
     /// Check that no line of an audit log was edited, removed or inserted
     ///
-    /// All files must be from the log of one agent. The exit code is 2 if the log was changed. Lines that were removed at
-    /// its end are missed only after the agent has written another one: compare the last line with a copy elsewhere.
+    /// Each agent writes its own audit log, and all files must be from the same agent. The exit code is 2 if the log was
+    /// changed. Lines that were removed from the end of the log are detected only after the agent has written another line,
+    /// so compare the last line with a copy that is stored elsewhere.
     #[command(
         after_help = "Examples:\n  weft audit verify /var/log/weft/audit.json\n  weft audit verify -o json /var/log/weft/audit*.json"
     )]
@@ -62,6 +63,11 @@ fn verify(args: &AuditVerifyArgs) -> CliResult {
         OutputFormat::Table => {
             output::line(verdict(&report))?;
             output::table(&rows(&report))?;
+            if report.fault.is_none() {
+                note!(
+                    "note: this result covers only one agent; each agent writes its own audit log"
+                );
+            }
         }
     }
     if report.fault.is_some() {

@@ -1,43 +1,44 @@
-//! `weft changes`: what has changed in the catalog lately, and by which token.
+//! `weft changes`: recent changes of the catalog, and the tokens that made them.
 
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_api::changes::{RecentChangeEntry, RecentChangesResponse};
 use weft_proto::clock::{Clock as _, SystemClock, rfc3339};
 use weft_proto::duration;
 use weft_proto::ids::UnixMillis;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, fixed_columns, note, row};
+use super::output::{self, OutputFormat, fixed_columns, note, row};
 
 const CHANGES: &str = "/v1/internal/ui/changes";
 /// Time between two reads with `-follow`.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of changes in a response.
 const CHANGES_MAX: &str = "500";
-/// Widths of the columns; the last one needs none.
-const WIDTHS: [usize; 6] = [8, 20, 12, 24, 12, 12];
+/// Widths of the columns, including that of `-o wide`. The last column is not padded.
+const WIDTHS: [usize; 7] = [8, 20, 12, 24, 12, 12, 36];
 
-/// Show recent changes of config entries, services, checks, nodes, ACLs and the leader
+/// Show recent changes to config entries, services, checks, nodes, ACLs and the leader
 ///
-/// The newest change is the last one. Each server remembers only the latest changes since its start. With -o json, each
-/// change has the record before and after it.
+/// Changes are listed from oldest to newest. Each server keeps a limited history, which begins when the server starts. With
+/// -o json or -o yaml, each change includes the record before and after the change.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft changes -since=15m\n  weft changes -kind=config-entry -name=service-splitter/web\n  weft changes -kind=check -follow"
 )]
 pub struct ChangesArgs {
-    /// Only changes after this catalog index, or within this time, such as 15m
+    /// Show only changes after this catalog index, or within this time, such as 15m
     #[arg(long, value_name = "INDEX|DURATION", value_parser = ChangesStart::parse)]
     since: Option<ChangesStart>,
-    /// Only changes of this kind: config-entry, service, check, node, leader, acl or ca
+    /// Show only changes of this kind: config-entry, service, check, node, leader, acl or ca
     #[arg(long)]
     kind: Option<String>,
-    /// Only changes of the record with this name; for config entries, kind/name
+    /// Show only changes to the record with this name; for config entries, kind/name
     #[arg(long)]
     name: Option<String>,
-    /// Continue with new changes until interrupted
+    /// Keep printing new changes until interrupted
     #[arg(long)]
     follow: bool,
     #[command(flatten)]
@@ -78,19 +79,25 @@ async fn changes(client: AgentHttpClient, args: &ChangesArgs) -> CliResult {
     };
     let mut page = read(&client, args, index).await?;
     if client.format() == OutputFormat::Json && !args.follow {
-        let changes = newest_last(&page, oldest);
-        return output::json(&changes.into_iter().cloned().collect());
+        return output::json(
+            &page
+                .newest_last(oldest)
+                .map(|(_, json)| json.clone())
+                .collect(),
+        );
     }
-    note_unknown(&page, index);
+    note_unknown(&page.response, index);
     if client.format() == OutputFormat::Table {
-        let header = row(["Index", "Time", "Kind", "Name", "Node", "By", "Change"]);
+        let mut header = row(["Index", "Time", "Kind", "Name", "Node", "By"]);
+        header.extend(output::is_wide().then(|| "Accessor ID".to_owned()));
+        header.push("Change".to_owned());
         output::line(fixed_columns(&header, &WIDTHS))?;
     }
     loop {
-        for change in newest_last(&page, oldest) {
+        for (change, json) in page.newest_last(oldest) {
             let line = match client.format() {
-                OutputFormat::Json => change.to_string(),
-                OutputFormat::Table => fixed_columns(&cells(change), &WIDTHS),
+                OutputFormat::Json => output::stream_item(json),
+                OutputFormat::Table => fixed_columns(&cells(change, output::is_wide()), &WIDTHS),
             };
             // The reader of a closed pipe has seen enough.
             if !output::bytes_while_read(format!("{line}\n").as_bytes())? {
@@ -100,7 +107,7 @@ async fn changes(client: AgentHttpClient, args: &ChangesArgs) -> CliResult {
         if !args.follow {
             return Ok(());
         }
-        index = page["Index"].as_u64().or(index);
+        index = page.response.index.or(index);
         tokio::time::sleep(READ_INTERVAL).await;
         page = read(&client, args, index).await?;
     }
@@ -110,51 +117,74 @@ async fn read(
     client: &AgentHttpClient,
     args: &ChangesArgs,
     index: Option<u64>,
-) -> Result<Value, CliFailure> {
+) -> Result<ChangesPage, CliFailure> {
     let index = index.map(|index| index.to_string());
     let mut query = vec![("limit", CHANGES_MAX)];
     query.extend(index.as_deref().map(|index| ("since", index)));
     query.extend(args.kind.as_deref().map(|kind| ("kind", kind)));
     query.extend(args.name.as_deref().map(|name| ("name", name)));
-    client.get(CHANGES, &query).await
+    ChangesPage::new(client.get(CHANGES, &query).await?)
 }
 
-/// The changes of a response that are not older than `oldest`, in the order in which they happened.
-fn newest_last(page: &Value, oldest: u64) -> Vec<&Value> {
-    let changes = page["Changes"].as_array().into_iter().flatten().rev();
-    let is_wanted = |change: &&Value| change["AtMillis"].as_u64().unwrap_or_default() >= oldest;
-    changes.filter(is_wanted).collect()
+/// One response, with its original JSON for structured output.
+struct ChangesPage {
+    response: RecentChangesResponse,
+    json: Value,
+}
+
+impl ChangesPage {
+    fn new(json: Value) -> Result<Self, CliFailure> {
+        Ok(Self {
+            response: decode(&json)?,
+            json,
+        })
+    }
+
+    /// The changes that are not older than `oldest_millis`, in chronological order, each with its JSON.
+    fn newest_last(
+        &self,
+        oldest_millis: u64,
+    ) -> impl Iterator<Item = (&RecentChangeEntry, &Value)> {
+        let originals = self.json["Changes"]
+            .as_array()
+            .map_or(&[][..], Vec::as_slice);
+        let changes = self.response.changes.iter().zip(originals).rev();
+        changes.filter(move |(change, _)| change.at_millis >= oldest_millis)
+    }
 }
 
 /// Warns if the server has forgotten changes after `index`, or never knew them.
-fn note_unknown(page: &Value, index: Option<u64>) {
-    let known_after = page["KnownAfter"].as_u64().unwrap_or_default();
+fn note_unknown(page: &RecentChangesResponse, index: Option<u64>) {
+    let known_after = page.known_after;
     let is_missing = match index {
         Some(index) => index < known_after,
-        None => newest_last(page, 0).is_empty() && known_after > 0,
+        None => page.changes.is_empty() && known_after > 0,
     };
     if is_missing {
         note!("note: changes up to index {known_after} are not known");
     }
 }
 
-fn cells(change: &Value) -> Vec<String> {
-    let at = rfc3339(UnixMillis(change["AtMillis"].as_u64().unwrap_or_default()));
+fn cells(change: &RecentChangeEntry, is_wide: bool) -> Vec<String> {
+    let at = rfc3339(UnixMillis(change.at_millis));
     // Without milliseconds.
     let seconds = at.get(..19).unwrap_or_default();
-    let by = match field_text(change, "Who") {
-        none if none.is_empty() => field_text(change, "AccessorID"),
-        description => description,
+    let author = if change.author.is_empty() {
+        &change.accessor_id
+    } else {
+        &change.author
     };
-    vec![
-        field_text(change, "Index"),
-        format!("{seconds}Z"),
-        field_text(change, "Kind"),
-        field_text(change, "Name"),
-        field_text(change, "Node"),
-        by,
-        field_text(change, "Summary"),
-    ]
+    let mut cells = row([
+        &change.index.to_string(),
+        &format!("{seconds}Z"),
+        &change.kind,
+        &change.name,
+        &change.node,
+        author,
+    ]);
+    cells.extend(is_wide.then(|| change.accessor_id.clone()));
+    cells.push(change.summary.clone());
+    cells
 }
 
 #[cfg(test)]
@@ -178,8 +208,17 @@ mod tests {
                 "AccessorID": "4e1f", "Who": identity, "Summary": "db is critical"})
         };
         let page = json!({"Changes": [change(9, ""), change(7, "ops"), change(3, "")]});
-        let lines = newest_last(&page, 1_800_000_000_007).into_iter();
-        let lines: Vec<String> = lines.map(|change| cells(change).join(" ")).collect();
+        let page = ChangesPage::new(page).unwrap();
+        let changes: Vec<_> = page.newest_last(1_800_000_000_007).collect();
+        assert_eq!(changes[0].1, &change(7, "ops"));
+        assert_eq!(
+            cells(changes[0].0, true)[5..],
+            ["ops", "4e1f", "db is critical"]
+        );
+        let lines: Vec<String> = changes
+            .iter()
+            .map(|(change, _)| cells(change, false).join(" "))
+            .collect();
         let expected = [
             "7 2027-01-15T08:00:00Z check db n1 ops db is critical",
             "9 2027-01-15T08:00:00Z check db n1 4e1f db is critical",

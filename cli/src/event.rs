@@ -1,8 +1,10 @@
 //! `weft event`: sends a user event.
 
-use super::client::{AgentHttpClient, ClientArgs};
+use weft_api::events::UserEventEntry;
+
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text};
+use super::output::{self, OutputFormat};
 
 /// Send a user event to the agents
 #[derive(clap::Args)]
@@ -13,13 +15,13 @@ pub struct EventArgs {
     /// Name of the event
     #[arg(long, default_value = "", hide_default_value = true)]
     name: String,
-    /// Only agents with a node name that matches this regular expression
+    /// Send the event only to agents with a node name that matches this regular expression
     #[arg(long, value_name = "REGEX")]
     node: Option<String>,
-    /// Only agents with a service whose name or id matches this regular expression
+    /// Send the event only to agents with a service name or ID that matches this regular expression
     #[arg(long, value_name = "REGEX")]
     service: Option<String>,
-    /// Only services with a tag that matches this regular expression; needs -service
+    /// Match only services with a tag that matches this regular expression; requires -service
     #[arg(long, value_name = "REGEX")]
     tag: Option<String>,
     /// Payload of the event; at most 512 bytes including name and filters
@@ -56,5 +58,6 @@ async fn fire(client: AgentHttpClient, args: &EventArgs) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&event);
     }
-    output::line(format!("Event ID: {}", field_text(&event, "ID")))
+    let event: UserEventEntry = decode(&event)?;
+    output::line(format!("Event ID: {}", event.id))
 }

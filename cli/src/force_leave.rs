@@ -1,25 +1,40 @@
 //! `weft force-leave`.
 
+use serde::Deserialize;
 use serde_json::json;
 
+use super::absent_objects::{optional_get, spelling_hint, with_hint};
 use super::client::{AgentHttpClient, ClientArgs};
-use super::failure::CliResult;
-use super::output::{self, OutputFormat};
+use super::failure::{CliExit, CliResult};
+use super::output::{self, OutputFormat, note};
 
-/// Mark a failed node as left
+/// The gossip status of a member that is alive.
+const STATUS_ALIVE: i64 = 1;
+
+/// Mark a failed node as having left the cluster
+///
+/// A node that is alive remains a member. To remove such a node, run `weft leave` on its machine.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft force-leave vm-7\n  weft force-leave -prune vm-7")]
 pub struct ForceLeaveArgs {
-    /// Remove the node from the member list, too
+    /// Also remove the node from the member list
     #[arg(long)]
     prune: bool,
-    /// Use the gossip pool of all datacenters' servers
+    /// Use the WAN gossip pool, which contains the servers of all datacenters
     #[arg(long)]
     wan: bool,
     /// Name of the node
     node: String,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// A member in `/v1/agent/members`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ForceLeaveMember {
+    name: String,
+    status: i64,
 }
 
 pub fn run(args: ForceLeaveArgs) -> CliResult {
@@ -31,13 +46,39 @@ async fn force_leave(client: AgentHttpClient, args: &ForceLeaveArgs) -> CliResul
     let mut query = Vec::new();
     query.extend(args.prune.then_some(("prune", "1")));
     query.extend(args.wan.then_some(("wan", "1")));
-    client
+    let result = client
         .put(&format!("/v1/agent/force-leave/{node}"), &query, "")
-        .await
-        .map_err(|failure| failure.context("Error force leaving"))?;
+        .await;
+    if let Err(failure) = result {
+        let mut hint = None;
+        // The agent responds to an unknown name with status 500.
+        if failure.has_exit(CliExit::Negative) {
+            let members = members(&client, args).await;
+            hint = spelling_hint(node, members.iter().map(|member| member.name.as_str()));
+        }
+        return Err(with_hint(failure.context("Error force leaving"), hint));
+    }
+    // The request succeeds without an effect if the member is alive.
+    let members = members(&client, args).await;
+    if members
+        .iter()
+        .any(|member| member.name.eq_ignore_ascii_case(node) && member.status == STATUS_ALIVE)
+    {
+        note!(
+            "note: {node} is alive and remains a member; to remove it, run weft leave on that machine"
+        );
+    }
     // Consul prints nothing on success.
     if client.format() == OutputFormat::Json {
         output::json(&json!({"node": node, "pruned": args.prune, "done": "left"}))?;
     }
     Ok(())
+}
+
+/// The members of the selected gossip pool; empty if they cannot be read.
+async fn members(client: &AgentHttpClient, args: &ForceLeaveArgs) -> Vec<ForceLeaveMember> {
+    let query = Vec::from_iter(args.wan.then_some(("wan", "1")));
+    optional_get(client, "/v1/agent/members", &query)
+        .await
+        .unwrap_or_default()
 }

@@ -6,13 +6,13 @@ use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output;
 
-/// Make the agent join other members
+/// Join the agent to a cluster by contacting existing members
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft join 10.0.0.11\n  weft join 10.0.0.11:8301 10.0.0.12:8301"
 )]
 pub struct JoinArgs {
-    /// Join the gossip pool of all datacenters' servers
+    /// Join the WAN gossip pool, which contains the servers of all datacenters
     #[arg(long)]
     wan: bool,
     /// Addresses of members, host or host:port

@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use serde::Serialize;
 use serde_json::json;
+use weft_api::join_tokens::{CreatedJoinTokenResponse, JoinTokenEntry};
 use weft_proto::service_name::is_default;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, note, row};
+use super::output::{self, OutputFormat, note, row};
 
 /// Manage join tokens, which let a new agent request its certificate
 #[derive(clap::Args)]
@@ -19,15 +21,15 @@ pub struct JoinTokenArgs {
 
 #[derive(clap::Subcommand)]
 enum JoinTokenSubcommand {
-    /// Create a token and print it; it cannot be shown again
+    /// Create and print a join token; the token cannot be shown again
     #[command(
         after_help = "Examples:\n  weft join-token create -node=web-1\n  weft join-token create -node=web-1 -service=web -gateway=edge -ttl=10m\n  weft join-token create -node-prefix=web- -uses=5000 -service=web -ttl=2160h"
     )]
     Create(JoinTokenCreateArgs),
-    /// List open tokens, and those of the last day
+    /// List open tokens, and tokens that were used or expired within the last day
     #[command(after_help = "Examples:\n  weft join-token list\n  weft join-token list -o json")]
     List(JoinTokenListArgs),
-    /// Revoke an open token; machines that have joined with it stay
+    /// Revoke an open token; machines that have already joined remain members
     #[command(
         after_help = "Examples:\n  weft join-token revoke 7a1c…\n  weft join-token revoke -o json 7a1c…"
     )]
@@ -39,22 +41,22 @@ struct JoinTokenCreateArgs {
     /// Name of the node that may use the token
     #[arg(long, required_unless_present = "node_prefix", conflicts_with_all = ["node_prefix", "uses"])]
     node: Option<String>,
-    /// Create a token for a group: the machines whose node names begin with this
+    /// Create a token for a group of machines with this node name prefix
     #[arg(long, value_name = "PREFIX", requires = "uses")]
     node_prefix: Option<String>,
     /// Number of machines of the group that may join
     #[arg(long, value_name = "NUMBER", value_parser = clap::value_parser!(u32).range(1..))]
     uses: Option<u32>,
-    /// Where new machines reach the server port, such as a DNS name; may be repeated. Default: the current servers
+    /// Address at which new machines reach the server port, such as a DNS name; may be repeated. Default: the current servers
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     server: Vec<String>,
-    /// A service that the machine may run, without a token of its own; may be repeated
+    /// A service that the machine may run, without a separate ACL token; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     service: Vec<String>,
     /// A gateway that the machine may run; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     gateway: Vec<String>,
-    /// A further namespace whose services the machine may find and call; may be repeated
+    /// An additional namespace in which the machine may discover and call services; may be repeated
     #[arg(long, value_name = "NAMESPACE", value_delimiter = ',')]
     read_namespace: Vec<String>,
     /// Validity of the token, 1s to 168h; default: 1h. For a group up to 8760h; default: 720h
@@ -72,10 +74,26 @@ struct JoinTokenListArgs {
 
 #[derive(clap::Args)]
 struct JoinTokenRevokeArgs {
-    /// Id of the token from the list
+    /// ID of the token, as shown by `weft join-token list`
     id: String,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// The body of `PUT /v1/operator/join-token`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct JoinTokenCreateBody<'a> {
+    node: Option<&'a str>,
+    node_prefix: Option<&'a str>,
+    max_uses: Option<u32>,
+    services: &'a [String],
+    gateways: &'a [String],
+    servers: &'a [String],
+    #[serde(rename = "TTL", skip_serializing_if = "Option::is_none")]
+    ttl: Option<&'a str>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    read_namespaces: &'a [String],
 }
 
 pub fn run(args: JoinTokenArgs) -> CliResult {
@@ -91,24 +109,25 @@ pub fn run(args: JoinTokenArgs) -> CliResult {
 }
 
 async fn create(client: AgentHttpClient, args: &JoinTokenCreateArgs) -> CliResult {
-    let mut body = json!({
-        "Node": args.node, "NodePrefix": args.node_prefix, "MaxUses": args.uses,
-        "Services": args.service, "Gateways": args.gateway, "Servers": args.server,
-    });
-    if let Some(ttl) = &args.ttl {
-        body["TTL"] = json!(ttl);
-    }
-    if !args.read_namespace.is_empty() {
-        body["ReadNamespaces"] = json!(args.read_namespace);
-    }
-    let body = Bytes::from(body.to_string());
+    let body = JoinTokenCreateBody {
+        node: args.node.as_deref(),
+        node_prefix: args.node_prefix.as_deref(),
+        max_uses: args.uses,
+        services: &args.service,
+        gateways: &args.gateway,
+        servers: &args.server,
+        ttl: args.ttl.as_deref(),
+        read_namespaces: &args.read_namespace,
+    };
+    let body = json!(body).to_string();
     let answer = client.put("/v1/operator/join-token", &[], body).await?;
     let answer = answer.json()?;
+    let created: CreatedJoinTokenResponse = decode(&answer)?;
     let names_namespace = args.read_namespace.iter().any(|name| !is_default(name));
-    if names_namespace && answer.get("ReadNamespaces").is_none() {
+    if names_namespace && created.read_namespaces.is_none() {
         let text = format!(
             "a server of an earlier version has ignored -read-namespace, and has created the token {} without it",
-            field_text(&answer, "ID")
+            created.id
         );
         return Err(CliFailure::new(CliExit::Negative, text)
             .hint("revoke that token with `weft join-token revoke`, and upgrade the servers"));
@@ -117,19 +136,21 @@ async fn create(client: AgentHttpClient, args: &JoinTokenCreateArgs) -> CliResul
         return output::json(&answer);
     }
     // Only the token goes to standard output, so that it can be redirected to a file.
-    output::line(field_text(&answer, "Token"))?;
+    output::line(&created.token)?;
     let (users, machine) = match args.node_prefix.as_ref().zip(args.uses) {
         Some((prefix, uses)) => (format!("by {uses} machines named {prefix}*"), "each"),
-        None => (
-            format!("once for node {}", field_text(&answer, "Node")),
-            "that",
-        ),
+        None => (format!("once for node {}", created.node), "that"),
     };
     note!(
-        "The token can be used {users} until {}. On {machine} machine, with the token in a file:",
-        field_text(&answer, "ExpiresAt")
+        "The token can be used {users} until {}. On {machine} machine, save the token in a file and run one of these commands:",
+        created.expires_at
     );
-    note!("  weft agent -data-dir=/var/lib/weft -join-token-file=FILE");
+    note!(
+        "  weft setup -join-token-file=FILE                          # installs and starts the systemd service"
+    );
+    note!(
+        "  weft agent -data-dir=/var/lib/weft -join-token-file=FILE  # runs the agent in the foreground"
+    );
     Ok(())
 }
 
@@ -138,27 +159,41 @@ async fn list(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
-    let mut rows = vec![row(["ID", "Node", "Status", "Expires", "Uses"])];
-    for token in answer.as_array().into_iter().flatten() {
-        let (node, uses) = match token["NodePrefix"].as_str() {
+    let tokens: Vec<JoinTokenEntry> = decode(&answer)?;
+    output::table(&rows(&tokens, output::is_wide()))
+}
+
+fn rows(tokens: &[JoinTokenEntry], is_wide: bool) -> Vec<Vec<String>> {
+    let mut header = row(["ID", "Node", "Status", "Expires", "Uses"]);
+    if is_wide {
+        header.extend(row(["Created", "Services", "Gateways", "Namespaces"]));
+    }
+    let mut rows = vec![header];
+    for token in tokens {
+        let (node, uses) = match &token.node_prefix {
             Some(prefix) => (
                 format!("{prefix}*"),
-                format!("{}/{}", token["Uses"], token["MaxUses"]),
+                format!("{}/{}", token.uses, token.max_uses),
             ),
             None => (
-                field_text(token, "Node"),
-                format!("{}/1", u8::from(token["Status"] == "used")),
+                token.node.clone(),
+                format!("{}/1", u8::from(token.status == "used")),
             ),
         };
-        rows.push(vec![
-            field_text(token, "ID"),
-            node,
-            field_text(token, "Status"),
-            field_text(token, "ExpiresAt"),
-            uses,
-        ]);
+        let mut cells = row([&token.id, &node, &token.status, &token.expires_at, &uses]);
+        if is_wide {
+            cells.push(token.created_at.clone());
+            for names in [&token.services, &token.gateways, &token.read_namespaces] {
+                cells.push(if names.is_empty() {
+                    "-".to_owned()
+                } else {
+                    names.join(",")
+                });
+            }
+        }
+        rows.push(cells);
     }
-    output::table(&rows)
+    rows
 }
 
 async fn revoke(client: AgentHttpClient, id: &str) -> CliResult {
@@ -180,5 +215,25 @@ async fn revoke(client: AgentHttpClient, id: &str) -> CliResult {
             format!("Revoked join token: {id}"),
             json!({"revoked": id}),
         ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn tokens_for_a_node_and_for_a_group_are_rows() {
+        let response = json!([
+            {"ID": "7a", "Node": "db-1", "Status": "used", "CreatedAt": "T1", "ExpiresAt": "T2"},
+            {"ID": "8b", "Node": "", "NodePrefix": "web-", "Uses": 2, "MaxUses": 5, "Status": "open", "Services": ["web", "api"],
+                "ReadNamespaces": ["shop"], "CreatedAt": "T1", "ExpiresAt": "T3"},
+        ]);
+        let tokens: Vec<JoinTokenEntry> = decode(&response).unwrap();
+        assert_eq!(rows(&tokens, false)[1].join(" "), "7a db-1 used T2 1/1");
+        assert_eq!(
+            rows(&tokens, true)[2].join(" "),
+            "8b web-* open T3 2/5 T1 web,api - shop"
+        );
     }
 }

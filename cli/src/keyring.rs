@@ -1,9 +1,11 @@
 //! `weft keyring`.
 
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::json;
+use weft_api::keyring::KeyringPoolEntry;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::absent_objects::{optional_get, print_unchanged};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::migrate::IGNORE_CONSUL;
 use super::output::{self, OutputFormat};
@@ -20,25 +22,25 @@ pub struct KeyringArgs {
     /// List all keys, with the number of members that have them
     #[arg(long)]
     list: bool,
-    /// List the keys that members encrypt with
+    /// List the primary keys, which members use for encryption
     #[arg(long)]
     list_primary: bool,
     /// Install a new key on all members
     #[arg(long, value_name = "KEY")]
     install: Option<String>,
-    /// Make all members encrypt with an installed key
+    /// Make an installed key the primary key on all members
     #[arg(long = "use", value_name = "KEY")]
     use_key: Option<String>,
-    /// Remove a key from all members; it must not be in use
+    /// Remove a key from all members; the key must not be the primary key
     #[arg(long, value_name = "KEY")]
     remove: Option<String>,
-    /// Accepted for compatibility, 0 to 5; members answer directly
+    /// Accepted for compatibility, 0 to 5; members respond directly
     #[arg(long, value_name = "N")]
     relay_factor: Option<u8>,
     /// Accepted for compatibility with -list; there is only one gossip pool
     #[arg(long)]
     local_only: bool,
-    /// Use or remove a key during a move from Consul, although hosts that run Consul may need the present keys
+    /// Use or remove a key during a migration from Consul, even if hosts that run Consul may need the current keys
     #[arg(long)]
     ignore_consul: bool,
     #[command(flatten)]
@@ -81,14 +83,14 @@ async fn keyring(client: AgentHttpClient, args: &KeyringArgs) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
-    let (name, what) = if args.list_primary {
-        ("PrimaryKeys", "installed primary")
+    let what = if args.list_primary {
+        "installed primary"
     } else {
-        ("Keys", "installed")
+        "installed"
     };
     output::line(format!("==> Gathering {what} encryption keys..."))?;
-    for pool in answer.as_array().into_iter().flatten() {
-        output::text(pool_keys_text(pool, name))?;
+    for pool in decode::<Vec<KeyringPoolEntry>>(&answer)? {
+        output::text(pool_keys_text(&pool, args.list_primary))?;
     }
     Ok(())
 }
@@ -105,27 +107,50 @@ async fn change(
         output::line(format!("==> {doing}"))?;
     }
     let key = crate::input::unwrapped_base64(key);
+    let is_missing = method == Method::DELETE && is_key_missing(client, &key).await;
     let body = json!({ "Key": key }).to_string().into();
-    let answer = client.send(method, PATH, query, body).await?;
-    if !answer.status.is_success() {
-        return Err(CliFailure::new(CliExit::Negative, answer.text()));
+    let response = client.send(method, PATH, query, body).await?;
+    // weft rejects the removal of a key that is not installed; Consul accepts it.
+    if !response.status.is_success() {
+        let failure = CliFailure::new(CliExit::Negative, response.text());
+        return Err(if is_missing {
+            failure.hint("no member has this key, so nothing was removed; weft keyring -list shows the installed keys")
+        } else {
+            failure
+        });
+    }
+    let result = json!({ "done": true });
+    if is_missing {
+        let sentence = "The key is not installed on any member; nothing was removed.";
+        return print_unchanged(client.format(), sentence, None, &result);
     }
     if client.format() == OutputFormat::Json {
-        output::json(&json!({ "done": true }))?;
+        output::json(&result)?;
     }
     Ok(())
 }
 
+/// Whether it is known that no member has the key.
+async fn is_key_missing(client: &AgentHttpClient, key: &str) -> bool {
+    let pools: Option<Vec<KeyringPoolEntry>> = optional_get(client, PATH, &[]).await;
+    pools.is_some_and(|pools| !pools.iter().any(|pool| pool.keys.contains_key(key)))
+}
+
 /// The keys of one gossip pool, in Consul's format.
-fn pool_keys_text(pool: &Value, name: &str) -> String {
-    let title = if pool["WAN"] == true {
+fn pool_keys_text(pool: &KeyringPoolEntry, only_primary: bool) -> String {
+    let title = if pool.is_wan {
         "WAN".to_owned()
     } else {
-        format!("{} (LAN)", pool["Datacenter"].as_str().unwrap_or_default())
+        format!("{} (LAN)", pool.datacenter)
     };
-    let keys = pool[name].as_object().into_iter().flatten();
+    let keys = if only_primary {
+        &pool.primary_keys
+    } else {
+        &pool.keys
+    };
     let keys: String = keys
-        .map(|(key, count)| format!("\n  {key} [{count}/{}]", pool["NumNodes"]))
+        .iter()
+        .map(|(key, count)| format!("\n  {key} [{count}/{}]", pool.num_nodes))
         .collect();
     format!("\n{title}:{keys}")
 }
@@ -136,10 +161,11 @@ mod tests {
 
     #[test]
     fn a_pool_is_shown_as_consul_does() {
-        let pool =
-            json!({"WAN": false, "Datacenter": "dc1", "NumNodes": 3, "Keys": {"a=": 3, "b=": 2}});
+        let pool = json!({"WAN": false, "Datacenter": "dc1", "NumNodes": 3, "Keys": {"a=": 3, "b=": 2}, "PrimaryKeys": {"a=": 3}});
+        let pool = decode(&pool).unwrap();
+        assert_eq!(pool_keys_text(&pool, true), "\ndc1 (LAN):\n  a= [3/3]");
         assert_eq!(
-            pool_keys_text(&pool, "Keys"),
+            pool_keys_text(&pool, false),
             "\ndc1 (LAN):\n  a= [3/3]\n  b= [2/3]"
         );
     }

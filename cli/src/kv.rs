@@ -9,13 +9,16 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 use http::Method;
 use serde_json::{Value, json};
+use weft_api::kv::KvPairEntry;
 use weft_base::terminal::printable_line;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::absent_objects::{print_unchanged, with_hint};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::input::decode_base64;
 use super::kv_file::{self, KvExportArgs, KvImportArgs};
-use super::output::{self, OutputFormat, field_text, row};
+use super::kv_names;
+use super::output::{self, OutputFormat, row};
 
 /// Read and write the key-value store
 #[derive(clap::Args)]
@@ -28,6 +31,8 @@ pub struct KvArgs {
 #[derive(clap::Subcommand)]
 enum KvSubcommand {
     /// Delete a key, or all keys under a prefix
+    ///
+    /// If there is nothing to delete, the command reports that and exits with 0.
     #[command(after_help = "Examples:\n  weft kv delete color\n  weft kv delete -recurse app/")]
     Delete(KvDeleteArgs),
     /// Print the keys under a prefix as JSON for `kv import`
@@ -38,7 +43,7 @@ enum KvSubcommand {
     /// Read a key, or all keys under a prefix
     #[command(after_help = "Examples:\n  weft kv get color\n  weft kv get -keys -separator=/ app/")]
     Get(KvGetArgs),
-    /// Write the keys from an export
+    /// Import keys from the output of `kv export`
     #[command(
         after_help = "Examples:\n  weft kv import @app.json\n  weft kv import -prefix=copy/ - < app.json"
     )]
@@ -75,7 +80,7 @@ struct KvGetArgs {
     /// Read all keys under the prefix
     #[arg(long)]
     recurse: bool,
-    /// With -keys, shorten names after this separator
+    /// With -keys, truncate key names after this separator
     #[arg(long, default_value = "/", hide_default_value = true)]
     separator: String,
     #[command(flatten)]
@@ -95,16 +100,16 @@ struct KvPutArgs {
     /// Write only if the key's index is still -modify-index; 0: only if the key does not exist
     #[arg(long)]
     cas: bool,
-    /// Number stored with the value
+    /// Unsigned integer to store with the value, for use by applications
     #[arg(long, default_value_t = 0, value_name = "NUMBER")]
     flags: u64,
-    /// Index for -cas
+    /// Expected modify index of the key, for -cas
     #[arg(long, value_name = "INDEX")]
     modify_index: Option<u64>,
     /// Release the lock on the key
     #[arg(long)]
     release: bool,
-    /// Session for -acquire and -release
+    /// ID of the session for -acquire and -release
     #[arg(long, default_value = "", hide_default_value = true, value_name = "ID")]
     session: String,
     /// Key
@@ -126,7 +131,7 @@ struct KvDeleteArgs {
     /// Delete only if the key's index is still -modify-index
     #[arg(long)]
     cas: bool,
-    /// Index for -cas
+    /// Expected modify index of the key, for -cas
     #[arg(long, default_value_t = 0, value_name = "INDEX")]
     modify_index: u64,
     /// Delete all keys under the prefix
@@ -212,16 +217,14 @@ async fn get(client: AgentHttpClient, args: &KvGetArgs) -> CliResult {
         .await?;
     if answer.is_missing_key() && args.recurse {
         return if client.format() == OutputFormat::Json {
-            output::line("[]")
+            output::json(&json!([]))
         } else {
             Ok(())
         };
     }
     if answer.is_missing_key() {
-        return Err(CliFailure::new(
-            CliExit::Negative,
-            format!("Error! No key exists at: {key}"),
-        ));
+        let failure = CliFailure::new(CliExit::Negative, format!("Error! No key exists at: {key}"));
+        return Err(with_hint(failure, kv_names::key_hint(&client, key).await));
     }
     if !answer.status.is_success() {
         return Err(answer.failure_of_status());
@@ -230,14 +233,15 @@ async fn get(client: AgentHttpClient, args: &KvGetArgs) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&pairs);
     }
-    for (nth, pair) in pairs.as_array().into_iter().flatten().enumerate() {
+    let pairs: Vec<KvPairEntry> = decode(&pairs)?;
+    for (nth, pair) in pairs.iter().enumerate() {
         if args.detailed {
             if nth > 0 {
                 output::line("")?;
             }
-            details(pair, args.base64)?;
+            output::text(details(pair, args.base64)?)?;
         } else if args.recurse {
-            let mut line = field_text(pair, "Key").into_bytes();
+            let mut line = pair.key.clone().into_bytes();
             line.push(b':');
             line.extend(value(pair, args.base64)?);
             line.push(b'\n');
@@ -269,20 +273,17 @@ async fn keys(client: AgentHttpClient, prefix: &str, separator: &str) -> CliResu
     if client.format() == OutputFormat::Json {
         return output::json(&keys);
     }
-    keys.as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
+    decode::<Vec<String>>(&keys)?
+        .iter()
         .try_for_each(|key| output::data(format!("{key}\n").as_bytes()))
 }
 
 /// The value of a key, decoded unless `base64` is set.
-fn value(pair: &Value, base64: bool) -> Result<Vec<u8>, CliFailure> {
-    let text = field_text(pair, "Value");
+fn value(pair: &KvPairEntry, base64: bool) -> Result<Vec<u8>, CliFailure> {
     if base64 {
-        return Ok(text.into_bytes());
+        return Ok(pair.value.clone().into_bytes());
     }
-    STANDARD.decode(&text).map_err(|_| {
+    STANDARD.decode(&pair.value).map_err(|_| {
         CliFailure::new(
             CliExit::Internal,
             "the agent returned a value that is not base64",
@@ -290,26 +291,24 @@ fn value(pair: &Value, base64: bool) -> Result<Vec<u8>, CliFailure> {
     })
 }
 
-fn details(pair: &Value, base64: bool) -> CliResult {
-    let session = field_text(pair, "Session");
-    let session = if session.is_empty() {
+fn details(pair: &KvPairEntry, base64: bool) -> Result<String, CliFailure> {
+    let session = if pair.session.is_empty() {
         "-"
     } else {
-        session.as_str()
+        &pair.session
     };
-    let text = |name: &str| field_text(pair, name);
     let rows = [
-        row(["CreateIndex", &text("CreateIndex")]),
-        row(["Flags", &text("Flags")]),
-        row(["Key", &printable_line(&text("Key"))]),
-        row(["LockIndex", &text("LockIndex")]),
-        row(["ModifyIndex", &text("ModifyIndex")]),
+        row(["CreateIndex", &pair.create_index.to_string()]),
+        row(["Flags", &pair.flags.to_string()]),
+        row(["Key", &printable_line(&pair.key)]),
+        row(["LockIndex", &pair.lock_index.to_string()]),
+        row(["ModifyIndex", &pair.modify_index.to_string()]),
         row(["Session", session]),
         row(["Value", &String::from_utf8_lossy(&value(pair, base64)?)]),
     ];
     // Consul aligns the values in a fixed column.
-    rows.iter()
-        .try_for_each(|row| output::text(format!("{:<16} {}", row[0], row[1]).trim_end()))
+    let lines = rows.map(|row| format!("{:<16} {}", row[0], row[1]).trim_end().to_owned());
+    Ok(lines.join("\n"))
 }
 
 async fn put(client: AgentHttpClient, args: &KvPutArgs) -> CliResult {
@@ -416,6 +415,7 @@ async fn delete(client: AgentHttpClient, args: &KvDeleteArgs) -> CliResult {
             "Must specify -modify-index with -cas!",
         ));
     }
+    let is_missing = has_nothing_to_delete(&client, args, key).await;
     let index = args.modify_index.to_string();
     let mut query: Vec<(&str, &str)> = Vec::new();
     query.extend(args.recurse.then_some(("recurse", "")));
@@ -434,14 +434,75 @@ async fn delete(client: AgentHttpClient, args: &KvDeleteArgs) -> CliResult {
             format!("Error! Did not delete key {key}: CAS failed"),
         ));
     }
+    let result = json!({"key": key, "recurse": args.recurse, "done": "deleted"});
+    if is_missing {
+        return print_nothing_deleted(&client, args, key, &result).await;
+    }
     let what = if args.recurse {
         "Deleted keys with prefix"
     } else {
         "Deleted key"
     };
-    output::print_result(
-        client.format(),
-        format!("Success! {what}: {key}"),
-        json!({"key": key, "recurse": args.recurse, "done": "deleted"}),
-    )
+    output::print_result(client.format(), format!("Success! {what}: {key}"), result)
+}
+
+/// Whether the key or prefix is known not to exist. The result affects only the message.
+async fn has_nothing_to_delete(client: &AgentHttpClient, args: &KvDeleteArgs, key: &str) -> bool {
+    // A stale read could miss a key that was just written.
+    if args.cas || args.client.stale {
+        false
+    } else if args.recurse {
+        kv_names::is_prefix_empty(client, key).await
+    } else {
+        kv_names::is_key_missing(client, key).await
+    }
+}
+
+async fn print_nothing_deleted(
+    client: &AgentHttpClient,
+    args: &KvDeleteArgs,
+    key: &str,
+    result: &Value,
+) -> CliResult {
+    let (subject, hint) = if key.is_empty() {
+        ("No keys exist".to_owned(), None)
+    } else if args.recurse {
+        (
+            format!("No keys exist with the prefix {key}"),
+            kv_names::prefix_hint(client, key).await,
+        )
+    } else {
+        (
+            format!("Key {key} does not exist"),
+            kv_names::key_hint(client, key).await,
+        )
+    };
+    let sentence = format!("{subject}; nothing was deleted.");
+    print_unchanged(client.format(), &sentence, hint, result)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn details_have_consuls_layout() {
+        let pair = json!({"LockIndex": 1, "Key": "a/b", "Flags": u64::MAX, "Value": "aGk=", "Session": "7a1c",
+            "CreateIndex": 9, "ModifyIndex": 10});
+        let expected = "\
+CreateIndex      9
+Flags            18446744073709551615
+Key              a/b
+LockIndex        1
+ModifyIndex      10
+Session          7a1c
+Value            hi";
+        assert_eq!(details(&decode(&pair).unwrap(), false).unwrap(), expected);
+        let empty = decode(&json!({"Key": "a", "Value": null})).unwrap();
+        assert!(
+            details(&empty, true)
+                .unwrap()
+                .ends_with("Session          -\nValue")
+        );
+    }
 }

@@ -1,6 +1,6 @@
 //! `weft kv export|import`: keys as a JSON file, in Consul's format.
 //!
-//! Owns: the format, `[{"key", "flags", "value"}]` with values in base64. Also accepts the API's format
+//! The format is `[{"key", "flags", "value"}]`, with values in base64. An import also accepts the API's format
 //! (`/v1/kv/?recurse`), with capitalized names and additional fields.
 //! An import validates the whole file before it writes the first key.
 //! Source: Consul docs, "Commands: KV Export", "Commands: KV Import".
@@ -13,6 +13,7 @@ use http::Method;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
+use weft_api::kv::KvPairEntry;
 use weft_base::excerpt;
 use weft_base::terminal::printable_line;
 use weft_catalog::{KV_KEY_BYTES_MAX, KV_VALUE_BYTES_MAX};
@@ -22,7 +23,7 @@ use super::client::{AgentHttpClient, ClientArgs, escaped_path_length};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::input::{closest_name, decode_base64, refuse_duplicate_keys, unknown_field};
 use super::kv::{read_value_argument, without_leading_slash};
-use super::output::{self, OutputFormat, field_text, note};
+use super::output::{self, OutputFormat, note};
 
 const FIELDS: [&str; 3] = ["key", "flags", "value"];
 /// Maximum number of unknown fields that are named.
@@ -79,13 +80,12 @@ pub(super) async fn export(client: AgentHttpClient, args: &KvExportArgs) -> CliR
     let answer = client
         .send(Method::GET, &path, &[("recurse", "")], Bytes::new())
         .await?;
-    let pairs = match answer.status {
-        _ if answer.is_missing_key() => Value::Array(Vec::new()),
-        status if status.is_success() => answer.json()?,
+    let pairs: Vec<KvPairEntry> = match answer.status {
+        _ if answer.is_missing_key() => Vec::new(),
+        status if status.is_success() => answer.decode()?,
         _ => return Err(answer.failure_of_status()),
     };
-    let exported = pairs.as_array().into_iter().flatten();
-    let entries: Vec<String> = exported.map(entry_text).collect();
+    let entries: Vec<String> = pairs.iter().map(entry_text).collect();
     if entries.is_empty() {
         return output::line("[]");
     }
@@ -93,12 +93,10 @@ pub(super) async fn export(client: AgentHttpClient, args: &KvExportArgs) -> CliR
 }
 
 /// Consul's field order and indentation, because users keep exports under version control.
-fn entry_text(pair: &Value) -> String {
-    let (key, value) = (
-        json!(field_text(pair, "Key")),
-        json!(field_text(pair, "Value")),
-    );
-    let flags = &pair["Flags"];
+fn entry_text(pair: &KvPairEntry) -> String {
+    let key = json!(pair.key);
+    let value = json!(pair.value);
+    let flags = pair.flags;
     format!("\t{{\n\t\t\"key\": {key},\n\t\t\"flags\": {flags},\n\t\t\"value\": {value}\n\t}}")
 }
 
@@ -167,7 +165,7 @@ async fn write(client: &AgentHttpClient, entry: &KvFileEntry) -> CliResult {
     if answer.text() != "true" {
         return Err(CliFailure::new(
             CliExit::Negative,
-            "the agent has refused the write",
+            "the agent rejected the write",
         ));
     }
     Ok(())
@@ -432,7 +430,7 @@ mod tests {
     #[test]
     fn an_export_can_be_imported() {
         let pair = json!({"Key": "a \"b\"", "Flags": 5, "Value": "b25l"});
-        let text = format!("[{}]", entry_text(&pair));
+        let text = format!("[{}]", entry_text(&weft_api::decode(&pair).unwrap()));
         let want = ("a \"b\"".to_owned(), 5, b"one".to_vec());
         assert_eq!(read(text.as_bytes()), [want]);
     }

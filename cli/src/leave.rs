@@ -6,7 +6,7 @@ use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::CliResult;
 use super::output;
 
-/// Make the agent leave the cluster and stop
+/// Gracefully leave the cluster and stop the agent
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft leave\n  weft leave -http-addr=127.0.0.2:8500")]
 pub struct LeaveArgs {

@@ -10,6 +10,7 @@
 //! Source: Consul docs, "Consul commands (CLI)".
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
+mod absent_objects;
 pub mod acl;
 pub mod acme;
 pub mod agent_config;
@@ -48,6 +49,7 @@ pub mod keygen;
 pub mod keyring;
 pub mod kv;
 mod kv_file;
+mod kv_names;
 pub mod leave;
 pub mod lock;
 pub mod login;

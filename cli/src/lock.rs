@@ -1,7 +1,8 @@
 //! `weft lock`: runs a command while holding a lock or a semaphore slot.
 //!
-//! Owns: the session, acquiring the key, and the child process.
-//! Never: guarantees more than an advisory lock can: a child that ignores signals keeps running after the lock is lost.
+//! This module manages the session and the child process. The lock is advisory: a child process that ignores signals
+//! keeps running after the lock is lost.
+//!
 //! Source: Consul docs, "lock" and "Semaphore". Keys and flags are compatible, so that locks of both programs exclude
 //! each other.
 
@@ -11,12 +12,13 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::Instant;
+use weft_api::sessions::SessionEntry;
 use weft_proto::duration;
 
 use super::child::{ChildCommand, ChildInput, ChildProcess, ForwardedSignals};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, field_text, note};
+use super::output::{self, note};
 use contender::LockContender;
 
 /// Consul's exit code for a failed child with `-child-exit-code`.
@@ -36,10 +38,10 @@ const DESTROY_LIMIT: Duration = Duration::from_secs(10);
     after_help = "Examples:\n  weft lock backups/nightly ./backup.sh\n  weft lock -n=3 -try=10s workers/import ./import --all"
 )]
 pub struct LockArgs {
-    /// Exit with code 2 if the command fails; otherwise its failure is only reported
+    /// Exit with code 2 if the command fails; by default, a failure is only reported
     #[arg(long)]
     child_exit_code: bool,
-    /// Retries of a failing watch before the lock counts as lost
+    /// Number of times to retry a failed check of the lock before the lock is considered lost
     #[arg(long, default_value_t = 3, value_name = "NUMBER")]
     monitor_retry: u32,
     /// Maximum number of concurrent holders
@@ -54,7 +56,7 @@ pub struct LockArgs {
     /// Run the command with a shell
     #[arg(long, default_value = "true")]
     shell: bool,
-    /// Time to wait for the lock; 0s waits without limit
+    /// Maximum time to wait for the lock; 0s waits indefinitely
     #[arg(long, value_name = "DURATION")]
     r#try: Option<String>,
     /// Older name of -try
@@ -146,11 +148,10 @@ async fn create_session(
     // A semaphore's contender key is useless without its session, so it is deleted with it.
     let behavior = if args.limit > 1 { "delete" } else { "release" };
     let body = json!({"Name": name, "TTL": duration::format(SESSION_TTL), "Behavior": behavior});
-    let answer = client
+    let response = client
         .put("/v1/session/create", &[], body.to_string())
-        .await?
-        .json()?;
-    Ok(field_text(&answer, "ID"))
+        .await?;
+    Ok(response.decode::<SessionEntry>()?.id)
 }
 
 /// Renews the session until it is lost, and returns the error.

@@ -2,10 +2,12 @@
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use serde::Deserialize;
+use serde::Serialize;
 use serde_json::json;
+use weft_api::operator::MachineServicesResponse;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::absent_objects::{node_spelling_hint, with_hint};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::input::closest_name;
 use super::output::{self, OutputFormat, note};
@@ -34,19 +36,19 @@ struct MachineServicesArgs {
     /// Allow a service; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     add: Vec<String>,
-    /// No longer allow a service; may be repeated
+    /// Remove the permission for a service; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     remove: Vec<String>,
     /// Allow a gateway; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     add_gateway: Vec<String>,
-    /// No longer allow a gateway; may be repeated
+    /// Remove the permission for a gateway; may be repeated
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     remove_gateway: Vec<String>,
-    /// Allow finding and calling the services of a further namespace; may be repeated
+    /// Allow discovering and calling the services of an additional namespace; may be repeated
     #[arg(long, value_name = "NAMESPACE", value_delimiter = ',')]
     add_read_namespace: Vec<String>,
-    /// No longer allow a further namespace; may be repeated
+    /// Remove the permission for an additional namespace; may be repeated
     #[arg(long, value_name = "NAMESPACE", value_delimiter = ',')]
     remove_read_namespace: Vec<String>,
     /// Name of the node
@@ -55,13 +57,19 @@ struct MachineServicesArgs {
     client: ClientArgs,
 }
 
-#[derive(Deserialize)]
+/// The body of `PUT /v1/operator/machine-services/NODE`.
+#[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct AllowedServices {
-    services: Vec<String>,
-    gateways: Vec<String>,
-    #[serde(default)]
-    read_namespaces: Vec<String>,
+struct MachineServicesBody<'a> {
+    add_services: &'a [String],
+    remove_services: &'a [String],
+    add_gateways: &'a [String],
+    remove_gateways: &'a [String],
+    // Servers of earlier versions reject the next two fields, even if they are empty.
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    add_read_namespaces: &'a [String],
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    remove_read_namespaces: &'a [String],
 }
 
 pub fn run(args: MachineArgs) -> CliResult {
@@ -85,16 +93,15 @@ async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliRes
     let (method, body) = if changes.iter().all(|names| names.is_empty()) {
         (Method::GET, Bytes::new())
     } else {
-        let mut body = json!({
-            "AddServices": args.add, "RemoveServices": args.remove,
-            "AddGateways": args.add_gateway, "RemoveGateways": args.remove_gateway,
-        });
-        // Servers of earlier versions refuse these fields, even if they are empty.
-        if !args.add_read_namespace.is_empty() || !args.remove_read_namespace.is_empty() {
-            body["AddReadNamespaces"] = json!(args.add_read_namespace);
-            body["RemoveReadNamespaces"] = json!(args.remove_read_namespace);
-        }
-        (Method::PUT, Bytes::from(body.to_string()))
+        let body = MachineServicesBody {
+            add_services: &args.add,
+            remove_services: &args.remove,
+            add_gateways: &args.add_gateway,
+            remove_gateways: &args.remove_gateway,
+            add_read_namespaces: &args.add_read_namespace,
+            remove_read_namespaces: &args.remove_read_namespace,
+        };
+        (Method::PUT, Bytes::from(json!(body).to_string()))
     };
     let removals = [
         &args.remove,
@@ -105,20 +112,21 @@ async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliRes
         None
     } else {
         // If the machine is unknown, the write explains that.
-        client.get(&path, &[]).await.ok()
+        client.get_as(&path, &[]).await.ok()
     };
     let answer = client.send(method, &path, &[], body).await?;
     let answer = match answer.status {
         StatusCode::NOT_FOUND => {
-            return Err(CliFailure::new(
-                CliExit::NotFound,
-                String::from_utf8_lossy(&answer.body).into_owned(),
+            let failure = CliFailure::new(CliExit::NotFound, String::from_utf8_lossy(&answer.body));
+            return Err(with_hint(
+                failure,
+                node_spelling_hint(&client, &args.node).await,
             ));
         }
         status if !status.is_success() => return Err(answer.failure_of_status()),
         _ => answer.json()?,
     };
-    if let Some(before) = before.and_then(|before| AllowedServices::deserialize(before).ok()) {
+    if let Some(before) = before {
         for warning in removals_without_effect(args, &before) {
             note!("warning: {warning}");
         }
@@ -126,12 +134,7 @@ async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliRes
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
-    let allowed = AllowedServices::deserialize(&answer).map_err(|cause| {
-        CliFailure::new(
-            CliExit::Negative,
-            format!("cannot read the agent's response: {cause}"),
-        )
-    })?;
+    let allowed: MachineServicesResponse = decode(&answer)?;
     let list = |names: &[String]| match names {
         [] => "(none)".to_owned(),
         _ => names.join(", "),
@@ -147,8 +150,11 @@ async fn services(client: AgentHttpClient, args: &MachineServicesArgs) -> CliRes
     ))
 }
 
-/// Describes each name to remove that the machine did not have. That is no error, so that scripts can repeat a removal.
-fn removals_without_effect(args: &MachineServicesArgs, before: &AllowedServices) -> Vec<String> {
+/// Describes each name to remove that the machine did not have. This is not an error, so that scripts can repeat a removal.
+fn removals_without_effect(
+    args: &MachineServicesArgs,
+    before: &MachineServicesResponse,
+) -> Vec<String> {
     let mut warnings = Vec::new();
     for (noun, removed, allowed) in [
         ("service", &args.remove, &before.services),
@@ -193,7 +199,7 @@ mod tests {
             node: "n1".to_owned(),
             client: ClientArgs::default(),
         };
-        let before = AllowedServices {
+        let before = MachineServicesResponse {
             services: names(&["web"]),
             gateways: Vec::new(),
             read_namespaces: names(&["shop"]),

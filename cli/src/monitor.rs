@@ -6,9 +6,9 @@ use http_body_util::BodyExt;
 
 use super::client::{self, AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, note};
+use super::output::{self, OutputFormat, note};
 
-/// Stream the agent's log until Ctrl-C
+/// Stream the log of one agent until interrupted
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft monitor\n  weft monitor -log-level=debug -log-json")]
 pub struct MonitorArgs {
@@ -39,6 +39,12 @@ async fn monitor(client: AgentHttpClient, args: &MonitorArgs) -> CliResult {
             client::complete_body(Bytes::new()),
         )
         .await?;
+    if client.format() == OutputFormat::Table && !args.log_json {
+        note!(
+            "note: this shows only the log of the agent at {}; -http-addr selects another agent",
+            client.address()
+        );
+    }
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
             CliFailure::new(

@@ -2,11 +2,16 @@
 
 use bytes::Bytes;
 use http::Method;
+use serde::Serialize;
 use serde_json::{Value, json};
+use weft_api::operator::{
+    AutopilotSettingsResponse, AutopilotStateResponse, LeaderTransferResponse,
+    OperatorUsageResponse, RaftConfigurationResponse,
+};
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, row};
+use super::output::{self, OutputFormat, row};
 
 /// Manage the servers
 #[derive(clap::Args)]
@@ -26,7 +31,7 @@ enum OperatorSubcommand {
         after_help = "Examples:\n  weft operator raft list-peers -stale\n  weft operator raft transfer-leader"
     )]
     Raft(RaftSubcommand),
-    /// Manage autopilot, the leader's automatic maintenance
+    /// Manage autopilot, which promotes new servers and removes dead servers
     #[command(
         subcommand,
         after_help = "Examples:\n  weft operator autopilot get-config\n  weft operator autopilot set-config -min-quorum=3"
@@ -82,7 +87,7 @@ struct ListPeersArgs {
 
 #[derive(clap::Args)]
 struct RemovePeerArgs {
-    /// Raft id of the server
+    /// Raft ID of the server
     #[arg(long)]
     id: Option<String>,
     /// RPC address of the server, host:port
@@ -94,7 +99,7 @@ struct RemovePeerArgs {
 
 #[derive(clap::Args)]
 struct TransferLeaderArgs {
-    /// Raft id of the new leader; default: the most up-to-date server
+    /// Raft ID of the new leader; default: the most up-to-date server
     #[arg(long)]
     id: Option<String>,
     #[command(flatten)]
@@ -103,17 +108,17 @@ struct TransferLeaderArgs {
 
 #[derive(clap::Subcommand)]
 enum AutopilotSubcommand {
-    /// Show the settings
+    /// Show the autopilot configuration
     #[command(
         after_help = "Examples:\n  weft operator autopilot get-config\n  weft operator autopilot get-config -o json"
     )]
     GetConfig(GetConfigArgs),
-    /// Change settings; all others keep their values
+    /// Change the autopilot configuration; omitted settings keep their values
     #[command(
         after_help = "Examples:\n  weft operator autopilot set-config -min-quorum=3\n  weft operator autopilot set-config -last-contact-threshold=300ms"
     )]
     SetConfig(SetConfigArgs),
-    /// Show the health of each server; exit code 1 if one is unhealthy
+    /// Show the health of each server; exits with 1 if any server is unhealthy
     #[command(
         after_help = "Examples:\n  weft operator autopilot state\n  weft operator autopilot state -o json"
     )]
@@ -137,10 +142,10 @@ struct SetConfigArgs {
     /// Maximum lag of a healthy server in log entries
     #[arg(long, value_name = "NUMBER")]
     max_trailing_logs: Option<u64>,
-    /// Minimum number of servers; dead ones are not removed below it
+    /// Minimum number of servers; dead servers are not removed if fewer servers would remain
     #[arg(long, value_name = "NUMBER")]
     min_quorum: Option<u64>,
-    /// Time that a new server must be healthy before it gets a vote
+    /// Time that a new server must be healthy before it becomes a voter
     #[arg(long, value_name = "DURATION")]
     server_stabilization_time: Option<String>,
     /// Accepted for compatibility if empty
@@ -154,6 +159,28 @@ struct SetConfigArgs {
     upgrade_version_tag: Option<String>,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// The autopilot settings that `set-config` changes.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct AutopilotSettingsChange<'a> {
+    cleanup_dead_servers: Option<bool>,
+    last_contact_threshold: Option<&'a str>,
+    max_trailing_logs: Option<u64>,
+    min_quorum: Option<u64>,
+    server_stabilization_time: Option<&'a str>,
+}
+
+impl AutopilotSettingsChange<'_> {
+    /// Overwrites the settings that have a new value. All other fields remain, including unknown fields.
+    fn apply_to(&self, config: &mut Value) {
+        for (name, value) in json!(self).as_object().into_iter().flatten() {
+            if !value.is_null() {
+                config[name] = value.clone();
+            }
+        }
+    }
 }
 
 pub fn run(args: OperatorArgs) -> CliResult {
@@ -185,51 +212,59 @@ pub fn run(args: OperatorArgs) -> CliResult {
 
 async fn state(client: AgentHttpClient) -> CliResult {
     let answer = client.get("/v1/operator/autopilot/state", &[]).await?;
+    let state: AutopilotStateResponse = decode(&answer)?;
     if client.format() == OutputFormat::Json {
         output::json(&answer)?;
     } else {
         output::text(format!(
             "Healthy:           {}\nFailure tolerance: {}\n",
-            answer["Healthy"], answer["FailureTolerance"]
+            state.healthy, state.failure_tolerance
         ))?;
-        let mut rows = vec![row([
-            "Node",
-            "ID",
-            "Address",
-            "State",
-            "Serf",
-            "Healthy",
-            "LastContact",
-            "LastIndex",
-            "Since",
-        ])];
-        for server in answer["Servers"]
-            .as_object()
-            .into_iter()
-            .flat_map(|s| s.values())
-        {
-            let text = |name: &str| field_text(server, name);
-            rows.push(vec![
-                text("Name"),
-                text("ID"),
-                text("Address"),
-                text("Status"),
-                text("NodeStatus"),
-                text("Healthy"),
-                text("LastContact"),
-                text("LastIndex"),
-                text("StableSince"),
-            ]);
-        }
-        output::table(&rows)?;
+        output::table(&state_rows(&state, output::is_wide()))?;
     }
-    if answer["Healthy"] == true {
+    if state.healthy {
         return Ok(());
     }
     Err(CliFailure::new(
         CliExit::Negative,
-        "not every server is healthy; see Healthy, Serf and LastContact of each",
+        "not every server is healthy; see the columns Healthy, Serf and LastContact",
     ))
+}
+
+fn state_rows(state: &AutopilotStateResponse, is_wide: bool) -> Vec<Vec<String>> {
+    let mut header = row([
+        "Node",
+        "ID",
+        "Address",
+        "State",
+        "Serf",
+        "Healthy",
+        "LastContact",
+        "LastIndex",
+        "Since",
+    ]);
+    if is_wide {
+        header.extend(row(["LastTerm", "Version"]));
+    }
+    let mut rows = vec![header];
+    for server in state.servers.values() {
+        let mut cells = row([
+            &server.name,
+            &server.id,
+            &server.address,
+            &server.status,
+            &server.node_status,
+            &server.healthy.to_string(),
+            &server.last_contact,
+            &server.last_index.to_string(),
+            &server.stable_since,
+        ]);
+        if is_wide {
+            cells.extend([server.last_term.to_string(), server.version.clone()]);
+        }
+        rows.push(cells);
+    }
+    rows
 }
 
 async fn instances(client: AgentHttpClient) -> CliResult {
@@ -237,6 +272,10 @@ async fn instances(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&answer["Usage"]);
     }
+    output::table(&usage_rows(&decode(&answer)?))
+}
+
+fn usage_rows(response: &OperatorUsageResponse) -> Vec<Vec<String>> {
     let mut rows = vec![row([
         "Datacenter",
         "Nodes",
@@ -245,23 +284,18 @@ async fn instances(client: AgentHttpClient) -> CliResult {
         "Billable",
         "Connect",
     ])];
-    for (datacenter, usage) in answer["Usage"].as_object().into_iter().flatten() {
-        let connect: u64 = usage["ConnectServiceInstances"]
-            .as_object()
-            .into_iter()
-            .flat_map(|kinds| kinds.values())
-            .filter_map(Value::as_u64)
-            .sum();
+    for (datacenter, usage) in &response.usage {
+        let connect: i64 = usage.connect_service_instances.values().sum();
         rows.push(vec![
             datacenter.clone(),
-            field_text(usage, "Nodes"),
-            field_text(usage, "Services"),
-            field_text(usage, "ServiceInstances"),
-            field_text(usage, "BillableServiceInstances"),
+            usage.nodes.to_string(),
+            usage.services.to_string(),
+            usage.service_instances.to_string(),
+            usage.billable_service_instances.to_string(),
             connect.to_string(),
         ]);
     }
-    output::table(&rows)
+    rows
 }
 
 async fn list_peers(client: AgentHttpClient) -> CliResult {
@@ -269,35 +303,37 @@ async fn list_peers(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
-    let mut rows = vec![row([
-        "Node",
-        "ID",
-        "Address",
-        "State",
-        "Voter",
-        "RaftProtocol",
-    ])];
-    for server in answer["Servers"].as_array().into_iter().flatten() {
-        let text = |name: &str| {
-            Some(field_text(server, name))
-                .filter(|t| !t.is_empty())
-                .unwrap_or_else(|| "unknown".into())
-        };
-        let state = if server["Leader"] == true {
-            "leader"
-        } else {
-            "follower"
-        };
-        rows.push(vec![
-            text("Node"),
-            text("ID"),
-            text("Address"),
-            state.into(),
-            text("Voter"),
-            text("ProtocolVersion"),
+    output::table(&peer_rows(&decode(&answer)?, output::is_wide()))
+}
+
+fn peer_rows(configuration: &RaftConfigurationResponse, is_wide: bool) -> Vec<Vec<String>> {
+    let mut header = row(["Node", "ID", "Address", "State", "Voter", "RaftProtocol"]);
+    header.extend(is_wide.then(|| "LastIndex".to_owned()));
+    let mut rows = vec![header];
+    for server in &configuration.servers {
+        let state = if server.leader { "leader" } else { "follower" };
+        let mut cells = row([
+            &server.node,
+            &server.id,
+            &server.address,
+            state,
+            &server.voter.to_string(),
+            &server.protocol_version,
         ]);
+        if is_wide {
+            cells.push(
+                server
+                    .last_index
+                    .map(|index| index.to_string())
+                    .unwrap_or_default(),
+            );
+        }
+        for cell in cells.iter_mut().filter(|cell| cell.is_empty()) {
+            cell.push_str("unknown");
+        }
+        rows.push(cells);
     }
-    output::table(&rows)
+    rows
 }
 
 async fn remove_peer(client: AgentHttpClient, args: &RemovePeerArgs) -> CliResult {
@@ -337,7 +373,7 @@ async fn transfer(client: AgentHttpClient, args: &TransferLeaderArgs) -> CliResu
         )
         .await?
         .json()?;
-    if answer["Success"] == false {
+    if decode::<LeaderTransferResponse>(&answer)?.success == Some(false) {
         return Err(CliFailure::new(
             CliExit::Negative,
             "Leadership was not transferred",
@@ -353,28 +389,27 @@ async fn get_config(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
-    for name in [
-        "CleanupDeadServers",
-        "LastContactThreshold",
-        "MaxTrailingLogs",
-        "MinQuorum",
-        "ServerStabilizationTime",
-        "RedundancyZoneTag",
-        "DisableUpgradeMigration",
-        "UpgradeVersionTag",
-    ] {
-        let text = match &answer[name] {
-            Value::String(text) => format!("{text:?}"),
-            other => other.to_string(),
-        };
-        // Durations have no quotes, as in Consul.
-        let bare = name.ends_with("Threshold") || name.ends_with("Time");
-        output::line(format!(
-            "{name} = {}",
-            if bare { text.trim_matches('"') } else { &text }
-        ))?;
-    }
-    Ok(())
+    output::lines(settings_lines(&decode(&answer)?))
+}
+
+/// The settings in Consul's format, in which durations have no quotes.
+fn settings_lines(settings: &AutopilotSettingsResponse) -> [String; 8] {
+    [
+        format!("CleanupDeadServers = {}", settings.cleanup_dead_servers),
+        format!("LastContactThreshold = {}", settings.last_contact_threshold),
+        format!("MaxTrailingLogs = {}", settings.max_trailing_logs),
+        format!("MinQuorum = {}", settings.min_quorum),
+        format!(
+            "ServerStabilizationTime = {}",
+            settings.server_stabilization_time
+        ),
+        format!("RedundancyZoneTag = {:?}", settings.redundancy_zone_tag),
+        format!(
+            "DisableUpgradeMigration = {}",
+            settings.disable_upgrade_migration
+        ),
+        format!("UpgradeVersionTag = {:?}", settings.upgrade_version_tag),
+    ]
 }
 
 /// Refuses settings of Consul Enterprise, unless they have their default value.
@@ -399,28 +434,17 @@ fn refuse_enterprise(args: &SetConfigArgs) -> CliResult {
 async fn set_config(client: AgentHttpClient, args: &SetConfigArgs) -> CliResult {
     refuse_enterprise(args)?;
     let mut config = client.get(AUTOPILOT, &[]).await?;
-    let index = field_text(&config, "ModifyIndex");
-    let changes = [
-        (
-            "CleanupDeadServers",
-            args.cleanup_dead_servers.map(|v| json!(v)),
-        ),
-        (
-            "LastContactThreshold",
-            args.last_contact_threshold.as_ref().map(|v| json!(v)),
-        ),
-        ("MaxTrailingLogs", args.max_trailing_logs.map(|v| json!(v))),
-        ("MinQuorum", args.min_quorum.map(|v| json!(v))),
-        (
-            "ServerStabilizationTime",
-            args.server_stabilization_time.as_ref().map(|v| json!(v)),
-        ),
-    ];
-    for (name, value) in changes {
-        if let Some(value) = value {
-            config[name] = value;
-        }
-    }
+    let index = decode::<AutopilotSettingsResponse>(&config)?
+        .modify_index
+        .to_string();
+    let change = AutopilotSettingsChange {
+        cleanup_dead_servers: args.cleanup_dead_servers,
+        last_contact_threshold: args.last_contact_threshold.as_deref(),
+        max_trailing_logs: args.max_trailing_logs,
+        min_quorum: args.min_quorum,
+        server_stabilization_time: args.server_stabilization_time.as_deref(),
+    };
+    change.apply_to(&mut config);
     let answer = client
         .put(AUTOPILOT, &[("cas", &index)], config.to_string())
         .await?;
@@ -431,5 +455,69 @@ async fn set_config(client: AgentHttpClient, args: &SetConfigArgs) -> CliResult 
             CliExit::Negative,
             "Configuration could not be atomically updated, please try again",
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn raft_peers_are_rows() {
+        let response = json!({"Servers": [
+            {"ID": "3c1b", "Node": "s1", "Address": "10.0.0.1:8300", "Leader": true, "ProtocolVersion": "3", "Voter": true, "LastIndex": 42},
+            {"ID": "4d2c", "Node": "", "Address": "10.0.0.2:8300", "Leader": false, "ProtocolVersion": "", "Voter": false},
+        ]});
+        let line = |number: usize, is_wide| {
+            peer_rows(&decode(&response).unwrap(), is_wide)[number].join(" ")
+        };
+        assert_eq!(line(1, true), "s1 3c1b 10.0.0.1:8300 leader true 3 42");
+        assert_eq!(
+            line(2, false),
+            "unknown 4d2c 10.0.0.2:8300 follower false unknown"
+        );
+    }
+
+    #[test]
+    fn autopilot_state_and_usage_are_rows() {
+        let state = json!({"Servers": {"3c1b": {"ID": "3c1b", "Name": "s1", "Address": "10.0.0.1:8300", "NodeStatus": "alive",
+            "Version": "1.22.0", "LastContact": "0s", "LastTerm": 2, "LastIndex": 42, "Healthy": true, "StableSince": "T1", "Status": "leader"}}});
+        let rows = state_rows(&decode(&state).unwrap(), true);
+        assert_eq!(
+            rows[1].join(" "),
+            "s1 3c1b 10.0.0.1:8300 leader alive true 0s 42 T1 2 1.22.0"
+        );
+        let usage = json!({"Usage": {"dc1": {"Nodes": 3, "Services": 4, "ServiceInstances": 9, "BillableServiceInstances": 2,
+            "ConnectServiceInstances": {"connect-proxy": 5, "mesh-gateway": 1}}}});
+        assert_eq!(
+            usage_rows(&decode(&usage).unwrap())[1].join(" "),
+            "dc1 3 4 9 2 6"
+        );
+    }
+
+    #[test]
+    fn a_change_keeps_all_other_settings() {
+        let mut config = json!({"CleanupDeadServers": true, "LastContactThreshold": "200ms", "MaxTrailingLogs": 250,
+            "MinQuorum": 0, "ServerStabilizationTime": "10s", "RedundancyZoneTag": "", "Newer": null});
+        let change = AutopilotSettingsChange {
+            cleanup_dead_servers: None,
+            last_contact_threshold: Some("1s"),
+            max_trailing_logs: None,
+            min_quorum: Some(3),
+            server_stabilization_time: None,
+        };
+        change.apply_to(&mut config);
+        assert_eq!(config.get("Newer"), Some(&Value::Null));
+        let expected = [
+            "CleanupDeadServers = true",
+            "LastContactThreshold = 1s",
+            "MaxTrailingLogs = 250",
+            "MinQuorum = 3",
+            "ServerStabilizationTime = 10s",
+            r#"RedundancyZoneTag = """#,
+            "DisableUpgradeMigration = false",
+            r#"UpgradeVersionTag = """#,
+        ];
+        assert_eq!(settings_lines(&decode(&config).unwrap()), expected);
     }
 }

@@ -1,22 +1,26 @@
 //! `weft services export|exported-services|imported-services`.
 //!
-//! Owns: the change of the config entry that exports a service, and the lists with their filters.
-//! Never: decides what is exported; the servers do.
+//! `export` edits the `exported-services` config entry, from which the servers derive the exports.
+//!
 //! Source: Consul docs, "Commands: Services".
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use serde::Deserialize;
 use serde_json::{Value, json};
+use weft_api::peering::{ExportedServiceEntry, ImportedServiceEntry};
 use weft_catalog::filter::{self, Selectable, SelectedValue, SelectorType};
 use weft_proto::service_name::ServiceName;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::catalog_names;
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::config_entry;
 use super::expose::member_list;
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, row};
+use super::output::{self, OutputFormat, note, row};
+use super::peering::peer_spelling_hint;
 use super::proxy_wait::ProxyWaitArgs;
-use super::service_names::{key_of, set_name};
+use super::service_names::set_name;
 
 /// The entry with all exports.
 const ENTRY: &str = "/v1/config/exported-services/default";
@@ -26,7 +30,7 @@ pub(super) struct ExportArgs {
     /// Name of the service; * for all
     #[arg(long)]
     name: Option<String>,
-    /// Peers that may use it, separated by commas
+    /// Peers that may use the service, separated by commas
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     consumer_peers: Vec<String>,
     #[command(flatten)]
@@ -35,7 +39,7 @@ pub(super) struct ExportArgs {
 
 #[derive(clap::Args)]
 pub(super) struct PeeredServicesArgs {
-    /// Show only services for which this expression is true
+    /// Show only services that match this filter expression
     #[arg(long, value_name = "EXPRESSION")]
     filter: Option<String>,
     #[command(flatten)]
@@ -97,7 +101,7 @@ fn print(
 }
 
 /// Reads a list and applies the filter, which the API does not have.
-async fn filtered<Row: Selectable + From<Value>>(
+async fn filtered<Row: Selectable + TryFrom<Value, Error = CliFailure>>(
     client: &AgentHttpClient,
     args: &PeeredServicesArgs,
     path: &str,
@@ -113,10 +117,9 @@ async fn filtered<Row: Selectable + From<Value>>(
     }
     let answer = client.get(path, &[]).await?;
     let rows = answer.as_array().into_iter().flatten().cloned();
-    let rows = rows.map(Row::from);
-    Ok(rows
-        .filter(|row| filter.as_ref().is_none_or(|filter| filter.matches(row)))
-        .collect())
+    let mut rows = rows.map(Row::try_from).collect::<Result<Vec<_>, _>>()?;
+    rows.retain(|row| filter.as_ref().is_none_or(|filter| filter.matches(row)));
+    Ok(rows)
 }
 
 struct ExportedServiceRow {
@@ -125,15 +128,18 @@ struct ExportedServiceRow {
     value: Value,
 }
 
-impl From<Value> for ExportedServiceRow {
-    fn from(value: Value) -> Self {
-        let peers = value["Consumers"]["Peers"].as_array();
-        let peers = peers.into_iter().flatten().filter_map(Value::as_str);
-        Self {
-            name: key_of(&value, "Service"),
-            peers: peers.map(str::to_owned).collect(),
+impl TryFrom<Value> for ExportedServiceRow {
+    type Error = CliFailure;
+
+    fn try_from(value: Value) -> Result<Self, CliFailure> {
+        let entry: ExportedServiceEntry = decode(&value)?;
+        Ok(Self {
+            name: ServiceName::new(&entry.namespace, &entry.service)
+                .key()
+                .into_owned(),
+            peers: entry.consumers.peers,
             value,
-        }
+        })
     }
 }
 
@@ -161,13 +167,18 @@ struct ImportedServiceRow {
     value: Value,
 }
 
-impl From<Value> for ImportedServiceRow {
-    fn from(value: Value) -> Self {
-        Self {
-            name: key_of(&value, "Service"),
-            peer: field_text(&value, "SourcePeer"),
+impl TryFrom<Value> for ImportedServiceRow {
+    type Error = CliFailure;
+
+    fn try_from(value: Value) -> Result<Self, CliFailure> {
+        let entry: ImportedServiceEntry = decode(&value)?;
+        Ok(Self {
+            name: ServiceName::new(&entry.namespace, &entry.service)
+                .key()
+                .into_owned(),
+            peer: entry.source_peer,
             value,
-        }
+        })
     }
 }
 
@@ -183,6 +194,28 @@ impl Selectable for ImportedServiceRow {
             _ => false,
         }
     }
+}
+
+/// The fields of the `exported-services` config entry that `export` reads.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct PeeredExportsEntry {
+    services: Vec<PeeredExportItem>,
+    modify_index: u64,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct PeeredExportItem {
+    name: String,
+    namespace: String,
+    consumers: Vec<PeeredExportConsumer>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct PeeredExportConsumer {
+    peer: String,
 }
 
 async fn add_export(client: AgentHttpClient, args: &ExportArgs) -> CliResult {
@@ -207,9 +240,15 @@ async fn add_export(client: AgentHttpClient, args: &ExportArgs) -> CliResult {
         }
         _ => return Err(answer.failure_of_status()),
     };
-    let index = entry["ModifyIndex"].as_u64().unwrap_or_default();
-    if add_consumers(&mut entry, name, &args.consumer_peers) {
+    let index = decode::<PeeredExportsEntry>(&entry)?.modify_index;
+    if add_consumers(&mut entry, name, &args.consumer_peers)? {
         config_entry::put_entry(&client, &entry, Some(index), &ProxyWaitArgs::default()).await?;
+    }
+    catalog_names::warn_if_unknown(&client, &[name]).await;
+    for peer in &args.consumer_peers {
+        if let Some(hint) = peer_spelling_hint(&client, peer).await {
+            note!("warning: there is no peering {peer}; {hint}");
+        }
     }
     let peers = args.consumer_peers.join(",");
     output::print_result(
@@ -219,30 +258,35 @@ async fn add_export(client: AgentHttpClient, args: &ExportArgs) -> CliResult {
     )
 }
 
-/// Adds peers to a service of the entry. Returns whether that changed it.
-fn add_consumers(entry: &mut Value, service: &str, peers: &[String]) -> bool {
-    let is_same = |value: &Value, other: &str| {
-        let name = value.as_str().unwrap_or_default();
-        name.eq_ignore_ascii_case(other)
-    };
+/// Adds peers to a service of the entry. Returns whether the entry has changed.
+fn add_consumers(entry: &mut Value, service: &str, peers: &[String]) -> Result<bool, CliFailure> {
+    let exports = decode::<PeeredExportsEntry>(entry)?.services;
+    let position = exports.iter().position(|item| {
+        ServiceName::new(&item.namespace, &item.name)
+            .key()
+            .eq_ignore_ascii_case(service)
+    });
+    let consumers = position.iter().flat_map(|&at| &exports[at].consumers);
+    let mut known_peers: Vec<&str> = consumers.map(|consumer| consumer.peer.as_str()).collect();
     let services = member_list(entry, "Services");
-    let known = services
-        .iter()
-        .position(|one| key_of(one, "Name").eq_ignore_ascii_case(service));
-    let at = known.unwrap_or_else(|| {
+    let position = position.unwrap_or_else(|| {
         let mut new = json!({});
         set_name(&mut new, ServiceName::parse(service));
         services.push(new);
         services.len() - 1
     });
-    let consumers = member_list(&mut services[at], "Consumers");
-    let before = consumers.len();
+    let consumers = member_list(&mut services[position], "Consumers");
+    let count_before = consumers.len();
     for peer in peers {
-        if !consumers.iter().any(|one| is_same(&one["Peer"], peer)) {
+        if !known_peers
+            .iter()
+            .any(|known| known.eq_ignore_ascii_case(peer))
+        {
+            known_peers.push(peer);
             consumers.push(json!({"Peer": peer}));
         }
     }
-    consumers.len() > before
+    Ok(consumers.len() > count_before)
 }
 
 #[cfg(test)]
@@ -253,9 +297,9 @@ mod tests {
     fn an_export_adds_only_what_is_missing() {
         let peers = ["west", "north"].map(str::to_owned);
         let mut entry = json!({"Services": [{"Name": "Web", "Consumers": [{"Peer": "west"}]}]});
-        assert!(add_consumers(&mut entry, "web", &peers));
-        assert!(!add_consumers(&mut entry, "web", &peers));
-        assert!(add_consumers(&mut entry, "db", &peers[..1]));
+        assert!(add_consumers(&mut entry, "web", &peers).unwrap());
+        assert!(!add_consumers(&mut entry, "web", &peers).unwrap());
+        assert!(add_consumers(&mut entry, "db", &peers[..1]).unwrap());
         let expected = json!({"Services": [
             {"Name": "Web", "Consumers": [{"Peer": "west"}, {"Peer": "north"}]},
             {"Name": "db", "Consumers": [{"Peer": "west"}]},
@@ -266,7 +310,7 @@ mod tests {
     #[test]
     fn filters_select_by_consuls_names() {
         let web = json!({"Service": "web", "Consumers": {"Peers": ["west"]}});
-        let web = ExportedServiceRow::from(web);
+        let web = ExportedServiceRow::try_from(web).unwrap();
         for (expression, expected) in [
             ("west in Consumers.Peers", true),
             ("Consumers.Peers contains east", false),

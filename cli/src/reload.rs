@@ -6,7 +6,7 @@ use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::CliResult;
 use super::output;
 
-/// Make the agent read its configuration again
+/// Reload the agent's configuration files
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft reload\n  weft reload -http-addr=unix:///run/weft/weft.sock"

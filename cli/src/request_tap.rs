@@ -1,20 +1,39 @@
 //! Reads requests that the proxies of the mesh record for a tap.
 //!
-//! Owns: the id of the tap, and its renewal: without it, the proxies stop to record after 20 seconds.
-//! Never: prints anything.
+//! Each read renews the tap. Without a renewal, the proxies stop recording after 20 seconds.
 
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_api::tap::{TapPageResponse, TappedRequestEntry};
 use weft_proto::ids;
 
-use super::client::AgentHttpClient;
+use super::client::{AgentHttpClient, decode};
 use super::failure::CliFailure;
 use super::observation;
 
 const TAP: &str = "/v1/internal/ui/tap";
 /// Time for proxies to receive a tap from an agent that reports already.
 const SETTLE_TIME: Duration = Duration::from_millis(500);
+
+/// A request that a proxy has recorded.
+pub(crate) struct TapRecord {
+    pub(crate) request: TappedRequestEntry,
+    /// The record with all of its fields, for structured output.
+    pub(crate) json: Value,
+}
+
+impl TapRecord {
+    /// The records in a response of [`RequestTapReader`].
+    pub(crate) fn all_in(page: &Value) -> Result<Vec<Self>, CliFailure> {
+        let requests = decode::<TapPageResponse>(page)?.requests;
+        let originals = page["Requests"].as_array().into_iter().flatten().cloned();
+        let records = requests.into_iter().zip(originals);
+        Ok(records
+            .map(|(request, json)| Self { request, json })
+            .collect())
+    }
+}
 
 /// A tap: the requests that proxies are to record.
 pub(crate) struct RequestTapReader<'a> {
@@ -66,8 +85,8 @@ impl<'a> RequestTapReader<'a> {
         query.extend(filter.map(|(name, value)| (*name, value.as_str())));
         query.extend(self.read_until.as_deref().map(|until| ("after", until)));
         let page = self.client.get(TAP, &query).await?;
-        if page["NowMillis"].is_u64() {
-            self.read_until = Some(page["NowMillis"].to_string());
+        if let Some(now) = decode::<TapPageResponse>(&page)?.now_millis {
+            self.read_until = Some(now.to_string());
         }
         Ok(page)
     }

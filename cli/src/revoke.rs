@@ -1,16 +1,19 @@
 //! `weft revoke`, a weft extension.
 
 use bytes::Bytes;
-use http::Method;
-use serde::Deserialize;
+use http::{Method, StatusCode};
 use serde_json::json;
+use weft_api::operator::{NodeRevocationResponse, RevokedNodeEntry};
 use weft_base::ShellCommand;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::absent_objects::{node_spelling_hint, optional_get, spelling_hint, with_hint};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, row};
+use super::output::{self, OutputFormat, note, row};
 
-/// Lock a lost machine out of the cluster
+const REVOKED_PATH: &str = "/v1/operator/revoked";
+
+/// Revoke the credentials of a lost or compromised machine
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft revoke vm-7\n  weft revoke -list")]
 pub struct RevokeArgs {
@@ -42,91 +45,63 @@ pub fn run(args: RevokeArgs) -> CliResult {
 
 fn path(node: &str) -> Result<String, CliFailure> {
     Ok(format!(
-        "/v1/operator/revoked/{}",
+        "{REVOKED_PATH}/{}",
         super::require_path_segment(node)?
     ))
 }
 
-/// The response to a revocation. Servers of earlier versions send only the tokens and the services.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RevocationResult {
-    #[serde(default)]
-    datacenter: String,
-    known: Option<bool>,
-    deleted_tokens: Vec<String>,
-    cut_off_services: Vec<String>,
-    #[serde(default)]
-    cut_off_remote_services: Vec<RemoteService>,
-    remaining: Option<Vec<String>>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RemoteService {
-    datacenter: String,
-    service: String,
-}
-
-impl RevocationResult {
-    fn lines(&self, node: &str) -> Vec<String> {
-        let mut lines = Vec::new();
-        if self.known == Some(false) {
-            lines.push(format!(
+fn revocation_lines(result: &NodeRevocationResponse, node: &str) -> Vec<String> {
+    let mut lines = Vec::new();
+    if result.known == Some(false) {
+        lines.push(format!(
                 "The datacenter {} has no record of {node}. Its servers now refuse certificates for that name; no token was deleted.",
-                self.datacenter
+                result.datacenter
             ));
-            lines.push(format!(
-                "If the name is misspelled, run `{}`, and look it up with `weft members`.",
-                ShellCommand::new("weft revoke -undo").arg(node)
-            ));
-        } else {
-            lines.push(format!(
-                "Revoked {node}: the servers refuse its certificate and do not renew it."
-            ));
-            lines.push(format!(
-                "Deleted agent tokens: {}",
-                self.deleted_tokens.len()
-            ));
-        }
-        if !self.cut_off_services.is_empty() {
-            lines.push(format!(
-                "Leaf certificates cut off: {}",
-                self.cut_off_services.join(", ")
-            ));
-        }
-        let remote = &self.cut_off_remote_services;
-        for services in remote.chunk_by(|a, b| a.datacenter == b.datacenter) {
-            let names = Vec::from_iter(services.iter().map(|one| one.service.as_str()));
-            lines.push(format!(
-                "Leaf certificates of {} cut off: {}",
-                services[0].datacenter,
-                names.join(", ")
-            ));
-        }
-        lines.push("What remains to be done:".to_owned());
-        match &self.remaining {
+        lines.push(format!(
+            "If the name is misspelled, run `{}`, and look it up with `weft members`.",
+            ShellCommand::new("weft revoke -undo").arg(node)
+        ));
+    } else {
+        lines.push(format!(
+            "Revoked {node}: the servers refuse its certificate and do not renew it."
+        ));
+        lines.push(format!(
+            "Deleted agent tokens: {}",
+            result.deleted_tokens.len()
+        ));
+    }
+    if !result.cut_off_services.is_empty() {
+        lines.push(format!(
+            "Leaf certificates cut off: {}",
+            result.cut_off_services.join(", ")
+        ));
+    }
+    let remote = &result.cut_off_remote_services;
+    for services in remote.chunk_by(|a, b| a.datacenter == b.datacenter) {
+        let names = Vec::from_iter(services.iter().map(|one| one.service.as_str()));
+        lines.push(format!(
+            "Leaf certificates of {} cut off: {}",
+            services[0].datacenter,
+            names.join(", ")
+        ));
+    }
+    lines.push("What remains to be done:".to_owned());
+    match &result.remaining {
             Some(steps) => lines.extend(steps.iter().map(|step| format!("  - {step}"))),
             None => lines.push(
                 "  - Replace the gossip key (`weft keyring`) and the tokens of its services (`weft acl token delete`).".to_owned(),
             ),
         }
-        lines
-    }
+    lines
 }
 
 async fn revoke(client: AgentHttpClient, node: &str, names_datacenter: bool) -> CliResult {
     let answer = client.put(&path(node)?, &[], "").await?.json()?;
-    let result = RevocationResult::deserialize(&answer).map_err(|cause| {
-        CliFailure::new(
-            CliExit::Negative,
-            format!("cannot read the agent's response: {cause}"),
-        )
-    })?;
+    let result: NodeRevocationResponse = decode(&answer)?;
     if client.format() == OutputFormat::Json {
         output::json(&answer)?;
     } else {
-        result.lines(node).into_iter().try_for_each(output::line)?;
+        output::lines(revocation_lines(&result, node))?;
     }
     if result.known == Some(false)
         && !names_datacenter
@@ -141,15 +116,20 @@ async fn revoke(client: AgentHttpClient, node: &str, names_datacenter: bool) -> 
                 .arg(node)
         )));
     }
+    if result.known == Some(false)
+        && let Some(hint) = node_spelling_hint(&client, node).await
+    {
+        note!("  hint: {hint}");
+    }
     Ok(())
 }
 
 /// A datacenter other than `own` that knows the machine. Those that do not respond are skipped: the output has already
 /// stated that only `own` has revoked the name.
 async fn other_datacenter_with(client: &AgentHttpClient, node: &str, own: &str) -> Option<String> {
-    let names = client.get("/v1/catalog/datacenters", &[]).await.ok()?;
+    let names: Vec<String> = client.get_as("/v1/catalog/datacenters", &[]).await.ok()?;
     let node = super::require_path_segment(node).ok()?;
-    for datacenter in Vec::<String>::deserialize(names).ok()? {
+    for datacenter in names {
         if datacenter == own {
             continue;
         }
@@ -170,6 +150,13 @@ async fn undo(client: AgentHttpClient, node: &str) -> CliResult {
     let answer = client
         .send(Method::DELETE, &path(node)?, &[], Bytes::new())
         .await?;
+    if answer.status == StatusCode::NOT_FOUND {
+        let revoked: Vec<RevokedNodeEntry> = optional_get(&client, REVOKED_PATH, &[])
+            .await
+            .unwrap_or_default();
+        let hint = spelling_hint(node, revoked.iter().map(|entry| entry.node.as_str()));
+        return Err(with_hint(answer.failure_of_status(), hint));
+    }
     if !answer.status.is_success() {
         return Err(answer.failure_of_status());
     }
@@ -183,22 +170,50 @@ async fn undo(client: AgentHttpClient, node: &str) -> CliResult {
 }
 
 async fn list(client: AgentHttpClient) -> CliResult {
-    let answer = client.get("/v1/operator/revoked", &[]).await?;
+    let answer = client.get(REVOKED_PATH, &[]).await?;
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
+    output::table(&rows(&decode::<Vec<_>>(&answer)?))
+}
+
+fn rows(revoked: &[RevokedNodeEntry]) -> Vec<Vec<String>> {
     let mut rows = vec![row(["Node", "Revoked", "Name in use again"])];
-    for node in answer.as_array().into_iter().flatten() {
-        let has_successor = if node["HasSuccessor"] == true {
-            "yes"
-        } else {
-            "no"
-        };
-        rows.push(vec![
-            field_text(node, "Node"),
-            field_text(node, "RevokedAt"),
-            has_successor.to_owned(),
-        ]);
+    for entry in revoked {
+        let has_successor = if entry.has_successor { "yes" } else { "no" };
+        rows.push(row([&entry.node, &entry.revoked_at, has_successor]));
     }
-    output::table(&rows)
+    rows
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_revocation_lists_its_effects_and_the_remaining_steps() {
+        let response = json!({"Node": "vm-7", "Datacenter": "dc1", "Known": true, "DeletedTokens": ["4e1f"],
+            "CutOffServices": ["web"], "CutOffRemoteServices": [{"Datacenter": "dc2", "Service": "db"}], "Remaining": ["Replace the key."]});
+        let expected = [
+            "Revoked vm-7: the servers refuse its certificate and do not renew it.",
+            "Deleted agent tokens: 1",
+            "Leaf certificates cut off: web",
+            "Leaf certificates of dc2 cut off: db",
+            "What remains to be done:",
+            "  - Replace the key.",
+        ];
+        assert_eq!(
+            revocation_lines(&decode(&response).unwrap(), "vm-7"),
+            expected
+        );
+    }
+
+    #[test]
+    fn revoked_machines_are_rows() {
+        let response = json!([{"Node": "vm-7", "RevokedAt": "T1", "HasSuccessor": true}]);
+        assert_eq!(
+            rows(&decode::<Vec<_>>(&response).unwrap())[1],
+            ["vm-7", "T1", "yes"]
+        );
+    }
 }

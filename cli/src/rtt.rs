@@ -1,24 +1,40 @@
 //! `weft rtt`: estimates the round-trip time between two nodes from their network coordinates.
 
-use serde_json::Value;
+use serde::Deserialize;
+use weft_api::coordinates::{DatacenterCoordinatesEntry, NodeCoordinateEntry};
 use weft_proto::coordinate::Coordinate;
 
+use super::absent_objects::similar_name;
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text};
+use super::output::{self, OutputFormat};
 
 /// Estimate the round-trip time between two nodes
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft rtt db-1 web-1\n  weft rtt -wan s1.dc1 s2.dc1")]
 pub struct RttArgs {
-    /// Between servers of any datacenter, as NODE.DATACENTER
+    /// Use WAN coordinates; the nodes are servers of any datacenter, written as NODE.DATACENTER
     #[arg(long)]
     wan: bool,
-    /// One or two nodes; default for the second: the agent's node
+    /// One or two nodes; the second node defaults to the agent's node
     #[arg(value_name = "NODE")]
     nodes: Vec<String>,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// The part of `/v1/agent/self` that identifies the agent.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct RttAgentSelf {
+    config: RttAgentConfig,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct RttAgentConfig {
+    node_name: String,
+    datacenter: String,
 }
 
 pub fn run(args: RttArgs) -> CliResult {
@@ -37,22 +53,10 @@ async fn rtt(client: AgentHttpClient, args: &RttArgs) -> CliResult {
     let known = if args.wan {
         in_datacenters(&client, &[&first, &second]).await?
     } else {
-        let nodes = client.get("/v1/coordinate/nodes", &[]).await?;
+        let nodes: Vec<_> = client.get_as("/v1/coordinate/nodes", &[]).await?;
         named(&nodes, "")
     };
-    let place = |node: &str| {
-        let found = known
-            .iter()
-            .find(|(name, _)| name.eq_ignore_ascii_case(node));
-        found.map(|(_, place)| *place).ok_or_else(|| {
-            CliFailure::new(
-                CliExit::NotFound,
-                format!("Could not find a coordinate for node {node:?}"),
-            )
-            .hint("a node gets one about ten seconds after its agent has joined")
-        })
-    };
-    let milliseconds = place(&first)?.distance(&place(&second)?) * 1e3;
+    let milliseconds = find(&known, &first)?.distance(&find(&known, &second)?) * 1e3;
     let pool = if args.wan { "WAN" } else { "LAN" };
     if client.format() == OutputFormat::Json {
         return output::json(&serde_json::json!({
@@ -66,13 +70,29 @@ async fn rtt(client: AgentHttpClient, args: &RttArgs) -> CliResult {
     ))
 }
 
+fn find(known: &[(String, Coordinate)], node: &str) -> Result<Coordinate, CliFailure> {
+    if let Some((_, coordinate)) = known
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case(node))
+    {
+        return Ok(*coordinate);
+    }
+    // A new node has no coordinate yet, and its name often resembles the names of other nodes.
+    let delay = "a node gets a coordinate about ten seconds after its agent has joined";
+    let hint = match similar_name(node, known.iter().map(|(name, _)| name.as_str())) {
+        Some(name) => format!("did you mean {name}? Otherwise, {delay}"),
+        None => delay.to_owned(),
+    };
+    let message = format!("Could not find a coordinate for node {node:?}");
+    Err(CliFailure::new(CliExit::NotFound, message).hint(hint))
+}
+
 async fn own_name(client: &AgentHttpClient, wan: bool) -> Result<String, CliFailure> {
-    let about = client.get("/v1/agent/self", &[]).await?;
-    let node = field_text(&about["Config"], "NodeName");
+    let RttAgentSelf { config } = client.get_as("/v1/agent/self", &[]).await?;
     Ok(if wan {
-        format!("{node}.{}", field_text(&about["Config"], "Datacenter"))
+        format!("{}.{}", config.node_name, config.datacenter)
     } else {
-        node
+        config.node_name
     })
 }
 
@@ -85,34 +105,49 @@ async fn in_datacenters(
             "Node names must be specified as <node name>.<datacenter> with -wan",
         ));
     }
-    let all = client.get("/v1/coordinate/datacenters", &[]).await?;
-    let datacenters = all.as_array().into_iter().flatten();
-    let of_one = |one: &Value| {
-        let suffix = format!(".{}", field_text(one, "Datacenter"));
-        named(&one["Coordinates"], &suffix)
-    };
-    Ok(datacenters.flat_map(of_one).collect())
+    let datacenters: Vec<DatacenterCoordinatesEntry> =
+        client.get_as("/v1/coordinate/datacenters", &[]).await?;
+    Ok(datacenters
+        .iter()
+        .flat_map(|entry| named(&entry.coordinates, &format!(".{}", entry.datacenter)))
+        .collect())
 }
 
-/// Node names with `suffix`, and their coordinates.
-fn named(rows: &Value, suffix: &str) -> Vec<(String, Coordinate)> {
-    let rows = rows.as_array().into_iter().flatten();
-    let place = |coord: &Value| {
-        let vector: Vec<f64> = coord["Vec"]
-            .as_array()?
-            .iter()
-            .map(Value::as_f64)
-            .collect::<Option<_>>()?;
-        Some(Coordinate {
-            vector: vector.try_into().ok()?,
-            error: coord["Error"].as_f64()?,
-            adjustment: coord["Adjustment"].as_f64()?,
-            height: coord["Height"].as_f64()?,
-        })
+/// Node names with `suffix`, and their coordinates. Omits coordinates with another number of dimensions.
+fn named(nodes: &[NodeCoordinateEntry], suffix: &str) -> Vec<(String, Coordinate)> {
+    let convert = |entry: &NodeCoordinateEntry| {
+        let coordinate = Coordinate {
+            vector: entry.coord.vector.as_slice().try_into().ok()?,
+            error: entry.coord.error,
+            adjustment: entry.coord.adjustment,
+            height: entry.coord.height,
+        };
+        Some((format!("{}{suffix}", entry.node), coordinate))
     };
-    rows.filter_map(|row| {
-        let name = field_text(row, "Node") + suffix;
-        Some((name, place(&row["Coord"])?))
-    })
-    .collect()
+    nodes.iter().filter_map(convert).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn nodes_are_found_by_name_if_their_coordinate_is_valid() {
+        let response = serde_json::json!([
+            {"Node": "web-1", "Coord": {"Vec": [0.5, 0, 0, 0, 0, 0, 0, 0], "Error": 1.5, "Adjustment": -0.25, "Height": 1e-5}},
+            {"Node": "db-1", "Coord": {"Vec": [0.5]}},
+        ]);
+        let known = named(&weft_api::decode::<Vec<_>>(&response).unwrap(), ".dc1");
+        let web = find(&known, "WEB-1.dc1").unwrap();
+        assert_eq!(
+            [web.vector[0], web.error, web.adjustment, web.height],
+            [0.5, 1.5, -0.25, 1e-5]
+        );
+        assert!(find(&known, "db-1.dc1").is_err());
+        let misspelled = format!("{:?}", find(&known, "wbe-1.dc1").unwrap_err());
+        assert!(
+            misspelled.contains("did you mean web-1.dc1?"),
+            "{misspelled}"
+        );
+    }
 }

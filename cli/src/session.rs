@@ -2,11 +2,14 @@
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::json;
+use weft_api::sessions::{SessionEntry, SessionServiceCheck};
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::absent_objects::{node_spelling_hint, optional_get, print_unchanged, with_hint};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, row};
+use super::output::{self, OutputFormat, note, row};
 
 /// Manage sessions, which hold locks
 #[derive(clap::Args)]
@@ -20,7 +23,7 @@ pub struct SessionArgs {
 
 #[derive(clap::Subcommand)]
 enum SessionSubcommand {
-    /// Create a session and print its id
+    /// Create a session and print its ID
     #[command(
         after_help = "Examples:\n  weft session create -name=backup -ttl=30s\n  weft kv put -acquire -session=\"$(weft session create -ttl=30s)\" lock me"
     )]
@@ -30,7 +33,7 @@ enum SessionSubcommand {
         after_help = "Examples:\n  weft session destroy 7a1c…\n  weft session destroy -o json 7a1c…"
     )]
     Destroy(SessionIdArgs),
-    /// Show one session
+    /// Show the details of a session
     #[command(
         after_help = "Examples:\n  weft session info 7a1c…\n  weft session info -stale 7a1c…"
     )]
@@ -56,7 +59,7 @@ struct SessionCreateArgs {
     /// Time to live without renewal, 10s to 24h; default: no limit
     #[arg(long, value_name = "DURATION")]
     ttl: Option<String>,
-    /// Time for which a lost lock cannot be acquired again
+    /// Time for which the locks of an invalidated session cannot be acquired
     #[arg(long, value_name = "DURATION")]
     lock_delay: Option<String>,
     /// Action on locked keys when the session ends: release or delete
@@ -74,7 +77,7 @@ struct SessionCreateArgs {
 
 #[derive(clap::Args)]
 struct SessionIdArgs {
-    /// Id of the session
+    /// ID of the session
     id: String,
     #[command(flatten)]
     client: ClientArgs,
@@ -82,11 +85,31 @@ struct SessionIdArgs {
 
 #[derive(clap::Args)]
 struct SessionListArgs {
-    /// Only sessions of this node
+    /// List only the sessions of this node
     #[arg(long)]
     node: Option<String>,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// The body of `/v1/session/create`. The agent chooses a default for each omitted field.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct SessionCreateBody<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    name: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    node: Option<&'a str>,
+    #[serde(rename = "TTL", skip_serializing_if = "Option::is_none")]
+    ttl: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    lock_delay: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    behavior: Option<&'a str>,
+    #[serde(skip_serializing_if = "<[_]>::is_empty")]
+    node_checks: &'a [String],
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    service_checks: Vec<SessionServiceCheck>,
 }
 
 pub fn run(args: SessionArgs) -> CliResult {
@@ -95,7 +118,7 @@ pub fn run(args: SessionArgs) -> CliResult {
             super::with_client(&args.client, |client| create(client, &args))
         }
         SessionSubcommand::Destroy(args) => {
-            super::with_client(&args.client, |client| destroy(client, &args.id))
+            super::with_client(&args.client, |client| destroy(client, &args))
         }
         SessionSubcommand::Info(args) => {
             super::with_client(&args.client, |client| info(client, &args.id))
@@ -110,53 +133,55 @@ pub fn run(args: SessionArgs) -> CliResult {
 }
 
 async fn create(client: AgentHttpClient, args: &SessionCreateArgs) -> CliResult {
-    let mut body = Map::new();
-    let texts = [
-        ("Name", &args.name),
-        ("Node", &args.node),
-        ("TTL", &args.ttl),
-        ("LockDelay", &args.lock_delay),
-        ("Behavior", &args.behavior),
-    ];
-    for (key, value) in texts {
-        if let Some(value) = value {
-            body.insert(key.into(), json!(value));
-        }
+    let service_checks = args.service_check.iter().map(|id| SessionServiceCheck {
+        id: id.clone(),
+        namespace: None,
+    });
+    let body = SessionCreateBody {
+        name: args.name.as_deref(),
+        node: args.node.as_deref(),
+        ttl: args.ttl.as_deref(),
+        lock_delay: args.lock_delay.as_deref(),
+        behavior: args.behavior.as_deref(),
+        node_checks: &args.node_check,
+        service_checks: service_checks.collect(),
+    };
+    let body = Bytes::from(json!(body).to_string());
+    let response = client
+        .send(Method::PUT, "/v1/session/create", &[], body)
+        .await?;
+    if !response.status.is_success() {
+        let hint = match &args.node {
+            Some(node) => node_spelling_hint(&client, node).await,
+            None => None,
+        };
+        return Err(with_hint(response.failure_of_status(), hint));
     }
-    if !args.node_check.is_empty() {
-        body.insert("NodeChecks".into(), json!(args.node_check));
-    }
-    if !args.service_check.is_empty() {
-        let checks: Vec<Value> = args
-            .service_check
-            .iter()
-            .map(|id| json!({"ID": id}))
-            .collect();
-        body.insert("ServiceChecks".into(), checks.into());
-    }
-    let answer = client
-        .put("/v1/session/create", &[], Value::Object(body).to_string())
-        .await?
-        .json()?;
-    if client.format() == OutputFormat::Json {
-        output::json(&answer)
-    } else {
-        output::line(field_text(&answer, "ID"))
+    match client.format() {
+        OutputFormat::Json => output::json(&response.json()?),
+        OutputFormat::Table => output::line(response.decode::<SessionEntry>()?.id),
     }
 }
 
-async fn destroy(client: AgentHttpClient, id: &str) -> CliResult {
-    let answer = client
-        .put(
-            &format!("/v1/session/destroy/{}", super::require_path_segment(id)?),
-            &[],
-            "",
-        )
+async fn destroy(client: AgentHttpClient, args: &SessionIdArgs) -> CliResult {
+    let id = super::require_path_segment(&args.id)?;
+    // A stale read could miss a session that was just created.
+    let is_missing = !args.client.stale && is_session_missing(&client, id).await;
+    let response = client
+        .put(&format!("/v1/session/destroy/{id}"), &[], "")
         .await?;
-    if client.format() == OutputFormat::Json {
-        return output::json(&answer.json()?);
+    let result = response.json()?;
+    if is_missing {
+        let sentence = format!("Session {id} does not exist; nothing was deleted.");
+        return print_unchanged(client.format(), &sentence, None, &result);
     }
-    output::line(format!("Destroyed session: {id}"))
+    output::print_result(client.format(), format!("Destroyed session: {id}"), result)
+}
+
+async fn is_session_missing(client: &AgentHttpClient, id: &str) -> bool {
+    let path = format!("/v1/session/info/{id}");
+    let sessions: Option<Vec<SessionEntry>> = optional_get(client, &path, &[]).await;
+    sessions.is_some_and(|sessions| sessions.is_empty())
 }
 
 fn missing(id: &str) -> CliFailure {
@@ -179,7 +204,7 @@ async fn info(client: AgentHttpClient, id: &str) -> CliResult {
     if client.format() == OutputFormat::Json {
         output::json(session)
     } else {
-        show(session)
+        output::lines(details(&decode(session)?))
     }
 }
 
@@ -192,7 +217,7 @@ async fn renew(client: AgentHttpClient, id: &str) -> CliResult {
         _ if client.format() == OutputFormat::Json => output::json(&answer.json()?[0]),
         _ => output::line(format!(
             "Renewed session: {id}, TTL {}",
-            field_text(&answer.json()?[0], "TTL")
+            decode::<SessionEntry>(&answer.json()?[0])?.ttl
         )),
     }
 }
@@ -206,47 +231,111 @@ async fn list(client: AgentHttpClient, args: &SessionListArgs) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
-    let mut rows = vec![row(["ID", "Name", "Node", "TTL", "Behavior", "LockDelay"])];
-    for session in answer.as_array().into_iter().flatten() {
-        let text = |name: &str| field_text(session, name);
-        rows.push(vec![
-            text("ID"),
-            dash_if_empty(text("Name")),
-            text("Node"),
-            dash_if_empty(text("TTL")),
-            text("Behavior"),
-            delay(session),
+    let sessions: Vec<SessionEntry> = decode(&answer)?;
+    output::table(&rows(&sessions, output::is_wide()))?;
+    if sessions.is_empty()
+        && let Some(node) = &args.node
+        && let Some(hint) = node_spelling_hint(&client, node).await
+    {
+        note!("warning: no node {node} in the catalog; {hint}");
+    }
+    Ok(())
+}
+
+fn rows(sessions: &[SessionEntry], is_wide: bool) -> Vec<Vec<String>> {
+    let mut header = row(["ID", "Name", "Node", "TTL", "Behavior", "LockDelay"]);
+    if is_wide {
+        header.extend(row(["NodeChecks", "ServiceChecks"]));
+    }
+    let mut rows = vec![header];
+    for session in sessions {
+        let mut cells = row([
+            &session.id,
+            dash_if_empty(&session.name),
+            &session.node,
+            dash_if_empty(&session.ttl),
+            &session.behavior,
+            &lock_delay(session),
         ]);
+        if is_wide {
+            let node_checks = session.node_checks.as_deref().unwrap_or_default().join(",");
+            let service_checks = session.service_checks.iter().flatten();
+            let service_checks =
+                Vec::from_iter(service_checks.map(|check| check.id.as_str())).join(",");
+            cells.extend(row([
+                dash_if_empty(&node_checks),
+                dash_if_empty(&service_checks),
+            ]));
+        }
+        rows.push(cells);
     }
-    output::table(&rows)
+    rows
 }
 
-fn show(session: &Value) -> CliResult {
-    for name in [
-        "ID",
-        "Name",
-        "Node",
-        "TTL",
-        "Behavior",
-        "NodeChecks",
-        "ServiceChecks",
-        "CreateIndex",
-        "ModifyIndex",
-    ] {
-        output::line(format!(
-            "{name:<16} {}",
-            dash_if_empty(field_text(session, name))
-        ))?;
-    }
-    output::line(format!("{:<16} {}", "LockDelay", delay(session)))
+fn details(session: &SessionEntry) -> Vec<String> {
+    let fields = [
+        ("ID", session.id.clone()),
+        ("Name", session.name.clone()),
+        ("Node", session.node.clone()),
+        ("TTL", session.ttl.clone()),
+        ("Behavior", session.behavior.clone()),
+        ("NodeChecks", json_text(session.node_checks.as_ref())),
+        ("ServiceChecks", json_text(session.service_checks.as_ref())),
+        ("CreateIndex", session.create_index.to_string()),
+        ("ModifyIndex", session.modify_index.to_string()),
+        ("LockDelay", lock_delay(session)),
+    ];
+    fields
+        .iter()
+        .map(|(label, value)| format!("{label:<16} {}", dash_if_empty(value)))
+        .collect()
 }
 
-/// The lock delay, which the API returns in nanoseconds.
-fn delay(session: &Value) -> String {
-    let nanos = session["LockDelay"].as_u64().unwrap_or_default();
+fn json_text(list: Option<&impl Serialize>) -> String {
+    list.map(|list| json!(list).to_string()).unwrap_or_default()
+}
+
+fn lock_delay(session: &SessionEntry) -> String {
+    let nanos = u64::try_from(session.lock_delay_nanos).unwrap_or_default();
     weft_proto::duration::format(std::time::Duration::from_nanos(nanos))
 }
 
-fn dash_if_empty(text: String) -> String {
-    if text.is_empty() { "-".into() } else { text }
+fn dash_if_empty(text: &str) -> &str {
+    if text.is_empty() { "-" } else { text }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn session() -> SessionEntry {
+        let response = json!({"ID": "7a1c", "Name": "", "Node": "n1", "LockDelay": 15_000_000_000_u64,
+            "Behavior": "release", "TTL": "30s", "NodeChecks": ["serfHealth"],
+            "ServiceChecks": [{"ID": "web"}], "CreateIndex": 8, "ModifyIndex": 9});
+        decode(&response).unwrap()
+    }
+
+    #[test]
+    fn a_wide_table_adds_the_checks() {
+        let line = |is_wide| rows(&[session()], is_wide)[1].join(" ");
+        assert_eq!(line(false), "7a1c - n1 30s release 15s");
+        assert_eq!(line(true), "7a1c - n1 30s release 15s serfHealth web");
+    }
+
+    #[test]
+    fn details_show_the_checks_as_json() {
+        let expected = [
+            "ID               7a1c",
+            "Name             -",
+            "Node             n1",
+            "TTL              30s",
+            "Behavior         release",
+            r#"NodeChecks       ["serfHealth"]"#,
+            r#"ServiceChecks    [{"ID":"web"}]"#,
+            "CreateIndex      8",
+            "ModifyIndex      9",
+            "LockDelay        15s",
+        ];
+        assert_eq!(details(&session()), expected);
+    }
 }

@@ -1,53 +1,53 @@
 //! `weft tap`: requests to a service while they happen.
 //!
-//! Owns: the selection, and one line per request, although two proxies record it.
-//! Never: shows a body, a header or a query string: the proxies do not record them.
+//! Prints one line per request, although two proxies record each request. The proxies do not record bodies, headers or
+//! query strings.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use serde_json::Value;
+use weft_api::tap::TappedRequestEntry;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 
 use super::child::ForwardedSignals;
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::CliResult;
-use super::output::{self, OutputFormat, field_text, fixed_columns, note, row};
-use super::request_tap::RequestTapReader;
+use super::output::{self, OutputFormat, fixed_columns, note, row};
+use super::request_tap::{RequestTapReader, TapRecord};
 use super::{catalog_names, observation};
 
 /// Time between two reads.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of request ids that are compared with new records.
 const SHOWN_IDS_MAX: usize = 4_096;
-/// Widths of the columns; the last one needs none.
-const WIDTHS: [usize; 6] = [12, 12, 6, 24, 6, 6];
+/// Widths of the columns, including those of `-o wide`. The last column is not padded.
+const WIDTHS: [usize; 8] = [12, 12, 6, 24, 6, 6, 24, 12];
 
 /// Show the requests to a service as they happen
 ///
-/// While it runs, the proxies of the mesh record the selected requests, at most ten a second each. Paths are shown without
-/// their query. With ACLs, it needs service:write on the service. Times are in UTC.
+/// While the command runs, each proxy of the mesh records up to ten matching requests per second. Paths are shown without
+/// their query string, and times are in UTC. With ACLs, the command requires service:write on the service.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft tap db -limit=10\n  weft tap db -from=web -method=POST -path=/orders\n  weft tap db -failures -o json"
 )]
 pub struct TapArgs {
-    /// Called service
+    /// Service that receives the requests
     service: String,
-    /// Only requests of this service
+    /// Show only requests from this service
     #[arg(long, value_name = "SERVICE")]
     from: Option<String>,
-    /// Only requests with this method
+    /// Show only requests with this HTTP method
     #[arg(long)]
     method: Option<String>,
-    /// Only requests whose path begins with this
+    /// Show only requests with this path prefix
     #[arg(long, value_name = "PREFIX")]
     path: Option<String>,
-    /// Only requests without a response, with a status from 500, or refused by a proxy
+    /// Show only requests that got no response, got a status of 500 or higher, or were rejected by a proxy
     #[arg(long)]
     failures: bool,
-    /// Only responses with this status or a higher one
+    /// Show only requests with at least this response status
     #[arg(long, value_name = "STATUS")]
     status_min: Option<u16>,
     /// Stop after this number of requests; 0: run until interrupted
@@ -92,17 +92,23 @@ async fn tap(client: AgentHttpClient, args: &TapArgs) -> CliResult {
     observation::note_missing(&first);
     catalog_names::warn_if_unknown(&client, &[&service]).await;
     if client.format() == OutputFormat::Table {
-        let header = row([
+        let mut header = row([
             "Time", "Source", "Method", "Path", "Status", "Took", "Reason",
         ]);
+        if output::is_wide() {
+            header.extend(row(["Node", "Request ID"]));
+        }
         output::line(fixed_columns(&header, &WIDTHS))?;
     }
-    let (mut page, mut shown) = (first, 0);
+    let mut page = first;
+    let mut shown = 0;
     'reading: loop {
-        for request in log.add(&page) {
+        for record in log.add(TapRecord::all_in(&page)?) {
             let line = match client.format() {
-                OutputFormat::Json => request.to_string(),
-                OutputFormat::Table => fixed_columns(&cells(&request), &WIDTHS),
+                OutputFormat::Json => output::stream_item(&record.json),
+                OutputFormat::Table => {
+                    fixed_columns(&cells(&record.request, output::is_wide()), &WIDTHS)
+                }
             };
             // The reader of a closed pipe has seen enough.
             if !output::bytes_while_read(format!("{line}\n").as_bytes())? {
@@ -124,7 +130,7 @@ async fn tap(client: AgentHttpClient, args: &TapArgs) -> CliResult {
     }
     if log.skipped > 0 {
         note!(
-            "{} more requests were skipped: each proxy records ten a second",
+            "{} more requests were skipped: each proxy records at most ten per second",
             log.skipped
         );
     }
@@ -143,17 +149,15 @@ struct TappedRequests {
 impl TappedRequests {
     /// The new requests of a response, oldest first. Of the two records of a request, it returns the one of the called side if
     /// both are there, and otherwise the first one.
-    fn add(&mut self, page: &Value) -> Vec<Value> {
-        let records = page["Requests"].as_array().into_iter().flatten();
-        let mut records: Vec<&Value> = records.collect();
+    fn add(&mut self, mut records: Vec<TapRecord>) -> Vec<TapRecord> {
         self.skipped += records
             .iter()
-            .filter_map(|record| record["Skipped"].as_u64())
+            .map(|record| record.request.skipped)
             .sum::<u64>();
-        records.sort_by_key(|record| record["Outbound"] == true);
-        records.retain(|record| self.is_new(&field_text(record, "RequestID")));
-        records.sort_by_key(|record| record["AtMillis"].as_u64());
-        records.into_iter().cloned().collect()
+        records.sort_by_key(|record| record.request.outbound);
+        records.retain(|record| self.is_new(&record.request.request_id));
+        records.sort_by_key(|record| record.request.at_millis);
+        records
     }
 
     fn is_new(&mut self, id: &str) -> bool {
@@ -171,33 +175,36 @@ impl TappedRequests {
     }
 }
 
-fn cells(request: &Value) -> Vec<String> {
-    let at = rfc3339(UnixMillis(request["AtMillis"].as_u64().unwrap_or_default()));
-    let took = request["TookMicros"].as_f64().unwrap_or_default() / 1_000.0;
-    let status = match field_text(request, "Status") {
-        none if none == "0" => String::new(),
-        status => status,
+fn cells(request: &TappedRequestEntry, is_wide: bool) -> Vec<String> {
+    let at = rfc3339(UnixMillis(request.at_millis));
+    let status = match request.status {
+        0 => String::new(),
+        status => status.to_string(),
     };
-    vec![
+    let mut cells = row([
         // Only the time of day, without the `Z`.
-        at.get(11..23).unwrap_or_default().to_owned(),
-        field_text(request, "Source"),
-        field_text(request, "Method"),
-        field_text(request, "Path"),
-        status,
-        output::short_millis(took),
-        field_text(request, "Reason"),
-    ]
+        at.get(11..23).unwrap_or_default(),
+        &request.source,
+        &request.method,
+        &request.path,
+        &status,
+        &output::short_millis(request.took_micros as f64 / 1_000.0),
+        &request.reason,
+    ]);
+    if is_wide {
+        cells.extend(row([&request.node, &request.request_id]));
+    }
+    cells
 }
 
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
 
     fn record(id: &str, is_outbound: bool, at: u64, status: u64) -> Value {
-        json!({"RequestID": id, "Outbound": is_outbound, "AtMillis": at, "Source": "web", "Method": "GET",
+        json!({"Node": "n1", "RequestID": id, "Outbound": is_outbound, "AtMillis": at, "Source": "web", "Method": "GET",
             "Path": "/api/orders", "Status": status, "TookMicros": 1_230, "Reason": "", "Skipped": 1})
     }
 
@@ -205,8 +212,9 @@ mod tests {
     fn a_request_is_shown_once() {
         let mut log = TappedRequests::default();
         let mut add = |records: Value| -> Vec<(String, bool)> {
-            let new = log.add(&json!({"Requests": records})).into_iter();
-            new.map(|record| (field_text(&record, "RequestID"), record["Outbound"] == true))
+            let records = TapRecord::all_in(&json!({"Requests": records})).unwrap();
+            let new = log.add(records).into_iter();
+            new.map(|record| (record.request.request_id, record.request.outbound))
                 .collect()
         };
         let both = json!([
@@ -224,8 +232,10 @@ mod tests {
     fn a_request_is_one_line() {
         let line = |status| {
             let request = record("a", false, 1_800_000_000_123, status);
-            fixed_columns(&cells(&request), &WIDTHS)
+            fixed_columns(&cells(&weft_api::decode(&request).unwrap(), false), &WIDTHS)
         };
+        let request = weft_api::decode(&record("a", false, 0, 200)).unwrap();
+        assert_eq!(cells(&request, true)[7..], ["n1", "a"]);
         let expected =
             "08:00:00.123  web           GET     /api/orders               200     1.2ms   -";
         assert_eq!(line(200), expected);

@@ -47,7 +47,7 @@ enum TlsCaSubcommand {
 
 #[derive(clap::Args)]
 struct TlsCaArgs {
-    /// Additional DNS name that the CA may sign; may be repeated
+    /// Additional DNS name for which the CA may sign certificates; may be repeated
     #[arg(long, value_name = "NAME")]
     additional_name_constraint: Vec<String>,
     /// Common name of the CA
@@ -68,7 +68,7 @@ struct TlsCaArgs {
 
 #[derive(clap::Subcommand)]
 enum TlsCertSubcommand {
-    /// Create a certificate with a CA in this directory
+    /// Create a certificate, signed by a CA in the current directory
     #[command(
         after_help = "Examples:\n  weft tls cert create -server -dc=dc1 -additional-ipaddress=10.0.0.11\n  weft tls cert create -cli"
     )]
@@ -89,7 +89,7 @@ struct TlsCertArgs {
     /// Key file of the CA
     #[arg(long, default_value = "#DOMAIN#-agent-ca-key.pem", value_name = "FILE")]
     key: String,
-    /// Create a certificate for the command line
+    /// Create a certificate for the CLI
     #[arg(long, group = "kind")]
     cli: bool,
     /// Create a certificate for a client agent

@@ -1,17 +1,17 @@
 //! `weft tls ca status`, `signer`, `replace` and `retire`: the CA of a running cluster. A weft extension.
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::Method;
-use serde::Deserialize;
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
+use weft_api::ca::ClusterCaResponse;
 use weft_identity::{cluster_ca, pki};
 use weft_proto::clock::{Clock, SystemClock};
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::migrate::IGNORE_CONSUL;
 use super::output::{self, OutputFormat, note, row};
@@ -26,17 +26,17 @@ pub(crate) enum ClusterCaSubcommand {
     /// Show the CA of a running cluster, and the machines that do not use it yet
     #[command(after_help = "Examples:\n  weft tls ca status\n  weft tls ca status -o json")]
     Status(ClientArgs),
-    /// Let the servers renew their certificates; the key of the cluster's CA stays on this machine
+    /// Enable the servers to renew their certificates; the private key of the cluster's CA stays on this machine
     #[command(
         after_help = "Examples:\n  weft tls ca signer\n  weft tls ca signer -ca=out/consul-agent-ca.pem -key=out/consul-agent-ca-key.pem"
     )]
     Signer(CaFileArgs),
-    /// Move a running cluster to a new CA; its key stays on this machine
+    /// Migrate a running cluster to a new CA; the CA's private key stays on this machine
     #[command(
         after_help = "Examples:\n  weft tls ca create && weft tls ca replace\n  weft tls ca replace -timeout=30m"
     )]
     Replace(ReplaceCaArgs),
-    /// Stop trusting the replaced CA; all its certificates are then rejected
+    /// Stop trusting the replaced CA; all certificates that it has signed are then rejected
     #[command(after_help = "Examples:\n  weft tls ca retire\n  weft tls ca retire -force")]
     Retire(RetireCaArgs),
 }
@@ -55,13 +55,13 @@ pub(crate) struct CaFileArgs {
 
 #[derive(clap::Args)]
 pub(crate) struct ReplaceCaArgs {
-    /// How long to wait for machines
+    /// Maximum time to wait for the machines to switch to the new CA
     #[arg(long, default_value = "5m", value_name = "DURATION", value_parser = weft_proto::duration::parse)]
     timeout: Duration,
     /// After the timeout, continue and lock out the remaining machines; also abandons an unfinished replacement
     #[arg(long)]
     force: bool,
-    /// Continue after weft migrate import without a bridge; hosts that still run Consul cannot move afterwards
+    /// Continue after weft migrate import without a bridge; hosts that still run Consul cannot be migrated afterwards
     #[arg(long)]
     ignore_consul: bool,
     #[command(flatten)]
@@ -73,21 +73,24 @@ pub(crate) struct RetireCaArgs {
     /// Continue even if machines still have certificates of the replaced CA
     #[arg(long)]
     force: bool,
-    /// Continue after weft migrate import without a bridge; hosts that still run Consul cannot move afterwards
+    /// Continue after weft migrate import without a bridge; hosts that still run Consul cannot be migrated afterwards
     #[arg(long)]
     ignore_consul: bool,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-#[derive(Deserialize)]
+/// The body of `PUT /v1/operator/tls/ca`.
+#[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
-struct CaProgress {
-    has_signer: bool,
-    not_trusting: Vec<String>,
-    not_renewed: Vec<String>,
-    /// By node name.
-    obstacles: BTreeMap<String, String>,
+struct ClusterSignerBody {
+    root_cert: String,
+    signer_cert: String,
+    private_key: String,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    replace: bool,
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    force: bool,
 }
 
 pub(crate) fn run(command: &ClusterCaSubcommand) -> CliResult {
@@ -110,44 +113,42 @@ async fn status(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&status);
     }
+    let status: ClusterCaResponse = decode(&status)?;
+    output::table(&root_rows(&status))?;
+    output::line(next_step(&status))
+}
+
+fn root_rows(status: &ClusterCaResponse) -> Vec<Vec<String>> {
     let mut rows = vec![row(["ID", "State", "Expires", "Name"])];
-    for (position, root) in status["Roots"].as_array().into_iter().flatten().enumerate() {
-        let [id, expires, name] =
-            ["ID", "NotAfter", "Name"].map(|field| output::field_text(root, field));
-        rows.push(row([
-            &id,
-            if position == 0 { "current" } else { "replaced" },
-            &expires,
-            &name,
-        ]));
+    for (position, root) in status.roots.iter().enumerate() {
+        let state = if position == 0 { "current" } else { "replaced" };
+        rows.push(row([&root.id, state, &root.not_after, &root.name]));
     }
-    output::table(&rows)?;
-    let (progress, is_replacing) = (CaProgress::of(&status)?, rows.len() > 2);
-    output::line(
-        match (is_replacing, progress.has_signer, progress.awaited()) {
-            (true, _, Some(awaited)) => format!("The replacement waits for {awaited}."),
-            (true, true, None) => {
-                "All machines use the current CA. Next: weft tls ca retire".to_owned()
-            }
-            (true, false, None) => {
-                "All machines trust the current CA. Next: weft tls ca replace".to_owned()
-            }
-            (false, true, _) => "The servers renew their certificates.".to_owned(),
-            (false, false, _) => {
-                "The servers cannot renew their certificates. Next: weft tls ca signer".to_owned()
-            }
-        },
-    )
+    rows
+}
+
+fn next_step(status: &ClusterCaResponse) -> String {
+    let is_replacing = status.roots.len() > 1;
+    let text = match (is_replacing, status.has_signer, awaited(status)) {
+        (true, _, Some(awaited)) => return format!("The replacement waits for {awaited}."),
+        (true, true, None) => "All machines use the current CA. Next: weft tls ca retire",
+        (true, false, None) => "All machines trust the current CA. Next: weft tls ca replace",
+        (false, true, _) => "The servers renew their certificates.",
+        (false, false, _) => {
+            "The servers cannot renew their certificates. Next: weft tls ca signer"
+        }
+    };
+    text.to_owned()
 }
 
 async fn set_signer(client: AgentHttpClient, files: &CaFileArgs) -> CliResult {
     let status = client
-        .put(PATH, &[], signer_request(files)?.to_string())
+        .put(PATH, &[], json!(signer_request(files)?).to_string())
         .await?
         .json()?;
-    if !CaProgress::of(&status)?.has_signer {
-        return Err(negative("the move to this CA is not complete")
-            .hint("continue it with weft tls ca replace"));
+    if !decode::<ClusterCaResponse>(&status)?.has_signer {
+        return Err(negative("the migration to this CA is not complete")
+            .hint("continue the migration with weft tls ca replace"));
     }
     output::print_result(
         client.format(),
@@ -157,62 +158,67 @@ async fn set_signer(client: AgentHttpClient, files: &CaFileArgs) -> CliResult {
 }
 
 async fn replace(client: AgentHttpClient, args: &ReplaceCaArgs) -> CliResult {
-    let (mut request, clock) = (signer_request(&args.files)?, SystemClock::new());
-    request["Replace"] = true.into();
-    let ours: String = cluster_ca::certificates(request["RootCert"].as_str())
+    let mut request = signer_request(&args.files)?;
+    request.replace = true;
+    let clock = SystemClock::new();
+    let ours: String = cluster_ca::certificates([&request.root_cert])
         .iter()
         .take(1)
         .map(cluster_ca::short_id)
         .collect();
-    let roots = client.get(PATH, &[]).await?["Roots"].take();
-    let current = output::field_text(&roots[0], "ID");
-    if roots.get(1).is_some() && current != ours && !args.force {
+    let ClusterCaResponse { roots, .. } = client.get_as(PATH, &[]).await?;
+    if let [current, _, ..] = roots.as_slice()
+        && current.id != ours
+        && !args.force
+    {
         let text = format!(
-            "the cluster is moving to the CA {current}, and {} is the CA {ours}",
+            "the cluster is moving to the CA {}, and {} is the CA {ours}",
+            current.id,
             args.files.ca.display()
         );
         return Err(negative(text).hint(
-            "run this in the directory of the new CA, or move to this one instead with -force",
+            "run this command in the directory of the new CA, or use -force to migrate to this CA instead",
         ));
     }
-    let (mut shown, mut deadline) = (String::new(), args.timeout);
+    let mut shown = String::new();
+    let mut deadline = args.timeout;
     let query = Vec::from_iter(args.ignore_consul.then_some(IGNORE_CONSUL));
     // Not at the end: the agents get their new certificates also if the command fails later.
     let mut reminder = Some(reminder(&args.files));
     loop {
         let status = client
-            .put(PATH, &query, request.to_string())
+            .put(PATH, &query, json!(request).to_string())
             .await?
             .json()?;
         if let Some(reminder) = reminder.take() {
             weft_config::stderr::note!("{reminder}");
         }
-        let mut progress = CaProgress::of(&status)?;
+        let mut progress: ClusterCaResponse = decode(&status)?;
         if progress.has_signer && args.force {
             progress
                 .not_renewed
                 .retain(|node| !progress.not_trusting.contains(node));
         }
-        let Some(awaited) = progress.awaited() else {
-            let text = match progress.not_trusting.is_empty() {
-                true => "All machines have certificates of the new CA. Next: weft tls ca retire"
-                    .to_owned(),
-                false => format!(
+        let Some(awaited) = awaited(&progress) else {
+            let text = if progress.not_trusting.is_empty() {
+                "All machines have certificates of the new CA. Next: weft tls ca retire".to_owned()
+            } else {
+                format!(
                     "The cluster uses the new CA without {}. Next: weft tls ca retire -force",
                     names(&progress.not_trusting)
-                ),
+                )
             };
             return output::print_result(client.format(), text, status);
         };
         if clock.monotonic() >= deadline {
             if !args.force || progress.has_signer {
-                let hint = "start and upgrade these machines, give new files to those without a join token, or remove lost ones with weft force-leave -prune; then run this command again";
+                let hint = "start and upgrade these machines, install new certificate files on machines that did not join with a token, or remove lost machines with weft force-leave -prune; then run this command again";
                 return Err(negative(format!(
                     "still waiting for {awaited}; the cluster works with both CAs"
                 ))
                 .hint(hint));
             }
-            request["Force"] = true.into();
+            request.force = true;
             deadline += args.timeout;
         } else if shown != awaited {
             note!("Waiting for {awaited}");
@@ -252,39 +258,37 @@ async fn retire(client: AgentHttpClient, args: &RetireCaArgs) -> CliResult {
     )
 }
 
-fn signer_request(files: &CaFileArgs) -> Result<Value, CliFailure> {
+fn signer_request(files: &CaFileArgs) -> Result<ClusterSignerBody, CliFailure> {
     let named = (files.ca.as_path(), files.key.as_path());
     let ca = pki::read_pair(named).map_err(|cause| {
         negative(cause)
-            .hint("run this where the files of the CA are, or name them with -ca and -key")
+            .hint("run this command in the directory that contains the files of the CA, or specify the files with -ca and -key")
     })?;
     let signer = cluster_ca::create_server_signer(&ca, named, SystemClock::new().wall())
         .map_err(negative)?;
     // The file may have the CA's key, too.
     let root = pki::certificates_pem(&cluster_ca::certificates([&ca.certificate]));
-    Ok(
-        json!({"RootCert": root, "SignerCert": signer.certificate, "PrivateKey": signer.key.reveal()}),
-    )
+    Ok(ClusterSignerBody {
+        root_cert: root,
+        private_key: signer.key.reveal().to_owned(),
+        signer_cert: signer.certificate,
+        replace: false,
+        force: false,
+    })
 }
 
-impl CaProgress {
-    fn of(status: &Value) -> Result<Self, CliFailure> {
-        Self::deserialize(status)
-            .map_err(|cause| negative(format!("unexpected response of the agent: {cause}")))
-    }
-
-    fn awaited(&self) -> Option<String> {
-        let (nodes, step) = match self.has_signer {
-            false => (&self.not_trusting, "trust the new CA"),
-            true => (&self.not_renewed, "get a certificate of the new CA"),
-        };
-        let explained = nodes.iter().map(|node| {
-            self.obstacles
-                .get(node)
-                .map_or_else(|| node.clone(), |why| format!("{node} ({why})"))
-        });
-        (!nodes.is_empty()).then(|| format!("{} to {step}", names(&Vec::from_iter(explained))))
-    }
+/// Describes the nodes that have not completed the current step of a replacement.
+fn awaited(status: &ClusterCaResponse) -> Option<String> {
+    let (nodes, step) = if status.has_signer {
+        (&status.not_renewed, "get a certificate of the new CA")
+    } else {
+        (&status.not_trusting, "trust the new CA")
+    };
+    let explained = nodes.iter().map(|node| match status.obstacles.get(node) {
+        Some(obstacle) => format!("{node} ({obstacle})"),
+        None => node.clone(),
+    });
+    (!nodes.is_empty()).then(|| format!("{} to {step}", names(&Vec::from_iter(explained))))
 }
 
 fn names(nodes: &[String]) -> String {
@@ -296,4 +300,36 @@ fn names(nodes: &[String]) -> String {
 
 fn negative(cause: impl ToString) -> CliFailure {
     CliFailure::new(CliExit::Negative, cause.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_status_names_the_nodes_that_delay_a_replacement() {
+        let response = json!({
+            "Roots": [{"ID": "b2", "Name": "New", "NotAfter": "T2"}, {"ID": "a1", "Name": "Old", "NotAfter": "T1"}],
+            "HasSigner": true, "NotTrusting": ["n3"], "NotRenewed": ["n1", "n2"], "Obstacles": {"n2": "failed"},
+        });
+        let mut status: ClusterCaResponse = decode(&response).unwrap();
+        assert_eq!(
+            root_rows(&status)[1..],
+            [
+                ["b2", "current", "T2", "New"],
+                ["a1", "replaced", "T1", "Old"]
+            ]
+        );
+        assert_eq!(
+            next_step(&status),
+            "The replacement waits for n1, n2 (failed) to get a certificate of the new CA."
+        );
+        status.has_signer = false;
+        assert_eq!(
+            next_step(&status),
+            "The replacement waits for n3 to trust the new CA."
+        );
+        status.roots.pop();
+        assert!(next_step(&status).ends_with("Next: weft tls ca signer"));
+    }
 }

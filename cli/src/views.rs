@@ -1,14 +1,14 @@
 //! `weft views`.
 
-use serde_json::Value;
+use weft_api::views::CachedViewEntry;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::CliResult;
-use super::output::{self, OutputFormat, field_text};
+use super::output::{self, OutputFormat, note, row};
 
-/// List the agent's cached catalog views, which answer DNS and cached reads
+/// List the agent's cached catalog views, which serve DNS queries and cached reads
 ///
-/// Servers have none, because they answer from their own state.
+/// Each client agent has its own views. Servers have no views, because they read their own copy of the catalog.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft views\n  weft views -output=json")]
 pub struct ViewsArgs {
@@ -25,32 +25,42 @@ async fn views(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&views);
     }
-    output::table(&rows(&views))
+    let views: Vec<CachedViewEntry> = decode(&views)?;
+    output::table(&rows(&views, output::is_wide()))?;
+    note!(
+        "note: this shows only the views of the agent at {}; servers have no views",
+        client.address()
+    );
+    Ok(())
 }
 
-fn rows(views: &Value) -> Vec<Vec<String>> {
-    let header = ["Kind", "Name", "State", "Age", "Index", "Bytes", "Refused"];
-    let views = views.as_array().into_iter().flatten();
-    let cells = views.map(|view| {
-        let or_dash = |text: String| match text.is_empty() {
-            true => "-".to_owned(),
-            false => text,
+fn rows(views: &[CachedViewEntry], is_wide: bool) -> Vec<Vec<String>> {
+    let mut header = row(["Kind", "Name", "State", "Age", "Index", "Bytes", "Refused"]);
+    header.extend(is_wide.then(|| "Unused".to_owned()));
+    let mut rows = vec![header];
+    for view in views {
+        let separator = if view.of.is_empty() || view.name.is_empty() {
+            ""
+        } else {
+            "/"
         };
-        let name = match (field_text(view, "Of"), field_text(view, "Name")) {
-            (of, name) if of.is_empty() || name.is_empty() => of + &name,
-            (of, name) => format!("{of}/{name}"),
-        };
-        vec![
-            field_text(view, "Kind"),
-            or_dash(name),
-            field_text(view, "State"),
-            or_dash(field_text(view, "Age")),
-            field_text(view, "Index"),
-            field_text(view, "Bytes"),
-            or_dash(field_text(view, "Refused")),
-        ]
-    });
-    std::iter::once(output::row(header)).chain(cells).collect()
+        let mut cells = row([
+            &view.kind,
+            dash_if_empty(&format!("{}{separator}{}", view.of, view.name)),
+            &view.state,
+            dash_if_empty(&view.age),
+            &view.index.to_string(),
+            &view.bytes.to_string(),
+            dash_if_empty(&view.refused),
+        ]);
+        cells.extend(is_wide.then(|| view.unused.clone()));
+        rows.push(cells);
+    }
+    rows
+}
+
+fn dash_if_empty(text: &str) -> &str {
+    if text.is_empty() { "-" } else { text }
 }
 
 #[cfg(test)]
@@ -60,11 +70,19 @@ mod tests {
     #[test]
     fn a_view_is_a_line() {
         let views = serde_json::json!([
-            {"Kind": "service", "Of": "", "Name": "web", "State": "current", "Age": "1.2s", "Index": 7, "Bytes": 5000, "Refused": ""},
+            {"Kind": "service", "Of": "", "Name": "web", "State": "current", "Age": "1.2s", "Index": 7, "Bytes": 5000, "Unused": "3s", "Refused": ""},
             {"Kind": "config_entry", "Of": "proxy-defaults", "Name": "global", "State": "unknown", "Age": "", "Index": 0, "Bytes": 4096, "Refused": "no"},
             {"Kind": "nodes", "Of": "", "Name": "", "State": "stale", "Age": "1h0m0s", "Index": 9, "Bytes": 4096, "Refused": ""},
         ]);
-        let rows: Vec<String> = rows(&views).iter().map(|row| row.join(" ")).collect();
+        let views: Vec<CachedViewEntry> = decode(&views).unwrap();
+        assert_eq!(
+            rows(&views, true)[1].join(" "),
+            "service web current 1.2s 7 5000 - 3s"
+        );
+        let rows: Vec<String> = rows(&views, false)
+            .iter()
+            .map(|row| row.join(" "))
+            .collect();
         assert_eq!(
             rows,
             [

@@ -1,7 +1,7 @@
 //! `weft watch`: prints the current data, or runs a command for each change.
 //!
-//! Owns: the flags, and the command's process.
-//! Never: decides what counts as a change; `weft_config::watch` does, also for the agent's own watches.
+//! `weft_config::watch` decides what counts as a change, as it does for the agent's own watches.
+//!
 //! Source: Consul docs, "Commands: Watch".
 
 use http::Method;
@@ -13,14 +13,14 @@ use weft_config::watch::{
 use super::child::{ChildCommand, ChildInput, ChildProcess, ForwardedSignals};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, note};
+use super::output::{self, OutputStyle, note};
 use super::service_names::locate;
 
 /// Show current data of the cluster, or run a command whenever it changes
 #[derive(clap::Args)]
 #[command(
     after_help = "The command receives the data as JSON on standard input, and the index in CONSUL_INDEX.\n\
-                  Without a command, the data is printed once.\n\n\
+                  Without a command, the data is printed once, as JSON or with -o yaml as YAML.\n\n\
                   Examples:\n  weft watch -type=service -service=web -passingonly=true\n  weft watch -type=key -key=app/limits ./reload-limits.sh"
 )]
 pub struct WatchArgs {
@@ -41,16 +41,16 @@ pub struct WatchArgs {
     /// Name of the service, for types service and checks
     #[arg(long, value_name = "NAME")]
     service: Option<String>,
-    /// Only instances with this tag, for type service; may be repeated
+    /// Watch only instances with this tag, for type service; may be repeated
     #[arg(long)]
     tag: Vec<String>,
-    /// Only instances whose checks all pass, for type service
+    /// Watch only instances that pass all health checks, for type service
     #[arg(long, value_name = "BOOL", value_parser = super::argv::go_bool)]
     passingonly: Option<bool>,
-    /// Only checks in this state, for type checks
+    /// Watch only checks in this state, for type checks
     #[arg(long)]
     state: Option<String>,
-    /// Only events with this name, for type event
+    /// Watch only events with this name, for type event
     #[arg(long)]
     name: Option<String>,
     /// Filter expression evaluated by the agent
@@ -149,19 +149,25 @@ async fn poll_watch(
         .iter()
         .map(|(name, value)| (*name, value.as_str()));
     let query: Vec<(&str, &str)> = query.collect();
-    let asking = client.send(Method::GET, &question.path, &query, bytes::Bytes::new());
-    let answer = match tokio::time::timeout(QUERY_TIMEOUT, asking).await {
+    let request = client.send(Method::GET, &question.path, &query, bytes::Bytes::new());
+    let answer = match tokio::time::timeout(QUERY_TIMEOUT, request).await {
         Ok(answer) => answer.map_err(|failure| (failure, false))?,
-        Err(_) => return Err((CliFailure::new(CliExit::Timeout, "no answer in time"), true)),
+        Err(_) => {
+            return Err((
+                CliFailure::new(CliExit::Timeout, "the request timed out"),
+                true,
+            ));
+        }
     };
     let index = answer.headers.get("X-Consul-Index");
     let index = index.and_then(|value| value.to_str().ok()?.parse().ok());
     follower
         .process_response(answer.status, index, &answer.body)
         .map_err(|error| {
-            let failure = match answer.status.is_success() {
-                true => CliFailure::new(CliExit::Internal, error.to_string()),
-                false => answer.failure_of_status(),
+            let failure = if answer.status.is_success() {
+                CliFailure::new(CliExit::Internal, error.to_string())
+            } else {
+                answer.failure_of_status()
             };
             (failure, error.is_retryable())
         })
@@ -179,7 +185,7 @@ async fn handle_change(
     signals: &mut ForwardedSignals,
 ) -> Result<AfterHandler, CliFailure> {
     if args.handler().is_empty() {
-        output::data(&indented(&update.json)?)?;
+        print_data(&update.json)?;
         return Ok(AfterHandler::Stop);
     }
     let index = update.index.to_string();
@@ -199,14 +205,17 @@ async fn handle_change(
     }
 }
 
-/// Indents with four spaces, like Consul.
-fn indented(json: &str) -> Result<Vec<u8>, CliFailure> {
+/// Prints YAML if it was selected, and otherwise JSON that is indented with four spaces, like Consul.
+fn print_data(json: &str) -> CliResult {
     let bug = |error: serde_json::Error| CliFailure::new(CliExit::Internal, error.to_string());
     let value: Value = serde_json::from_str(json).map_err(bug)?;
+    if OutputStyle::selected() == OutputStyle::Yaml {
+        return output::json(&value);
+    }
     let mut out = Vec::new();
     let form = serde_json::ser::PrettyFormatter::with_indent(b"    ");
     let mut writer = serde_json::Serializer::with_formatter(&mut out, form);
     serde::Serialize::serialize(&value, &mut writer).map_err(bug)?;
     out.push(b'\n');
-    Ok(out)
+    output::data(&out)
 }

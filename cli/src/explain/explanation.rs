@@ -5,17 +5,18 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use http::Method;
 use serde_json::{Value, json};
+use weft_api::explain::{ExplanationResponse, ExplanationStepEntry};
 use weft_base::terminal::printable_line;
 
-use crate::client::{AgentHttpClient, QueryParameters};
+use crate::client::{AgentHttpClient, QueryParameters, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::output::{self, OutputFormat, field_text};
+use crate::output::{self, OutputFormat};
 
 /// Id of the step that fails if no server can be reached.
 const SERVERS: &str = "servers";
 
 /// Fetches an explanation. If the agent cannot reach a server, or the servers have no leader, that is the cause. `question`
-/// is for this case.
+/// is the heading of the explanation in that case.
 pub(super) async fn fetch(
     client: &AgentHttpClient,
     question: &str,
@@ -59,74 +60,78 @@ fn without_servers(question: &str, reason: &str, error: &str) -> Option<Value> {
 pub(super) fn print(format: OutputFormat, explanation: &Value) -> CliResult {
     match format {
         OutputFormat::Json => output::json(explanation),
-        OutputFormat::Table => output::bytes(text(explanation).as_bytes()),
+        OutputFormat::Table => output::bytes(text(&decode(explanation)?).as_bytes()),
     }
 }
 
 /// The result of the command: an error without a message unless the subject is seen to work.
 pub(super) fn conclude(explanation: &Value) -> CliResult {
-    let exit = match explanation["Verdict"].as_str() {
-        Some("works" | "degraded") if explanation["Failing"] != true => return Ok(()),
-        _ if explanation["Cause"] == SERVERS => CliExit::Unreachable,
-        Some("unknown") => CliExit::Unknown,
+    let explanation: ExplanationResponse = decode(explanation)?;
+    let exit = match explanation.verdict.as_str() {
+        "works" | "degraded" if !explanation.failing => return Ok(()),
+        _ if explanation.cause == SERVERS => CliExit::Unreachable,
+        "unknown" => CliExit::Unknown,
         _ => CliExit::Negative,
     };
     Err(CliFailure::exit_with(exit as u8))
 }
 
 /// Question, first cause, steps, and the command that removes the cause.
-pub(super) fn text(explanation: &Value) -> String {
-    let field = |name: &str| field_text(explanation, name);
-    let steps = explanation["Steps"].as_array();
-    let steps = || steps.into_iter().flatten();
-    let titles = steps().map(|step| field_text(step, "Title").chars().count());
+pub(super) fn text(explanation: &ExplanationResponse) -> String {
+    let titles = explanation
+        .steps
+        .iter()
+        .map(|step| step.title.chars().count());
     let width = titles.max().unwrap_or_default();
     let mut text = format!(
         "{}\n{}\n\n",
-        printable_line(&field("Question")),
-        printable_line(&field("Summary"))
+        printable_line(&explanation.question),
+        printable_line(&explanation.summary)
     );
-    for step in steps() {
+    for step in &explanation.steps {
         let line = format!(
             "  {:<4}  {:<width$}  {}{}",
             mark(step),
-            field_text(step, "Title"),
-            field_text(step, "Text"),
+            step.title,
+            step.text,
             references(step)
         );
         // Writing into a String cannot fail.
         let _ = writeln!(text, "{}", printable_line(line.trim_end()));
     }
-    let remedy = field("Remedy");
-    if !remedy.is_empty() {
+    if !explanation.remedy.is_empty() {
         text.push_str("\nSuggested fix:\n");
-        let _ = writeln!(text, "  {}", printable_line(&remedy));
+        let _ = writeln!(text, "  {}", printable_line(&explanation.remedy));
     }
     text
 }
 
-fn mark(step: &Value) -> &'static str {
-    match step["Verdict"].as_str() {
-        Some("ok") => "ok",
-        Some("warning") => "WARN",
-        Some("failed") => "FAIL",
-        Some("skipped") => "-",
+fn mark(step: &ExplanationStepEntry) -> &'static str {
+    match step.verdict.as_str() {
+        "ok" => "ok",
+        "warning" => "WARN",
+        "failed" => "FAIL",
+        "skipped" => "-",
         _ => "?",
     }
 }
 
 /// The reason id and the config entry of a step, in parentheses.
-fn references(step: &Value) -> String {
-    let entry = &step["Entry"];
-    let entry = entry.is_object().then(|| {
-        let [kind, name, index] = ["Kind", "Name", "Index"].map(|name| field_text(entry, name));
-        format!("{kind}/{name} at index {index}")
-    });
-    let reason = Some(field_text(step, "Reason")).filter(|reason| !reason.is_empty());
-    let references: Vec<String> = reason.into_iter().chain(entry).collect();
-    match references.is_empty() {
-        true => String::new(),
-        false => format!(" ({})", references.join(", ")),
+fn references(step: &ExplanationStepEntry) -> String {
+    let mut references = Vec::new();
+    if !step.reason.is_empty() {
+        references.push(step.reason.clone());
+    }
+    if let Some(entry) = &step.entry {
+        references.push(format!(
+            "{}/{} at index {}",
+            entry.kind, entry.name, entry.index
+        ));
+    }
+    if references.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", references.join(", "))
     }
 }
 
@@ -171,7 +176,7 @@ An intention denies it.
 Suggested fix:
   weft intention create web db
 ";
-        assert_eq!(text(&explanation), expected);
+        assert_eq!(text(&decode(&explanation).unwrap()), expected);
     }
 
     #[test]
@@ -197,7 +202,7 @@ Suggested fix:
     fn missing_servers_are_a_cause_and_other_errors_are_not() {
         let error = "No cluster leader";
         let explanation = without_servers("web calls db", "raft.no_leader", error).unwrap();
-        let text = text(&explanation);
+        let text = text(&decode(&explanation).unwrap());
         assert!(
             text.starts_with("web calls db\nThe servers have no leader.\n"),
             "{text}"

@@ -1,7 +1,6 @@
 //! `weft explain request URL`: sends a request through the mesh, and shows what the proxies did with it.
 //!
-//! Owns: the request, and its output.
-//! Never: sends the request a second time, or follows a redirect.
+//! The request is sent exactly once, and redirects are not followed.
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
@@ -10,7 +9,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{Request, Uri, header};
 use http_body_util::BodyExt as _;
+use serde::Deserialize;
 use serde_json::{Value, json};
+use weft_api::tap::TappedRequestEntry;
 use weft_base::ShellCommand;
 use weft_base::terminal::printable_lines;
 use weft_proto::clock::{Clock as _, SystemClock};
@@ -20,12 +21,12 @@ use super::explanation;
 use crate::client::{self, AgentHttpClient, AgentTlsConnector, TlsFiles};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::observation;
-use crate::output::{self, OutputFormat, field_text, note};
-use crate::request_tap::RequestTapReader;
+use crate::output::{self, OutputFormat, note};
+use crate::request_tap::{RequestTapReader, TapRecord};
 
 /// The header by which proxies recognize the request; its value is the id of the tap.
 const MARK: &str = "x-weft-explain";
-/// Stands for a name that the token may not read.
+/// Replaces a name that the token may not read.
 const HIDDEN: &str = "hidden";
 const HANDSHAKE_FAILED: &str = "the TLS handshake failed";
 /// Maximum time for the response, with its body.
@@ -50,7 +51,7 @@ pub(super) struct LiveRequest {
 /// What the client received.
 struct LiveResponse {
     status: u16,
-    /// Reason id of a proxy; empty if the application has answered.
+    /// Reason id of a proxy; empty if the application has responded.
     reason: String,
     /// Where a redirect leads; empty for other responses.
     location: String,
@@ -61,6 +62,22 @@ struct LiveResponse {
 struct CalledUpstream {
     source: String,
     destination: String,
+}
+
+/// A proxy in `/v1/agent/connect/proxies`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct LiveRequestProxy {
+    service: String,
+    upstreams: Vec<LiveRequestUpstream>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct LiveRequestUpstream {
+    name: String,
+    /// The local address of the listener.
+    bind: String,
 }
 
 impl LiveRequest {
@@ -189,9 +206,10 @@ impl LiveRequest {
         let is_https = |(name, value): &(String, String)| {
             name.eq_ignore_ascii_case("x-forwarded-proto") && value == "https"
         };
-        let (scheme, default_port) = match self.tls.is_some() || self.headers.iter().any(is_https) {
-            true => ("https", ":443"),
-            false => ("http", ":80"),
+        let (scheme, default_port) = if self.tls.is_some() || self.headers.iter().any(is_https) {
+            ("https", ":443")
+        } else {
+            ("http", ":80")
         };
         let own = format!(
             "{scheme}://{}{}",
@@ -206,18 +224,20 @@ impl LiveRequest {
     }
 
     /// Finds the local proxy that listens for the URL's host and port.
-    fn upstream(&self, proxies: &Value) -> Option<CalledUpstream> {
+    fn upstream(&self, proxies: &[LiveRequestProxy]) -> Option<CalledUpstream> {
         let address = match self.host.as_str() {
             "localhost" => IpAddr::from([127, 0, 0, 1]),
             host => host.parse().ok()?,
         };
         let address = SocketAddr::new(address, self.port).to_string();
-        proxies.as_array()?.iter().find_map(|proxy| {
-            let mut upstreams = proxy["Upstreams"].as_array()?.iter();
-            let upstream = upstreams.find(|upstream| upstream["Bind"] == address.as_str())?;
+        proxies.iter().find_map(|proxy| {
+            let upstream = proxy
+                .upstreams
+                .iter()
+                .find(|upstream| upstream.bind == address)?;
             Some(CalledUpstream {
-                source: field_text(proxy, "Service"),
-                destination: field_text(upstream, "Name"),
+                source: proxy.service.clone(),
+                destination: upstream.name.clone(),
             })
         })
     }
@@ -252,7 +272,7 @@ pub(super) async fn explain(
     from: Option<String>,
 ) -> CliResult {
     let upstream = local_upstream(client, request).await;
-    // With a source, the token needs fewer rights.
+    // With a source, the token needs fewer permissions.
     let source = from
         .clone()
         .or_else(|| Some(upstream.as_ref()?.source.clone()))
@@ -263,7 +283,11 @@ pub(super) async fn explain(
     let clock = SystemClock::new();
     let response = request.send(tap.id()).await;
     let took = clock.monotonic();
-    let recorded = recorded_requests(&mut tap).await?;
+    let records = recorded_requests(&mut tap).await?;
+    let (recorded, recorded_json): (Vec<_>, Vec<_>) = records
+        .into_iter()
+        .map(|record| (record.request, record.json))
+        .unzip();
     // The port selects the listener of a gateway.
     let host = match upstream {
         Some(_) => request.authority.clone(),
@@ -299,10 +323,10 @@ pub(super) async fn explain(
         OutputFormat::Json => output::json(&json!({
             "Method": request.method, "URL": request.url, "Status": status, "Reason": reason, "Error": error,
             "TookMicros": u64::try_from(took.as_micros()).unwrap_or(u64::MAX),
-            "Location": location, "RedirectLoop": is_loop, "Requests": recorded, "Explanation": explanation,
+            "Location": location, "RedirectLoop": is_loop, "Requests": recorded_json, "Explanation": explanation,
         }))?,
         OutputFormat::Table => {
-            let outcome = outcome(status, &format!("{reason}{error}"), took);
+            let outcome = outcome(status.into(), &format!("{reason}{error}"), took);
             output::line(format!("{} {}: {outcome}", request.method, request.url))?;
             output::line("")?;
             if is_loop {
@@ -314,17 +338,17 @@ pub(super) async fn explain(
                 output::line(format!("The response redirects to {location}"))?;
                 output::line("")?;
             }
-            match recorded.is_empty() {
-                true if error.starts_with(HANDSHAKE_FAILED) => {}
-                true => output::text(unrecorded_text(status, reason))?,
-                false => output::text(recorded_text(&recorded))?,
+            if !recorded.is_empty() {
+                output::text(recorded_text(&recorded))?;
+            } else if !error.starts_with(HANDSHAKE_FAILED) {
+                output::text(unrecorded_text(status, reason))?;
             }
             if !explanation.is_null() {
-                output::bytes(explanation::text(&explanation).as_bytes())?;
+                output::bytes(explanation::text(&client::decode(&explanation)?).as_bytes())?;
             }
         }
     }
-    // The application has answered, and not with an error of its own.
+    // The application has responded, and not with an error of its own.
     match status {
         1..500 if reason.is_empty() && !is_loop => Ok(()),
         _ => Err(CliFailure::exit_with(CliExit::Negative as u8)),
@@ -340,31 +364,35 @@ async fn local_upstream(client: &AgentHttpClient, request: &LiveRequest) -> Opti
         .get_in_all_namespaces("/v1/agent/connect/proxies", &[])
         .await
         .ok()?;
-    request.upstream(&proxies)
+    request.upstream(&client::decode::<Vec<_>>(&proxies).ok()?)
 }
 
 /// Waits for the records of both proxies, at most some seconds: a request that failed has only one.
-async fn recorded_requests(tap: &mut RequestTapReader<'_>) -> Result<Vec<Value>, CliFailure> {
-    let mut recorded: Vec<Value> = Vec::new();
+async fn recorded_requests(tap: &mut RequestTapReader<'_>) -> Result<Vec<TapRecord>, CliFailure> {
+    let mut recorded: Vec<TapRecord> = Vec::new();
     for _ in 0..observation::READS_MAX {
         let page = tap.read().await?;
-        recorded.extend(page["Requests"].as_array().into_iter().flatten().cloned());
-        let has_side = |outbound: bool| recorded.iter().any(|row| row["Outbound"] == outbound);
+        recorded.extend(TapRecord::all_in(&page)?);
+        let has_side = |outbound: bool| {
+            recorded
+                .iter()
+                .any(|record| record.request.outbound == outbound)
+        };
         if has_side(true) && has_side(false) {
             break;
         }
         tokio::time::sleep(observation::READ_INTERVAL).await;
     }
     // The caller's proxy first.
-    recorded.sort_by_key(|row| row["Outbound"] != true);
+    recorded.sort_by_key(|record| !record.request.outbound);
     Ok(recorded)
 }
 
-fn called_upstream(recorded: &[Value]) -> Option<CalledUpstream> {
+fn called_upstream(recorded: &[TappedRequestEntry]) -> Option<CalledUpstream> {
     let first = recorded.first()?;
     Some(CalledUpstream {
-        source: field_text(first, "Source"),
-        destination: field_text(first, "Destination"),
+        source: first.source.clone(),
+        destination: first.destination.clone(),
     })
 }
 
@@ -391,7 +419,7 @@ async fn explain_call(
 }
 
 /// Status and reason of a request, and its duration.
-fn outcome(status: u16, reason: &str, took: Duration) -> String {
+fn outcome(status: u32, reason: &str, took: Duration) -> String {
     let status = match status {
         0 => "no response".to_owned(),
         status => status.to_string(),
@@ -406,47 +434,47 @@ fn outcome(status: u16, reason: &str, took: Duration) -> String {
 
 /// What it means that there is no record of the request.
 fn unrecorded_text(status: u16, reason: &str) -> String {
-    match (status, reason) {
-(0, _) => "No proxy reported the request. If the port is open, check whether it expects TLS, a client certificate or the PROXY protocol.\n".to_owned(),
-(_, "") => "No proxy reported the request. Either the URL does not lead to a proxy, or that proxy does not record requests: its protocol is tcp, it is Envoy, or it is a gateway of an older version.\n".to_owned(),
-_ => format!("A proxy sent this response, but did not report the request. See: {}\n", ShellCommand::new("weft explain").arg(reason)),
-}
+    if status == 0 {
+        "No proxy reported the request. If the port is open, check whether it expects TLS, a client certificate or the PROXY protocol.\n".to_owned()
+    } else if reason.is_empty() {
+        "No proxy reported the request. Either the URL does not point to a proxy, or that proxy does not record requests: its protocol is tcp, it is Envoy, or it is a gateway of an older version.\n".to_owned()
+    } else {
+        let command = ShellCommand::new("weft explain").arg(reason);
+        format!("A proxy sent this response, but did not report the request. See: {command}\n")
+    }
 }
 
 /// One paragraph for each proxy, with its decisions.
-fn recorded_text(recorded: &[Value]) -> String {
+fn recorded_text(recorded: &[TappedRequestEntry]) -> String {
     let mut lines = Vec::new();
-    for row in recorded {
-        let [node, source, destination] =
-            ["Node", "Source", "Destination"].map(|name| field_text(row, name));
-        let call = match row["Outbound"] == true {
-            true if destination == UNKNOWN_DESTINATION
-                || destination == HIDDEN && field_text(row, "Reason").starts_with("gateway.") =>
-            {
-                format!("{source} on {node} responds itself")
-            }
-            true => format!("{source} on {node} calls {destination}"),
-            false => format!("{destination} on {node} is called by {source}"),
+    for request in recorded {
+        let TappedRequestEntry {
+            node,
+            source,
+            destination,
+            ..
+        } = request;
+        let call = if !request.outbound {
+            format!("{destination} on {node} is called by {source}")
+        } else if destination == UNKNOWN_DESTINATION
+            || destination == HIDDEN && request.reason.starts_with("gateway.")
+        {
+            format!("{source} on {node} responds itself")
+        } else {
+            format!("{source} on {node} calls {destination}")
         };
-        let status = row["Status"]
-            .as_u64()
-            .and_then(|status| u16::try_from(status).ok());
-        let took = Duration::from_micros(row["TookMicros"].as_u64().unwrap_or_default());
-        let outcome = outcome(status.unwrap_or_default(), &field_text(row, "Reason"), took);
-        lines.push(format!("{call}: {outcome}"));
+        let took = Duration::from_micros(request.took_micros);
+        lines.push(format!(
+            "{call}: {}",
+            outcome(request.status, &request.reason, took)
+        ));
         if recorded
             .first()
-            .is_some_and(|first| first["Path"] != row["Path"])
+            .is_some_and(|first| first.path != request.path)
         {
-            lines.push(format!(
-                "  path after the rewrite: {}",
-                field_text(row, "Path")
-            ));
+            lines.push(format!("  path after the rewrite: {}", request.path));
         }
-        let steps = row["Trail"].as_array().into_iter().flatten();
-        for step in steps.filter_map(Value::as_str) {
-            lines.push(format!("  {step}"));
-        }
+        lines.extend(request.trail.iter().map(|step| format!("  {step}")));
     }
     printable_lines(lines)
 }
@@ -499,6 +527,7 @@ mod tests {
             {"Service": "api", "Upstreams": [{"Name": "db", "Bind": "127.0.0.1:5001"}]},
             {"Service": "web", "Upstreams": [{"Name": "db", "Bind": "127.0.0.1:5000"}]},
         ]);
+        let proxies: Vec<LiveRequestProxy> = client::decode(&proxies).unwrap();
         let web = CalledUpstream {
             source: "web".to_owned(),
             destination: "db".to_owned(),
@@ -528,9 +557,11 @@ web on n1 calls db: 403 after 2.1ms, intention.deny
   endpoint 10.0.0.7:21000 (of 3)
 db on n2 is called by web: no response after 0.9ms
 ";
-        assert_eq!(recorded_text(&recorded), expected);
+        let parse = |record: Value| client::decode(&record).unwrap();
+        assert_eq!(recorded_text(&recorded.map(parse)), expected);
         assert!(unrecorded_text(308, "gateway.redirect").starts_with("A proxy sent"));
-        let rewritten = recorded_text(&[json!({"Path": "/v1/a"}), json!({"Path": "//a"})]);
+        let rewritten =
+            recorded_text(&[json!({"Path": "/v1/a"}), json!({"Path": "//a"})].map(parse));
         assert!(rewritten.ends_with("path after the rewrite: //a\n"));
     }
 

@@ -1,17 +1,17 @@
-//! A pod in place of a service.
+//! Resolves arguments that name a pod instead of a service.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use weft_api::kv::KvPairEntry;
 use weft_pod_records::{ClusterKeys, PodRecord};
 use weft_proto::service_name::ServiceName;
 
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure};
-use crate::output::field_text;
 use crate::service_names::KnownNamespaces;
 
-/// The name that `NAMESPACE/POD` calls as. A called pod stays as it is: the servers find the names of its port. If there is no such pod,
-/// the key of the service.
+/// The service identity of the calling pod `NAMESPACE/POD`. A called pod is returned unchanged, because the servers resolve its
+/// port. If there is no such pod, returns the key of the service with that name.
 pub(super) async fn service(
     client: &AgentHttpClient,
     text: &str,
@@ -49,9 +49,9 @@ pub(super) async fn service(
             bytes::Bytes::new(),
         )
         .await?;
-    let stored = stored.json().unwrap_or_default();
-    let mut records = stored.as_array().into_iter().flatten().filter_map(|key| {
-        serde_json::from_slice::<PodRecord>(&STANDARD.decode(field_text(key, "Value")).ok()?).ok()
+    let stored: Vec<KvPairEntry> = stored.decode().unwrap_or_default();
+    let mut records = stored.iter().filter_map(|key| {
+        serde_json::from_slice::<PodRecord>(&STANDARD.decode(&key.value).ok()?).ok()
     });
     let Some(pod) = records.find(|pod| pod.name == text) else {
         let known = KnownNamespaces::read(client).await;
@@ -65,7 +65,7 @@ pub(super) async fn service(
             CliExit::Negative,
             format!("the pod {text} is outside the mesh"),
         )
-        .hint("give its namespace the label weft/mesh=enabled"));
+        .hint("add the label weft/mesh=enabled to the pod's namespace"));
     };
     match mesh.services.first() {
         Some(_) if !is_caller => Ok(text.to_owned()),

@@ -2,18 +2,21 @@
 //!
 //! Source: Consul docs, "Semaphore" (the document with the holders, its key, and the contenders' keys).
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 use tokio::time::Instant;
+use weft_api::kv::KvPairEntry;
 
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::output::field_text;
 
 /// Flags of a lock's key, which distinguish it from other keys.
 const LOCK_FLAGS: &str = "3304740253564472344";
@@ -41,8 +44,51 @@ pub(super) struct LockContender<'a> {
 
 /// A key and its index, as read by a watch.
 struct WatchedKey {
-    pair: Option<Value>,
+    pair: Option<KvPairEntry>,
     index: String,
+}
+
+/// The value of a semaphore's key, which other programs also write.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct SemaphoreDocument {
+    limit: Option<SemaphoreLimit>,
+    holders: Option<SemaphoreHolders>,
+}
+
+/// An invalid limit must not hide the holders.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum SemaphoreLimit {
+    Number(u64),
+    Invalid(IgnoredAny),
+}
+
+/// The sessions that hold a slot. Consul writes a map from session to `true`; its guide for applications uses a list.
+#[derive(Deserialize)]
+#[serde(untagged)]
+enum SemaphoreHolders {
+    Map(BTreeMap<String, IgnoredAny>),
+    List(Vec<Value>),
+    Invalid(IgnoredAny),
+}
+
+impl SemaphoreDocument {
+    fn parse(pair: &KvPairEntry) -> Option<Self> {
+        serde_json::from_slice(&STANDARD.decode(&pair.value).ok()?).ok()
+    }
+
+    fn into_holders(self) -> Vec<String> {
+        match self.holders {
+            Some(SemaphoreHolders::Map(map)) => map.into_keys().collect(),
+            Some(SemaphoreHolders::List(list)) => list
+                .iter()
+                .filter_map(Value::as_str)
+                .map(str::to_owned)
+                .collect(),
+            Some(SemaphoreHolders::Invalid(_)) | None => Vec::new(),
+        }
+    }
 }
 
 impl LockContender<'_> {
@@ -73,7 +119,7 @@ impl LockContender<'_> {
                 if seen
                     .pair
                     .as_ref()
-                    .is_none_or(|pair| pair["Session"].is_null() && self.limit == 1)
+                    .is_none_or(|pair| pair.session.is_empty() && self.limit == 1)
                 {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
@@ -104,11 +150,11 @@ impl LockContender<'_> {
         if let Some(pair) = seen
             .pair
             .as_ref()
-            .filter(|pair| field_text(pair, "Flags") != expected)
+            .filter(|pair| pair.flags.to_string() != expected)
         {
             let message = format!(
                 "Existing key does not match lock use: its flags are {}",
-                field_text(pair, "Flags")
+                pair.flags
             );
             return Err(CliFailure::new(CliExit::Conflict, message));
         }
@@ -124,26 +170,15 @@ impl LockContender<'_> {
         self.store(&holders, seen.pair.as_ref()).await
     }
 
-    /// The listed holders whose sessions still exist.
-    async fn holders(&self, pair: Option<&Value>) -> Result<Vec<String>, CliFailure> {
-        let Some(pair) = pair else {
+    /// The listed holders that still have a session, except this contender.
+    async fn holders(&self, pair: Option<&KvPairEntry>) -> Result<Vec<String>, CliFailure> {
+        let Some(document) = pair.and_then(SemaphoreDocument::parse) else {
             return Ok(Vec::new());
         };
-        let document = STANDARD
-            .decode(field_text(pair, "Value"))
-            .ok()
-            .and_then(|bytes| serde_json::from_slice::<Value>(&bytes).ok());
-        let Some(document) = document else {
-            return Ok(Vec::new());
-        };
-        if document["Limit"]
-            .as_u64()
-            .is_some_and(|limit| limit != u64::from(self.limit))
+        if let Some(SemaphoreLimit::Number(limit)) = document.limit
+            && limit != u64::from(self.limit)
         {
-            let message = format!(
-                "semaphore limit conflict: the key was created with -n={}",
-                document["Limit"]
-            );
+            let message = format!("semaphore limit conflict: the key was created with -n={limit}");
             return Err(CliFailure::new(CliExit::Conflict, message));
         }
         let answer = self
@@ -155,39 +190,28 @@ impl LockContender<'_> {
                 Bytes::new(),
             )
             .await?;
-        let all = if answer.status == StatusCode::NOT_FOUND {
-            Value::Null
+        let contenders: Vec<KvPairEntry> = if answer.status == StatusCode::NOT_FOUND {
+            Vec::new()
         } else {
-            answer.json()?
+            answer.decode()?
         };
-        let alive: Vec<String> = all
-            .as_array()
-            .into_iter()
-            .flatten()
-            .map(|pair| field_text(pair, "Session"))
-            .collect();
-        // Consul writes a map from session to true; a list is accepted, too.
-        let written: Vec<String> = match &document["Holders"] {
-            Value::Object(map) => map.keys().cloned().collect(),
-            Value::Array(list) => list
-                .iter()
-                .filter_map(Value::as_str)
-                .map(str::to_owned)
-                .collect(),
-            _ => Vec::new(),
-        };
-        Ok(written
-            .into_iter()
-            .filter(|holder| alive.contains(holder) && holder != self.session)
-            .collect())
+        let mut holders = document.into_holders();
+        holders.retain(|holder| {
+            holder != self.session && contenders.iter().any(|pair| pair.session == *holder)
+        });
+        Ok(holders)
     }
 
-    async fn store(&self, holders: &[String], pair: Option<&Value>) -> Result<bool, CliFailure> {
+    async fn store(
+        &self,
+        holders: &[String],
+        pair: Option<&KvPairEntry>,
+    ) -> Result<bool, CliFailure> {
         let map: serde_json::Map<String, Value> = holders
             .iter()
             .map(|holder| (holder.clone(), json!(true)))
             .collect();
-        let index = pair.map_or_else(|| "0".to_owned(), |pair| field_text(pair, "ModifyIndex"));
+        let index = pair.map_or(0, |pair| pair.modify_index).to_string();
         let query = [("cas", index.as_str()), ("flags", SEMAPHORE_FLAGS)];
         let body = json!({"Limit": self.limit, "Holders": map}).to_string();
         Ok(self.client.put(&self.key(), &query, body).await?.text() == "true")
@@ -200,8 +224,8 @@ impl LockContender<'_> {
             &[("consistent", ""), ("index", index), ("wait", WATCH_WAIT)]
         };
         let key = self.key();
-        let asking = self.client.send(Method::GET, &key, query, Bytes::new());
-        let answer = tokio::time::timeout(WATCH_LIMIT, asking).await;
+        let request = self.client.send(Method::GET, &key, query, Bytes::new());
+        let answer = tokio::time::timeout(WATCH_LIMIT, request).await;
         let answer = answer.unwrap_or_else(|_| {
             let limit = WATCH_LIMIT.as_secs();
             let message = format!("no response to a watch of the lock within {limit} s");
@@ -216,7 +240,7 @@ impl LockContender<'_> {
         match answer.status {
             StatusCode::NOT_FOUND => Ok(WatchedKey { pair: None, index }),
             status if status.is_success() => Ok(WatchedKey {
-                pair: answer.json()?.get(0).cloned(),
+                pair: answer.decode::<Vec<KvPairEntry>>()?.into_iter().next(),
                 index,
             }),
             _ => Err(answer.failure_of_status()),
@@ -241,14 +265,12 @@ impl LockContender<'_> {
         }
     }
 
-    fn holds_lock(&self, pair: Option<&Value>) -> bool {
+    fn holds_lock(&self, pair: Option<&KvPairEntry>) -> bool {
         let Some(pair) = pair else { return false };
         if self.limit == 1 {
-            return field_text(pair, "Session") == self.session;
+            return pair.session == self.session;
         }
-        let document = STANDARD
-            .decode(field_text(pair, "Value"))
-            .unwrap_or_default();
+        let document = STANDARD.decode(&pair.value).unwrap_or_default();
         String::from_utf8_lossy(&document).contains(self.session)
     }
 
@@ -264,13 +286,13 @@ impl LockContender<'_> {
         };
         let Some(pair) = seen.pair else { return true };
         let held = match self.limit {
-            1 => !pair["Session"].is_null(),
+            1 => !pair.session.is_empty(),
             _ => self
                 .holders(Some(&pair))
                 .await
                 .map_or(true, |holders| !holders.is_empty()),
         };
-        let index = field_text(&pair, "ModifyIndex");
+        let index = pair.modify_index.to_string();
         let deleted = async {
             let answer = self
                 .client
@@ -316,5 +338,33 @@ impl LockContender<'_> {
             .client
             .call(Method::DELETE, &self.own_key(), &[], Bytes::new())
             .await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn holders_are_a_map_or_a_list() {
+        let holders = |text: &str| {
+            let pair = KvPairEntry {
+                value: STANDARD.encode(text),
+                ..KvPairEntry::default()
+            };
+            SemaphoreDocument::parse(&pair).map(SemaphoreDocument::into_holders)
+        };
+        for text in [
+            r#"{"Limit": 2, "Holders": {"a": true, "b": true}}"#,
+            r#"{"Limit": 2, "Holders": ["a", "b"]}"#,
+            r#"{"Limit": "2", "Holders": ["a", null, "b"]}"#,
+        ] {
+            assert_eq!(holders(text).unwrap(), ["a", "b"], "{text}");
+        }
+        assert_eq!(
+            holders(r#"{"Limit": 2, "Holders": null}"#),
+            Some(Vec::new())
+        );
+        assert_eq!(holders("not JSON"), None);
     }
 }

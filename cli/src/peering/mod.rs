@@ -1,7 +1,7 @@
 //! `weft peering generate-token|establish|list|read|delete|exported-services|doctor`.
 //!
-//! Owns: the commands. Their text output is in `text`.
-//! Never: connects to another cluster; the servers do.
+//! These commands call only the local cluster; its servers connect to the peer. The text output is in `text`.
+//!
 //! Source: Consul docs, "Commands: Peering".
 
 mod text;
@@ -9,13 +9,15 @@ mod text;
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
+use weft_api::peering::{PeeringDiagnosisEntry, PeeringEntry, PeeringTokenResponse};
 use weft_config::read_text_from;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::absent_objects::{optional, optional_get, print_unchanged, spelling_hint, with_hint};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text};
+use super::output::{self, OutputFormat};
 
-/// Connect this cluster to others, which then share services
+/// Connect this cluster to other clusters to share services
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft peering generate-token -name=west\n  weft peering establish -name=east -peering-token=eyJDQSI6…\n  weft peering list"
@@ -32,12 +34,12 @@ enum PeeringSubcommand {
         after_help = "Examples:\n  weft peering delete -name=west\n  weft peering delete -name=west -o json"
     )]
     Delete(PeerNameArgs),
-    /// Test each step of the connection to a peer, and show what to do
+    /// Test each step of the connection to a peer, and suggest fixes
     #[command(
         after_help = "Examples:\n  weft peering doctor -name=east\n  weft peering doctor -name=east -o json"
     )]
     Doctor(PeerNameArgs),
-    /// Connect to the cluster that generated a token
+    /// Establish a peering with the cluster that generated a token
     #[command(
         after_help = "Examples:\n  weft peering establish -name=east -peering-token=eyJDQSI6…\n  weft peering establish -name=east -peering-token=- < token"
     )]
@@ -47,7 +49,7 @@ enum PeeringSubcommand {
         after_help = "Examples:\n  weft peering exported-services -name=west\n  weft peering exported-services -name=west -o json"
     )]
     ExportedServices(PeerNameArgs),
-    /// Create a token with which another cluster can connect, and print it
+    /// Generate a token that another cluster can use to establish a peering
     #[command(
         after_help = "Examples:\n  weft peering generate-token -name=west\n  weft peering generate-token -name=west -server-external-addresses=lb.example.com:8503"
     )]
@@ -64,7 +66,7 @@ enum PeeringSubcommand {
 
 #[derive(clap::Args)]
 struct PeerNameArgs {
-    /// What this cluster calls the peer
+    /// Name of the peer in this cluster
     #[arg(long)]
     name: Option<String>,
     #[command(flatten)]
@@ -73,13 +75,13 @@ struct PeerNameArgs {
 
 #[derive(clap::Args)]
 struct GenerateTokenArgs {
-    /// What this cluster will call the peer
+    /// Name to give the peer in this cluster
     #[arg(long)]
     name: Option<String>,
     /// Metadata key=value; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     meta: Vec<String>,
-    /// Addresses host:port at which the peer reaches the servers, such as a load balancer's; default: their own
+    /// Addresses host:port at which the peer reaches the servers, for example through a load balancer; default: the servers' own addresses
     #[arg(long, value_name = "ADDRESSES", value_delimiter = ',')]
     server_external_addresses: Vec<String>,
     #[command(flatten)]
@@ -88,7 +90,7 @@ struct GenerateTokenArgs {
 
 #[derive(clap::Args)]
 struct EstablishArgs {
-    /// What this cluster will call the peer
+    /// Name to give the peer in this cluster
     #[arg(long)]
     name: Option<String>,
     /// The token that the peer generated; - reads standard input
@@ -161,7 +163,7 @@ async fn generate_token(client: AgentHttpClient, args: &GenerateTokenArgs) -> Cl
     // The token alone, so that it can be redirected to a file.
     match client.format() {
         OutputFormat::Json => output::json(&answer),
-        OutputFormat::Table => output::line(field_text(&answer, "PeeringToken")),
+        OutputFormat::Table => output::line(decode::<PeeringTokenResponse>(&answer)?.peering_token),
     }
 }
 
@@ -192,21 +194,22 @@ async fn list(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&answer);
     }
-    match answer.as_array().map(Vec::as_slice) {
-        None | Some([]) => output::line("There are no peering connections."),
-        Some(peerings) => output::table(&text::list(peerings)),
+    let peerings: Vec<PeeringEntry> = decode(&answer)?;
+    if peerings.is_empty() {
+        return output::line("There are no peering connections.");
     }
+    output::table(&text::list(&peerings, output::is_wide()))
 }
 
 async fn read(client: AgentHttpClient, args: &PeerNameArgs) -> CliResult {
     let peering = read_peering(&client, args, "").await?;
     match client.format() {
         OutputFormat::Json => output::json(&peering),
-        OutputFormat::Table => output::bytes(text::peering(&peering).as_bytes()),
+        OutputFormat::Table => output::bytes(text::peering(&decode(&peering)?).as_bytes()),
     }
 }
 
-/// Reads `/v1/peering/NAME`, or what `part` of it is.
+/// Reads `/v1/peering/NAME`, followed by the suffix `part`.
 async fn read_peering(
     client: &AgentHttpClient,
     args: &PeerNameArgs,
@@ -216,49 +219,65 @@ async fn read_peering(
     let path = format!("/v1/peering/{name}{part}");
     let answer = client.send(Method::GET, &path, &[], Bytes::new()).await?;
     match answer.status {
-        StatusCode::NOT_FOUND => Err(CliFailure::new(
-            CliExit::NotFound,
-            format!("No peering with name {name} found."),
-        )),
+        StatusCode::NOT_FOUND => {
+            let failure = CliFailure::new(
+                CliExit::NotFound,
+                format!("No peering with name {name} found."),
+            );
+            Err(with_hint(failure, peer_spelling_hint(client, name).await))
+        }
         status if !status.is_success() => Err(answer.failure_of_status()),
         _ => answer.json(),
     }
 }
 
+/// Suggests an existing peer for a name that no peer has.
+pub(crate) async fn peer_spelling_hint(client: &AgentHttpClient, name: &str) -> Option<String> {
+    let peerings: Vec<PeeringEntry> = optional_get(client, "/v1/peerings", &[]).await?;
+    spelling_hint(name, peerings.iter().map(|peering| peering.name.as_str()))
+}
+
 async fn delete(client: AgentHttpClient, args: &PeerNameArgs) -> CliResult {
     let name = required(&args.name, "name")?;
     let path = format!("/v1/peering/{name}");
+    // A stale read could miss a peering that was just created.
+    let is_missing = !args.client.stale
+        && optional(client.send(Method::GET, &path, &[], Bytes::new()))
+            .await
+            .is_some_and(|response| response.status == StatusCode::NOT_FOUND);
     client
         .call(Method::DELETE, &path, &[], Bytes::new())
         .await?;
-    output::print_result(
-        client.format(),
-        format!("Successfully submitted peering connection, {name}, for deletion"),
-        json!({"deleted": name}),
-    )
+    let result = json!({"deleted": name});
+    if is_missing {
+        let sentence = format!("Peering {name} does not exist; nothing was deleted.");
+        let hint = peer_spelling_hint(&client, name).await;
+        return print_unchanged(client.format(), &sentence, hint, &result);
+    }
+    let summary = format!("Successfully submitted peering connection, {name}, for deletion");
+    output::print_result(client.format(), summary, result)
 }
 
 async fn exported_services(client: AgentHttpClient, args: &PeerNameArgs) -> CliResult {
     let peering = read_peering(&client, args, "").await?;
-    let names = peering["StreamStatus"]["ExportedServices"].as_array();
-    let names = names.into_iter().flatten().filter_map(Value::as_str);
+    let peering: PeeringEntry = decode(&peering)?;
+    let names = peering.stream_status.exported_services.into_iter();
     if client.format() == OutputFormat::Json {
         return output::json(&names.map(|name| json!({"ID": name})).collect());
     }
-    output::table(&names.map(|name| vec![name.to_owned()]).collect::<Vec<_>>())
+    output::table(&names.map(|name| vec![name]).collect::<Vec<_>>())
 }
 
 async fn doctor(client: AgentHttpClient, args: &PeerNameArgs) -> CliResult {
     let findings = read_peering(&client, args, "/diagnosis").await?;
-    let steps = findings.as_array().map_or(&[][..], Vec::as_slice);
+    let steps: Vec<PeeringDiagnosisEntry> = decode(&findings)?;
     match client.format() {
         OutputFormat::Json => output::json(&findings)?,
-        OutputFormat::Table => output::bytes(text::findings(steps).as_bytes())?,
+        OutputFormat::Table => output::bytes(text::findings(&steps).as_bytes())?,
     }
-    let failed = steps.iter().filter(|step| step["OK"] != true).count();
-    match failed {
-        0 => Ok(()),
-        // The output has said it.
-        _ => Err(CliFailure::exit_with(CliExit::Negative as u8)),
+    if steps.iter().all(|step| step.is_ok) {
+        return Ok(());
     }
+    // The output already describes the failed steps.
+    Err(CliFailure::exit_with(CliExit::Negative as u8))
 }

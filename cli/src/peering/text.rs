@@ -1,87 +1,83 @@
 //! Text output of `weft peering`, with Consul's labels.
 
-use serde_json::Value;
+use weft_api::peering::{PeeringDiagnosisEntry, PeeringEntry};
 use weft_base::terminal::{printable_line, printable_lines};
 
-use crate::output::{field_text, row};
+use crate::output::row;
 
 /// The rows of `weft peering list`.
-pub(super) fn list(peerings: &[Value]) -> Vec<Vec<String>> {
-    let mut rows = vec![row([
-        "Name",
-        "State",
-        "Imported Svcs",
-        "Exported Svcs",
-        "Meta",
-    ])];
-    rows.extend(peerings.iter().map(|peering| {
-        vec![
-            field_text(peering, "Name"),
-            field_text(peering, "State"),
-            count(&peering["StreamStatus"]["ImportedServices"]),
-            count(&peering["StreamStatus"]["ExportedServices"]),
-            metadata(peering).collect::<Vec<_>>().join(","),
-        ]
-    }));
+pub(super) fn list(peerings: &[PeeringEntry], is_wide: bool) -> Vec<Vec<String>> {
+    let mut header = row(["Name", "State", "Imported Svcs", "Exported Svcs", "Meta"]);
+    if is_wide {
+        header.extend(row(["Datacenter", "Last Heartbeat", "Last Error"]));
+    }
+    let mut rows = vec![header];
+    for peering in peerings {
+        let stream = &peering.stream_status;
+        let mut cells = row([
+            &peering.name,
+            &peering.state,
+            &stream.imported_services.len().to_string(),
+            &stream.exported_services.len().to_string(),
+            &metadata(peering).join(","),
+        ]);
+        if is_wide {
+            cells.extend(row([
+                &peering.remote.datacenter,
+                time_or_never(&stream.last_heartbeat),
+                &stream.last_error,
+            ]));
+        }
+        rows.push(cells);
+    }
     rows
 }
 
-fn count(list: &Value) -> String {
-    list.as_array().map_or(0, Vec::len).to_string()
+fn metadata(peering: &PeeringEntry) -> Vec<String> {
+    let pairs = peering.meta.iter();
+    pairs.map(|(key, value)| format!("{key}={value}")).collect()
 }
 
-fn metadata(peering: &Value) -> impl Iterator<Item = String> {
-    let pairs = peering["Meta"].as_object().into_iter().flatten();
-    pairs.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()))
+fn time_or_never(time: &str) -> &str {
+    if time.is_empty() { "never" } else { time }
 }
 
 /// The output of `weft peering read`.
-pub(super) fn peering(peering: &Value) -> String {
-    let stream = &peering["StreamStatus"];
-    let time = |name: &str| match field_text(stream, name) {
-        at if at.is_empty() => "never".to_owned(),
-        at => at,
-    };
+pub(super) fn peering(peering: &PeeringEntry) -> String {
+    let stream = &peering.stream_status;
     let mut lines = vec![
-        labelled("Name:", 14, &field_text(peering, "Name")),
-        labelled("ID:", 14, &field_text(peering, "ID")),
-        labelled("State:", 14, &field_text(peering, "State")),
+        labelled("Name:", 14, &peering.name),
+        labelled("ID:", 14, &peering.id),
+        labelled("State:", 14, &peering.state),
     ];
-    add_list(&mut lines, "Meta:", metadata(peering));
+    add_list(&mut lines, "Meta:", &metadata(peering));
     lines.extend([
         String::new(),
-        labelled("Peer ID:", 23, &field_text(peering, "PeerID")),
-        labelled(
-            "Peer Server Name:",
-            23,
-            &field_text(peering, "PeerServerName"),
-        ),
-        labelled("Peer CA Pems:", 23, &count(&peering["PeerCAPems"])),
+        labelled("Peer ID:", 23, &peering.peer_id),
+        labelled("Peer Server Name:", 23, &peering.peer_server_name),
+        labelled("Peer CA Pems:", 23, &peering.peer_ca_pems.len().to_string()),
     ]);
-    let addresses = peering["PeerServerAddresses"].as_array();
-    let addresses = addresses.into_iter().flatten().filter_map(Value::as_str);
     add_list(
         &mut lines,
         "Peer Server Addresses:",
-        addresses.map(str::to_owned),
+        &peering.peer_server_addresses,
     );
     lines.extend([
         String::new(),
-        format!("Imported Services: {}", count(&stream["ImportedServices"])),
-        format!("Exported Services: {}", count(&stream["ExportedServices"])),
+        format!("Imported Services: {}", stream.imported_services.len()),
+        format!("Exported Services: {}", stream.exported_services.len()),
         String::new(),
-        labelled("Last Heartbeat:", 19, &time("LastHeartbeat")),
-        labelled("Last Send:", 19, &time("LastSend")),
-        labelled("Last Receive:", 19, &time("LastReceive")),
+        labelled("Last Heartbeat:", 19, time_or_never(&stream.last_heartbeat)),
+        labelled("Last Send:", 19, time_or_never(&stream.last_send)),
+        labelled("Last Receive:", 19, time_or_never(&stream.last_receive)),
     ]);
-    let error = field_text(stream, "LastError");
-    if !error.is_empty() {
-        lines.push(labelled("Last Error:", 19, &error));
+    if !stream.last_error.is_empty() {
+        lines.push(labelled("Last Error:", 19, &stream.last_error));
     }
     lines.extend([
         String::new(),
-        format!("Create Index: {}", field_text(peering, "CreateIndex")),
-        format!("Modify Index: {}", field_text(peering, "ModifyIndex")),
+        format!("Create Index: {}", peering.create_index),
+        format!("Modify Index: {}", peering.modify_index),
     ]);
     printable_lines(lines)
 }
@@ -91,24 +87,23 @@ fn labelled(label: &str, width: usize, value: &str) -> String {
 }
 
 /// Adds a label with a line for each value; nothing if there are none.
-fn add_list(lines: &mut Vec<String>, label: &str, values: impl Iterator<Item = String>) {
-    let mut values = values.peekable();
-    if values.peek().is_some() {
+fn add_list(lines: &mut Vec<String>, label: &str, values: &[String]) {
+    if !values.is_empty() {
         lines.push(label.to_owned());
-        lines.extend(values.map(|value| format!("    {value}")));
+        lines.extend(values.iter().map(|value| format!("    {value}")));
     }
 }
 
 /// The output of `weft peering doctor`: a line for each step.
-pub(super) fn findings(steps: &[Value]) -> String {
+pub(super) fn findings(steps: &[PeeringDiagnosisEntry]) -> String {
     let mut text = String::new();
     for step in steps {
-        let mark = if step["OK"] == true { "  ok" } else { "FAIL" };
-        let parts = ["Step", "Detail"].map(|name| field_text(step, name));
-        let parts = parts.iter().filter(|part| !part.is_empty());
+        let mark = if step.is_ok { "  ok" } else { "FAIL" };
+        let parts = [&step.step, &step.detail];
+        let parts = parts.into_iter().filter(|part| !part.is_empty());
         let parts: Vec<&str> = parts.map(String::as_str).collect();
         text.push_str(&format!("{mark}  {}", printable_line(&parts.join(": "))));
-        let remedy = printable_line(&field_text(step, "Remedy"));
+        let remedy = printable_line(&step.remedy);
         if !remedy.is_empty() {
             text.push_str(&format!("; {remedy}"));
         }
@@ -129,8 +124,9 @@ mod tests {
             "Name": "east", "ID": "1b", "State": "ACTIVE", "Meta": {"env": "test"}, "PeerID": "2c",
             "PeerServerAddresses": ["192.0.2.1:8503"],
             "StreamStatus": {"ImportedServices": ["db"], "ExportedServices": [], "LastHeartbeat": null},
-            "CreateIndex": 8, "ModifyIndex": 9,
+            "Remote": {"Datacenter": "dc2"}, "CreateIndex": 8, "ModifyIndex": 9,
         });
+        let east = weft_api::decode(&east).unwrap();
         let text = peering(&east);
         for line in [
             "Name:         east",
@@ -146,9 +142,10 @@ mod tests {
             assert!(text.lines().any(|other| other == line), "{line}\n{text}");
         }
         assert_eq!(
-            list(&[east])[1],
-            ["east", "ACTIVE", "1", "0", "env=test"].map(str::to_owned)
+            list(std::slice::from_ref(&east), false)[1],
+            ["east", "ACTIVE", "1", "0", "env=test"]
         );
+        assert_eq!(list(&[east], true)[1][5..], ["dc2", "never", ""]);
     }
 
     #[test]
@@ -158,6 +155,9 @@ mod tests {
             json!({"Step": "TCP", "OK": false, "Detail": "refused", "Remedy": "open port 8503"}),
         ];
         let expected = "  ok  DNS\nFAIL  TCP: refused; open port 8503\n";
-        assert_eq!(findings(&steps), expected);
+        assert_eq!(
+            findings(&steps.map(|step| weft_api::decode(&step).unwrap())),
+            expected
+        );
     }
 }

@@ -94,13 +94,16 @@ fn requests_keep_the_path_of_the_address_and_warnings_are_printed() {
         listener.local_addr().unwrap()
     );
     let reverse_proxy = std::thread::spawn(move || {
-        let (stream, _) = listener.accept().unwrap();
-        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
-        let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-        let response =
-            "HTTP/1.1 200 OK\r\nX-Weft-Warnings: mind this\r\nContent-Length: 4\r\n\r\ntrue";
-        (&stream).write_all(response.as_bytes()).unwrap();
-        head
+        // The command reads the key before it deletes the key.
+        [(); 2].map(|()| {
+            let (stream, _) = listener.accept().unwrap();
+            let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+            let mut head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+            let response =
+                "HTTP/1.1 200 OK\r\nX-Weft-Warnings: mind this\r\nContent-Length: 4\r\n\r\ntrue";
+            (&stream).write_all(response.as_bytes()).unwrap();
+            head.remove(0)
+        })
     });
     let mut command = std::process::Command::new(weft_harness::weft());
     let output = command
@@ -114,8 +117,11 @@ fn requests_keep_the_path_of_the_address_and_warnings_are_printed() {
         "warning: mind this\n"
     );
     assert_eq!(
-        reverse_proxy.join().unwrap()[0],
-        "DELETE /staging/v1/kv/a HTTP/1.1"
+        reverse_proxy.join().unwrap(),
+        [
+            "GET /staging/v1/kv/a HTTP/1.1",
+            "DELETE /staging/v1/kv/a HTTP/1.1"
+        ]
     );
 }
 

@@ -1,5 +1,6 @@
 //! Servers: replication, membership, faults, backups.
 
+mod absent_objects;
 mod chaos;
 mod cluster_ca;
 mod coordinates;
