@@ -1,9 +1,12 @@
-//! Messages about objects that do not exist: deletions without an effect, and suggestions for misspelled names.
+//! Messages about objects that do not exist: empty lists, deletions without an effect, and suggestions for misspelled names.
 //!
-//! The reads in this module only improve a message. They have a short timeout and never fail a command.
+//! Reads that only improve a message have a short timeout, and never fail a command.
 
 use std::time::Duration;
 
+use bytes::Bytes;
+use http::Method;
+use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use weft_api::catalog::CatalogNodeEntry;
@@ -12,6 +15,7 @@ use weft_base::{likely_edits, nearest_name};
 use crate::client::{AgentHttpClient, QueryParameters};
 use crate::failure::{CliFailure, CliResult};
 use crate::output::{self, OutputFormat, note};
+use crate::proxy_wait::{self, ProxyRollout};
 
 const OPTIONAL_READ_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -90,6 +94,104 @@ pub(crate) fn print_unchanged(
     Ok(())
 }
 
+/// Reads a list for a `list` command, and reports an empty result. `plural` names the items.
+pub(crate) async fn read_list(
+    client: &AgentHttpClient,
+    path: &str,
+    query: QueryParameters<'_>,
+    plural: &str,
+) -> Result<Value, CliFailure> {
+    let response = client.call(Method::GET, path, query, Bytes::new()).await?;
+    let list = response.json()?;
+    if list.as_array().is_none_or(Vec::is_empty) {
+        crate::namespace::require_selected(client).await?;
+        note_empty_list(client, plural, response.is_filtered_by_acls());
+    }
+    Ok(list)
+}
+
+/// Reports an empty list on standard error, in text output only. [`crate::with_client`] reports a list that ACLs may have
+/// emptied.
+pub(crate) fn note_empty_list(client: &AgentHttpClient, plural: &str, is_filtered: bool) {
+    if client.format() == OutputFormat::Table && client.empty_result_explanation().is_none() {
+        note!("{}", empty_list_text(plural, is_filtered));
+    }
+}
+
+fn empty_list_text(plural: &str, is_filtered: bool) -> String {
+    if is_filtered {
+        format!("No {plural} found that the token has permission to read.")
+    } else {
+        format!("No {plural} found.")
+    }
+}
+
+/// The existing name that `written` probably means. `None` if `written` itself exists.
+pub(crate) fn closest_existing(
+    written: &str,
+    existing: impl IntoIterator<Item = String>,
+) -> Option<String> {
+    let existing: Vec<String> = existing.into_iter().collect();
+    similar_name(written, existing.iter().map(String::as_str)).map(str::to_owned)
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct NamedListItem {
+    name: String,
+}
+
+/// The closest `Name` in the list at `path`. `None` if the list cannot be read.
+pub(crate) async fn closest_listed(
+    client: &AgentHttpClient,
+    path: &str,
+    written: &str,
+) -> Option<String> {
+    let items: Vec<NamedListItem> = optional_get(client, path, &[]).await?;
+    closest_existing(written, items.into_iter().map(|item| item.name))
+}
+
+/// Adds the hint `did you mean NAME?` if there is a closest name.
+pub(crate) fn with_closest(failure: CliFailure, closest: Option<String>) -> CliFailure {
+    with_hint(failure, closest.map(|name| format!("did you mean {name}?")))
+}
+
+/// An object that did not exist when a command deleted it.
+pub(crate) struct AbsentObject {
+    /// The kind and name, as at the start of a sentence: `Intention web => db`.
+    pub(crate) subject: String,
+    pub(crate) closest: Option<String>,
+}
+
+impl AbsentObject {
+    pub(crate) fn sentence(&self) -> String {
+        format!("{} does not exist; nothing was deleted.", self.subject)
+    }
+
+    /// Prints the sentence in place of the success message. Structured output is `object`, as after a deletion.
+    pub(crate) fn print(
+        &self,
+        format: OutputFormat,
+        object: Value,
+        proxies: Option<&ProxyRollout>,
+    ) -> CliResult {
+        let text = weft_base::terminal::printable_line(&self.sentence());
+        let printed = proxy_wait::print_change(format, text, object, proxies);
+        self.print_notes(format);
+        printed
+    }
+
+    /// Prints the parts that belong on standard error.
+    pub(crate) fn print_notes(&self, format: OutputFormat) {
+        if format == OutputFormat::Json {
+            note!("note: {}", self.sentence());
+        }
+        if let Some(name) = &self.closest {
+            note!("  hint: did you mean {name}?");
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -108,5 +210,11 @@ mod tests {
         ] {
             assert_eq!(similar_name(written, known), expected, "{written}");
         }
+    }
+
+    #[test]
+    fn a_filtered_list_is_not_reported_as_empty() {
+        assert_eq!(empty_list_text("roles", false), "No roles found.");
+        assert!(empty_list_text("roles", true).contains("permission"));
     }
 }

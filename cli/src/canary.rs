@@ -1,18 +1,23 @@
 //! `weft canary start|status|list|pause|resume|promote|abort`, a weft extension.
 //!
-//! Owns: arguments and output. Never: judges a version: the leader does, also while no command runs.
+//! The leader evaluates a canary, so the canary continues while no command is running.
 
 use std::time::Duration;
 
-use serde_json::{Map, Value, json};
+use serde::Serialize;
+use serde_json::json;
+use weft_api::canary::CanaryStatusEntry;
 use weft_base::ShellCommand;
 use weft_base::terminal::printable_line;
+use weft_proto::service_name::ServiceName;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::absent_objects::{closest_existing, read_list, with_closest};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::observation;
-use super::output::{self, OutputFormat, field_text, note, row, short_millis};
+use super::output::{self, OutputFormat, note, row, short_millis};
 
+const CANARIES: &str = "/v1/canaries";
 /// Time between two reads of `status -watch`.
 const WATCH_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -31,13 +36,13 @@ enum CanarySubcommand {
     /// End a canary, and return all requests to the current version
     #[command(after_help = "Examples:\n  weft canary abort db\n  weft canary abort -o json db")]
     Abort(CanaryServiceArgs),
-    /// List the canaries, also those that have ended
+    /// List active and finished canaries
     #[command(after_help = "Examples:\n  weft canary list\n  weft canary list -o json")]
     List(CanaryListArgs),
-    /// Pause a canary at its current step; it still rolls back if the new version fails
+    /// Pause a canary at its current step; the canary still rolls back if the new version fails
     #[command(after_help = "Examples:\n  weft canary pause db\n  weft canary pause -o json db")]
     Pause(CanaryServiceArgs),
-    /// Go to the next step now, without waiting for its time and requests
+    /// Advance to the next step without waiting for the step duration and the minimum number of requests
     #[command(after_help = "Examples:\n  weft canary promote db\n  weft canary promote -full db")]
     Promote(CanaryPromoteArgs),
     /// Resume a paused canary
@@ -69,7 +74,7 @@ struct CanaryListArgs {
 
 #[derive(clap::Args)]
 struct CanaryPromoteArgs {
-    /// Give the new version all requests
+    /// Route all requests to the new version
     #[arg(long)]
     full: bool,
     /// Name of the service
@@ -91,19 +96,19 @@ struct CanaryStatusArgs {
 
 #[derive(clap::Args)]
 struct CanaryStartArgs {
-    /// Time of each step; default: 5m
+    /// Duration of each step; default: 5m
     #[arg(long, value_name = "DURATION")]
     every: Option<String>,
-    /// Highest share of requests with errors; default: 1%
+    /// Maximum error rate; default: 1%
     #[arg(long, value_name = "PERCENT")]
     max_errors: Option<String>,
-    /// Highest 99th percentile of the latency; default: 1.5 times that of the current version
+    /// Maximum p99 latency; default: 1.5 times the p99 latency of the current version
     #[arg(long, value_name = "DURATION")]
     max_latency: Option<String>,
-    /// Requests to the new version that each step needs; default: 100
+    /// Minimum number of requests to the new version in each step; default: 100
     #[arg(long, value_name = "NUMBER")]
     min_requests: Option<u32>,
-    /// Start before the new version has instances; it gets its first share when one is healthy
+    /// Start before the new version has instances; the first step begins when an instance is healthy
     #[arg(long, requires = "to")]
     prepare: bool,
     /// Percentage of requests for the new version at each step; default: 5,25,50,100
@@ -112,13 +117,35 @@ struct CanaryStartArgs {
     /// The new version: a subset of the service, or the `version` in the metadata or a tag of its instances
     #[arg(long, value_name = "VERSION")]
     to: Option<String>,
-    /// The new version is another service
+    /// Use another service as the new version
     #[arg(long, value_name = "SERVICE")]
     to_service: Option<String>,
     /// Name of the service
     service: String,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// The body of `/v1/canary/start/SERVICE`. The agent parses the values and supplies the defaults.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct CanaryStartRequest<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    to: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    to_service: Option<&'a str>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    steps: Vec<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    every: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_errors: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    max_latency: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    prepare: Option<bool>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    min_requests: Option<u32>,
 }
 
 pub fn run(args: CanaryArgs) -> CliResult {
@@ -158,35 +185,56 @@ fn path(
     ))
 }
 
-async fn start(client: AgentHttpClient, args: &CanaryStartArgs) -> CliResult {
-    let share = |text: &String| json!(text.trim().trim_end_matches('%').trim_end());
-    let steps: Vec<Value> = args.steps.iter().map(share).collect();
-    let fields = [
-        ("To", args.to.as_ref().map(|to| json!(to))),
-        ("ToService", args.to_service.as_ref().map(|to| json!(to))),
-        ("Steps", (!steps.is_empty()).then(|| json!(steps))),
-        ("Every", args.every.as_ref().map(|every| json!(every))),
-        ("MaxErrors", args.max_errors.as_ref().map(share)),
-        (
-            "MaxLatency",
-            args.max_latency.as_ref().map(|time| json!(time)),
-        ),
-        ("Prepare", args.prepare.then_some(json!(true))),
-        ("MinRequests", args.min_requests.map(|count| json!(count))),
-    ];
-    let fields = fields.into_iter();
-    let body: Map<String, Value> = fields
-        .filter_map(|(name, value)| Some((name.to_owned(), value?)))
-        .collect();
-    let (client, path) = path(&client, "start", &args.service)?;
-    let answer = client.put(&path, &[], Value::Object(body).to_string());
-    let canary = answer.await?.json()?;
-    if client.format() == OutputFormat::Json {
-        return output::json(&canary);
+/// Adds the closest service that has a canary to the error for a service that has no canary.
+async fn with_suggestion(
+    client: &AgentHttpClient,
+    service: &str,
+    failure: CliFailure,
+) -> CliFailure {
+    if !failure.has_exit(CliExit::NotFound) {
+        return failure;
     }
-    let [service, version] = ["Service", "Version"].map(|name| field_text(&canary, name));
-    for (subset, filter) in canary["CreatedSubsets"].as_object().into_iter().flatten() {
-        let filter = filter.as_str().unwrap_or_default();
+    let key = client.key(service);
+    let written = ServiceName::parse(&key);
+    let client = client.in_namespace_of(&key);
+    let canaries: Vec<CanaryStatusEntry> = client.get_as(CANARIES, &[]).await.unwrap_or_default();
+    let services = canaries.iter().map(|one| ServiceName::parse(&one.service));
+    let names = services.filter(|one| one.is_in(written.namespace()));
+    let closest = closest_existing(written.name(), names.map(|one| one.name().to_owned()));
+    with_closest(
+        failure,
+        closest.map(|name| written.sibling(&name).to_string()),
+    )
+}
+
+fn without_percent_sign(text: &str) -> &str {
+    text.trim().trim_end_matches('%').trim_end()
+}
+
+async fn start(client: AgentHttpClient, args: &CanaryStartArgs) -> CliResult {
+    let request = CanaryStartRequest {
+        to: args.to.as_deref(),
+        to_service: args.to_service.as_deref(),
+        steps: args
+            .steps
+            .iter()
+            .map(|step| without_percent_sign(step))
+            .collect(),
+        every: args.every.as_deref(),
+        max_errors: args.max_errors.as_deref().map(without_percent_sign),
+        max_latency: args.max_latency.as_deref(),
+        prepare: args.prepare.then_some(true),
+        min_requests: args.min_requests,
+    };
+    let (client, path) = path(&client, "start", &args.service)?;
+    let response = client.put(&path, &[], json!(request).to_string()).await?;
+    if client.format() == OutputFormat::Json {
+        return output::json(&response.json()?);
+    }
+    let canary: CanaryStatusEntry = response.decode()?;
+    let service = &canary.service;
+    let version = &canary.version;
+    for (subset, filter) in &canary.created_subsets {
         output::line(format!(
             "New subset in service-resolver/{service}: {subset}, with the instances for which {filter}"
         ))?;
@@ -206,157 +254,175 @@ async fn change_canary(
     service: &str,
     query: &[(&str, &str)],
 ) -> CliResult {
-    let (client, path) = path(&client, verb, service)?;
-    let answer = client.put(&path, query, "").await?;
-    let canary = answer.json()?;
-    output::print_result(client.format(), summary(&canary), canary.clone())
+    let (sender, path) = path(&client, verb, service)?;
+    let canary = match sender.put(&path, query, "").await {
+        Ok(response) => response.json()?,
+        Err(failure) => return Err(with_suggestion(&client, service, failure).await),
+    };
+    output::print_result(client.format(), summary(&decode(&canary)?), canary)
 }
 
 async fn list(client: AgentHttpClient) -> CliResult {
-    let canaries = client.get("/v1/canaries", &[]).await?;
+    let canaries = read_list(&client, CANARIES, &[], "canaries").await?;
     if client.format() == OutputFormat::Json {
         return output::json(&canaries);
     }
-    let mut rows = vec![row([
-        "Service", "Version", "State", "Share", "Started", "Result",
-    ])];
-    for canary in canaries.as_array().into_iter().flatten() {
-        let text = |name: &str| field_text(canary, name);
-        rows.push(vec![
-            text("Service"),
-            text("Version"),
-            text("State"),
-            format!("{} %", text("Share")),
-            text("StartedAt"),
-            text("Message"),
-        ]);
+    output::table(&list_rows(&decode::<Vec<_>>(&canaries)?))
+}
+
+fn list_rows(canaries: &[CanaryStatusEntry]) -> Vec<Vec<String>> {
+    let mut header = row(["Service", "Version", "State", "Share", "Started"]);
+    if output::is_wide() {
+        header.extend(row(["Ended", "Baseline", "Step", "Every"]));
     }
-    output::table(&rows)
+    header.push("Result".to_owned());
+    let mut rows = vec![header];
+    for canary in canaries {
+        let share = format!("{} %", canary.share);
+        let mut cells = row([
+            &canary.service,
+            &canary.version,
+            &canary.state,
+            &share,
+            &canary.started_at,
+        ]);
+        if output::is_wide() {
+            let step = format!("{}/{}", canary.step, canary.steps.len());
+            cells.extend(row([
+                &canary.ended_at,
+                &canary.baseline,
+                &step,
+                &canary.every,
+            ]));
+        }
+        cells.push(canary.message.clone());
+        rows.push(cells);
+    }
+    rows
 }
 
 async fn status(client: AgentHttpClient, args: &CanaryStatusArgs) -> CliResult {
-    let (client, path) = path(&client, "status", &args.service)?;
-    if args.watch {
-        return watch(&client, &path).await;
+    let (sender, path) = path(&client, "status", &args.service)?;
+    let result = if args.watch {
+        watch(&sender, &path).await
+    } else {
+        print_status(&sender, &path).await
+    };
+    match result {
+        Ok(()) => Ok(()),
+        Err(failure) => Err(with_suggestion(&client, &args.service, failure).await),
     }
-    let canary = observation::read(&client, &path, &[]).await?;
+}
+
+async fn print_status(client: &AgentHttpClient, path: &str) -> CliResult {
+    let response = observation::read(client, path, &[]).await?;
     if client.format() == OutputFormat::Json {
-        return output::json(&canary);
+        return output::json(&response);
     }
+    let canary = decode(&response)?;
     output::line(summary(&canary))?;
-    let rows = figures(&canary);
+    let rows = metric_rows(&canary);
     if rows.len() > 1 {
         output::table(&rows)?;
     }
-    observation::note_missing(&canary);
+    observation::note_missing(&response);
     Ok(())
 }
 
-/// Prints each change, one line each, until the canary has ended.
+/// Prints each change until the canary has ended.
 async fn watch(client: &AgentHttpClient, path: &str) -> CliResult {
     let mut printed = String::new();
     loop {
-        let canary = client.get(path, &[]).await?;
+        let response = client.get(path, &[]).await?;
+        let canary = decode(&response)?;
         let text = match client.format() {
-            OutputFormat::Json => canary.to_string(),
+            OutputFormat::Json => output::stream_item(&response),
             OutputFormat::Table => printable_line(&progress(&canary)),
         };
         if text != printed && !output::bytes_while_read(format!("{text}\n").as_bytes())? {
             return Ok(());
         }
         printed = text;
-        match canary["State"].as_str() {
-            Some("running" | "paused") => tokio::time::sleep(WATCH_INTERVAL).await,
-            Some("completed") => return Ok(()),
+        match canary.state.as_str() {
+            "running" | "paused" => tokio::time::sleep(WATCH_INTERVAL).await,
+            "completed" => return Ok(()),
             _ => return Err(CliFailure::exit_with(CliExit::Negative as u8)),
         }
     }
 }
 
 /// The state in one sentence.
-fn summary(canary: &Value) -> String {
-    let text = |name: &str| field_text(canary, name);
+fn summary(canary: &CanaryStatusEntry) -> String {
     let split = format!(
         "{} % of the requests to {} go to {}, the others to {}",
-        text("Share"),
-        text("Service"),
-        text("Version"),
-        text("Baseline")
+        canary.share, canary.service, canary.version, canary.baseline
     );
-    let state = text("State");
-    match state.as_str() {
-        "running" if canary["Step"] == 0 => format!(
-            "{split}; waits for a healthy instance of {}",
-            text("Version")
-        ),
-        "running" => {
-            let steps = canary["Steps"].as_array().map_or(0, Vec::len);
+    match canary.state.as_str() {
+        "running" if canary.step == 0 => {
             format!(
-                "{split} (step {} of {steps}){}",
-                text("Step"),
-                waits(canary)
+                "{split}; waits for a healthy instance of {}",
+                canary.version
             )
+        }
+        "running" => {
+            let steps = canary.steps.len();
+            format!("{split} (step {} of {steps}){}", canary.step, waits(canary))
         }
         "paused" => format!(
             "{split}; paused: `{}`",
-            ShellCommand::new("weft canary resume").arg(text("Service"))
+            ShellCommand::new("weft canary resume").arg(&canary.service)
         ),
-        _ => format!("{state}: {}", text("Message")),
+        state => format!("{state}: {}", canary.message),
     }
 }
 
-/// What the step waits for, such as `; waits for requests: 37 of 100`.
-fn waits(canary: &Value) -> String {
-    match canary["WaitsFor"].as_str() {
-        Some("requests") => format!(
-            "; waits for requests: {} of {}",
-            canary["Current"]["New"]["Requests"],
-            field_text(canary, "MinRequests")
-        ),
-        Some("reports") => "; waits for reports of the agents".to_owned(),
+/// The condition for the next step, such as `; waits for requests: 37 of 100`.
+fn waits(canary: &CanaryStatusEntry) -> String {
+    match canary.waits_for.as_str() {
+        "requests" => {
+            let requests = canary.current.as_ref().map_or(0, |step| step.new.requests);
+            format!(
+                "; waits for requests: {requests} of {}",
+                canary.min_requests
+            )
+        }
+        "reports" => "; waits for reports of the agents".to_owned(),
         _ => String::new(),
     }
 }
 
 /// One line of `status -watch`.
-fn progress(canary: &Value) -> String {
-    let figures = &canary["Current"]["New"];
-    if figures["Requests"].as_u64().unwrap_or_default() == 0 {
-        return summary(canary);
+fn progress(canary: &CanaryStatusEntry) -> String {
+    match &canary.current {
+        Some(step) if step.new.requests > 0 => format!(
+            "{}; {} requests, {} errors",
+            summary(canary),
+            step.new.requests,
+            step.new.errors
+        ),
+        _ => summary(canary),
     }
-    format!(
-        "{}; {} requests, {} errors",
-        summary(canary),
-        figures["Requests"],
-        figures["Errors"]
-    )
 }
 
 /// A row for each step: requests, errors and latency of both versions.
-fn figures(canary: &Value) -> Vec<Vec<String>> {
-    let [version, baseline] = ["Version", "Baseline"].map(|name| field_text(canary, name));
+fn metric_rows(canary: &CanaryStatusEntry) -> Vec<Vec<String>> {
     let mut rows = vec![vec![
         "Share".to_owned(),
-        format!("Requests to {version}"),
+        format!("Requests to {}", canary.version),
         "Errors".to_owned(),
         "p99".to_owned(),
-        format!("Requests to {baseline}"),
+        format!("Requests to {}", canary.baseline),
         "Errors".to_owned(),
         "p99".to_owned(),
     ]];
-    let checks = canary["Checks"].as_array().into_iter().flatten();
-    let checks = checks.map(|check| (field_text(check, "Share"), check));
-    let current = canary.get("Current");
-    let current = current.map(|current| (field_text(canary, "Share"), current));
-    for (share, counts) in checks.chain(current) {
+    let evaluated = canary.checks.iter().map(|step| (step.share, step));
+    let current = canary.current.iter().map(|step| (canary.share, step));
+    for (share, step) in evaluated.chain(current) {
         let mut row = vec![format!("{share} %")];
-        for side in ["New", "Present"] {
-            let figures = &counts[side];
-            row.push(field_text(figures, "Requests"));
-            row.push(field_text(figures, "Errors"));
-            row.push(short_millis(
-                figures["P99Millis"].as_f64().unwrap_or_default(),
-            ));
+        for metrics in [&step.new, &step.baseline] {
+            row.push(metrics.requests.to_string());
+            row.push(metrics.errors.to_string());
+            row.push(short_millis(metrics.p99_millis));
         }
         rows.push(row);
     }
@@ -370,10 +436,11 @@ mod tests {
     #[test]
     fn each_state_is_one_sentence() {
         let canary = |state: &str, waits: &str| {
-            json!({"Service": "db", "Version": "v2", "Baseline": "v1", "State": state, "Share": 25, "Step": 2,
+            let response = json!({"Service": "db", "Version": "v2", "Baseline": "v1", "State": state, "Share": 25, "Step": 2,
                 "Steps": [5, 25, 100], "MinRequests": 100, "WaitsFor": waits, "Message": "v2 has no healthy instance left",
                 "Checks": [{"Share": 5, "New": {"Requests": 120, "Errors": 0, "P99Millis": 12.5}}],
-                "Current": {"New": {"Requests": 37, "Errors": 1, "P99Millis": 9}}})
+                "Current": {"New": {"Requests": 37, "Errors": 1, "P99Millis": 9}, "Present": {"Requests": 111}}});
+            decode::<CanaryStatusEntry>(&response).unwrap()
         };
         let split = "25 % of the requests to db go to v2, the others to v1";
         for (state, waits, expected) in [
@@ -396,8 +463,14 @@ mod tests {
         ] {
             assert_eq!(summary(&canary(state, waits)), expected);
         }
-        let rows = figures(&canary("running", "time"));
+        let rows = metric_rows(&canary("running", "time"));
         assert_eq!(rows[1][..4], ["5 %", "120", "0", "12ms"]);
-        assert_eq!(rows[2][..4], ["25 %", "37", "1", "9.0ms"]);
+        assert_eq!(rows[2][..5], ["25 %", "37", "1", "9.0ms", "111"]);
+        let running = canary("running", "time");
+        assert!(progress(&running).ends_with("; 37 requests, 1 errors"));
+        assert_eq!(
+            list_rows(&[running])[1][..4],
+            ["db", "v2", "running", "25 %"]
+        );
     }
 }

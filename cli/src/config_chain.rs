@@ -1,13 +1,14 @@
-//! `weft config chain`: where the requests for a service go.
+//! `weft config chain`: prints how the requests for a service are routed.
 //!
-//! Owns: the output. Never: resolves a chain: the servers do, with the code that the proxies' configuration comes from.
+//! The servers resolve the chain, with the same code that configures the proxies.
 
-use serde_json::Value;
+use weft_api::discovery_chain::DiscoveryChainSummary;
 
+use super::catalog_names;
 use super::client::{AgentHttpClient, ClientArgs};
 use super::config_entry::print_warnings;
 use super::failure::CliResult;
-use super::output::{self, OutputFormat, field_text};
+use super::output::{self, OutputFormat};
 use super::plan_text::routes;
 
 #[derive(clap::Args)]
@@ -23,24 +24,28 @@ pub(super) async fn show(client: AgentHttpClient, args: &ConfigChainArgs) -> Cli
     let client = client.without_namespace();
     if client.format() == OutputFormat::Json {
         let path = format!("/v1/discovery-chain/{service}");
-        let answer = client
+        let response = client
             .call(http::Method::GET, &path, &[], bytes::Bytes::new())
             .await?;
-        print_warnings(&answer);
-        return output::json(&answer.json()?);
+        print_warnings(&response);
+        return output::json(&response.json()?);
     }
     let path = format!("/v1/internal/ui/chain/{service}");
-    let chain = client.get(&path, &[]).await?;
+    let chain: DiscoveryChainSummary = client.get_as(&path, &[]).await?;
+    // Any name has a default chain. A virtual service routes to other services and need not be registered.
+    let mut shares = chain.routes.iter().flat_map(|route| &route.shares);
+    if shares.all(|share| share.service == chain.service && share.instances.is_empty()) {
+        catalog_names::warn_if_unknown(&client, &[&service]).await;
+    }
     output::bytes(text(&chain).as_bytes())
 }
 
-fn text(chain: &Value) -> String {
-    let [service, protocol] = ["Service", "Protocol"].map(|name| field_text(chain, name));
-    let routes = routes(&chain["Routes"]).into_iter();
-    let problems = chain["Problems"].as_array().into_iter().flatten();
-    let problems = problems.map(|problem| format!("warning: {}", field_text(problem, "Detail")));
-    let lines = routes.chain(problems).map(|line| format!("  {line}\n"));
-    format!("{service} ({protocol}):\n{}", lines.collect::<String>())
+fn text(chain: &DiscoveryChainSummary) -> String {
+    let problems = chain.problems.iter();
+    let problems = problems.map(|problem| format!("warning: {}", problem.detail));
+    let lines = routes(&chain.routes).into_iter().chain(problems);
+    let lines: String = lines.map(|line| format!("  {line}\n")).collect();
+    format!("{} ({}):\n{lines}", chain.service, chain.protocol)
 }
 
 #[cfg(test)]
@@ -60,6 +65,6 @@ web (http):
   path /a*: web v1 (n1/web-1), else old; timeout 5s
   warning: a header has no effect
 ";
-        assert_eq!(text(&chain), expected);
+        assert_eq!(text(&weft_api::decode(&chain).unwrap()), expected);
     }
 }

@@ -12,9 +12,9 @@ use super::proxy_wait::{self, ProxyRollout, ProxyWaitArgs};
 use super::service_names::{KnownNamespaces, key_of, set_name};
 
 pub(super) fn place_entry(entry: &mut Value, own: &str, known: &KnownNamespaces) {
-    let [kind, written, namespace] =
-        ["Kind", "Name", "Namespace"].map(|field| field_in_any_case(entry, field));
-    if !namespace.is_empty() || !has_namespaces(&kind) {
+    let kind = entry_kind(entry);
+    let written = field_in_any_case(entry, "Name");
+    if !entry_namespace(entry).is_empty() || !has_namespaces(&kind) {
         return;
     }
     let name = match Kind::parse(&kind) {
@@ -39,7 +39,7 @@ pub(super) fn has_namespaces(kind: &str) -> bool {
     Kind::parse(kind).ok().is_none_or(Kind::has_namespaces)
 }
 
-/// Writes an entry; with an index, only if the stored one has it still (0: if there is none).
+/// Writes an entry; with an index, only if the stored entry still has that index (0: if there is no entry).
 pub(super) async fn put_entry(
     client: &AgentHttpClient,
     entry: &Value,
@@ -50,30 +50,52 @@ pub(super) async fn put_entry(
     let index = index.map(|index| index.to_string());
     let index = index.iter().map(|index| ("cas", index.as_str()));
     let query: Vec<(&str, &str)> = index.chain(wait.query()).collect();
-    let answer = client
+    let response = client
         .without_namespace()
         .put("/v1/config", &query, entry.to_string())
         .await
         .map_err(|failure| failure.context(&format!("Error writing config entry {what}")))?;
-    let outcome = wait.outcome(&answer)?;
+    let outcome = wait.outcome(&response)?;
     if outcome.result != "true" {
         return Err(cas_failure(&format!("Config entry not updated: {what}")));
     }
     Ok(outcome.proxies)
 }
 
+/// The kind of an entry from a file, in which field names may have any case.
+pub(super) fn entry_kind(entry: &Value) -> String {
+    field_in_any_case(entry, "Kind")
+}
+
+/// The namespace of an entry from a file; empty if the entry has none.
+pub(super) fn entry_namespace(entry: &Value) -> String {
+    field_in_any_case(entry, "Namespace")
+}
+
 /// Kind and name of an entry, as in its path.
 pub(super) fn entry_name(entry: &Value) -> String {
-    let (kind, name) = (field_in_any_case(entry, "Kind"), key_of(entry, "Name"));
-    match name.is_empty() {
-        true => kind,
-        false => format!("{kind}/{name}"),
+    let kind = entry_kind(entry);
+    let name = key_of(entry, "Name");
+    if name.is_empty() {
+        kind
+    } else {
+        format!("{kind}/{name}")
     }
 }
 
+/// Refuses `-modify-index` without `-cas`, which would ignore the index.
+pub(super) fn check_cas(cas: bool, modify_index: u64) -> CliResult {
+    if modify_index != 0 && !cas {
+        return Err(
+            CliFailure::usage("-modify-index needs -cas").hint("add -cas, or remove -modify-index")
+        );
+    }
+    Ok(())
+}
+
 /// Prints the agent's warnings about an entry that was read. The client prints those of all other responses.
-pub(super) fn print_warnings(answer: &AgentResponse) {
-    super::client::print_warning_headers(&answer.headers);
+pub(super) fn print_warnings(response: &AgentResponse) {
+    super::client::print_warning_headers(&response.headers);
 }
 
 pub(super) fn cas_failure(message: &str) -> CliFailure {

@@ -1,6 +1,6 @@
-//! `weft config plan`: what a config entry would change.
+//! `weft config plan`: prints what a config entry would change.
 //!
-//! Owns: the output. Never: computes a change: the servers do, with the code that the proxies' configuration comes from.
+//! The servers compute the change, with the same code that configures the proxies.
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
@@ -8,10 +8,10 @@ use serde_json::{Value, json};
 
 use super::apply::{self, EntryFiles, EntryFromFile};
 use super::client::{AgentHttpClient, ClientArgs};
-use super::config_entry::{entry_name, path};
-use super::config_txn::{self, is_refusal};
+use super::config_entry::{entry_kind, entry_name, entry_namespace, path};
+use super::config_txn::{self, ConfigDryRun, is_refusal};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_in_any_case};
+use super::output::{self, OutputFormat};
 use super::plan_text::effects;
 use super::service_names::key_of;
 
@@ -21,7 +21,7 @@ const DRY_RUN: [(&str, &str); 2] = [("dry-run", ""), ("cas", "184467440737095516
 
 #[derive(clap::Args)]
 pub(super) struct ConfigPlanArgs {
-    /// Show what it would change to delete the entries
+    /// Show the effects of deleting the entries
     #[arg(long)]
     delete: bool,
     /// HCL, JSON or YAML files; - reads standard input
@@ -31,9 +31,9 @@ pub(super) struct ConfigPlanArgs {
     pub(super) client: ClientArgs,
 }
 
-/// What the servers respond for one entry.
+/// The servers' response for one entry.
 enum PlannedEntry {
-    Valid(Value),
+    Valid(Box<ConfigDryRun>),
     /// The entry would be refused, with this text.
     Refused(String),
 }
@@ -55,7 +55,7 @@ pub(super) async fn plan(client: AgentHttpClient, args: &ConfigPlanArgs) -> CliR
             output::bytes(text(&name, &planned).as_bytes())?;
         }
         plans.push(match planned {
-            PlannedEntry::Valid(plan) => json!({"Entry": name, "File": file, "Plan": plan}),
+            PlannedEntry::Valid(plan) => json!({"Entry": name, "File": file, "Plan": plan.json}),
             PlannedEntry::Refused(why) => json!({"Entry": name, "File": file, "Error": why}),
         });
     }
@@ -73,13 +73,14 @@ async fn plan_entry(
     entry: &Value,
     deletes: bool,
 ) -> Result<PlannedEntry, CliFailure> {
-    let answer = if deletes {
-        let (kind, name) = (field_in_any_case(entry, "Kind"), key_of(entry, "Name"));
+    let response = if deletes {
+        let kind = entry_kind(entry);
+        let name = key_of(entry, "Name");
         // The entry `mesh` needs no name: it has that of its kind.
         let name = if name.is_empty() { &kind } else { &name };
         let path = path(&kind, name)?;
         client
-            .in_namespace(&field_in_any_case(entry, "Namespace"))
+            .in_namespace(&entry_namespace(entry))
             .send(Method::DELETE, &path, &DRY_RUN, Bytes::new())
             .await?
     } else {
@@ -88,39 +89,41 @@ async fn plan_entry(
             .send(Method::PUT, "/v1/config", &DRY_RUN, body)
             .await?
     };
-    if answer.status.is_success() {
-        let plan = answer.json()?;
-        // Servers of an older version answer that the index is another one.
-        return match plan.get("Valid") {
-            Some(_) => Ok(PlannedEntry::Valid(plan)),
-            None => Err(CliFailure::new(
+    if response.status.is_success() {
+        // Servers of an older version respond with `false`, because the index does not match.
+        let body = Some(response.json()?).filter(Value::is_object);
+        let plan = ConfigDryRun::new(body.unwrap_or_default())?;
+        if plan.response.valid.is_none() {
+            return Err(CliFailure::new(
                 CliExit::Internal,
                 "the servers are of an older version, which cannot plan. Nothing was changed. Upgrade them",
-            )),
-        };
+            ));
+        }
+        return Ok(PlannedEntry::Valid(Box::new(plan)));
     }
-    if answer.status == StatusCode::FORBIDDEN {
+    if response.status == StatusCode::FORBIDDEN {
         // The dry run of a transaction requires only read permissions.
         let operation = json!({"Verb": if deletes { "delete" } else { "set" }, "Entry": entry});
         let mut plan = config_txn::plan(client, &[operation]).await?;
-        if let Some(fields) = plan.as_object_mut() {
+        if let Some(fields) = plan.json.as_object_mut() {
             fields.insert("Valid".to_owned(), true.into());
         }
-        return Ok(PlannedEntry::Valid(plan));
+        return Ok(PlannedEntry::Valid(Box::new(plan)));
     }
-    match is_refusal(&answer) {
-        true => Ok(PlannedEntry::Refused(answer.text())),
-        false => Err(answer.failure_of_status()),
+    if is_refusal(&response) {
+        Ok(PlannedEntry::Refused(response.text()))
+    } else {
+        Err(response.failure_of_status())
     }
 }
 
-/// The changes for people: removed routes begin with `-`, added ones with `+`.
+/// The changes as text: removed routes begin with `-`, added ones with `+`.
 fn text(name: &str, planned: &PlannedEntry) -> String {
     let plan = match planned {
         PlannedEntry::Valid(plan) => plan,
         PlannedEntry::Refused(why) => return format!("{name} would be refused: {}\n", why.trim()),
     };
-    match effects(plan).join("\n") {
+    match effects(&plan.response).join("\n") {
         lines if lines.is_empty() => format!("{name}: no route and no permission would change\n"),
         lines => format!("{name}:\n{lines}\n"),
     }
@@ -131,6 +134,7 @@ mod tests {
     use super::*;
 
     fn shown(plan: Value) -> String {
+        let plan = Box::new(ConfigDryRun::new(plan).unwrap());
         text("service-splitter/shop", &PlannedEntry::Valid(plan))
     }
 

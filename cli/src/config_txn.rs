@@ -2,28 +2,42 @@
 
 use http::{Method, StatusCode};
 use serde_json::Value;
+use weft_api::config_entries::{ConfigChangeResponse, ConfigEntryChange};
 
-use super::client::{AgentHttpClient, AgentResponse};
+use super::client::{AgentHttpClient, AgentResponse, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::field_text;
 use super::proxy_wait::{ProxyRollout, ProxyWaitArgs};
 
 const CONCURRENT_WRITE: &str = "another client changed the same entries; nothing was written";
 
-/// What the operations would do.
+/// The response to a dry run.
+pub(super) struct ConfigDryRun {
+    /// The unchanged response, for structured output.
+    pub(super) json: Value,
+    pub(super) response: ConfigChangeResponse,
+}
+
+impl ConfigDryRun {
+    pub(super) fn new(json: Value) -> Result<Self, CliFailure> {
+        let response = decode(&json)?;
+        Ok(Self { json, response })
+    }
+}
+
+/// Requests the effects of the operations without applying them.
 pub(super) async fn plan(
     client: &AgentHttpClient,
     operations: &[Value],
-) -> Result<Value, CliFailure> {
-    send(client, operations, &[("dry-run", "")]).await?.json()
+) -> Result<ConfigDryRun, CliFailure> {
+    ConfigDryRun::new(send(client, operations, &[("dry-run", "")]).await?.json()?)
 }
 
-/// Writes all or none. Returns the response, and how far the proxies are.
+/// Applies the operations atomically. Returns the response, and the progress of the proxies.
 pub(super) async fn write(
     client: &AgentHttpClient,
     operations: &[Value],
     wait: &ProxyWaitArgs,
-) -> Result<(Value, Option<ProxyRollout>), CliFailure> {
+) -> Result<(ConfigChangeResponse, Option<ProxyRollout>), CliFailure> {
     write_with(client, operations, wait, &[]).await
 }
 
@@ -33,14 +47,12 @@ pub(super) async fn write_with(
     operations: &[Value],
     wait: &ProxyWaitArgs,
     query: &[(&str, &str)],
-) -> Result<(Value, Option<ProxyRollout>), CliFailure> {
+) -> Result<(ConfigChangeResponse, Option<ProxyRollout>), CliFailure> {
     let query = Vec::from_iter(query.iter().copied().chain(wait.query()));
-    let answer = send(client, operations, &query).await?;
-    let outcome = wait.outcome(&answer)?;
-    Ok((
-        serde_json::from_str(&outcome.result).unwrap_or_default(),
-        outcome.proxies,
-    ))
+    let response = send(client, operations, &query).await?;
+    let outcome = wait.outcome(&response)?;
+    let result = serde_json::from_str(&outcome.result).unwrap_or_default();
+    Ok((decode(&result)?, outcome.proxies))
 }
 
 async fn send(
@@ -48,7 +60,7 @@ async fn send(
     operations: &[Value],
     query: &[(&str, &str)],
 ) -> Result<AgentResponse, CliFailure> {
-    let answer = client
+    let response = client
         .without_namespace()
         .send(
             Method::PUT,
@@ -57,30 +69,25 @@ async fn send(
             Value::from(operations).to_string().into(),
         )
         .await?;
-    check_status(&answer)?;
-    Ok(answer)
+    check_status(&response)?;
+    Ok(response)
 }
 
-fn check_status(answer: &AgentResponse) -> CliResult {
-    match answer.status {
+fn check_status(response: &AgentResponse) -> CliResult {
+    match response.status {
         StatusCode::OK => Ok(()),
-        StatusCode::NOT_FOUND => Err(answer
+        StatusCode::NOT_FOUND => Err(response
             .failure_of_status()
             .hint("the agent and the servers need this version of weft")),
-        StatusCode::CONFLICT
-            if answer
-                .headers
-                .get("x-weft-reason")
-                .is_some_and(|reason| reason == "config.txn.changed") =>
-        {
+        StatusCode::CONFLICT if reason(response) == Some("config.txn.changed") => {
             Err(CliFailure::new(CliExit::Conflict, CONCURRENT_WRITE).hint("try again"))
         }
         // Consul's API has this status for invalid entries, which reads like a failure of the agent.
-        StatusCode::INTERNAL_SERVER_ERROR if is_refusal(answer) => Err(CliFailure::new(
+        StatusCode::INTERNAL_SERVER_ERROR if is_refusal(response) => Err(CliFailure::new(
             CliExit::Negative,
-            format!("the servers rejected the change: {}", answer.text()),
+            format!("the servers rejected the change: {}", response.text()),
         )),
-        _ => Err(answer.failure_of_status()),
+        _ => Err(response.failure_of_status()),
     }
 }
 
@@ -90,28 +97,12 @@ pub(super) fn is_concurrent_write(failure: &CliFailure) -> bool {
 }
 
 /// The action and the name of each entry that changes.
-pub(super) struct EntryActions(Vec<EntryAction>);
-
-pub(super) struct EntryAction {
-    /// `create`, `update` or `delete`.
-    pub(super) action: String,
-    pub(super) kind: String,
-    pub(super) name: String,
-}
+pub(super) struct EntryActions(Vec<ConfigEntryChange>);
 
 impl EntryActions {
-    pub(super) fn of(response: &Value) -> Self {
-        let changes = response["Changes"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|change| change["Action"] != "none");
-        let actions = changes.map(|change| {
-            let [action, kind, name] =
-                ["Action", "Kind", "Name"].map(|field| field_text(change, field));
-            EntryAction { action, kind, name }
-        });
-        Self(actions.collect())
+    pub(super) fn of(response: &ConfigChangeResponse) -> Self {
+        let changes = response.changes.iter().filter(|change| change.has_effect());
+        Self(changes.cloned().collect())
     }
 
     pub(super) const fn is_empty(&self) -> bool {
@@ -122,7 +113,7 @@ impl EntryActions {
         self.0.iter().filter(|one| one.action == action).count()
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &EntryAction> {
+    pub(super) fn iter(&self) -> impl Iterator<Item = &ConfigEntryChange> {
         self.0.iter()
     }
 
@@ -138,10 +129,13 @@ impl EntryActions {
 }
 
 /// Whether the response is about the entry, not about the request or the servers.
-pub(super) fn is_refusal(answer: &AgentResponse) -> bool {
-    let reason = answer.headers.get("x-weft-reason");
-    let reason = reason.and_then(|reason| reason.to_str().ok());
-    answer.status != StatusCode::FORBIDDEN
-        && reason
+pub(super) fn is_refusal(response: &AgentResponse) -> bool {
+    response.status != StatusCode::FORBIDDEN
+        && reason(response)
             .is_some_and(|reason| reason.starts_with("config.") || reason == "namespace.unknown")
+}
+
+/// The reason id of a response.
+pub(super) fn reason(response: &AgentResponse) -> Option<&str> {
+    response.headers.get("x-weft-reason")?.to_str().ok()
 }

@@ -1,27 +1,32 @@
 //! `weft connect expose`: makes a service reachable through an ingress gateway.
 //!
-//! Owns: which listener of the gateway's config entry gets the service, and the intention that lets the gateway call it.
-//! Never: registers or starts a gateway.
-//! Source: Consul docs, "Commands: Connect Expose".
+//! Updates the gateway's config entry and creates an intention, but does not start a gateway. See "Commands: Connect
+//! Expose" in Consul's documentation.
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use weft_api::config_entries::ConfigEntryHeader;
+use weft_api::intentions::IntentionApiRecord;
+use weft_api::round_trip::null_as_default;
 use weft_base::terminal::printable_lines;
-use weft_proto::service_name::ServiceName;
+use weft_proto::service_name::{ServiceName, is_default};
 
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, field_text};
+use super::intention::request::IntentionWriteRequest;
+use super::output;
 use super::proxy_wait::ProxyWaitArgs;
-use super::service_names::{empty_entry, referenced_key, set_reference};
-use super::{config_entry, intention, require_path_segment};
+use super::service_names::empty_entry;
+use super::stored_record::decode_with_nulls;
+use super::{config_entry, require_path_segment};
 
 const INTENTION: &str = "/v1/connect/intentions/exact";
 
 /// Make a service reachable through an ingress gateway
 ///
-/// It adds the service to a listener of the gateway's config entry, and creates an intention that lets the gateway call
+/// Adds the service to a listener in the gateway's config entry, and creates an intention that allows the gateway to call
 /// the service.
 #[derive(clap::Args)]
 #[command(
@@ -41,11 +46,59 @@ pub struct ExposeArgs {
     /// Protocol of the service: tcp, http, http2 or grpc
     #[arg(long, default_value = "tcp")]
     protocol: String,
-    /// Host name for which requests go to the service; may be repeated. Default: SERVICE.ingress.*
+    /// Host name to route to the service; may be repeated. Default: SERVICE.ingress.*
     #[arg(long, value_name = "NAME")]
     host: Vec<String>,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// An `ingress-gateway` entry. This type and its parts keep the fields that the command does not change.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ExposeGatewayEntry {
+    #[serde(skip_serializing_if = "String::is_empty")]
+    namespace: String,
+    #[serde(deserialize_with = "null_as_default")]
+    listeners: Vec<ExposeListener>,
+    #[serde(flatten)]
+    other_fields: Map<String, Value>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ExposeListener {
+    port: u16,
+    protocol: String,
+    #[serde(deserialize_with = "null_as_default")]
+    services: Vec<ExposeListenerService>,
+    #[serde(flatten)]
+    other_fields: Map<String, Value>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ExposeListenerService {
+    name: String,
+    /// Empty for the gateway's namespace.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    namespace: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    hosts: Option<Vec<String>>,
+    #[serde(flatten)]
+    other_fields: Map<String, Value>,
+}
+
+impl ExposeListenerService {
+    fn key(&self, gateway_namespace: &str) -> String {
+        let namespace = match self.namespace.as_str() {
+            "" => gateway_namespace,
+            own => own,
+        };
+        ServiceName::parse_in(namespace, &self.name)
+            .key()
+            .into_owned()
+    }
 }
 
 pub fn run(args: ExposeArgs) -> CliResult {
@@ -59,22 +112,23 @@ async fn expose(client: AgentHttpClient, args: &ExposeArgs) -> CliResult {
     );
     let client = client.without_namespace();
     let path = config_entry::path("ingress-gateway", gateway)?;
-    let answer = client
+    let response = client
         .in_namespace_of(gateway)
         .send(Method::GET, &path, &[], Bytes::new())
         .await?;
-    let mut entry = match answer.status {
-        StatusCode::OK => answer.json()?,
+    let entry = match response.status {
+        StatusCode::OK => response.json()?,
         StatusCode::NOT_FOUND => empty_entry("ingress-gateway", ServiceName::parse(gateway)),
-        _ => return Err(answer.failure_of_status()),
+        _ => return Err(response.failure_of_status()),
     };
-    add_service(&mut entry, service, args)?;
-    let index = entry["ModifyIndex"].as_u64().unwrap_or_default();
+    let index = ConfigEntryHeader::of(&entry).modify_index;
+    let entry = with_service(&entry, service, args)?;
     config_entry::put_entry(&client, &entry, Some(index), &ProxyWaitArgs::default()).await?;
     let is_new = allow(&client, gateway, service).await?;
-    let intention = match is_new {
-        true => format!("Created: {gateway} => {service} (allow)"),
-        false => format!("The intention {gateway} => {service} exists already"),
+    let intention = if is_new {
+        format!("Created: {gateway} => {service} (allow)")
+    } else {
+        format!("The intention {gateway} => {service} exists already")
     };
     let port = args.port;
     let exposed = format!("Exposed: {service} at port {port} of {gateway}");
@@ -86,36 +140,44 @@ async fn expose(client: AgentHttpClient, args: &ExposeArgs) -> CliResult {
 }
 
 /// Adds the service to the listener with the port, or changes its hosts there. The listener is created if it is missing.
-fn add_service(entry: &mut Value, key: &str, args: &ExposeArgs) -> CliResult {
-    let namespace = field_text(entry, "Namespace");
+fn with_service(entry: &Value, key: &str, args: &ExposeArgs) -> Result<Value, CliFailure> {
+    let mut entry: ExposeGatewayEntry = decode_with_nulls(entry)?;
     let protocol = args.protocol.to_ascii_lowercase();
-    let listeners = member_list(entry, "Listeners");
-    let at = listeners
-        .iter()
-        .position(|listener| listener["Port"] == args.port)
-        .unwrap_or_else(|| {
-            listeners.push(json!({"Port": args.port, "Protocol": protocol}));
-            listeners.len() - 1
+    let listeners = &mut entry.listeners;
+    let position = listeners.iter().position(|one| one.port == args.port);
+    let position = position.unwrap_or_else(|| {
+        listeners.push(ExposeListener {
+            port: args.port,
+            protocol: protocol.clone(),
+            ..ExposeListener::default()
         });
-    let listener = &mut listeners[at];
-    let other = field_text(listener, "Protocol");
-    if other != protocol {
-        let text = format!("the listener at port {} has protocol {other}", args.port);
+        listeners.len() - 1
+    });
+    let listener = &mut listeners[position];
+    if listener.protocol != protocol {
+        let text = format!(
+            "the listener at port {} has protocol {}",
+            args.port, listener.protocol
+        );
         let hint = "use another -port, or the same -protocol";
         return Err(CliFailure::new(CliExit::Negative, text).hint(hint));
     }
-    let services = member_list(listener, "Services");
-    let is_it =
-        |service: &&mut Value| referenced_key(&namespace, service).eq_ignore_ascii_case(key);
-    match services.iter_mut().find(is_it) {
-        Some(service) => service["Hosts"] = json!(args.host),
+    let hosts = Some(args.host.clone());
+    let mut services = listener.services.iter_mut();
+    match services.find(|one| one.key(&entry.namespace).eq_ignore_ascii_case(key)) {
+        Some(service) => service.hosts = hosts,
         None => {
-            let mut service = json!({"Hosts": args.host});
-            set_reference(&mut service, &namespace, ServiceName::parse(key));
-            services.push(service);
+            let service = ServiceName::parse(key);
+            let is_implied = service.is_in_default() && is_default(&entry.namespace);
+            listener.services.push(ExposeListenerService {
+                name: service.name().to_owned(),
+                namespace: if is_implied { "" } else { service.namespace() }.to_owned(),
+                hosts,
+                other_fields: Map::new(),
+            });
         }
     }
-    Ok(())
+    Ok(json!(entry))
 }
 
 /// A list of an object, which is created if it is missing.
@@ -134,14 +196,17 @@ async fn allow(client: &AgentHttpClient, gateway: &str, service: &str) -> Result
         .send(Method::GET, INTENTION, &pair, Bytes::new())
         .await?;
     match known.status {
-        // One with permissions for requests has no action, and may allow less on purpose.
-        StatusCode::OK if known.json()?["Action"] != "deny" => return Ok(false),
+        // An intention with permissions for requests has no action, and may allow less on purpose.
+        StatusCode::OK if known.decode::<IntentionApiRecord>()?.action != "deny" => {
+            return Ok(false);
+        }
         StatusCode::OK | StatusCode::NOT_FOUND => {}
         _ => return Err(known.failure_of_status()),
     }
-    let mut intention = json!({"SourceType": "consul", "Action": "allow"});
-    intention::set_ends(&mut intention, gateway, service);
-    client.put(INTENTION, &pair, intention.to_string()).await?;
+    let intention = IntentionWriteRequest::new(gateway, service, "allow").in_namespace("");
+    client
+        .put(INTENTION, &pair, json!(intention).to_string())
+        .await?;
     Ok(true)
 }
 
@@ -159,9 +224,7 @@ mod tests {
             host: vec!["new.example".to_owned()],
             client: ClientArgs::default(),
         };
-        let mut entry = entry.clone();
-        let added = add_service(&mut entry, "web", &args);
-        added.map(|()| entry).map_err(|failure| failure.to_string())
+        with_service(entry, "web", &args).map_err(|failure| failure.to_string())
     }
 
     #[test]

@@ -1,8 +1,7 @@
 //! Prints a config entry as HCL, as `weft config write` reads it.
 //!
-//! Owns: the layout: names first, short values in one line.
-//! Never: adds or removes a field.
-//! Source: hashicorp/hcl (version 1), "Syntax".
+//! Names come first, and short values stay on one line. No field is added or removed. See "Syntax" in the documentation
+//! of hashicorp/hcl, version 1.
 
 use serde_json::{Map, Value};
 use weft_base::hcl_string;
@@ -89,9 +88,10 @@ fn sorted(members: &Map<String, Value>) -> Vec<(&String, &Value)> {
 fn key(name: &str) -> String {
     let is_plain = name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_');
-    match is_plain {
-        true => name.to_owned(),
-        false => hcl_string(name),
+    if is_plain {
+        name.to_owned()
+    } else {
+        hcl_string(name)
     }
 }
 

@@ -5,13 +5,17 @@
 use bytes::Bytes;
 use http::{Method, StatusCode};
 use serde_json::{Value, json};
+use weft_api::namespaces::NamespaceDefinitionRecord;
 use weft_proto::service_name::{DEFAULT_NAMESPACE, WILDCARD};
 
+use super::absent_objects::{closest_listed, read_list, with_closest};
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::object_file;
-use super::output::{self, OutputFormat, field_in_any_case, field_text};
+use super::output::{self, OutputFormat, field_in_any_case};
+use super::stored_record::decode_with_nulls;
 
+const NAMESPACES: &str = "/v1/namespaces";
 /// The keys of a file for `namespace write`, including those that `namespace read` prints.
 const FILE_KEYS: [&str; 8] = [
     "Name",
@@ -77,7 +81,7 @@ struct NamespaceDefinitionArgs {
     /// Metadata key=value; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     meta: Vec<String>,
-    /// Also show the indexes of its creation and its last change
+    /// Also show the Raft indexes
     #[arg(long)]
     show_meta: bool,
     #[command(flatten)]
@@ -95,7 +99,7 @@ struct NamespaceUpdateArgs {
 
 #[derive(clap::Args)]
 struct ShownNamespaceArgs {
-    /// Also show the indexes of the creation and the last change
+    /// Also show the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -120,7 +124,7 @@ struct NamespaceWriteArgs {
 
 #[derive(clap::Args)]
 struct NamespaceDeleteArgs {
-    /// Also delete its config entries and intentions
+    /// Also delete the namespace's config entries and intentions
     #[arg(long)]
     force: bool,
     /// Name of the namespace
@@ -132,17 +136,20 @@ struct NamespaceDeleteArgs {
 pub fn run(args: NamespaceArgs) -> CliResult {
     match args.what {
         NamespaceSubcommand::Create(args) => show(&args.client, args.show_meta, async |client| {
-            let mut namespace = json!({"Name": args.name});
+            let mut namespace = NamespaceDefinitionRecord {
+                name: args.name.clone(),
+                ..NamespaceDefinitionRecord::default()
+            };
             args.change(&mut namespace, false)?;
-            let created = client.put("/v1/namespace", &[], namespace.to_string());
+            let created = client.put("/v1/namespace", &[], json!(namespace).to_string());
             created.await?.json()
         }),
         NamespaceSubcommand::Update(args) => {
             let definition = &args.definition;
             show(&definition.client, definition.show_meta, async |client| {
-                let mut namespace = read(client, &definition.name).await?;
+                let mut namespace = decode_with_nulls(&read(client, &definition.name).await?)?;
                 definition.change(&mut namespace, args.merge_meta)?;
-                write(client, &namespace).await
+                write(client, &json!(namespace)).await
             })
         }
         NamespaceSubcommand::Write(args) => {
@@ -158,7 +165,7 @@ pub fn run(args: NamespaceArgs) -> CliResult {
             })
         }
         NamespaceSubcommand::List(args) => show(&args.client, args.meta, async |client| {
-            client.get("/v1/namespaces", &[]).await
+            read_list(client, NAMESPACES, &[], "namespaces").await
         }),
         NamespaceSubcommand::Delete(args) => super::with_client(&args.client, |client| {
             delete(client.without_namespace(), &args)
@@ -167,19 +174,19 @@ pub fn run(args: NamespaceArgs) -> CliResult {
 }
 
 impl NamespaceDefinitionArgs {
-    /// Sets what the flags name, and keeps the rest.
-    fn change(&self, namespace: &mut Value, merges: bool) -> CliResult {
+    /// Sets the fields that have a flag, and keeps the other fields.
+    fn change(&self, namespace: &mut NamespaceDefinitionRecord, merges: bool) -> CliResult {
         if let Some(description) = &self.description {
-            namespace["Description"] = description.as_str().into();
+            namespace.description.clone_from(description);
         }
         if !merges && !self.meta.is_empty() {
-            namespace["Meta"] = json!({});
+            namespace.meta.clear();
         }
         for pair in &self.meta {
             let (key, value) = pair
                 .split_once('=')
                 .ok_or_else(|| CliFailure::usage(format!("-meta {pair:?} is not key=value")))?;
-            namespace["Meta"][key] = value.into();
+            namespace.meta.insert(key.to_owned(), value.to_owned());
         }
         Ok(())
     }
@@ -192,11 +199,17 @@ fn show(
     request: impl AsyncFnOnce(&AgentHttpClient) -> Result<Value, CliFailure>,
 ) -> CliResult {
     super::with_client(args, async |client| {
-        let answer = request(&client.without_namespace()).await?;
-        match client.format() {
-            OutputFormat::Json => output::json(&answer),
-            OutputFormat::Table => output::text(text(&answer, with_indexes)),
+        let response = request(&client.without_namespace()).await?;
+        if client.format() == OutputFormat::Json {
+            return output::json(&response);
         }
+        let namespaces: Vec<NamespaceDefinitionRecord> = if response.is_object() {
+            vec![decode_with_nulls(&response)?]
+        } else {
+            decode_with_nulls(&response)?
+        };
+        let texts = namespaces.iter().map(|one| text(one, with_indexes));
+        output::text(texts.collect::<Vec<_>>().join("\n\n"))
     })
 }
 
@@ -206,13 +219,18 @@ fn path(name: &str) -> Result<String, CliFailure> {
 }
 
 async fn read(client: &AgentHttpClient, name: &str) -> Result<Value, CliFailure> {
-    client.get(&path(name)?, &[]).await
+    match client.get(&path(name)?, &[]).await {
+        Err(failure) if failure.has_exit(CliExit::NotFound) => {
+            let closest = closest_listed(&client.without_namespace(), NAMESPACES, name).await;
+            Err(with_closest(failure, closest))
+        }
+        result => result,
+    }
 }
 
-/// Fails if `list` is empty because the namespace of `-namespace` does not exist.
-pub(crate) async fn require_if_empty(client: &AgentHttpClient, list: &Value) -> CliResult {
-    let is_named = ![DEFAULT_NAMESPACE, WILDCARD].contains(&client.namespace());
-    if is_named && list.as_array().is_none_or(Vec::is_empty) {
+/// Fails if the namespace of `-namespace` does not exist.
+pub(crate) async fn require_selected(client: &AgentHttpClient) -> CliResult {
+    if ![DEFAULT_NAMESPACE, WILDCARD].contains(&client.namespace()) {
         read(client, client.namespace()).await?;
     }
     Ok(())
@@ -228,16 +246,16 @@ async fn delete(client: AgentHttpClient, args: &NamespaceDeleteArgs) -> CliResul
     // The API, as Consul's, accepts a name that does not exist.
     read(&client, &args.name).await?;
     let path = path(&args.name)?;
-    let answer = client
+    let response = client
         .send(Method::DELETE, &path, query, Bytes::new())
         .await?;
-    match answer.status {
+    match response.status {
         StatusCode::OK => {}
         StatusCode::CONFLICT if !args.force => {
             let hint = "-force also deletes config entries and intentions, but no instances";
-            return Err(answer.failure_of_status().hint(hint));
+            return Err(response.failure_of_status().hint(hint));
         }
-        _ => return Err(answer.failure_of_status()),
+        _ => return Err(response.failure_of_status()),
     }
     output::print_result(
         client.format(),
@@ -246,25 +264,20 @@ async fn delete(client: AgentHttpClient, args: &NamespaceDeleteArgs) -> CliResul
     )
 }
 
-fn text(namespace: &Value, with_indexes: bool) -> String {
-    if let Some(all) = namespace.as_array() {
-        let texts = all.iter().map(|one| text(one, with_indexes));
-        return texts.collect::<Vec<_>>().join("\n\n");
+fn text(namespace: &NamespaceDefinitionRecord, with_indexes: bool) -> String {
+    let mut lines = vec![format!("Name: {}", namespace.name)];
+    if !namespace.description.is_empty() {
+        lines.push(format!("Description:\n   {}", namespace.description));
     }
-    let field = |name: &str| field_text(namespace, name);
-    let mut lines = vec![format!("Name: {}", field("Name"))];
-    if !field("Description").is_empty() {
-        lines.push(format!("Description:\n   {}", field("Description")));
-    }
-    let meta = &namespace["Meta"];
-    if let Some(pairs) = meta.as_object().filter(|pairs| !pairs.is_empty()) {
+    if !namespace.meta.is_empty() {
         lines.push("Meta:".to_owned());
-        let keys = pairs.keys();
-        lines.extend(keys.map(|key| format!("   {key} = {}", field_text(meta, key))));
+        let pairs = namespace.meta.iter();
+        lines.extend(pairs.map(|(key, value)| format!("   {key} = {value}")));
     }
     if with_indexes {
-        lines.push(format!("Create Index: {}", field("CreateIndex")));
-        lines.push(format!("Modify Index: {}", field("ModifyIndex")));
+        let created = namespace.create_index.unwrap_or_default();
+        let modified = namespace.modify_index.unwrap_or_default();
+        lines.push(format!("Create Index: {created}\nModify Index: {modified}"));
     }
     lines.join("\n")
 }
@@ -283,7 +296,8 @@ mod tests {
                 show_meta: false,
                 client: ClientArgs::default(),
             };
-            let mut stored = json!({"Name": "shop", "Description": "Sells", "Meta": {"a": "1"}});
+            let stored = json!({"Name": "shop", "Description": "Sells", "Meta": {"a": "1"}});
+            let mut stored = decode_with_nulls(&stored).unwrap();
             args.change(&mut stored, merges).ok()?;
             let text = text(&stored, false);
             let meta = text.strip_prefix("Name: shop\nDescription:\n   Sells\nMeta:\n");

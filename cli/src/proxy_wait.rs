@@ -1,14 +1,14 @@
-//! `-wait` of commands that change config entries and intentions.
+//! The flag `-wait` of commands that change config entries and intentions.
 //!
-//! Owns: the flag, the sentence about the proxies, and exit code 7 if some of them do not use the change yet.
-//! Never: waits itself: the servers do.
+//! The servers wait for the proxies. This module reports the result, with exit code 7 if a proxy is not up to date.
 
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use weft_base::terminal::printable_line;
 
-use super::client::AgentResponse;
+use super::client::{AgentResponse, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text};
+use super::output::{self, OutputFormat};
 
 /// Maximum number of proxies that are listed.
 const LISTED_MAX: usize = 20;
@@ -16,7 +16,7 @@ const LISTED_MAX: usize = 20;
 /// The flag `-wait`.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub(crate) struct ProxyWaitArgs {
-    /// Wait until all affected proxies use the change, at most this long (up to 5m); exit code 7 if some do not
+    /// Wait until all affected proxies use the change, at most this long (up to 5m); exit code 7 on timeout
     #[arg(long, value_name = "DURATION")]
     wait: Option<String>,
 }
@@ -31,14 +31,39 @@ pub(crate) struct WriteOutcome {
 }
 
 /// How many of the affected proxies use a change.
-#[derive(Debug)]
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
 pub(crate) struct ProxyRollout {
+    #[serde(skip)]
     after_millis: f64,
     concerned: u64,
     current: u64,
-    behind: Vec<Value>,
+    behind: Vec<ProxyRolloutDetail>,
     /// Gateways that are up to date, but cannot serve a listener.
-    problems: Vec<Value>,
+    problems: Vec<ProxyRolloutDetail>,
+}
+
+/// A proxy that is not up to date or has a problem.
+#[derive(Debug, Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ProxyRolloutDetail {
+    node: String,
+    #[serde(rename = "ID")]
+    id: String,
+    why: String,
+    /// Structured output includes all fields of the response.
+    #[serde(flatten)]
+    other_fields: Map<String, Value>,
+}
+
+/// The response to a write with `wait-for-proxies`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ProxyWaitResponse {
+    /// The body that the write returns without waiting.
+    result: Value,
+    after_millis: f64,
+    proxies: Option<ProxyRollout>,
 }
 
 impl ProxyWaitArgs {
@@ -53,41 +78,37 @@ impl ProxyWaitArgs {
     }
 
     /// Separates the usual body of a successful response from the state of the proxies.
-    pub(crate) fn outcome(&self, answer: &AgentResponse) -> Result<WriteOutcome, CliFailure> {
+    pub(crate) fn outcome(&self, response: &AgentResponse) -> Result<WriteOutcome, CliFailure> {
         if self.wait.is_none() {
             return Ok(WriteOutcome {
-                result: answer.text(),
+                result: response.text(),
                 proxies: None,
             });
         }
-        WriteOutcome::read(&answer.json()?)
+        WriteOutcome::read(&response.json()?)
     }
 }
 
 impl WriteOutcome {
     fn read(body: &Value) -> Result<Self, CliFailure> {
-        let Some(result) = body.get("Result") else {
+        let response = match body {
+            Value::Object(_) => decode(body)?,
             // A write that lost a race has changed nothing that proxies could use.
-            if *body == false {
-                return Ok(Self {
-                    result: body.to_string(),
-                    proxies: None,
-                });
-            }
+            Value::Bool(false) => ProxyWaitResponse {
+                result: body.clone(),
+                ..ProxyWaitResponse::default()
+            },
+            _ => ProxyWaitResponse::default(),
+        };
+        if response.result.is_null() && response.proxies.is_none() {
             let text = "the change was written, but the servers cannot wait for proxies";
             return Err(CliFailure::new(CliExit::Negative, text).hint("upgrade the servers"));
-        };
+        }
         Ok(Self {
-            result: result.to_string(),
-            proxies: body.get("Proxies").map(|proxies| {
-                let count = |name: &str| proxies[name].as_u64().unwrap_or_default();
-                ProxyRollout {
-                    after_millis: body["AfterMillis"].as_f64().unwrap_or_default(),
-                    concerned: count("Concerned"),
-                    current: count("Current"),
-                    problems: proxies["Problems"].as_array().cloned().unwrap_or_default(),
-                    behind: proxies["Behind"].as_array().cloned().unwrap_or_default(),
-                }
+            result: response.result.to_string(),
+            proxies: response.proxies.map(|proxies| ProxyRollout {
+                after_millis: response.after_millis,
+                ..proxies
             }),
         })
     }
@@ -141,11 +162,9 @@ impl ProxyRollout {
     /// Whether a gateway reports a problem with this certificate entry. `name` is in lower case.
     pub(crate) fn has_problem_with(&self, kind: &str, name: &str) -> bool {
         let subject = format!("{kind} {name}:");
-        self.problems.iter().any(|problem| {
-            field_text(problem, "Why")
-                .to_ascii_lowercase()
-                .starts_with(&subject)
-        })
+        self.problems
+            .iter()
+            .any(|problem| problem.why.to_ascii_lowercase().starts_with(&subject))
     }
 
     fn json(&self) -> Value {
@@ -168,17 +187,17 @@ impl ProxyRollout {
     }
 }
 
-/// The servers leave out the names that the token cannot read.
-fn describe(proxy: &Value) -> String {
-    let [node, id, why] = ["Node", "ID", "Why"].map(|name| field_text(proxy, name));
-    let place = if node == "hidden" {
+/// The servers omit the names that the token cannot read.
+fn describe(proxy: &ProxyRolloutDetail) -> String {
+    let place = if proxy.node == "hidden" {
         String::new()
     } else {
-        format!(" on {node}")
+        format!(" on {}", proxy.node)
     };
-    match id.is_empty() {
-        true => format!("a proxy{place}: its name and status require service:read"),
-        false => format!("{id}{place}: {why}"),
+    if proxy.id.is_empty() {
+        format!("a proxy{place}: its name and status require service:read")
+    } else {
+        format!("{}{place}: {}", proxy.id, proxy.why)
     }
 }
 

@@ -10,16 +10,16 @@ use crate::with_client;
 
 /// Set a token that the agent itself uses
 ///
-/// The agent keeps it over a restart if acl.enable_token_persistence is set; weft init sets it.
+/// The agent keeps the token across restarts if acl.enable_token_persistence is set, which weft init does.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft acl set-agent-token agent 5b6c1d77-6f1b-4f52-8f0e-1d6a3c1a9e21\n  weft acl set-agent-token config_file_service_registration @service.token"
 )]
 pub(super) struct SetAgentTokenArgs {
-    /// What the agent uses the token for
+    /// Purpose of the token
     #[arg(value_enum)]
     purpose: AgentTokenPurpose,
-    /// Secret id of the token; @file reads a file, - reads standard input
+    /// Secret ID of the token; @file reads a file, - reads standard input
     secret: String,
     #[command(flatten)]
     client: ClientArgs,
@@ -28,7 +28,7 @@ pub(super) struct SetAgentTokenArgs {
 #[derive(Clone, Copy, clap::ValueEnum)]
 #[value(rename_all = "snake_case")]
 enum AgentTokenPurpose {
-    /// Requests without a token, and everything below that has no token of its own
+    /// Requests without a token, and the fallback for the other purposes
     Default,
     /// The registration of the node, and other requests of the agent itself
     Agent,

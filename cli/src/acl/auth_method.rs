@@ -2,14 +2,16 @@
 
 use clap::Args;
 use serde_json::{Map, Value, json};
+use weft_api::acl::AclAuthMethodRecord;
 
 use super::record::{AUTH_METHODS, print};
 use super::{text, text_argument};
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliFailure, CliResult};
+use crate::stored_record::decode_with_nulls;
 use crate::with_client;
 
-/// Manage auth methods: providers whose users and services can log in
+/// Manage auth methods: identity providers that users and services log in with
 ///
 /// `weft login` exchanges a credential of the provider for a token. Binding rules determine what that token grants.
 #[derive(Args)]
@@ -45,7 +47,7 @@ enum AuthMethodSubcommand {
     Read(AuthMethodReadArgs),
     /// Change an auth method
     ///
-    /// What no flag names stays as it is.
+    /// Fields that no flag sets keep their values.
     #[command(
         after_help = "Examples:\n  weft acl auth-method update -name=build -max-token-ttl=30m\n  weft acl auth-method update -name=build -config=@ci.json"
     )]
@@ -61,10 +63,10 @@ struct AuthMethodSettingArgs {
     /// Description of the auth method
     #[arg(long)]
     description: Option<String>,
-    /// Lifetime of its tokens, 1m to 24h; default: unlimited
+    /// Lifetime of the tokens from logins, 1m to 24h; default: unlimited
     #[arg(long, value_name = "DURATION")]
     max_token_ttl: Option<String>,
-    /// Where its tokens are valid: local (this datacenter) or global; default: local
+    /// Scope of the tokens from logins: local (this datacenter) or global; default: local
     #[arg(long, value_name = "SCOPE")]
     token_locality: Option<String>,
     /// Configuration as JSON; @file reads a file, - reads standard input
@@ -91,7 +93,7 @@ struct AuthMethodCreateArgs {
     name: String,
     #[command(flatten)]
     settings: AuthMethodSettingArgs,
-    /// Also show indexes
+    /// Also show the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -108,7 +110,7 @@ struct AuthMethodUpdateArgs {
     /// Clear all fields that are not set by a flag, except for the type
     #[arg(long)]
     no_merge: bool,
-    /// Also show indexes
+    /// Also show the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -120,7 +122,7 @@ struct AuthMethodReadArgs {
     /// Name of the auth method
     #[arg(long)]
     name: String,
-    /// Also show indexes
+    /// Also show the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -129,7 +131,7 @@ struct AuthMethodReadArgs {
 
 #[derive(Args)]
 struct AuthMethodListArgs {
-    /// Also show indexes
+    /// Also show the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -147,19 +149,19 @@ struct AuthMethodDeleteArgs {
 
 impl AuthMethodSettingArgs {
     /// Writes the settings that are given into an auth method.
-    fn apply(&self, method: &mut Value) -> CliResult {
-        for (member, value) in [
-            ("DisplayName", &self.display_name),
-            ("Description", &self.description),
-            ("MaxTokenTTL", &self.max_token_ttl),
-            ("TokenLocality", &self.token_locality),
+    fn apply(&self, method: &mut AclAuthMethodRecord) -> CliResult {
+        for (field, value) in [
+            (&mut method.display_name, &self.display_name),
+            (&mut method.description, &self.description),
+            (&mut method.max_token_ttl, &self.max_token_ttl),
+            (&mut method.token_locality, &self.token_locality),
         ] {
             if let Some(value) = value {
-                method[member] = json!(value);
+                field.clone_from(value);
             }
         }
         if let Some(config) = &self.config {
-            method["Config"] = parse_config(&text_argument("-config", config)?)?;
+            method.config = parse_config(&text_argument("-config", config)?)?;
         }
         for (member, flag, value) in [
             ("Host", "-kubernetes-host", &self.kubernetes_host),
@@ -171,7 +173,7 @@ impl AuthMethodSettingArgs {
             ),
         ] {
             if let Some(value) = value {
-                method["Config"][member] = json!(text_argument(flag, value)?.trim());
+                method.config[member] = json!(text_argument(flag, value)?.trim());
             }
         }
         Ok(())
@@ -208,7 +210,7 @@ pub(super) fn run(args: AuthMethodArgs) -> CliResult {
 }
 
 async fn create(client: AgentHttpClient, args: &AuthMethodCreateArgs) -> CliResult {
-    let mut method = json!({"Name": args.name, "Type": args.kind, "Config": {}});
+    let mut method = without_settings(args.name.clone(), args.kind.clone());
     args.settings.apply(&mut method)?;
     let method = AUTH_METHODS.create(&client, &method).await?;
     print(&client, &method, |method| {
@@ -216,15 +218,24 @@ async fn create(client: AgentHttpClient, args: &AuthMethodCreateArgs) -> CliResu
     })
 }
 
+fn without_settings(name: String, method_type: String) -> AclAuthMethodRecord {
+    AclAuthMethodRecord {
+        name,
+        method_type,
+        config: json!({}),
+        ..AclAuthMethodRecord::default()
+    }
+}
+
 async fn find(client: &AgentHttpClient, name: &str) -> Result<Value, CliFailure> {
     let name = crate::require_path_segment(name)?;
-    AUTH_METHODS.read(client, name, &[]).await
+    AUTH_METHODS.find_by_name(client, name).await
 }
 
 async fn update(client: AgentHttpClient, args: &AuthMethodUpdateArgs) -> CliResult {
-    let mut method = find(&client, &args.name).await?;
+    let mut method: AclAuthMethodRecord = decode_with_nulls(&find(&client, &args.name).await?)?;
     if args.no_merge {
-        method = json!({"Name": method["Name"], "Type": method["Type"], "Config": {}});
+        method = without_settings(method.name, method.method_type);
     }
     args.settings.apply(&mut method)?;
     let method = AUTH_METHODS.update(&client, &method).await?;
@@ -241,10 +252,8 @@ async fn read(client: AgentHttpClient, args: &AuthMethodReadArgs) -> CliResult {
 }
 
 async fn list(client: AgentHttpClient, meta: bool) -> CliResult {
-    let methods = AUTH_METHODS.list(&client, &[]).await;
-    let methods =
-        methods.map_err(|failure| failure.context("Failed to retrieve the auth method list"))?;
-    print(&client, &methods, |methods| {
+    let methods = AUTH_METHODS.list_for_user(&client, &[]).await?;
+    print(&client, &methods, |methods: &Vec<_>| {
         text::auth_methods(methods, meta)
     })
 }
@@ -273,8 +282,9 @@ mod tests {
 
     #[test]
     fn settings_that_are_not_given_stay() {
-        let mut method =
+        let stored =
             json!({"Description": "old", "Config": {"Host": "https://a", "CACert": "pem"}});
+        let mut method = decode_with_nulls(&stored).unwrap();
         let change = AuthMethodSettingArgs {
             max_token_ttl: Some("5m".to_owned()),
             kubernetes_host: Some("https://b".to_owned()),
@@ -284,18 +294,18 @@ mod tests {
         let expected = json!({
             "Description": "old", "MaxTokenTTL": "5m", "Config": {"Host": "https://b", "CACert": "pem"},
         });
-        assert_eq!(method, expected);
+        assert_eq!(json!(method), expected);
     }
 
     #[test]
     fn the_configuration_is_a_json_object() {
         let apply = |config: &str| {
-            let mut method = json!({});
+            let mut method = AclAuthMethodRecord::default();
             let change = AuthMethodSettingArgs {
                 config: Some(config.to_owned()),
                 ..settings()
             };
-            change.apply(&mut method).map(|()| method)
+            change.apply(&mut method).map(|()| json!(method))
         };
         assert_eq!(
             apply(r#"{"BoundIssuer": "x"}"#).unwrap(),

@@ -2,16 +2,17 @@
 
 use bytes::Bytes;
 use http::Method;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
 
-use crate::client::{AgentHttpClient, ClientArgs};
+use crate::client::{AgentHttpClient, ClientArgs, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::output::{self, OutputFormat, field_text, row};
+use crate::output::{self, OutputFormat, row};
 use crate::with_client;
 
-/// Check whether the token of the request has permissions; exit code 4 if one is missing
+/// Check whether the current token has permissions; exit code 4 if a permission is missing
 ///
-/// Use it in scripts to check permissions in advance. `weft acl why` explains a decision.
+/// Use this command in scripts to check permissions in advance. `weft acl why` explains a decision.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft acl authorize service:write=web\n  weft acl authorize -o json key:read=app/limits operator:read"
@@ -24,47 +25,58 @@ pub(super) struct AuthorizeArgs {
     client: ClientArgs,
 }
 
+/// An item of the request and of the response.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct AuthorizePermission {
+    resource: String,
+    access: String,
+    segment: String,
+    #[serde(skip_serializing)]
+    allow: bool,
+}
+
 pub(super) fn run(args: &AuthorizeArgs) -> CliResult {
     let wanted = args.permissions.iter().map(|text| parse(text));
-    let wanted = wanted.collect::<Result<Vec<Value>, _>>()?;
+    let wanted = wanted.collect::<Result<Vec<_>, _>>()?;
     with_client(&args.client, |client| authorize(client, wanted))
 }
 
-fn parse(text: &str) -> Result<Value, CliFailure> {
+fn parse(text: &str) -> Result<AuthorizePermission, CliFailure> {
     let (permission, name) = text.split_once('=').unwrap_or((text, ""));
     let (resource, access) = permission.split_once(':').ok_or_else(|| {
         CliFailure::usage(format!("{text:?} is not a permission"))
             .hint("write a resource, an access level and a name: service:write=web")
     })?;
-    Ok(json!({"Resource": resource, "Access": access, "Segment": name}))
+    Ok(AuthorizePermission {
+        resource: resource.to_owned(),
+        access: access.to_owned(),
+        segment: name.to_owned(),
+        allow: false,
+    })
 }
 
-async fn authorize(client: AgentHttpClient, wanted: Vec<Value>) -> CliResult {
-    let body = Bytes::from(Value::from(wanted).to_string());
+async fn authorize(client: AgentHttpClient, wanted: Vec<AuthorizePermission>) -> CliResult {
+    let body = Bytes::from(json!(wanted).to_string());
     let path = "/v1/internal/acl/authorize";
     let decided = client.call(Method::POST, path, &[], body).await?.json()?;
-    let rows = decided.as_array().map(Vec::as_slice).unwrap_or_default();
+    let rows: Vec<AuthorizePermission> = decode(&decided)?;
     if client.format() == OutputFormat::Json {
         output::json(&decided)?;
     } else {
         output::table(&rows.iter().map(describe).collect::<Vec<_>>())?;
     }
-    if rows.iter().all(|decision| decision["Allow"] == true) {
+    if rows.iter().all(|decision| decision.allow) {
         Ok(())
     } else {
         Err(CliFailure::exit_with(CliExit::Denied as u8))
     }
 }
 
-fn describe(decision: &Value) -> Vec<String> {
-    let text = |name: &str| field_text(decision, name);
-    let decided = if decision["Allow"] == true {
-        "Allowed"
-    } else {
-        "Denied"
-    };
-    let permission = format!("{}:{}", text("Resource"), text("Access"));
-    row([decided, &permission, &text("Segment")])
+fn describe(decision: &AuthorizePermission) -> Vec<String> {
+    let decided = if decision.allow { "Allowed" } else { "Denied" };
+    let permission = format!("{}:{}", decision.resource, decision.access);
+    row([decided, &permission, &decision.segment])
 }
 
 #[cfg(test)]
@@ -72,12 +84,20 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_decision_is_a_row() {
+        let response =
+            json!({"Resource": "service", "Access": "write", "Segment": "web", "Allow": true});
+        let row = describe(&decode(&response).unwrap());
+        assert_eq!(row, ["Allowed", "service:write", "web"]);
+    }
+
+    #[test]
     fn a_permission_may_have_a_name() {
         assert_eq!(
-            parse("key:read=a=b:c").unwrap(),
+            json!(parse("key:read=a=b:c").unwrap()),
             json!({"Resource": "key", "Access": "read", "Segment": "a=b:c"})
         );
-        assert_eq!(parse("operator:read").unwrap()["Segment"], "");
+        assert_eq!(parse("operator:read").unwrap().segment, "");
         assert!(parse("service=web").is_err());
     }
 }

@@ -2,11 +2,15 @@
 
 use clap::Args;
 use serde_json::{Map, Value, json};
+use weft_api::acl::AclBindingRuleRecord;
 
-use super::record::{BINDING_RULES, print};
+use super::record::{AUTH_METHODS, BINDING_RULES, print};
 use super::text;
+use crate::absent_objects::with_closest;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliFailure, CliResult};
+use crate::output::note;
+use crate::stored_record::decode_with_nulls;
 use crate::with_client;
 
 /// Manage binding rules, which determine what a login grants
@@ -26,7 +30,7 @@ enum BindingRuleSubcommand {
         after_help = "Examples:\n  weft acl binding-rule create -method=build -bind-type=service -bind-name='${value.service}'\n  weft acl binding-rule create -method=build -bind-type=role -bind-name=ops"
     )]
     Create(BindingRuleCreateArgs),
-    /// Delete a binding rule; tokens of earlier logins stay as they are
+    /// Delete a binding rule; tokens from earlier logins are not affected
     #[command(
         after_help = "Examples:\n  weft acl binding-rule delete -id=4e1f…\n  weft acl binding-rule delete -o json -id=4e1f…"
     )]
@@ -43,7 +47,7 @@ enum BindingRuleSubcommand {
     Read(BindingRuleReadArgs),
     /// Change a binding rule
     ///
-    /// What no flag names stays as it is.
+    /// Fields that no flag sets keep their values.
     #[command(
         after_help = "Examples:\n  weft acl binding-rule update -id=4e1f… -selector='\"ops\" in list.groups'\n  weft acl binding-rule update -id=4e1f… -description='for the night shift'"
     )]
@@ -57,7 +61,7 @@ struct BindingRuleCreateArgs {
     method: String,
     #[command(flatten)]
     settings: BindingRuleSettingArgs,
-    /// Also show indexes
+    /// Also show the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -67,10 +71,10 @@ struct BindingRuleCreateArgs {
 /// Settings of a binding rule.
 #[derive(Args)]
 struct BindingRuleSettingArgs {
-    /// What a login gets: service, node, policy, role or templated-policy; default: service
+    /// Type of the grant for a login: service, node, policy, role or templated-policy; default: service
     #[arg(long, value_name = "TYPE")]
     bind_type: Option<String>,
-    /// Name of the service, node, policy, role or templated policy; ${…} stands for a claim
+    /// Name of the service, node, policy, role or templated policy; ${…} inserts a claim
     #[arg(long, value_name = "NAME")]
     bind_name: Option<String>,
     /// Variable of the templated policy: name=web; may be repeated
@@ -86,7 +90,7 @@ struct BindingRuleSettingArgs {
 
 #[derive(Args)]
 struct BindingRuleUpdateArgs {
-    /// Id of the rule, or a unique prefix
+    /// ID of the rule, or a unique prefix
     #[arg(long)]
     id: String,
     #[command(flatten)]
@@ -94,7 +98,7 @@ struct BindingRuleUpdateArgs {
     /// Clear all fields that are not set by a flag, except for the auth method
     #[arg(long)]
     no_merge: bool,
-    /// Also show indexes
+    /// Also show the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -103,10 +107,10 @@ struct BindingRuleUpdateArgs {
 
 #[derive(Args)]
 struct BindingRuleReadArgs {
-    /// Id of the rule, or a unique prefix
+    /// ID of the rule, or a unique prefix
     #[arg(long)]
     id: String,
-    /// Also show indexes
+    /// Also show the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -118,7 +122,7 @@ struct BindingRuleListArgs {
     /// Only list the rules of this auth method
     #[arg(long, value_name = "NAME")]
     method: Option<String>,
-    /// Also show indexes
+    /// Also show the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -127,7 +131,7 @@ struct BindingRuleListArgs {
 
 #[derive(Args)]
 struct BindingRuleDeleteArgs {
-    /// Id of the rule, or a unique prefix
+    /// ID of the rule, or a unique prefix
     #[arg(long)]
     id: String,
     #[command(flatten)]
@@ -136,22 +140,22 @@ struct BindingRuleDeleteArgs {
 
 impl BindingRuleSettingArgs {
     /// Writes the settings that are given into a binding rule.
-    fn apply(&self, rule: &mut Value) -> CliResult {
-        for (member, value) in [
-            ("BindType", &self.bind_type),
-            ("BindName", &self.bind_name),
-            ("Selector", &self.selector),
-            ("Description", &self.description),
+    fn apply(&self, rule: &mut AclBindingRuleRecord) -> CliResult {
+        for (field, value) in [
+            (&mut rule.bind_type, &self.bind_type),
+            (&mut rule.bind_name, &self.bind_name),
+            (&mut rule.selector, &self.selector),
+            (&mut rule.description, &self.description),
         ] {
             if let Some(value) = value {
-                rule[member] = json!(value);
+                field.clone_from(value);
             }
         }
         if !self.bind_vars.is_empty() {
-            rule["BindVars"] = self.variables()?;
-        } else if rule["BindType"] != "templated-policy" {
+            rule.bind_vars = self.variables()?;
+        } else if rule.bind_type != "templated-policy" {
             // The servers accept variables for templated policies only.
-            rule["BindVars"] = Value::Null;
+            rule.bind_vars = Value::Null;
         }
         Ok(())
     }
@@ -191,17 +195,33 @@ pub(super) fn run(args: BindingRuleArgs) -> CliResult {
 }
 
 async fn create(client: AgentHttpClient, args: &BindingRuleCreateArgs) -> CliResult {
-    let mut rule = json!({"AuthMethod": args.method, "BindType": "service"});
+    let mut rule = without_settings(String::new(), args.method.clone());
     args.settings.apply(&mut rule)?;
-    let rule = BINDING_RULES.create(&client, &rule).await?;
+    let rule = match BINDING_RULES.create(&client, &rule).await {
+        Err(failure) if failure.message().contains("auth method with name") => {
+            let closest = AUTH_METHODS.closest(&client, &args.method).await;
+            return Err(with_closest(failure, closest));
+        }
+        result => result?,
+    };
     print(&client, &rule, |rule| text::binding_rule(rule, args.meta))
+}
+
+fn without_settings(id: String, auth_method: String) -> AclBindingRuleRecord {
+    AclBindingRuleRecord {
+        id,
+        auth_method,
+        bind_type: "service".to_owned(),
+        ..AclBindingRuleRecord::default()
+    }
 }
 
 async fn update(client: AgentHttpClient, args: &BindingRuleUpdateArgs) -> CliResult {
     let id = BINDING_RULES.id_of(&client, &args.id).await?;
-    let mut rule = BINDING_RULES.read(&client, &id, &[]).await?;
+    let stored = BINDING_RULES.read(&client, &id, &[]).await?;
+    let mut rule: AclBindingRuleRecord = decode_with_nulls(&stored)?;
     if args.no_merge {
-        rule = json!({"ID": id, "AuthMethod": rule["AuthMethod"], "BindType": "service"});
+        rule = without_settings(id, rule.auth_method);
     }
     args.settings.apply(&mut rule)?;
     let rule = BINDING_RULES.update(&client, &rule).await?;
@@ -217,10 +237,14 @@ async fn read(client: AgentHttpClient, args: &BindingRuleReadArgs) -> CliResult 
 async fn list(client: AgentHttpClient, args: &BindingRuleListArgs) -> CliResult {
     let method = args.method.iter().map(|name| ("authmethod", name.as_str()));
     let query: Vec<(&str, &str)> = method.collect();
-    let rules = BINDING_RULES.list(&client, &query).await;
-    let rules =
-        rules.map_err(|failure| failure.context("Failed to retrieve the binding rule list"))?;
-    print(&client, &rules, |rules| {
+    let rules = BINDING_RULES.list_for_user(&client, &query).await?;
+    if let Some(method) = &args.method
+        && rules.as_array().is_none_or(Vec::is_empty)
+        && let Some(closest) = AUTH_METHODS.closest(&client, method).await
+    {
+        note!("warning: there is no auth method {method}; did you mean {closest}?");
+    }
+    print(&client, &rules, |rules: &Vec<_>| {
         text::binding_rules(rules, args.meta)
     })
 }
@@ -245,8 +269,8 @@ mod tests {
         };
         let known = json!({"BindType": "templated-policy", "BindVars": {"name": "web"}});
         let apply = |settings: BindingRuleSettingArgs| {
-            let mut rule = known.clone();
-            settings.apply(&mut rule).map(|()| rule)
+            let mut rule = decode_with_nulls(&known).unwrap();
+            settings.apply(&mut rule).map(|()| json!(rule))
         };
         assert_eq!(apply(settings(None, &[])).unwrap(), known);
         assert_eq!(
@@ -255,7 +279,7 @@ mod tests {
         );
         assert_eq!(
             apply(settings(Some("role"), &[])).unwrap(),
-            json!({"BindType": "role", "BindVars": null})
+            json!({"BindType": "role"})
         );
         assert!(apply(settings(None, &["api"])).is_err());
     }

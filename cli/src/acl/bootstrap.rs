@@ -11,13 +11,13 @@ use crate::with_client;
 
 /// Create the initial management token
 ///
-/// Works once, in a cluster that has no such token yet. A cluster of weft init has one.
+/// Bootstrapping succeeds only once per cluster. A cluster created with weft init already has a management token.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft acl bootstrap\n  weft acl bootstrap -o json\n  weft acl bootstrap secret.txt"
 )]
 pub(super) struct BootstrapArgs {
-    /// File with the secret id of the new token, a UUID; - reads standard input. Default: random
+    /// File with the secret ID of the new token, a UUID; - reads standard input. Default: random
     file: Option<String>,
     #[command(flatten)]
     client: ClientArgs,

@@ -1,31 +1,27 @@
 //! `weft acl token read -expanded`: a token with all rules that apply to it, in Consul's layout.
 //!
-//! Owns: the order in which policies, identities, roles and the agent's defaults are shown.
-//! Never: decides what a token may do; `weft acl why` shows that.
-//! Source: Consul docs, "Consul ACL Token Read".
+//! See "Consul ACL Token Read" in Consul's documentation.
 
 use std::fmt::{Display, Write as _};
 
-use serde_json::Value;
+use weft_api::acl::{
+    AclExpandedToken, AclGrantLists, AclNodeIdentityGrant, AclPolicyRecord, AclRecordLink,
+    AclRoleRecord, AclServiceIdentityGrant, AclTemplatedPolicyGrant, template_name_variable,
+};
 use weft_base::terminal::printable_line;
 use weft_catalog::acl::identity::{node_rules, rules_text, service_rules, template_rules};
 
-use super::text::{datacenters, items, node_identity, service_identity, token_head, variable_name};
-use crate::output::field_text;
+use super::text::{datacenters, node_identity, service_identity, token_head};
 
 /// The token and its rules as text.
-pub(super) fn expanded_token(token: &Value, meta: bool) -> String {
+pub(super) fn expanded_token(response: &AclExpandedToken, meta: bool) -> String {
+    let token = &response.token;
     let mut lines = ExpandedText {
         text: token_head(token, meta),
-        token,
+        response,
     };
-    lines.grants(token, 0);
-    if items(token, "Roles").next().is_some() {
-        lines.line(0, "Roles:");
-        for link in items(token, "Roles") {
-            lines.role(link);
-        }
-    }
+    lines.grants(&token.grants, 0);
+    lines.section("Roles", &token.grants.roles, 0, ExpandedText::role);
     lines.line(0, "=== End of Authorizer Layer 0: Token ===");
     lines.defaults();
     lines.text
@@ -34,8 +30,7 @@ pub(super) fn expanded_token(token: &Value, meta: bool) -> String {
 /// Lines that are indented with tabs.
 struct ExpandedText<'a> {
     text: String,
-    /// Contains the policies and roles to which it has links.
-    token: &'a Value,
+    response: &'a AclExpandedToken,
 }
 
 impl ExpandedText<'_> {
@@ -46,71 +41,69 @@ impl ExpandedText<'_> {
     }
 
     /// Policies and identities of the token or of a role.
-    fn grants(&mut self, owner: &Value, depth: usize) {
-        self.section(owner, "Policies", "Policies", depth, Self::policy);
-        let (services, nodes) = ("Service Identities", "Node Identities");
-        self.section(owner, "ServiceIdentities", services, depth, Self::service);
-        self.section(owner, "NodeIdentities", nodes, depth, Self::node);
-        let templated = "Templated Policies";
-        self.section(owner, "TemplatedPolicies", templated, depth, Self::template);
+    fn grants(&mut self, grants: &AclGrantLists, depth: usize) {
+        self.section("Policies", &grants.policies, depth, Self::policy);
+        let services = &grants.service_identities;
+        self.section("Service Identities", services, depth, Self::service);
+        let nodes = &grants.node_identities;
+        self.section("Node Identities", nodes, depth, Self::node);
+        let templated = &grants.templated_policies;
+        self.section("Templated Policies", templated, depth, Self::template);
     }
 
-    /// A heading, and below it all items of a list; nothing if the list is empty.
-    fn section(
+    /// A heading followed by the items; nothing if there are no items.
+    fn section<T>(
         &mut self,
-        owner: &Value,
-        list: &str,
         heading: &str,
+        items: &[T],
         depth: usize,
-        write: fn(&mut Self, &Value, usize),
+        write: fn(&mut Self, &T, usize),
     ) {
-        if items(owner, list).next().is_none() {
+        if items.is_empty() {
             return;
         }
         self.line(depth, format_args!("{heading}:"));
-        for item in items(owner, list) {
+        for item in items {
             write(self, item, depth + 1);
         }
     }
 
-    fn policy(&mut self, link: &Value, depth: usize) {
-        let policy = self.linked("ExpandedPolicies", link);
-        self.line(
-            depth,
-            format_args!("Policy Name: {}", field_text(policy, "Name")),
-        );
-        self.line(depth + 1, format_args!("ID: {}", field_text(policy, "ID")));
-        let description = field_text(policy, "Description");
-        self.rules(&description, &field_text(policy, "Rules"), depth + 1);
+    fn policy(&mut self, link: &AclRecordLink, depth: usize) {
+        let unknown = AclPolicyRecord::default();
+        let mut policies = self.response.expanded_policies.iter();
+        let policy = policies.find(|one| one.id == link.id).unwrap_or(&unknown);
+        self.line(depth, format_args!("Policy Name: {}", policy.name));
+        self.line(depth + 1, format_args!("ID: {}", policy.id));
+        self.rules(&policy.description, &policy.rules, depth + 1);
     }
 
-    fn service(&mut self, identity: &Value, depth: usize) {
+    fn service(&mut self, identity: &AclServiceIdentityGrant, depth: usize) {
         self.line(depth, format_args!("Name: {}", service_identity(identity)));
-        let rules = service_rules(&field_text(identity, "ServiceName"));
+        let rules = service_rules(&identity.service_name);
         self.synthetic("builtin/service", &rules_text(&rules), depth + 1);
     }
 
-    fn node(&mut self, identity: &Value, depth: usize) {
+    fn node(&mut self, identity: &AclNodeIdentityGrant, depth: usize) {
         self.line(depth, format_args!("Name: {}", node_identity(identity)));
-        let rules = node_rules(&field_text(identity, "NodeName"));
+        let rules = node_rules(&identity.node_name);
         self.synthetic("builtin/node", &rules_text(&rules), depth + 1);
     }
 
-    fn template(&mut self, policy: &Value, depth: usize) {
-        let name = field_text(policy, "TemplateName");
-        self.line(depth, &name);
-        let variable = variable_name(&policy["TemplateVariables"]);
+    fn template(&mut self, policy: &AclTemplatedPolicyGrant, depth: usize) {
+        let name = &policy.template_name;
+        self.line(depth, name);
+        let variable = template_name_variable(&policy.template_variables);
         if !variable.is_empty() {
             self.line(depth + 1, format_args!("Name: {variable}"));
         }
-        let valid_in = datacenters(policy);
+        let valid_in = datacenters(&policy.datacenters);
         self.line(depth + 1, format_args!("Datacenters: {valid_in}"));
         // A newer server may have templates that this program does not know.
-        let rules = template_rules(&name, &variable).unwrap_or_default();
-        self.synthetic(&name, &rules_text(&rules), depth + 1);
+        let rules = template_rules(name, &variable).unwrap_or_default();
+        self.synthetic(name, &rules_text(&rules), depth + 1);
     }
 
-    /// The policy that an identity stands for.
+    /// The policy that an identity represents.
     fn synthetic(&mut self, template: &str, rules: &str, depth: usize) {
         let description = format!("synthetic policy generated from templated policy: {template}");
         self.rules(&description, rules.trim_start(), depth);
@@ -126,48 +119,39 @@ impl ExpandedText<'_> {
         self.text.push('\n');
     }
 
-    fn role(&mut self, link: &Value) {
-        let role = self.linked("ExpandedRoles", link);
-        self.line(1, format_args!("Role Name: {}", field_text(role, "Name")));
-        self.line(2, format_args!("ID: {}", field_text(role, "ID")));
-        let description = field_text(role, "Description");
-        self.line(2, format_args!("Description: {description}"));
-        self.grants(role, 2);
+    fn role(&mut self, link: &AclRecordLink, depth: usize) {
+        let unknown = AclRoleRecord::default();
+        let mut roles = self.response.expanded_roles.iter();
+        let role = roles.find(|one| one.id == link.id).unwrap_or(&unknown);
+        self.line(depth, format_args!("Role Name: {}", role.name));
+        self.line(depth + 1, format_args!("ID: {}", role.id));
+        self.line(depth + 1, format_args!("Description: {}", role.description));
+        self.grants(&role.grants, depth + 1);
     }
 
     fn defaults(&mut self) {
-        let token = self.token;
-        let text = |name: &str| field_text(token, name);
+        let response = self.response;
         self.line(
             0,
             "=== Start of Authorizer Layer 2: Agent Configuration Defaults (Inherited) ===",
         );
-        let agent = text("ResolvedByAgent");
+        let agent = &response.resolved_by_agent;
         self.line(0, format_args!("Resolved By Agent: {agent:?}"));
         self.line(0, "");
-        let default_policy = text("AgentACLDefaultPolicy");
+        let default_policy = &response.default_policy;
         self.line(0, format_args!("Default Policy: {default_policy}"));
         self.line(
             1,
             "Description: applies if no rule above matches (acl.default_policy)",
         );
         self.line(0, "");
-        let down_policy = text("AgentACLDownPolicy");
+        let down_policy = &response.down_policy;
         self.line(0, format_args!("Down Policy: {down_policy}"));
         self.line(
             1,
             "Description: applies while no server can resolve the token (acl.down_policy)",
         );
         self.line(0, "");
-    }
-}
-
-impl<'a> ExpandedText<'a> {
-    /// The policy or role that a link leads to.
-    fn linked(&self, list: &str, link: &Value) -> &'a Value {
-        let mut all = items(self.token, list);
-        all.find(|record| record["ID"] == link["ID"])
-            .unwrap_or(&Value::Null)
     }
 }
 
@@ -189,7 +173,7 @@ mod tests {
                                "NodeIdentities": [{"NodeName": "n1", "Datacenter": "dc1"}]}],
             "AgentACLDefaultPolicy": "deny", "AgentACLDownPolicy": "extend-cache", "ResolvedByAgent": "s1",
         });
-        let text = expanded_token(&token, false);
+        let text = expanded_token(&weft_api::decode(&token).unwrap(), false);
         for expected in [
             "Policies:\n\tPolicy Name: kv\n\t\tID: p1\n\t\tDescription: keys\n\t\tRules:\n\t\t\tkey \"a\" {\n\t\t\t  policy = \"read\"\n\t\t\t}\n\n",
             "Roles:\n\tRole Name: ops\n\t\tID: r1\n\t\tDescription: \n\t\tPolicies:\n\t\t\tPolicy Name: op\n",

@@ -1,49 +1,47 @@
-//! Flags that say what a token or role grants: policies, roles, identities and templated policies.
+//! The flags for the grants of a token or role: policies, roles, identities and templated policies.
 //!
-//! Owns: their conversion to the API's JSON, and how new grants combine with existing ones.
-//! Never: checks a name; the servers do.
-//! Source: Consul docs, "Consul ACL Token Create", "Consul ACL Token Update".
+//! The servers validate all names. See "Consul ACL Token Create" and "Consul ACL Token Update" in Consul's documentation.
 
 use serde_json::{Map, Value, json};
+use weft_api::acl::{
+    AclGrantLists, AclNodeIdentityGrant, AclRecordLink, AclServiceIdentityGrant,
+    AclTemplatedPolicyGrant,
+};
 
-use super::record::{POLICIES, RecordTable};
+use super::record::{POLICIES, ROLES, RecordTable};
+use crate::absent_objects::with_closest;
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure};
 use crate::object_file;
-use crate::output::field_text;
 
 /// Grants of a token or role, except for links to roles.
 #[derive(clap::Args)]
 pub(super) struct GrantArgs {
-    /// Id of a policy, or a unique prefix; may be repeated
+    /// ID of a policy, or a unique prefix; may be repeated
     #[arg(long, value_name = "ID")]
     pub(super) policy_id: Vec<String>,
     /// Name of a policy; may be repeated
     #[arg(long, value_name = "NAME")]
     pub(super) policy_name: Vec<String>,
-    /// Register this service and its proxy: SERVICE or SERVICE:DATACENTER,…; may be repeated
+    /// Permit registering this service and its proxy: SERVICE or SERVICE:DATACENTER,…; may be repeated
     #[arg(long, value_name = "SERVICE")]
     pub(super) service_identity: Vec<String>,
-    /// Register this node: NODE:DATACENTER; may be repeated
+    /// Permit registering this node: NODE:DATACENTER; may be repeated
     #[arg(long, value_name = "NODE:DATACENTER")]
     pub(super) node_identity: Vec<String>,
 }
 
 impl GrantArgs {
-    /// The grants that are set, by the member of a token or role that contains them.
     pub(super) async fn lists(
         &self,
         client: &AgentHttpClient,
-    ) -> Result<Vec<(&'static str, Vec<Value>)>, CliFailure> {
-        let policies = links(client, &POLICIES, &self.policy_id, &self.policy_name).await?;
-        Ok(vec![
-            ("Policies", policies),
-            (
-                "ServiceIdentities",
-                service_identities(&self.service_identity)?,
-            ),
-            ("NodeIdentities", node_identities(&self.node_identity)?),
-        ])
+    ) -> Result<AclGrantLists, CliFailure> {
+        Ok(AclGrantLists {
+            policies: links(client, &POLICIES, &self.policy_id, &self.policy_name).await?,
+            service_identities: service_identities(&self.service_identity)?,
+            node_identities: node_identities(&self.node_identity)?,
+            ..AclGrantLists::default()
+        })
     }
 }
 
@@ -61,7 +59,7 @@ pub(super) struct TemplatedPolicyArgs {
 }
 
 impl TemplatedPolicyArgs {
-    pub(super) fn list(&self) -> Result<Vec<Value>, CliFailure> {
+    pub(super) fn list(&self) -> Result<Vec<AclTemplatedPolicyGrant>, CliFailure> {
         if self.templated_policy.is_none() && !self.variables.var.is_empty() {
             return Err(CliFailure::usage("-var needs -templated-policy"));
         }
@@ -90,41 +88,92 @@ impl TemplateVariableArgs {
     }
 }
 
-/// Links to records by id or name. The servers look up the names.
+/// Links to records by ID or name. The servers look up the names.
 pub(super) async fn links(
     client: &AgentHttpClient,
     table: &RecordTable,
     ids: &[String],
     names: &[String],
-) -> Result<Vec<Value>, CliFailure> {
-    let mut links: Vec<Value> = names.iter().map(|name| json!({"Name": name})).collect();
+) -> Result<Vec<AclRecordLink>, CliFailure> {
+    let by_name = names.iter().map(|name| AclRecordLink {
+        id: String::new(),
+        name: name.clone(),
+    });
+    let mut links: Vec<AclRecordLink> = by_name.collect();
     for id in ids {
-        links.push(json!({"ID": table.id_of(client, id).await?}));
+        links.push(AclRecordLink {
+            id: table.id_of(client, id).await?,
+            name: String::new(),
+        });
     }
     Ok(links)
 }
 
-pub(super) fn service_identities(services: &[String]) -> Result<Vec<Value>, CliFailure> {
+/// Adds the closest existing name to the error of a write that names an unknown policy or role.
+pub(super) async fn suggest_link(
+    client: &AgentHttpClient,
+    grants: &AclGrantLists,
+    written: Result<Value, CliFailure>,
+) -> Result<Value, CliFailure> {
+    let Err(failure) = written else {
+        return written;
+    };
+    for (table, links) in [(&POLICIES, &grants.policies), (&ROLES, &grants.roles)] {
+        for link in links {
+            let unknown = format!("{} with name {:?}", table.noun(), link.name);
+            if failure.message().contains(&unknown) {
+                return Err(with_closest(
+                    failure,
+                    table.closest(client, &link.name).await,
+                ));
+            }
+        }
+    }
+    Err(failure)
+}
+
+pub(super) fn service_identities(
+    services: &[String],
+) -> Result<Vec<AclServiceIdentityGrant>, CliFailure> {
     let identity = |text: &String| {
         let (name, datacenters) = text.split_once(':').unwrap_or((text, ""));
         if datacenters.contains(':') {
             return Err(malformed("-service-identity", text));
         }
         let datacenters = datacenters.split(',').filter(|name| !name.is_empty());
-        let datacenters: Vec<&str> = datacenters.collect();
-        Ok(json!({"ServiceName": name, "Datacenters": datacenters}))
+        Ok(AclServiceIdentityGrant {
+            service_name: name.to_owned(),
+            datacenters: datacenters.map(str::to_owned).collect(),
+            ..AclServiceIdentityGrant::default()
+        })
     };
     services.iter().map(identity).collect()
 }
 
-pub(super) fn node_identities(nodes: &[String]) -> Result<Vec<Value>, CliFailure> {
+pub(super) fn node_identities(nodes: &[String]) -> Result<Vec<AclNodeIdentityGrant>, CliFailure> {
     let identity = |text: &String| match text.split_once(':') {
         Some((name, datacenter)) if !datacenter.contains(':') => {
-            Ok(json!({"NodeName": name, "Datacenter": datacenter}))
+            Ok(node_identity(name, datacenter))
         }
         _ => Err(malformed("-node-identity", text)),
     };
     nodes.iter().map(identity).collect()
+}
+
+pub(super) fn node_identity(node: &str, datacenter: &str) -> AclNodeIdentityGrant {
+    AclNodeIdentityGrant {
+        node_name: node.to_owned(),
+        datacenter: datacenter.to_owned(),
+        ..AclNodeIdentityGrant::default()
+    }
+}
+
+pub(super) fn templated_policy(name: &str, variables: Value) -> AclTemplatedPolicyGrant {
+    AclTemplatedPolicyGrant {
+        template_name: name.to_owned(),
+        template_variables: variables,
+        ..AclTemplatedPolicyGrant::default()
+    }
 }
 
 fn malformed(flag: &str, text: &str) -> CliFailure {
@@ -136,11 +185,10 @@ pub(super) fn templated_policies(
     name: Option<&str>,
     file: Option<&str>,
     variables: &TemplateVariableArgs,
-) -> Result<Vec<Value>, CliFailure> {
+) -> Result<Vec<AclTemplatedPolicyGrant>, CliFailure> {
     let mut policies = Vec::new();
     if let Some(name) = name {
-        let variables = variables.object()?;
-        policies.push(json!({"TemplateName": name, "TemplateVariables": variables}));
+        policies.push(templated_policy(name, variables.object()?));
     }
     if let Some(file) = file {
         let content = object_file::read(file, CliExit::Usage)?;
@@ -153,7 +201,7 @@ pub(super) fn templated_policies(
 }
 
 /// The templated policies in a parsed file: each template with the variables of one policy, or of several.
-fn policies_of_file(content: &Value) -> Result<Vec<Value>, String> {
+fn policies_of_file(content: &Value) -> Result<Vec<AclTemplatedPolicyGrant>, String> {
     const FIELD: &str = "TemplatedPolicy";
     let mut templates = Vec::new();
     for (name, value) in content.as_object().into_iter().flatten() {
@@ -174,27 +222,25 @@ fn policies_of_file(content: &Value) -> Result<Vec<Value>, String> {
             Value::Array(several) => several.clone(),
             one => vec![one.clone()],
         };
-        let named =
-            |variables: Value| json!({"TemplateName": name, "TemplateVariables": variables});
-        found.into_iter().map(named).collect::<Vec<_>>()
+        found
+            .into_iter()
+            .map(|variables| templated_policy(name, variables))
     });
     Ok(policies.collect())
 }
 
-/// Adds `new` grants to those of a token or role. An identity replaces that of the same service; the servers remove other
-/// duplicates.
-pub(super) fn append(record: &mut Value, list: &str, new: Vec<Value>) {
-    let mut all = match record[list].take() {
-        Value::Array(known) => known,
-        _ => Vec::new(),
-    };
-    all.retain(|known| {
-        let service = field_text(known, "ServiceName");
-        let is_new = |new: &Value| field_text(new, "ServiceName") == service;
-        service.is_empty() || !new.iter().any(is_new)
+/// Adds `new` grants to those of a token or role. An identity replaces the identity of the same service; the servers
+/// remove other duplicates.
+pub(super) fn append(grants: &mut AclGrantLists, new: AclGrantLists) {
+    grants.service_identities.retain(|known| {
+        let mut added = new.service_identities.iter();
+        !added.any(|identity| identity.service_name == known.service_name)
     });
-    all.extend(new);
-    record[list] = all.into();
+    grants.policies.extend(new.policies);
+    grants.roles.extend(new.roles);
+    grants.service_identities.extend(new.service_identities);
+    grants.node_identities.extend(new.node_identities);
+    grants.templated_policies.extend(new.templated_policies);
 }
 
 #[cfg(test)]
@@ -208,16 +254,13 @@ mod tests {
     #[test]
     fn identities_name_their_datacenters() {
         assert_eq!(
-            service_identities(&texts(&["web", "db:east,west"])).unwrap(),
-            [
-                json!({"ServiceName": "web", "Datacenters": []}),
-                json!({"ServiceName": "db", "Datacenters": ["east", "west"]}),
-            ]
+            json!(service_identities(&texts(&["web", "db:east,west"])).unwrap()),
+            json!([{"ServiceName": "web"}, {"ServiceName": "db", "Datacenters": ["east", "west"]}])
         );
         assert!(service_identities(&texts(&["a:b:c"])).is_err());
         assert_eq!(
-            node_identities(&texts(&["n1:dc1"])).unwrap(),
-            [json!({"NodeName": "n1", "Datacenter": "dc1"})]
+            json!(node_identities(&texts(&["n1:dc1"])).unwrap()),
+            json!([{"NodeName": "n1", "Datacenter": "dc1"}])
         );
         let refused = node_identities(&texts(&["n1"])).unwrap_err().to_string();
         assert_eq!(refused, "Malformed -node-identity argument: \"n1\"");
@@ -229,8 +272,8 @@ mod tests {
             var: texts(&["name:web"]),
         };
         assert_eq!(
-            templated_policies(Some("builtin/service"), None, &variables).unwrap(),
-            [json!({"TemplateName": "builtin/service", "TemplateVariables": {"name": "web"}})]
+            json!(templated_policies(Some("builtin/service"), None, &variables).unwrap()),
+            json!([{"TemplateName": "builtin/service", "TemplateVariables": {"name": "web"}}])
         );
         let folder = tempfile::tempdir().unwrap();
         let file = folder.path().join("policies.hcl");
@@ -241,7 +284,7 @@ mod tests {
         let found = templated_policies(None, file.to_str(), &variables).unwrap();
         let found = found.iter();
         let mut found: Vec<String> = found
-            .map(|one| format!("{} {}", one["TemplateName"], one["TemplateVariables"]))
+            .map(|one| format!("{:?} {}", one.template_name, one.template_variables))
             .collect();
         found.sort();
         assert_eq!(
@@ -256,13 +299,16 @@ mod tests {
 
     #[test]
     fn a_new_identity_replaces_that_of_the_same_service() {
-        let mut token =
-            json!({"ServiceIdentities": [{"ServiceName": "web"}, {"ServiceName": "api"}]});
-        let new = service_identities(&texts(&["web:dc1"])).unwrap();
-        append(&mut token, "ServiceIdentities", new);
-        append(&mut token, "Policies", vec![json!({"Name": "kv"})]);
+        let known = json!({"ServiceIdentities": [{"ServiceName": "web"}, {"ServiceName": "api"}]});
+        let mut grants = weft_api::decode(&known).unwrap();
+        let new = AclGrantLists {
+            service_identities: service_identities(&texts(&["web:dc1"])).unwrap(),
+            policies: weft_api::decode(&json!([{"Name": "kv"}])).unwrap(),
+            ..AclGrantLists::default()
+        };
+        append(&mut grants, new);
         assert_eq!(
-            token,
+            json!(grants),
             json!({
                 "ServiceIdentities": [{"ServiceName": "api"}, {"ServiceName": "web", "Datacenters": ["dc1"]}],
                 "Policies": [{"Name": "kv"}],

@@ -1,8 +1,6 @@
 //! `weft acl …`: tokens, policies, roles, auth methods and binding rules.
 //!
-//! Owns: the commands with the flags and texts of `consul acl`, and the explanation of decisions.
-//! Never: decides what a token may do, or keeps a secret.
-//! Source: Consul docs, "Consul ACL (CLI)".
+//! The commands have the flags and output of `consul acl`; see "Consul ACL (CLI)" in Consul's documentation.
 
 mod agent_token;
 mod auth_method;

@@ -1,12 +1,13 @@
 //! `weft acl policy create|read|update|list|delete`.
 
 use clap::Args;
-use serde_json::json;
+use weft_api::acl::{AclPolicyRecord, AclRecordRevision};
 
 use super::record::{IdOrNameArgs, POLICIES, print};
 use super::{text, text_argument};
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::CliResult;
+use crate::stored_record::decode_with_nulls;
 use crate::with_client;
 
 /// Manage policies: named sets of rules
@@ -26,7 +27,7 @@ enum PolicySubcommand {
         after_help = "Examples:\n  weft acl policy create -name=kv-shop -rules='key_prefix \"shop/\" { policy = \"write\" }'\n  weft acl policy create -name=kv-shop -description='keys of the shop' -rules=@rules.hcl"
     )]
     Create(PolicyCreateArgs),
-    /// Delete a policy, also from tokens and roles
+    /// Delete a policy, and remove it from all tokens and roles
     #[command(
         after_help = "Examples:\n  weft acl policy delete -name=kv-app\n  weft acl policy delete -o json -name=kv-app"
     )]
@@ -39,9 +40,9 @@ enum PolicySubcommand {
         after_help = "Examples:\n  weft acl policy read -name=kv-app\n  weft acl policy read -id=global-management -o json"
     )]
     Read(PolicyReadArgs),
-    /// Change a policy; all tokens and roles with it change, too
+    /// Change a policy; the change applies to all tokens and roles with the policy
     ///
-    /// What no flag names stays as it is.
+    /// Fields that no flag sets keep their values.
     #[command(
         after_help = "Examples:\n  weft acl policy update -name=kv-app -rules=@rules.hcl\n  weft acl policy update -name=kv-app -valid-datacenter=dc1"
     )]
@@ -62,7 +63,7 @@ struct PolicyCreateArgs {
     /// Datacenter in which the policy is valid; may be repeated. Default: all
     #[arg(long, value_name = "NAME")]
     valid_datacenter: Vec<String>,
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -71,7 +72,7 @@ struct PolicyCreateArgs {
 
 #[derive(Args)]
 struct PolicyUpdateArgs {
-    /// Id of the policy, or a unique prefix
+    /// ID of the policy, or a unique prefix
     #[arg(long, required_unless_present = "name")]
     id: Option<String>,
     /// New name; without -id, the name of the policy to change
@@ -89,7 +90,7 @@ struct PolicyUpdateArgs {
     /// Clear all fields that are not set by a flag
     #[arg(long)]
     no_merge: bool,
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -100,7 +101,7 @@ struct PolicyUpdateArgs {
 struct PolicyReadArgs {
     #[command(flatten)]
     which: IdOrNameArgs,
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -109,7 +110,7 @@ struct PolicyReadArgs {
 
 #[derive(Args)]
 struct PolicyListArgs {
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -135,36 +136,34 @@ pub(super) fn run(args: PolicyArgs) -> CliResult {
 }
 
 async fn create(client: AgentHttpClient, args: &PolicyCreateArgs) -> CliResult {
-    let policy = json!({
-        "Name": args.name,
-        "Description": args.description,
-        "Rules": text_argument("-rules", &args.rules)?,
-        "Datacenters": args.valid_datacenter,
-    });
+    let policy = AclPolicyRecord {
+        name: args.name.clone(),
+        description: args.description.clone(),
+        rules: text_argument("-rules", &args.rules)?,
+        datacenters: args.valid_datacenter.clone(),
+        ..AclPolicyRecord::default()
+    };
     let policy = POLICIES.create(&client, &policy).await?;
     print(&client, &policy, |policy| text::policy(policy, args.meta))
 }
 
 async fn update(client: AgentHttpClient, args: &PolicyUpdateArgs) -> CliResult {
     let which = IdOrNameArgs::new(args.id.clone(), args.name.clone());
-    let known = POLICIES.find(&client, &which).await?;
-    // Without the other fields, which the servers set.
-    let mut policy = json!({"ID": known["ID"]});
-    for member in ["Name", "Description", "Rules", "Datacenters"] {
-        if !args.no_merge {
-            policy[member] = known[member].clone();
-        }
+    let mut policy: AclPolicyRecord = decode_with_nulls(&POLICIES.find(&client, &which).await?)?;
+    policy.revision = AclRecordRevision::default();
+    if args.no_merge {
+        policy = AclPolicyRecord {
+            id: policy.id,
+            ..AclPolicyRecord::default()
+        };
     }
-    for (member, new) in [("Name", &args.name), ("Description", &args.description)] {
-        if let Some(new) = new {
-            policy[member] = json!(new);
-        }
-    }
+    policy.name = args.name.clone().unwrap_or(policy.name);
+    policy.description = args.description.clone().unwrap_or(policy.description);
     if let Some(rules) = &args.rules {
-        policy["Rules"] = json!(text_argument("-rules", rules)?);
+        policy.rules = text_argument("-rules", rules)?;
     }
     if !args.valid_datacenter.is_empty() {
-        policy["Datacenters"] = json!(args.valid_datacenter);
+        policy.datacenters.clone_from(&args.valid_datacenter);
     }
     let policy = POLICIES.update(&client, &policy).await?;
     print(&client, &policy, |policy| text::policy(policy, args.meta))
@@ -176,10 +175,8 @@ async fn read(client: AgentHttpClient, args: &PolicyReadArgs) -> CliResult {
 }
 
 async fn list(client: AgentHttpClient, meta: bool) -> CliResult {
-    let policies = POLICIES.list(&client, &[]).await;
-    let policies =
-        policies.map_err(|failure| failure.context("Failed to retrieve the policy list"))?;
-    print(&client, &policies, |policies| {
+    let policies = POLICIES.list_for_user(&client, &[]).await?;
+    print(&client, &policies, |policies: &Vec<_>| {
         text::policies(policies, meta)
     })
 }

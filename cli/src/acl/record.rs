@@ -1,33 +1,36 @@
-//! Requests that are the same for all kinds of ACL records.
-//!
-//! Owns: finding a record by its name or the beginning of its id; reading, writing, listing and deleting it.
-//! Never: knows the fields of a record, except its id.
+//! Finds, reads, writes, lists and deletes ACL records of any kind.
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, MANAGEMENT_POLICY, READ_ONLY_POLICY};
 
+use crate::absent_objects::{AbsentObject, closest_listed, read_list, with_closest};
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::output::{self, OutputFormat, field_text};
+use crate::output::{self, OutputFormat};
 use crate::require_path_segment;
+use crate::stored_record::decode_with_nulls;
 
-/// Length of a whole id.
+/// Length of a whole ID.
 const UUID_CHARS: usize = 36;
 
 pub(crate) const TOKENS: RecordTable = RecordTable {
     noun: "token",
+    plural: "tokens",
     list: "/v1/acl/tokens",
     one: "/v1/acl/token",
-    id: "AccessorID",
+    id: RecordIdField::AccessorId,
     built_in: &[("anonymous", ANONYMOUS_ACCESSOR)],
 };
 pub(crate) const POLICIES: RecordTable = RecordTable {
     noun: "policy",
+    plural: "policies",
     list: "/v1/acl/policies",
     one: "/v1/acl/policy",
-    id: "ID",
+    id: RecordIdField::Id,
     built_in: &[
         ("global-management", MANAGEMENT_POLICY),
         ("builtin/global-read-only", READ_ONLY_POLICY),
@@ -35,45 +38,67 @@ pub(crate) const POLICIES: RecordTable = RecordTable {
 };
 pub(crate) const ROLES: RecordTable = RecordTable {
     noun: "role",
+    plural: "roles",
     list: "/v1/acl/roles",
     one: "/v1/acl/role",
-    id: "ID",
+    id: RecordIdField::Id,
     built_in: &[],
 };
 /// Auth methods are found by their names only.
 pub(crate) const AUTH_METHODS: RecordTable = RecordTable {
     noun: "auth method",
+    plural: "auth methods",
     list: "/v1/acl/auth-methods",
     one: "/v1/acl/auth-method",
-    id: "Name",
+    id: RecordIdField::Name,
     built_in: &[],
 };
 pub(crate) const BINDING_RULES: RecordTable = RecordTable {
     noun: "binding rule",
+    plural: "binding rules",
     list: "/v1/acl/binding-rules",
     one: "/v1/acl/binding-rule",
-    id: "ID",
+    id: RecordIdField::Id,
     built_in: &[],
 };
 
 /// A kind of ACL records, with its paths in the API.
 pub(crate) struct RecordTable {
     noun: &'static str,
+    plural: &'static str,
     list: &'static str,
     one: &'static str,
-    /// Member with the id.
-    id: &'static str,
-    /// Names that can be used instead of an id.
+    id: RecordIdField,
+    /// Names that can be used instead of an ID.
     built_in: &'static [(&'static str, &'static str)],
+}
+
+/// The field that identifies a record in paths.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum RecordIdField {
+    AccessorId,
+    Id,
+    Name,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct RecordIdentifiers {
+    #[serde(rename = "AccessorID")]
+    accessor_id: String,
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(rename = "Name")]
+    name: String,
 }
 
 /// Selects a policy or role.
 #[derive(clap::Args)]
 pub(super) struct IdOrNameArgs {
-    /// Id, or a unique prefix
+    /// ID, or a unique prefix
     #[arg(long, required_unless_present = "name")]
     id: Option<String>,
-    /// Name, instead of the id
+    /// Name, instead of the ID
     #[arg(long, conflicts_with = "id")]
     name: Option<String>,
 }
@@ -81,13 +106,13 @@ pub(super) struct IdOrNameArgs {
 /// Selects a token.
 #[derive(clap::Args)]
 pub(super) struct AccessorArgs {
-    /// Accessor id, or a unique prefix; anonymous: the token of requests without one
+    /// Accessor ID, or a unique prefix; anonymous selects the token for unauthenticated requests
     #[arg(long, alias = "id", value_name = "ID")]
     accessor_id: String,
 }
 
 impl AccessorArgs {
-    /// The whole accessor id.
+    /// The whole accessor ID.
     pub(super) async fn find(&self, client: &AgentHttpClient) -> Result<String, CliFailure> {
         TOKENS.id_of(client, &self.accessor_id).await
     }
@@ -101,8 +126,7 @@ impl IdOrNameArgs {
 }
 
 /// During a migration, Consul gets the request, and versions before 1.17 refuse this list even if it is empty.
-fn request_body(record: &Value) -> String {
-    let mut record = record.clone();
+fn request_body(mut record: Value) -> String {
     if let Some(members) = record.as_object_mut() {
         members.retain(|name, value| name != "TemplatedPolicies" || value.get(0).is_some());
     }
@@ -110,39 +134,39 @@ fn request_body(record: &Value) -> String {
 }
 
 impl RecordTable {
-    /// The whole id of a record. `beginning`: as much of it as is needed to recognize the record.
+    /// The whole ID of a record. `prefix` must be unique.
     pub(super) async fn id_of(
         &self,
         client: &AgentHttpClient,
-        beginning: &str,
+        prefix: &str,
     ) -> Result<String, CliFailure> {
         let mut built_in = self.built_in.iter();
-        if let Some((_, id)) = built_in.find(|(name, _)| *name == beginning) {
+        if let Some((_, id)) = built_in.find(|(name, _)| *name == prefix) {
             return Ok((*id).to_owned());
         }
-        if require_path_segment(beginning)?.len() == UUID_CHARS {
-            return Ok(beginning.to_owned());
+        if require_path_segment(prefix)?.len() == UUID_CHARS {
+            return Ok(prefix.to_owned());
         }
         let rows = client.get(self.list, &[]).await;
         let rows = rows.map_err(|failure| {
             failure.context(&format!("Error determining the {} ID", self.noun))
         })?;
-        self.complete_id(&rows, beginning)
+        self.complete_id(&rows, prefix)
     }
 
-    fn complete_id(&self, rows: &Value, beginning: &str) -> Result<String, CliFailure> {
+    fn complete_id(&self, rows: &Value, prefix: &str) -> Result<String, CliFailure> {
         let rows = rows.as_array().into_iter().flatten();
-        let ids = rows.map(|row| field_text(row, self.id));
-        let mut found = ids.filter(|id| id.starts_with(beginning));
+        let ids = rows.map(|row| self.id_in(row));
+        let mut found = ids.filter(|id| id.starts_with(prefix));
         let noun = self.noun;
         match (found.next(), found.next()) {
             (Some(id), None) => Ok(id),
             (None, _) => Err(CliFailure::new(
                 CliExit::NotFound,
-                format!("No such {noun} ID with prefix: {beginning}"),
+                format!("No such {noun} ID with prefix: {prefix}"),
             )),
             (Some(_), Some(_)) => Err(CliFailure::usage(format!(
-                "Partial {noun} ID is not unique: {beginning}"
+                "Partial {noun} ID is not unique: {prefix}"
             ))),
         }
     }
@@ -160,12 +184,36 @@ impl RecordTable {
             }
             (None, name) => {
                 let name = require_path_segment(name.as_deref().unwrap_or_default())?;
-                self.read(client, &format!("name/{name}"), &[]).await
+                self.find_by_name(client, name).await
             }
         }
     }
 
-    /// Reads a record. `place`: its path below that of all records of its kind, usually its id.
+    /// Reads a policy, role or auth method. The error for an unknown name has the closest existing name.
+    pub(super) async fn find_by_name(
+        &self,
+        client: &AgentHttpClient,
+        name: &str,
+    ) -> Result<Value, CliFailure> {
+        let place = if self.id == RecordIdField::Name {
+            name.to_owned()
+        } else {
+            format!("name/{name}")
+        };
+        match self.read(client, &place, &[]).await {
+            Err(failure) if failure.has_exit(CliExit::NotFound) => {
+                Err(with_closest(failure, self.closest(client, name).await))
+            }
+            result => result,
+        }
+    }
+
+    /// The existing name that `name` probably means; `None` if `name` exists or the list cannot be read.
+    pub(super) async fn closest(&self, client: &AgentHttpClient, name: &str) -> Option<String> {
+        closest_listed(client, self.list, name).await
+    }
+
+    /// Reads a record. `place` is the end of its path, usually its ID.
     pub(crate) async fn read(
         &self,
         client: &AgentHttpClient,
@@ -173,17 +221,17 @@ impl RecordTable {
         query: &[(&str, &str)],
     ) -> Result<Value, CliFailure> {
         let path = format!("{}/{place}", self.one);
-        let answer = client.send(Method::GET, &path, query, Bytes::new()).await?;
+        let response = client.send(Method::GET, &path, query, Bytes::new()).await?;
         let name = place.trim_start_matches("name/");
-        if answer.status == StatusCode::NOT_FOUND {
+        if response.status == StatusCode::NOT_FOUND {
             let text = format!("There is no {} {name:?}", self.noun);
             return Err(CliFailure::new(CliExit::NotFound, text));
         }
-        if !answer.status.is_success() {
+        if !response.status.is_success() {
             let what = format!("Error reading {} {name:?}", self.noun);
-            return Err(answer.failure_of_status().context(&what));
+            return Err(response.failure_of_status().context(&what));
         }
-        answer.json()
+        response.json()
     }
 
     pub(crate) async fn list(
@@ -194,43 +242,76 @@ impl RecordTable {
         client.get(self.list, query).await
     }
 
+    /// Reads the records for a `list` command, which reports an empty result.
+    pub(super) async fn list_for_user(
+        &self,
+        client: &AgentHttpClient,
+        query: &[(&str, &str)],
+    ) -> Result<Value, CliFailure> {
+        let records = read_list(client, self.list, query, self.plural).await;
+        let what = format!("Failed to retrieve the {} list", self.noun);
+        records.map_err(|failure| failure.context(&what))
+    }
+
     /// Creates a record, and returns it as it was stored.
     pub(crate) async fn create(
         &self,
         client: &AgentHttpClient,
-        record: &Value,
+        record: &impl Serialize,
     ) -> Result<Value, CliFailure> {
-        let created = client.put(self.one, &[], request_body(record)).await;
+        let created = client.put(self.one, &[], request_body(json!(record))).await;
         let what = format!("Failed to create new {}", self.noun);
         created.map_err(|failure| failure.context(&what))?.json()
     }
 
-    /// Replaces a record that has its id, and returns it as it was stored.
+    /// Replaces a record that has its ID, and returns it as it was stored.
     pub(crate) async fn update(
         &self,
         client: &AgentHttpClient,
-        record: &Value,
+        record: &impl Serialize,
     ) -> Result<Value, CliFailure> {
-        let id = field_text(record, self.id);
+        let record = json!(record);
+        let id = self.id_in(&record);
         let path = format!("{}/{id}", self.one);
         let updated = client.put(&path, &[], request_body(record)).await;
         let what = format!("Error updating {} {id:?}", self.noun);
         updated.map_err(|failure| failure.context(&what))?.json()
     }
 
-    /// Deletes the record with this whole id.
+    /// Deletes the record with this whole ID.
     pub(super) async fn delete(&self, client: &AgentHttpClient, id: &str) -> CliResult {
         let path = format!("{}/{id}", self.one);
         let noun = self.noun;
-        let deleted = client.call(Method::DELETE, &path, &[], Bytes::new()).await;
-        deleted.map_err(|failure| failure.context(&format!("Error deleting {noun} {id:?}")))?;
-        let mut subject = noun.to_owned();
+        // Older versions of Consul report success for a record that does not exist.
+        let existed = !self.is_absent(client, id).await;
+        let closest = async || match self.id {
+            RecordIdField::Name => self.closest(client, id).await,
+            _ => None,
+        };
+        if let Err(failure) = client.call(Method::DELETE, &path, &[], Bytes::new()).await {
+            let failure = failure.context(&format!("Error deleting {noun} {id:?}"));
+            if failure.has_exit(CliExit::NotFound) {
+                return Err(with_closest(failure, closest().await));
+            }
+            return Err(failure);
+        }
+        let mut subject = format!("{noun} {id:?}");
         subject[..1].make_ascii_uppercase();
-        output::print_result(
-            client.format(),
-            format!("{subject} {id:?} deleted successfully"),
-            json!({"deleted": id}),
-        )
+        let object = json!({"deleted": id});
+        if existed {
+            let text = format!("{subject} deleted successfully");
+            return output::print_result(client.format(), text, object);
+        }
+        let closest = closest().await;
+        AbsentObject { subject, closest }.print(client.format(), object, None)
+    }
+
+    /// Whether a record certainly does not exist, provided that the caller's own token is valid.
+    async fn is_absent(&self, client: &AgentHttpClient, id: &str) -> bool {
+        self.read(client, id, &[]).await.is_err_and(|failure| {
+            // As in Consul, reading an unknown token is denied.
+            failure.has_exit(CliExit::NotFound) || failure.message().ends_with("ACL not found")
+        })
     }
 
     /// What a record of this kind is called in texts.
@@ -238,27 +319,32 @@ impl RecordTable {
         self.noun
     }
 
-    /// The whole id of a record that was read.
+    /// The whole ID of a record that was read.
     pub(crate) fn id_in(&self, record: &Value) -> String {
-        field_text(record, self.id)
+        let identifiers = RecordIdentifiers::deserialize(record).unwrap_or_default();
+        match self.id {
+            RecordIdField::AccessorId => identifiers.accessor_id,
+            RecordIdField::Id => identifiers.id,
+            RecordIdField::Name => identifiers.name,
+        }
     }
 }
 
-/// Whether every cluster has a record with this id.
+/// Whether every cluster has a record with this ID.
 pub(crate) fn is_built_in(id: &str) -> bool {
     id.starts_with("00000000-0000-0000-0000-0000000000")
 }
 
 /// Prints a record or a list of them: as JSON, or as text that ends with an empty line, as in Consul.
-pub(super) fn print(
+pub(super) fn print<T: DeserializeOwned + Default>(
     client: &AgentHttpClient,
     record: &Value,
-    text: impl FnOnce(&Value) -> String,
+    text: impl FnOnce(&T) -> String,
 ) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(record);
     }
-    match text(record) {
+    match text(&decode_with_nulls(record)?) {
         nothing if nothing.is_empty() => Ok(()),
         text => output::text(text),
     }
@@ -269,11 +355,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_beginning_of_an_id_must_be_unique() {
+    fn an_id_prefix_must_be_unique() {
         let rows =
             json!([{"AccessorID": "7a1c-1"}, {"AccessorID": "7a1c-2"}, {"AccessorID": "9f"}]);
-        let complete = |beginning: &str| {
-            let found = TOKENS.complete_id(&rows, beginning);
+        let complete = |prefix: &str| {
+            let found = TOKENS.complete_id(&rows, prefix);
             found.unwrap_or_else(|failure| failure.to_string())
         };
         assert_eq!(complete("9"), "9f");

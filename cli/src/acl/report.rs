@@ -1,22 +1,37 @@
 //! `weft acl report`, a weft extension.
 
-use serde_json::Value;
+use serde::Deserialize;
 
-use crate::client::{AgentHttpClient, ClientArgs};
+use crate::client::{AgentHttpClient, ClientArgs, decode};
 use crate::failure::CliResult;
-use crate::output::{self, OutputFormat, field_text, row};
+use crate::output::{self, OutputFormat, note, row};
 use crate::with_client;
 
 /// List the requests that default_policy = "deny" would refuse
 ///
-/// Before you change the default policy from allow to deny, give these tokens the missing permissions. Every agent counts
-/// the requests that it has answered since its start: run this on each server, and on client agents for their DNS and
-/// local API.
+/// Before you change the default policy from allow to deny, give these tokens the missing permissions. Each agent counts
+/// only the requests that it has served since it started. Run this command on each server, and on client agents to cover
+/// their DNS and local API.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft acl report\n  weft acl report -o json")]
 pub(super) struct AclReportArgs {
     #[command(flatten)]
     client: ClientArgs,
+}
+
+/// Requests that were allowed only by the default policy.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct AclReportRow {
+    #[serde(rename = "AccessorID")]
+    accessor_id: String,
+    description: String,
+    source: String,
+    resource: String,
+    access: String,
+    name: String,
+    count: u64,
+    last_time: String,
 }
 
 pub(super) fn run(args: &AclReportArgs) -> CliResult {
@@ -28,32 +43,30 @@ async fn report(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&requests);
     }
-    let rows = rows(&requests);
+    let rows = rows(&decode::<Vec<_>>(&requests)?);
     if rows.len() == 1 {
         return output::line("No request at this agent depended on the default policy.");
     }
+    note!("note: this report covers only this agent; run it on each agent to cover the cluster");
     output::table(&rows)
 }
 
-fn rows(requests: &Value) -> Vec<Vec<String>> {
+fn rows(requests: &[AclReportRow]) -> Vec<Vec<String>> {
     let header = ["Token", "Source", "Permission", "Name", "Count", "Last"];
-    let requests = requests.as_array().into_iter().flatten();
-    let cells = requests.map(|request| {
-        let text = |name: &str| match field_text(request, name) {
-            none if none.is_empty() => "-".to_owned(),
-            text => text,
-        };
-        let token = match field_text(request, "Description") {
-            none if none.is_empty() => text("AccessorID"),
-            description => format!("{} ({description})", text("AccessorID")),
+    let or_dash = |text: &str| if text.is_empty() { "-" } else { text }.to_owned();
+    let cells = requests.iter().map(|request| {
+        let accessor = or_dash(&request.accessor_id);
+        let token = match request.description.as_str() {
+            "" => accessor,
+            description => format!("{accessor} ({description})"),
         };
         vec![
             token,
-            text("Source"),
-            format!("{}:{}", text("Resource"), text("Access")),
-            text("Name"),
-            text("Count"),
-            text("LastTime"),
+            or_dash(&request.source),
+            format!("{}:{}", request.resource, request.access),
+            or_dash(&request.name),
+            request.count.to_string(),
+            or_dash(&request.last_time),
         ]
     });
     std::iter::once(row(header)).chain(cells).collect()
@@ -70,6 +83,7 @@ mod tests {
              "Name": "web", "Count": 3, "LastTime": "2026-11-23T09:31:53.250Z"},
             {"AccessorID": "a2", "Resource": "operator", "Access": "read", "Name": "", "Count": 1, "LastTime": "t"},
         ]);
+        let requests: Vec<AclReportRow> = decode(&requests).unwrap();
         let rows: Vec<String> = rows(&requests).iter().map(|row| row.join(" ")).collect();
         assert_eq!(
             rows,

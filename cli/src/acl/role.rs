@@ -1,14 +1,15 @@
 //! `weft acl role create|read|update|list|delete`.
 
 use clap::Args;
-use serde_json::{Value, json};
+use weft_api::acl::{AclGrantLists, AclRoleRecord};
 
-use super::grants::{GrantArgs, TemplatedPolicyArgs, append};
+use super::grants::{GrantArgs, TemplatedPolicyArgs, append, suggest_link};
 use super::record::{IdOrNameArgs, ROLES, print};
 use super::text;
 use super::token_update::TemplatedPolicyChangeArgs;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliFailure, CliResult};
+use crate::stored_record::decode_with_nulls;
 use crate::with_client;
 
 /// Manage roles: grants that several tokens share
@@ -28,7 +29,7 @@ enum RoleSubcommand {
         after_help = "Examples:\n  weft acl role create -name=shop -service-identity=web -service-identity=db\n  weft acl role create -name=readers -policy-name=builtin/global-read-only"
     )]
     Create(RoleCreateArgs),
-    /// Delete a role, also from tokens
+    /// Delete a role, and remove it from all tokens
     #[command(
         after_help = "Examples:\n  weft acl role delete -name=ops\n  weft acl role delete -o json -name=ops"
     )]
@@ -41,7 +42,7 @@ enum RoleSubcommand {
         after_help = "Examples:\n  weft acl role read -name=ops\n  weft acl role read -name=ops -o json"
     )]
     Read(RoleReadArgs),
-    /// Add grants to a role; all tokens with it get them, too
+    /// Add grants to a role; the change applies to all tokens with the role
     #[command(
         after_help = "Examples:\n  weft acl role update -name=ops -policy-name=kv-app\n  weft acl role update -name=ops -no-merge -service-identity=web"
     )]
@@ -60,7 +61,7 @@ struct RoleCreateArgs {
     grants: GrantArgs,
     #[command(flatten)]
     templated: TemplatedPolicyArgs,
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -69,7 +70,7 @@ struct RoleCreateArgs {
 
 #[derive(Args)]
 struct RoleUpdateArgs {
-    /// Id of the role, or a unique prefix
+    /// ID of the role, or a unique prefix
     #[arg(long, required_unless_present = "name")]
     id: Option<String>,
     /// New name; without -id, the name of the role to change
@@ -85,7 +86,7 @@ struct RoleUpdateArgs {
     /// Clear all fields that are not set by a flag, except for the name
     #[arg(long)]
     no_merge: bool,
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -96,7 +97,7 @@ struct RoleUpdateArgs {
 struct RoleReadArgs {
     #[command(flatten)]
     which: IdOrNameArgs,
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -105,7 +106,7 @@ struct RoleReadArgs {
 
 #[derive(Args)]
 struct RoleListArgs {
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -131,37 +132,40 @@ pub(super) fn run(args: RoleArgs) -> CliResult {
 }
 
 async fn create(client: AgentHttpClient, args: &RoleCreateArgs) -> CliResult {
-    let mut role = json!({"Name": args.name, "Description": args.description});
     let mut grants = args.grants.lists(&client).await?;
-    grants.push(("TemplatedPolicies", args.templated.list()?));
-    if grants.iter().all(|(_, list)| list.is_empty()) {
+    grants.templated_policies = args.templated.list()?;
+    if grants == AclGrantLists::default() {
         let text = "Cannot create a role without specifying -policy-name, -policy-id, -service-identity, \
                     -node-identity, -templated-policy-file or -templated-policy at least once";
         return Err(CliFailure::usage(text));
     }
-    for (member, list) in grants {
-        role[member] = list.into();
-    }
-    let role = ROLES.create(&client, &role).await?;
+    let role = AclRoleRecord {
+        name: args.name.clone(),
+        description: args.description.clone(),
+        grants,
+        ..AclRoleRecord::default()
+    };
+    let created = ROLES.create(&client, &role).await;
+    let role = suggest_link(&client, &role.grants, created).await?;
     print(&client, &role, |role| text::role(role, args.meta))
 }
 
 async fn update(client: AgentHttpClient, args: &RoleUpdateArgs) -> CliResult {
     let which = IdOrNameArgs::new(args.id.clone(), args.name.clone());
-    let mut role: Value = ROLES.find(&client, &which).await?;
+    let mut role: AclRoleRecord = decode_with_nulls(&ROLES.find(&client, &which).await?)?;
     if args.no_merge {
-        role = json!({"ID": role["ID"], "Name": role["Name"]});
+        role = AclRoleRecord {
+            id: role.id,
+            name: role.name,
+            ..AclRoleRecord::default()
+        };
     }
-    for (member, new) in [("Name", &args.name), ("Description", &args.description)] {
-        if let Some(new) = new {
-            role[member] = json!(new);
-        }
-    }
-    for (member, list) in args.grants.lists(&client).await? {
-        append(&mut role, member, list);
-    }
-    args.templated.apply(&mut role)?;
-    let role = ROLES.update(&client, &role).await?;
+    role.name = args.name.clone().unwrap_or(role.name);
+    role.description = args.description.clone().unwrap_or(role.description);
+    append(&mut role.grants, args.grants.lists(&client).await?);
+    args.templated.apply(&mut role.grants)?;
+    let updated = ROLES.update(&client, &role).await;
+    let role = suggest_link(&client, &role.grants, updated).await?;
     print(&client, &role, |role| text::role(role, args.meta))
 }
 
@@ -171,9 +175,8 @@ async fn read(client: AgentHttpClient, args: &RoleReadArgs) -> CliResult {
 }
 
 async fn list(client: AgentHttpClient, meta: bool) -> CliResult {
-    let roles = ROLES.list(&client, &[]).await;
-    let roles = roles.map_err(|failure| failure.context("Failed to retrieve the role list"))?;
-    print(&client, &roles, |roles| text::roles(roles, meta))
+    let roles = ROLES.list_for_user(&client, &[]).await?;
+    print(&client, &roles, |roles: &Vec<_>| text::roles(roles, meta))
 }
 
 async fn delete(client: AgentHttpClient, args: &RoleDeleteArgs) -> CliResult {

@@ -1,21 +1,27 @@
 //! `weft acl templated-policy list|read|preview`.
 
+use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use bytes::Bytes;
 use clap::Args;
 use http::Method;
-use serde_json::Value;
+use weft_api::acl::AclTemplateDescription;
 
 use super::grants::{TemplateVariableArgs, templated_policies};
 use super::record::print;
 use super::text;
+use crate::absent_objects::{closest_existing, with_closest};
 use crate::client::{AgentHttpClient, ClientArgs};
-use crate::failure::{CliFailure, CliResult};
-use crate::output::field_text;
+use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::with_client;
 
-/// Show templated policies: ready-made rules for services, agents and DNS
+const TEMPLATES: &str = "/v1/acl/templated-policies";
+
+/// The templates by name.
+type AclTemplateList = BTreeMap<String, AclTemplateDescription>;
+
+/// Show templated policies: predefined rules for services, agents and DNS
 #[derive(Args)]
 #[command(
     after_help = "Examples:\n  weft acl templated-policy list\n  weft acl templated-policy preview -name=builtin/service -var=name:web"
@@ -37,7 +43,7 @@ enum TemplatedPolicySubcommand {
         after_help = "Examples:\n  weft acl templated-policy preview -name=builtin/dns\n  weft acl templated-policy preview -name=builtin/service -var=name:web"
     )]
     Preview(TemplatedPolicyPreviewArgs),
-    /// Show what a templated policy is for, and its variables
+    /// Show the description and variables of a templated policy
     #[command(
         after_help = "Examples:\n  weft acl templated-policy read -name=builtin/service\n  weft acl templated-policy read -name=builtin/service -meta"
     )]
@@ -89,31 +95,44 @@ pub(super) fn run(args: TemplatedPolicyCommandArgs) -> CliResult {
 }
 
 async fn list(client: AgentHttpClient) -> CliResult {
-    let templates = client.get("/v1/acl/templated-policies", &[]).await?;
-    print(&client, &templates, |templates| {
-        let names = templates.as_object().into_iter().flatten();
-        let mut names: Vec<&str> = names.map(|(name, _)| name.as_str()).collect();
-        names.sort_unstable();
-        names.iter().map(|name| format!("{name}\n")).collect()
+    let templates = client.get(TEMPLATES, &[]).await?;
+    print(&client, &templates, |templates: &AclTemplateList| {
+        templates.keys().map(|name| format!("{name}\n")).collect()
     })
+}
+
+/// Adds the closest existing name to the error for an unknown template.
+async fn with_suggestion(client: &AgentHttpClient, name: &str, failure: CliFailure) -> CliFailure {
+    if !failure.has_exit(CliExit::Negative) {
+        return failure;
+    }
+    let templates: AclTemplateList = client.get_as(TEMPLATES, &[]).await.unwrap_or_default();
+    let with_prefix = format!("builtin/{name}");
+    if templates.contains_key(&with_prefix) {
+        return with_closest(failure, Some(with_prefix));
+    }
+    with_closest(failure, closest_existing(name, templates.into_keys()))
 }
 
 async fn read(client: AgentHttpClient, args: &TemplatedPolicyReadArgs) -> CliResult {
     let name = crate::require_path_segment(&args.name)?;
     let path = format!("/v1/acl/templated-policy/name/{name}");
-    let template = client.get(&path, &[]).await?;
+    let template = match client.get(&path, &[]).await {
+        Ok(template) => template,
+        Err(failure) => return Err(with_suggestion(&client, name, failure).await),
+    };
     print(&client, &template, |template| describe(template, args.meta))
 }
 
-fn describe(template: &Value, meta: bool) -> String {
-    let text = |name: &str| field_text(template, name);
-    let (name, schema) = (text("TemplateName"), text("Schema"));
+fn describe(template: &AclTemplateDescription, meta: bool) -> String {
+    let name = &template.template_name;
+    let schema = &template.schema;
     let (variables, example) = if schema.is_empty() {
         (" None", "")
     } else {
         ("\n\tName: String - Required", " -var name:NAME")
     };
-    let description = text("Description");
+    let description = &template.description;
     let mut lines = format!(
         "Name:            {name}\nDescription:     {description}\nInput variables:{variables}\nExample usage:\n\t\
          weft acl token create -templated-policy {name}{example}\n"
@@ -123,7 +142,7 @@ fn describe(template: &Value, meta: bool) -> String {
         let _ = writeln!(lines, "Schema:\n{schema}\n");
     }
     if meta {
-        let _ = writeln!(lines, "Raw Template:\n{}", text("Template"));
+        let _ = writeln!(lines, "Raw Template:\n{}", template.template);
     }
     lines
 }
@@ -135,13 +154,17 @@ async fn preview(client: AgentHttpClient, args: &TemplatedPolicyPreviewArgs) -> 
         let text = "Can only preview a single templated policy at a time.";
         return Err(CliFailure::usage(text));
     };
-    let name = field_text(policy, "TemplateName");
+    let name = &policy.template_name;
     let path = format!("/v1/acl/templated-policy/preview/{name}");
-    let variables = Bytes::from(policy["TemplateVariables"].to_string());
-    let answer = client.call(Method::POST, &path, &[], variables).await;
-    let answer = answer
-        .map_err(|failure| failure.context("Failed to generate the templated policy preview"))?;
-    print(&client, &answer.json()?, |policy| {
+    let variables = Bytes::from(policy.template_variables.to_string());
+    let response = match client.call(Method::POST, &path, &[], variables).await {
+        Ok(response) => response,
+        Err(failure) => {
+            let failure = failure.context("Failed to generate the templated policy preview");
+            return Err(with_suggestion(&client, name, failure).await);
+        }
+    };
+    print(&client, &response.json()?, |policy| {
         text::policy(policy, false)
     })
 }
@@ -154,14 +177,15 @@ mod tests {
 
     #[test]
     fn the_example_has_the_variables_that_are_required() {
-        let mut template = json!({"TemplateName": "builtin/service", "Description": "d", "Schema": "{}", "Template": "t"});
+        let template = json!({"TemplateName": "builtin/service", "Description": "d", "Schema": "{}", "Template": "t"});
+        let mut template: AclTemplateDescription = weft_api::decode(&template).unwrap();
         assert_eq!(
             describe(&template, false),
             "Name:            builtin/service\nDescription:     d\nInput variables:\n\tName: String - Required\n\
              Example usage:\n\tweft acl token create -templated-policy builtin/service -var name:NAME\n"
         );
         assert!(describe(&template, true).ends_with("Schema:\n{}\n\nRaw Template:\nt\n"));
-        template["Schema"] = json!("");
+        template.schema.clear();
         let text = describe(&template, false);
         assert!(text.contains("Input variables: None\n") && text.ends_with("builtin/service\n"));
     }

@@ -1,17 +1,17 @@
-//! ACL records as text, in the layout of Consul's commands, which scripts search.
+//! Renders ACL records in the layout of Consul's commands, which scripts parse.
 //!
-//! Owns: names, order and alignment of the lines. With `meta`, a text also has hash and indexes.
-//! Never: sends a request.
-//! Source: Consul docs, "Consul ACL (CLI)".
+//! With `meta`, the text includes the hash and the indexes. See "Consul ACL (CLI)" in Consul's documentation.
 
 use std::fmt::{Display, Write as _};
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use serde_json::Value;
+use weft_api::acl::{
+    AclAuthMethodRecord, AclBindingRuleRecord, AclGrantLists, AclNodeIdentityGrant,
+    AclPolicyRecord, AclRecordLink, AclRecordRevision, AclRoleRecord, AclServiceIdentityGrant,
+    AclTemplatedPolicyGrant, AclTokenRecord, template_name_variable,
+};
 use weft_base::terminal::printable_line;
-
-use crate::output::field_text;
 
 /// Width of the first column of tokens.
 const TOKEN_WIDTH: usize = 18;
@@ -59,25 +59,16 @@ impl RecordText {
         self.line(format_args!("{name:width$}{value}"));
     }
 
-    /// A member of the record, also if it is empty.
-    fn member(&mut self, record: &Value, name: &str) {
-        self.value(name, field_text(record, name));
-    }
-
-    fn member_if_any(&mut self, record: &Value, name: &str) {
-        let text = field_text(record, name);
-        if !text.is_empty() {
-            self.value(name, text);
+    fn value_unless_empty(&mut self, name: &str, value: &str) {
+        if !value.is_empty() {
+            self.value(name, value);
         }
     }
 
-    fn meta(&mut self, record: &Value) {
-        let hash = field_text(record, "Hash");
-        if !hash.is_empty() {
-            self.value("Hash", hexadecimal(&hash));
-        }
-        self.value("Create Index", field_text(record, "CreateIndex"));
-        self.value("Modify Index", field_text(record, "ModifyIndex"));
+    fn meta(&mut self, revision: &AclRecordRevision) {
+        self.value_unless_empty("Hash", &hexadecimal(&revision.hash));
+        self.value("Create Index", revision.create_index.unwrap_or_default());
+        self.value("Modify Index", revision.modify_index.unwrap_or_default());
     }
 
     /// A heading with a line for each item; nothing without items.
@@ -94,70 +85,51 @@ impl RecordText {
     }
 
     /// Policies, roles and identities of a token or role.
-    fn grants(&mut self, owner: &Value) {
-        for heading in ["Policies", "Roles"] {
-            let link =
-                |link: &Value| format!("{} - {}", field_text(link, "ID"), field_text(link, "Name"));
-            self.section(heading, items(owner, heading).map(link).collect());
-        }
-        let services = items(owner, "ServiceIdentities").map(service_identity);
+    fn grants(&mut self, grants: &AclGrantLists) {
+        let link = |link: &AclRecordLink| format!("{} - {}", link.id, link.name);
+        self.section("Policies", grants.policies.iter().map(link).collect());
+        self.section("Roles", grants.roles.iter().map(link).collect());
+        let services = grants.service_identities.iter().map(service_identity);
         self.section("Service Identities", services.collect());
-        let nodes = items(owner, "NodeIdentities").map(node_identity);
+        let nodes = grants.node_identities.iter().map(node_identity);
         self.section("Node Identities", nodes.collect());
-        let templated = items(owner, "TemplatedPolicies").flat_map(templated_policy);
+        let templated = grants.templated_policies.iter().flat_map(templated_policy);
         self.section("Templated Policies", templated.collect());
     }
 }
 
-/// The elements of a list in a record.
-pub(super) fn items<'a>(record: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> {
-    record[name].as_array().into_iter().flatten()
+pub(super) fn service_identity(identity: &AclServiceIdentityGrant) -> String {
+    let valid_in = datacenters(&identity.datacenters);
+    format!("{} (Datacenters: {valid_in})", identity.service_name)
 }
 
-pub(super) fn service_identity(identity: &Value) -> String {
-    let name = field_text(identity, "ServiceName");
-    format!("{name} (Datacenters: {})", datacenters(identity))
-}
-
-pub(super) fn node_identity(identity: &Value) -> String {
-    let name = field_text(identity, "NodeName");
+pub(super) fn node_identity(identity: &AclNodeIdentityGrant) -> String {
     format!(
-        "{name} (Datacenter: {})",
-        field_text(identity, "Datacenter")
+        "{} (Datacenter: {})",
+        identity.node_name, identity.datacenter
     )
 }
 
-fn templated_policy(policy: &Value) -> Vec<String> {
-    let mut lines = vec![field_text(policy, "TemplateName")];
-    let variable = variable_name(&policy["TemplateVariables"]);
+fn templated_policy(policy: &AclTemplatedPolicyGrant) -> Vec<String> {
+    let mut lines = vec![policy.template_name.clone()];
+    let variable = template_name_variable(&policy.template_variables);
     if !variable.is_empty() {
         lines.push(format!("   Name: {variable}"));
     }
-    lines.push(format!("   Datacenters: {}", datacenters(policy)));
+    lines.push(format!(
+        "   Datacenters: {}",
+        datacenters(&policy.datacenters)
+    ));
     lines
 }
 
-/// The value of the variable `Name`, which Consul writes in lower case.
-pub(super) fn variable_name(variables: &Value) -> String {
-    let upper = field_text(variables, "Name");
-    if upper.is_empty() {
-        field_text(variables, "name")
-    } else {
-        upper
-    }
-}
-
 /// The datacenters in which an identity or a templated policy is valid.
-pub(super) fn datacenters(record: &Value) -> String {
-    match joined(record, "Datacenters") {
-        none if none.is_empty() => "all".to_owned(),
-        some => some,
+pub(super) fn datacenters(names: &[String]) -> String {
+    if names.is_empty() {
+        "all".to_owned()
+    } else {
+        names.join(", ")
     }
-}
-
-fn joined(record: &Value, name: &str) -> String {
-    let names: Vec<&str> = items(record, name).filter_map(Value::as_str).collect();
-    names.join(", ")
 }
 
 fn hexadecimal(base64: &str) -> String {
@@ -182,150 +154,148 @@ fn go_time(time: &str) -> String {
 }
 
 /// The lines that a token has in all texts, without its grants.
-pub(super) fn token_head(token: &Value, meta: bool) -> String {
+pub(super) fn token_head(token: &AclTokenRecord, meta: bool) -> String {
     let mut lines = RecordText::new(TOKEN_WIDTH);
-    for name in ["AccessorID", "SecretID", "Description", "Local"] {
-        lines.member(token, name);
-    }
-    let method = field_text(token, "AuthMethod");
-    if !method.is_empty() {
-        lines.value("Auth Method", method);
-    }
-    lines.value("Create Time", go_time(&field_text(token, "CreateTime")));
-    let expires = field_text(token, "ExpirationTime");
-    if !expires.is_empty() {
-        lines.value("Expiration Time", go_time(&expires));
-    }
+    lines.value("AccessorID", &token.accessor_id);
+    lines.value("SecretID", &token.secret_id);
+    lines.value("Description", &token.description);
+    lines.value("Local", token.local);
+    lines.value_unless_empty("Auth Method", &token.auth_method);
+    lines.value("Create Time", go_time(&token.create_time));
+    lines.value_unless_empty("Expiration Time", &go_time(&token.expiration_time));
     if meta {
-        lines.meta(token);
+        lines.meta(&token.revision);
     }
     lines.text
 }
 
-pub(super) fn token(token: &Value, meta: bool) -> String {
+pub(super) fn token(token: &AclTokenRecord, meta: bool) -> String {
     let mut lines = RecordText::new(TOKEN_WIDTH);
     lines.text = token_head(token, meta);
-    lines.grants(token);
+    lines.grants(&token.grants);
     lines.text
 }
 
 /// Tokens with an empty line between them.
-pub(super) fn tokens(tokens: &Value, meta: bool) -> String {
-    let texts = tokens.as_array().into_iter().flatten();
-    let texts: Vec<String> = texts.map(|one| token(one, meta)).collect();
+pub(super) fn tokens(tokens: &[AclTokenRecord], meta: bool) -> String {
+    let texts: Vec<String> = tokens.iter().map(|one| token(one, meta)).collect();
     texts.join("\n")
 }
 
-pub(super) fn policy(policy: &Value, meta: bool) -> String {
+pub(super) fn policy(policy: &AclPolicyRecord, meta: bool) -> String {
     let mut lines = RecordText::new(WIDTH);
-    lines.member(policy, "ID");
-    lines.member(policy, "Name");
+    lines.value("ID", &policy.id);
+    lines.value("Name", &policy.name);
     describe_policy(&mut lines, policy, meta);
     lines.line("Rules:");
-    lines.text + &field_text(policy, "Rules")
+    lines.text + &policy.rules
 }
 
-fn describe_policy(lines: &mut RecordText, policy: &Value, meta: bool) {
-    lines.member(policy, "Description");
-    lines.value("Datacenters", joined(policy, "Datacenters"));
+fn describe_policy(lines: &mut RecordText, policy: &AclPolicyRecord, meta: bool) {
+    lines.value("Description", &policy.description);
+    lines.value("Datacenters", policy.datacenters.join(", "));
     if meta {
-        lines.meta(policy);
+        lines.meta(&policy.revision);
     }
 }
 
-pub(super) fn policies(policies: &Value, meta: bool) -> String {
-    list(policies, "Name", |lines, policy| {
-        lines.member(policy, "ID");
-        describe_policy(lines, policy, meta);
-    })
-}
-
-/// A list, each entry below the member that names it.
-fn list(records: &Value, name: &str, write: impl Fn(&mut RecordText, &Value)) -> String {
-    let records = records.as_array().into_iter().flatten();
-    let texts = records.map(|record| {
-        let mut lines = RecordText::entry(&field_text(record, name));
-        write(&mut lines, record);
+pub(super) fn policies(policies: &[AclPolicyRecord], meta: bool) -> String {
+    let texts = policies.iter().map(|policy| {
+        let mut lines = RecordText::entry(&policy.name);
+        lines.value("ID", &policy.id);
+        describe_policy(&mut lines, policy, meta);
         lines.text
     });
     texts.collect()
 }
 
-pub(super) fn role(role: &Value, meta: bool) -> String {
+pub(super) fn role(role: &AclRoleRecord, meta: bool) -> String {
     let mut lines = RecordText::new(WIDTH);
-    lines.member(role, "ID");
-    lines.member(role, "Name");
+    lines.value("ID", &role.id);
+    lines.value("Name", &role.name);
     describe_role(&mut lines, role, meta);
     lines.text
 }
 
-fn describe_role(lines: &mut RecordText, role: &Value, meta: bool) {
-    lines.member(role, "Description");
+fn describe_role(lines: &mut RecordText, role: &AclRoleRecord, meta: bool) {
+    lines.value("Description", &role.description);
     if meta {
-        lines.meta(role);
+        lines.meta(&role.revision);
     }
-    lines.grants(role);
+    lines.grants(&role.grants);
 }
 
-pub(super) fn roles(roles: &Value, meta: bool) -> String {
-    list(roles, "Name", |lines, role| {
-        lines.member(role, "ID");
-        describe_role(lines, role, meta);
-    })
+pub(super) fn roles(roles: &[AclRoleRecord], meta: bool) -> String {
+    let texts = roles.iter().map(|role| {
+        let mut lines = RecordText::entry(&role.name);
+        lines.value("ID", &role.id);
+        describe_role(&mut lines, role, meta);
+        lines.text
+    });
+    texts.collect()
 }
 
-pub(super) fn auth_method(method: &Value, meta: bool) -> String {
+pub(super) fn auth_method(method: &AclAuthMethodRecord, meta: bool) -> String {
     let mut lines = RecordText::new(METHOD_WIDTH);
-    lines.member(method, "Name");
-    lines.member(method, "Type");
-    lines.member_if_any(method, "DisplayName");
-    lines.member(method, "Description");
-    lines.member_if_any(method, "MaxTokenTTL");
-    lines.member_if_any(method, "TokenLocality");
+    lines.value("Name", &method.name);
+    describe_auth_method(&mut lines, method);
+    lines.value_unless_empty("MaxTokenTTL", &method.max_token_ttl);
+    lines.value_unless_empty("TokenLocality", &method.token_locality);
     if meta {
-        lines.meta(method);
+        lines.meta(&method.revision);
     }
     lines.line("Config:");
-    lines.text + &format!("{:#}", method["Config"])
+    lines.text + &format!("{:#}", method.config)
 }
 
-pub(super) fn auth_methods(methods: &Value, meta: bool) -> String {
-    list(methods, "Name", |lines, method| {
-        lines.member(method, "Type");
-        lines.member_if_any(method, "DisplayName");
-        lines.member(method, "Description");
+fn describe_auth_method(lines: &mut RecordText, method: &AclAuthMethodRecord) {
+    lines.value("Type", &method.method_type);
+    lines.value_unless_empty("DisplayName", &method.display_name);
+    lines.value("Description", &method.description);
+}
+
+pub(super) fn auth_methods(methods: &[AclAuthMethodRecord], meta: bool) -> String {
+    let texts = methods.iter().map(|method| {
+        let mut lines = RecordText::entry(&method.name);
+        describe_auth_method(&mut lines, method);
         if meta {
-            lines.meta(method);
+            lines.meta(&method.revision);
         }
-    })
+        lines.text
+    });
+    texts.collect()
 }
 
-pub(super) fn binding_rule(rule: &Value, meta: bool) -> String {
+pub(super) fn binding_rule(rule: &AclBindingRuleRecord, meta: bool) -> String {
     let mut lines = RecordText::new(WIDTH);
-    lines.member(rule, "ID");
+    lines.value("ID", &rule.id);
     describe_binding_rule(&mut lines, rule, meta);
     lines.text
 }
 
-fn describe_binding_rule(lines: &mut RecordText, rule: &Value, meta: bool) {
-    for name in ["AuthMethod", "Description", "BindType", "BindName"] {
-        lines.member(rule, name);
-    }
-    let variable = variable_name(&rule["BindVars"]);
+fn describe_binding_rule(lines: &mut RecordText, rule: &AclBindingRuleRecord, meta: bool) {
+    lines.value("AuthMethod", &rule.auth_method);
+    lines.value("Description", &rule.description);
+    lines.value("BindType", &rule.bind_type);
+    lines.value("BindName", &rule.bind_name);
+    let variable = template_name_variable(&rule.bind_vars);
     if !variable.is_empty() {
         lines.value("BindVars", "");
         lines.line(format_args!("   - Name: {variable}"));
     }
-    lines.member(rule, "Selector");
+    lines.value("Selector", &rule.selector);
     if meta {
-        lines.meta(rule);
+        lines.meta(&rule.revision);
     }
 }
 
-pub(super) fn binding_rules(rules: &Value, meta: bool) -> String {
-    list(rules, "ID", |lines, rule| {
-        describe_binding_rule(lines, rule, meta);
-    })
+pub(super) fn binding_rules(rules: &[AclBindingRuleRecord], meta: bool) -> String {
+    let texts = rules.iter().map(|rule| {
+        let mut lines = RecordText::entry(&rule.id);
+        describe_binding_rule(&mut lines, rule, meta);
+        lines.text
+    });
+    texts.collect()
 }
 
 #[cfg(test)]
@@ -333,6 +303,10 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    fn typed<T: serde::de::DeserializeOwned + Default>(response: &serde_json::Value) -> T {
+        crate::stored_record::decode_with_nulls(response).unwrap()
+    }
 
     #[test]
     fn a_token_has_consuls_lines() {
@@ -375,10 +349,10 @@ Templated Policies:
    builtin/dns
       Datacenters: dc1
 ";
-        assert_eq!(token(&shown, true), expected);
+        assert_eq!(token(&typed(&shown), true), expected);
         let two = json!([{"AccessorID": "a"}, {"AccessorID": "b"}]);
         assert_eq!(
-            tokens(&two, false)
+            tokens(&typed::<Vec<_>>(&two), false)
                 .matches("\n\nAccessorID:       b")
                 .count(),
             1
@@ -389,27 +363,27 @@ Templated Policies:
     fn lists_name_each_record_and_indent_the_rest() {
         let role = json!({"ID": "r1", "Name": "ops", "Description": "x", "Policies": [{"ID": "p1", "Name": "kv"}]});
         assert_eq!(
-            roles(&json!([role]), false),
+            roles(&[typed(&role)], false),
             "ops:\n   ID:           r1\n   Description:  x\n   Policies:\n      p1 - kv\n"
         );
         let policy =
             json!({"ID": "p1", "Name": "kv", "Datacenters": null, "Rules": "acl = \"read\""});
         assert_eq!(
-            policies(&json!([policy]), false),
+            policies(&[typed(&policy)], false),
             "kv:\n   ID:           p1\n   Description:  \n   Datacenters:  \n"
         );
         assert_eq!(
-            super::policy(&policy, false),
+            super::policy(&typed(&policy), false),
             "ID:           p1\nName:         kv\nDescription:  \nDatacenters:  \nRules:\nacl = \"read\""
         );
-        assert_eq!(policies(&json!([]), false), "");
+        assert_eq!(policies(&[], false), "");
     }
 
     #[test]
     fn auth_methods_and_binding_rules_show_what_they_have() {
         let method = json!({"Name": "ci", "Type": "jwt", "MaxTokenTTL": "5m0s", "Config": {"BoundIssuer": "x"}});
         assert_eq!(
-            auth_method(&method, false),
+            auth_method(&typed(&method), false),
             "Name:          ci\nType:          jwt\nDescription:   \nMaxTokenTTL:   5m0s\nConfig:\n{\n  \"BoundIssuer\": \"x\"\n}"
         );
         let rule = json!({
@@ -417,7 +391,7 @@ Templated Policies:
             "BindVars": {"name": "${value.app}"}, "Selector": "",
         });
         assert_eq!(
-            binding_rules(&json!([rule]), false),
+            binding_rules(&[typed(&rule)], false),
             "b1:\n   AuthMethod:   ci\n   Description:  \n   BindType:     templated-policy\n   \
              BindName:     builtin/service\n   BindVars:     \n      - Name: ${value.app}\n   Selector:     \n"
         );

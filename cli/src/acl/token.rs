@@ -2,8 +2,11 @@
 
 use clap::Args;
 use serde_json::{Value, json};
+use weft_api::acl::{AclGrantLists, AclServiceIdentityGrant, AclTokenRecord};
 
-use super::grants::{GrantArgs, TemplatedPolicyArgs, links};
+use super::grants::{
+    GrantArgs, TemplatedPolicyArgs, append, links, node_identity, suggest_link, templated_policy,
+};
 use super::record::{AccessorArgs, ROLES, TOKENS, print};
 use super::token_update::{self, TokenUpdateArgs};
 use super::{expanded, text};
@@ -13,8 +16,8 @@ use crate::with_client;
 
 /// Manage tokens
 ///
-/// A token has an accessor id, which names it, and a secret id, which requests send. The secret id is shown when the token
-/// is created, and never again.
+/// A token has an accessor ID, which identifies the token, and a secret ID, which authenticates requests. The secret ID
+/// is shown only when the token is created.
 #[derive(Args)]
 #[command(
     after_help = "Examples:\n  weft acl token create -for-service=web\n  weft acl token read -accessor-id=6a1253d2"
@@ -31,7 +34,7 @@ enum TokenSubcommand {
         after_help = "Examples:\n  weft acl token clone -accessor-id=6a1253d2\n  weft acl token clone -accessor-id=6a1253d2 -description='for the second CI server'"
     )]
     Clone(TokenCloneArgs),
-    /// Create a token, and show its secret id once
+    /// Create a token, and show its secret ID once
     #[command(
         after_help = "Examples:\n  weft acl token create -for-service=web\n  weft acl token create -for-node=vm-7\n  weft acl token create -policy-name=builtin/global-read-only -expires-ttl=8h"
     )]
@@ -44,14 +47,14 @@ enum TokenSubcommand {
     /// List all tokens
     #[command(after_help = "Examples:\n  weft acl token list\n  weft acl token list -o json")]
     List(TokenListArgs),
-    /// Show a token, without its secret id
+    /// Show a token, without its secret ID
     #[command(
         after_help = "Examples:\n  weft acl token read -self\n  weft acl token read -accessor-id=6a1253d2 -expanded"
     )]
     Read(TokenReadArgs),
     /// Change the description and the grants of a token
     ///
-    /// What no flag names stays as it is.
+    /// Fields that no flag sets keep their values.
     #[command(
         after_help = "Examples:\n  weft acl token update -accessor-id=6a1253d2 -append-service-identity=api\n  weft acl token update -accessor-id=anonymous -append-templated-policy=builtin/dns"
     )]
@@ -60,15 +63,15 @@ enum TokenSubcommand {
 
 #[derive(Args)]
 struct TokenCreateArgs {
-    /// Grant what one service needs: to register it and its proxy, and to find other services
+    /// Grant the permissions of a service: register the service and its proxy, and discover other services
     #[arg(long, value_name = "SERVICE")]
     for_service: Option<String>,
-    /// Grant what the agent of one machine needs: to register its node, and to answer DNS queries
+    /// Grant the permissions of an agent: register its node, and answer DNS queries
     #[arg(long, value_name = "NODE")]
     for_node: Option<String>,
     #[command(flatten)]
     grants: GrantArgs,
-    /// Id of a role, or a unique prefix; may be repeated
+    /// ID of a role, or a unique prefix; may be repeated
     #[arg(long, value_name = "ID")]
     role_id: Vec<String>,
     /// Name of a role; may be repeated
@@ -82,16 +85,16 @@ struct TokenCreateArgs {
     /// Lifetime of the token, 1m to 24h; default: unlimited
     #[arg(long, value_name = "DURATION")]
     expires_ttl: Option<String>,
-    /// Only use the token in this datacenter
+    /// Make the token valid only in this datacenter
     #[arg(long)]
     local: bool,
-    /// Accessor id, a UUID; default: random
+    /// Accessor ID, a UUID; default: random
     #[arg(long, value_name = "UUID")]
     accessor: Option<String>,
-    /// Secret id, a UUID; default: random
+    /// Secret ID, a UUID; default: random
     #[arg(long, value_name = "UUID")]
     secret: Option<String>,
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -100,7 +103,7 @@ struct TokenCreateArgs {
 
 #[derive(Args)]
 struct TokenReadArgs {
-    /// Accessor id, or a unique prefix; anonymous: the token of requests without one
+    /// Accessor ID, or a unique prefix; anonymous selects the token for unauthenticated requests
     #[arg(
         long,
         alias = "id",
@@ -109,13 +112,13 @@ struct TokenReadArgs {
         conflicts_with = "own"
     )]
     accessor_id: Option<String>,
-    /// Show the token that the request itself has, with its secret id
+    /// Show the token that this command uses, including its secret ID
     #[arg(long = "self")]
     own: bool,
     /// Also show all rules that apply to the token
     #[arg(long)]
     expanded: bool,
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -124,7 +127,7 @@ struct TokenReadArgs {
 
 #[derive(Args)]
 struct TokenListArgs {
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -143,7 +146,7 @@ struct TokenDeleteArgs {
 struct TokenCloneArgs {
     #[command(flatten)]
     token: AccessorArgs,
-    /// Description of the copy; default: that of the token
+    /// Description of the copy; default: the description of the original
     #[arg(long, default_value = "", hide_default_value = true)]
     description: String,
     #[command(flatten)]
@@ -162,25 +165,17 @@ pub(super) fn run(args: TokenArgs) -> CliResult {
 }
 
 async fn create(client: AgentHttpClient, args: &TokenCreateArgs) -> CliResult {
-    let mut token = json!({"Description": args.description, "Local": args.local});
-    for (member, value) in [
-        ("AccessorID", &args.accessor),
-        ("SecretID", &args.secret),
-        ("ExpirationTTL", &args.expires_ttl),
-    ] {
-        if let Some(value) = value {
-            token[member] = json!(value);
-        }
-    }
-    let mut grants = args.grants.lists(&client).await?;
-    let roles = links(&client, &ROLES, &args.role_id, &args.role_name).await?;
-    grants.push(("Roles", roles));
-    grants.push(("TemplatedPolicies", args.templated.list()?));
-    let mut granted = false;
-    for (member, list) in grants {
-        granted |= !list.is_empty();
-        token[member] = list.into();
-    }
+    let mut token = AclTokenRecord {
+        accessor_id: args.accessor.clone().unwrap_or_default(),
+        secret_id: args.secret.clone().unwrap_or_default(),
+        description: args.description.clone(),
+        local: args.local,
+        expiration_ttl: args.expires_ttl.clone(),
+        grants: args.grants.lists(&client).await?,
+        ..AclTokenRecord::default()
+    };
+    token.grants.roles = links(&client, &ROLES, &args.role_id, &args.role_name).await?;
+    token.grants.templated_policies = args.templated.list()?;
     if let Some(service) = &args.for_service {
         grant_service(&mut token, service);
     }
@@ -188,38 +183,46 @@ async fn create(client: AgentHttpClient, args: &TokenCreateArgs) -> CliResult {
         let datacenter = datacenter(&client, &args.client).await?;
         grant_node(&mut token, node, &datacenter);
     }
-    if !granted && args.for_service.is_none() && args.for_node.is_none() {
+    if token.grants == AclGrantLists::default() {
         let text = "Cannot create a token without specifying -policy-name, -policy-id, -role-name, -role-id, \
                     -service-identity, -node-identity, -templated-policy, or -templated-policy-file at least once";
         return Err(CliFailure::usage(text).hint(
             "for one service: -for-service=NAME; for the agent of one machine: -for-node=NAME",
         ));
     }
-    let token = TOKENS.create(&client, &token).await?;
+    let created = TOKENS.create(&client, &token).await;
+    let token = suggest_link(&client, &token.grants, created).await?;
     print(&client, &token, |token| text::token(token, args.meta))
 }
 
-/// Adds to a list of grants, and describes the token if the user has not.
-fn grant(token: &mut Value, member: &str, new: Value, description: String) {
-    super::grants::append(token, member, vec![new]);
-    if token["Description"] == "" {
-        token["Description"] = description.into();
+/// Adds grants, and sets the description unless the user has set one.
+fn grant(token: &mut AclTokenRecord, new: AclGrantLists, description: String) {
+    append(&mut token.grants, new);
+    if token.description.is_empty() {
+        token.description = description;
     }
 }
 
-fn grant_service(token: &mut Value, service: &str) {
-    let identity = json!({"ServiceName": service});
-    let description = format!("Service {service}");
-    grant(token, "ServiceIdentities", identity, description);
+fn grant_service(token: &mut AclTokenRecord, service: &str) {
+    let identity = AclServiceIdentityGrant {
+        service_name: service.to_owned(),
+        ..AclServiceIdentityGrant::default()
+    };
+    let new = AclGrantLists {
+        service_identities: vec![identity],
+        ..AclGrantLists::default()
+    };
+    grant(token, new, format!("Service {service}"));
 }
 
-/// Grants the same as the token that a machine gets when it joins with a join token.
-fn grant_node(token: &mut Value, node: &str, datacenter: &str) {
-    let identity = json!({"NodeName": node, "Datacenter": datacenter});
-    let description = format!("Agent of {node}");
-    grant(token, "NodeIdentities", identity, description);
-    let dns = json!({"TemplateName": "builtin/dns"});
-    grant(token, "TemplatedPolicies", dns, String::new());
+/// Grants the same permissions that a machine gets when it joins with a join token.
+fn grant_node(token: &mut AclTokenRecord, node: &str, datacenter: &str) {
+    let new = AclGrantLists {
+        node_identities: vec![node_identity(node, datacenter)],
+        templated_policies: vec![templated_policy("builtin/dns", Value::Null)],
+        ..AclGrantLists::default()
+    };
+    grant(token, new, format!("Agent of {node}"));
 }
 
 /// The datacenter that the user has selected, or else that of the agent.
@@ -228,9 +231,8 @@ async fn datacenter(client: &AgentHttpClient, args: &ClientArgs) -> Result<Strin
         return Ok(datacenter.clone());
     }
     // The nearest one comes first.
-    let all = client.get("/v1/catalog/datacenters", &[]).await?;
-    let own = all[0].as_str().map(str::to_owned);
-    own.ok_or_else(|| {
+    let all: Vec<String> = client.get_as("/v1/catalog/datacenters", &[]).await?;
+    all.into_iter().next().ok_or_else(|| {
         let text = "the agent does not know its datacenter yet";
         CliFailure::new(CliExit::Negative, text).hint("set it with -datacenter")
     })
@@ -258,9 +260,10 @@ async fn read(client: AgentHttpClient, args: &TokenReadArgs) -> CliResult {
 }
 
 async fn list(client: AgentHttpClient, meta: bool) -> CliResult {
-    let tokens = TOKENS.list(&client, &[]).await;
-    let tokens = tokens.map_err(|failure| failure.context("Failed to retrieve the token list"))?;
-    print(&client, &tokens, |tokens| text::tokens(tokens, meta))
+    let tokens = TOKENS.list_for_user(&client, &[]).await?;
+    print(&client, &tokens, |tokens: &Vec<_>| {
+        text::tokens(tokens, meta)
+    })
 }
 
 async fn delete(client: AgentHttpClient, args: &TokenDeleteArgs) -> CliResult {
@@ -283,18 +286,19 @@ mod tests {
 
     #[test]
     fn one_flag_grants_what_a_service_or_an_agent_needs() {
-        let mut token = json!({"Description": ""});
+        let mut token = AclTokenRecord::default();
         grant_service(&mut token, "web");
         assert_eq!(
-            token,
-            json!({"Description": "Service web", "ServiceIdentities": [{"ServiceName": "web"}]})
+            json!(token),
+            json!({"Description": "Service web", "Local": false, "ServiceIdentities": [{"ServiceName": "web"}]})
         );
-        let mut token = json!({"Description": "mine"});
+        let mut token = weft_api::decode(&json!({"Description": "mine"})).unwrap();
         grant_node(&mut token, "vm-7", "dc1");
         assert_eq!(
-            token,
+            json!(token),
             json!({
                 "Description": "mine",
+                "Local": false,
                 "NodeIdentities": [{"NodeName": "vm-7", "Datacenter": "dc1"}],
                 "TemplatedPolicies": [{"TemplateName": "builtin/dns"}],
             })

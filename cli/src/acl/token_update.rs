@@ -1,28 +1,18 @@
-//! `weft acl token update`.
+//! `weft acl token update`: replaces or extends the grants of a token.
 //!
-//! Owns: which grants a flag replaces, and which ones it adds to.
-//! Source: Consul docs, "Consul ACL Token Update". Consul also removes identities that no flag names; here only
-//! `-no-merge` does.
+//! Unlike Consul, the command keeps identities that no flag names, unless `-no-merge` is set.
 
 use clap::Args;
-use serde_json::{Value, json};
+use weft_api::acl::{AclGrantLists, AclTokenRecord};
 
 use super::grants::{GrantArgs, TemplateVariableArgs, append, links, templated_policies};
-use super::grants::{node_identities, service_identities};
+use super::grants::{node_identities, service_identities, suggest_link};
 use super::record::{AccessorArgs, POLICIES, ROLES, TOKENS, print};
 use super::text;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::CliResult;
+use crate::stored_record::decode_with_nulls;
 use crate::with_client;
-
-/// Lists of grants in a token.
-const GRANTS: [&str; 5] = [
-    "Policies",
-    "Roles",
-    "ServiceIdentities",
-    "NodeIdentities",
-    "TemplatedPolicies",
-];
 
 #[derive(Args)]
 pub(super) struct TokenUpdateArgs {
@@ -33,7 +23,7 @@ pub(super) struct TokenUpdateArgs {
     description: Option<String>,
     #[command(flatten)]
     replace: GrantArgs,
-    /// Id of a role, or a unique prefix; may be repeated
+    /// ID of a role, or a unique prefix; may be repeated
     #[arg(long, value_name = "ID")]
     role_id: Vec<String>,
     /// Name of a role; may be repeated
@@ -58,7 +48,7 @@ pub(super) struct TokenUpdateArgs {
     /// Keep existing node identities; prefer -append-node-identity
     #[arg(long, hide = true)]
     merge_node_identities: bool,
-    /// Also show hash and indexes
+    /// Also show the hash and the Raft indexes
     #[arg(long)]
     meta: bool,
     #[command(flatten)]
@@ -68,13 +58,13 @@ pub(super) struct TokenUpdateArgs {
 /// Grants in addition to the existing ones of the same kind.
 #[derive(Args)]
 struct AppendedGrantArgs {
-    /// Id of a policy to add, or a unique prefix; may be repeated
+    /// ID of a policy to add, or a unique prefix; may be repeated
     #[arg(long, value_name = "ID", conflicts_with_all = ["policy_id", "policy_name"])]
     append_policy_id: Vec<String>,
     /// Name of a policy to add; may be repeated
     #[arg(long, value_name = "NAME", conflicts_with_all = ["policy_id", "policy_name"])]
     append_policy_name: Vec<String>,
-    /// Id of a role to add, or a unique prefix; may be repeated
+    /// ID of a role to add, or a unique prefix; may be repeated
     #[arg(long, value_name = "ID", conflicts_with_all = ["role_id", "role_name"])]
     append_role_id: Vec<String>,
     /// Name of a role to add; may be repeated
@@ -109,7 +99,7 @@ pub(super) struct TemplatedPolicyChangeArgs {
 
 impl TemplatedPolicyChangeArgs {
     /// Changes the templated policies of a token or role.
-    pub(super) fn apply(&self, record: &mut Value) -> CliResult {
+    pub(super) fn apply(&self, grants: &mut AclGrantLists) -> CliResult {
         let list = |name: &Option<String>, file: &Option<String>| {
             templated_policies(name.as_deref(), file.as_deref(), &self.variables)
         };
@@ -121,25 +111,18 @@ impl TemplatedPolicyChangeArgs {
             &self.append_templated_policy,
             &self.append_templated_policy_file,
         )?;
-        change(record, "TemplatedPolicies", (replacing, false), added);
+        replace(&mut grants.templated_policies, replacing, false);
+        grants.templated_policies.extend(added);
         Ok(())
     }
 }
 
-/// Replaces or extends a list of grants. Without new grants it stays as it is. `keep`: `new` grants are added to the
-/// existing ones, too.
-pub(super) fn change(
-    record: &mut Value,
-    member: &str,
-    (new, keep): (Vec<Value>, bool),
-    added: Vec<Value>,
-) {
-    if !new.is_empty() && !keep {
-        record[member] = json!([]);
+/// Replaces a list of grants unless `new` is empty. With `merges`, extends the list instead.
+fn replace<T>(list: &mut Vec<T>, new: Vec<T>, merges: bool) {
+    if !new.is_empty() && !merges {
+        list.clear();
     }
-    if !new.is_empty() || !added.is_empty() {
-        append(record, member, [new, added].concat());
-    }
+    list.extend(new);
 }
 
 pub(super) fn run(args: &TokenUpdateArgs) -> CliResult {
@@ -148,74 +131,103 @@ pub(super) fn run(args: &TokenUpdateArgs) -> CliResult {
 
 async fn update(client: AgentHttpClient, args: &TokenUpdateArgs) -> CliResult {
     let id = args.token.find(&client).await?;
-    let mut token = TOKENS.read(&client, &id, &[]).await?;
+    let mut token: AclTokenRecord = decode_with_nulls(&TOKENS.read(&client, &id, &[]).await?)?;
     if args.no_merge {
-        token["Description"] = json!("");
-        for member in GRANTS {
-            token[member] = json!([]);
-        }
+        token.description.clear();
+        token.grants = AclGrantLists::default();
     }
     if let Some(description) = &args.description {
-        token["Description"] = json!(description);
+        token.description.clone_from(description);
     }
-    change_grants(&client, args, &mut token).await?;
-    let token = TOKENS.update(&client, &token).await?;
+    change_grants(&client, args, &mut token.grants).await?;
+    let updated = TOKENS.update(&client, &token).await;
+    let token = suggest_link(&client, &token.grants, updated).await?;
     print(&client, &token, |token| text::token(token, args.meta))
 }
 
 async fn change_grants(
     client: &AgentHttpClient,
     args: &TokenUpdateArgs,
-    token: &mut Value,
+    grants: &mut AclGrantLists,
 ) -> CliResult {
-    let (new, added) = (&args.replace, &args.append);
-    let policies = links(client, &POLICIES, &new.policy_id, &new.policy_name).await?;
-    let (ids, names) = (&added.append_policy_id, &added.append_policy_name);
-    let more = links(client, &POLICIES, ids, names).await?;
-    change(token, "Policies", (policies, args.merge_policies), more);
-
+    let new = args.replace.lists(client).await?;
     let roles = links(client, &ROLES, &args.role_id, &args.role_name).await?;
-    let (ids, names) = (&added.append_role_id, &added.append_role_name);
-    let more = links(client, &ROLES, ids, names).await?;
-    change(token, "Roles", (roles, args.merge_roles), more);
+    replace(&mut grants.policies, new.policies, args.merge_policies);
+    replace(&mut grants.roles, roles, args.merge_roles);
+    replace(
+        &mut grants.node_identities,
+        new.node_identities,
+        args.merge_node_identities,
+    );
+    if !new.service_identities.is_empty() && !args.merge_service_identities {
+        grants.service_identities.clear();
+    }
 
-    let services = service_identities(&new.service_identity)?;
-    let more = service_identities(&added.append_service_identity)?;
-    let keep = args.merge_service_identities;
-    change(token, "ServiceIdentities", (services, keep), more);
-
-    let nodes = node_identities(&new.node_identity)?;
-    let more = node_identities(&added.append_node_identity)?;
-    let keep = args.merge_node_identities;
-    change(token, "NodeIdentities", (nodes, keep), more);
-    args.templated.apply(token)
+    let flags = &args.append;
+    let appended_services = service_identities(&flags.append_service_identity)?;
+    let added = AclGrantLists {
+        policies: links(
+            client,
+            &POLICIES,
+            &flags.append_policy_id,
+            &flags.append_policy_name,
+        )
+        .await?,
+        roles: links(
+            client,
+            &ROLES,
+            &flags.append_role_id,
+            &flags.append_role_name,
+        )
+        .await?,
+        // Appending replaces an existing identity of the same service.
+        service_identities: [new.service_identities, appended_services].concat(),
+        node_identities: node_identities(&flags.append_node_identity)?,
+        templated_policies: Vec::new(),
+    };
+    append(grants, added);
+    args.templated.apply(grants)
 }
 
 #[cfg(test)]
 mod tests {
+    use clap::Parser;
+    use serde_json::json;
+
     use super::*;
+
+    #[derive(Parser)]
+    struct TokenUpdateTestCommand {
+        #[command(flatten)]
+        args: TokenUpdateArgs,
+    }
 
     #[test]
     fn only_named_grants_change() {
-        let kv = json!([{"ID": "p1", "Name": "kv"}]);
-        let new = || vec![json!({"Name": "ops"})];
-        for (replacing, added, expected) in [
-            ((vec![], false), vec![], kv.clone()),
-            ((new(), false), vec![], json!([{"Name": "ops"}])),
+        let kv = json!({"ID": "p1", "Name": "kv"});
+        let ops = json!({"Name": "ops"});
+        let web = json!([{"ServiceName": "web"}]);
+        for (flags, policies) in [
+            ("", json!([kv])),
+            ("--policy-name=ops", json!([ops])),
+            ("--policy-name=ops --merge-policies", json!([kv, ops])),
+            ("--append-policy-name=ops", json!([kv, ops])),
             (
-                (new(), true),
-                vec![],
-                json!([{"ID": "p1", "Name": "kv"}, {"Name": "ops"}]),
-            ),
-            (
-                (vec![], false),
-                new(),
-                json!([{"ID": "p1", "Name": "kv"}, {"Name": "ops"}]),
+                "--service-identity=web --merge-service-identities",
+                json!([kv]),
             ),
         ] {
-            let mut token = json!({"Policies": kv});
-            change(&mut token, "Policies", replacing, added);
-            assert_eq!(token["Policies"], expected);
+            let line = format!("update --accessor-id=a1 {flags}");
+            let args = TokenUpdateTestCommand::parse_from(line.split_whitespace()).args;
+            let stored = json!({"Policies": [kv], "ServiceIdentities": web});
+            let mut grants = weft_api::decode(&stored).unwrap();
+            // Names are resolved by the servers, so no request is sent.
+            let changed = with_client(&args.client, async |client| {
+                change_grants(&client, &args, &mut grants).await
+            });
+            changed.unwrap();
+            let expected = json!({"Policies": policies, "ServiceIdentities": web});
+            assert_eq!(json!(grants), expected, "{flags}");
         }
     }
 }

@@ -1,21 +1,16 @@
-//! `weft acl why`, a weft extension.
-//!
-//! Owns: the order of the words, and the text of the explanation.
-//! Never: decides; the servers do, with the rules that they apply to every request.
+//! `weft acl why`, a weft extension: prints the servers' explanation of an authorization decision.
 
 use std::fmt::Write as _;
 
-use serde_json::Value;
+use serde::Deserialize;
 use weft_base::terminal::printable_line;
 
 use super::record::{TOKENS, print};
-use super::text::items;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliFailure, CliResult};
-use crate::output::field_text;
 use crate::with_client;
 
-/// Explain why a token may do something or not, and show the command that allows it
+/// Explain why a token has or lacks a permission, and show the command that grants the permission
 ///
 /// ACTION is a resource and an access level, such as service:write, key:read, node:read or operator:write. RESOURCE is the
 /// name of the service, key, node and so on.
@@ -25,20 +20,47 @@ use crate::with_client;
     after_help = "Examples:\n  weft acl why service:write web\n  weft acl why 6a1253d2 key:read app/limits\n  weft acl why anonymous operator:read -o json"
 )]
 pub(super) struct WhyArgs {
-    /// Accessor id of the token, or a unique prefix (default: the token of the request), the action, and the name
+    /// Accessor ID of the token, or a unique prefix (default: the current token), the action, and the resource name
     #[arg(required = true, num_args = 1..=3, value_name = "WORD")]
     words: Vec<String>,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// What the words of the command line ask for.
+/// The parsed arguments.
 #[derive(Debug, PartialEq, Eq)]
 struct AccessQuestion<'a> {
     /// `None`: the token of the request.
     accessor: Option<&'a str>,
     action: &'a str,
     name: &'a str,
+}
+
+/// The response of `/v1/acl/why`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct AclWhyResponse {
+    allowed: bool,
+    #[serde(rename = "AccessorID")]
+    accessor_id: String,
+    description: String,
+    resource: String,
+    access: String,
+    name: String,
+    /// `None` if the default policy applies.
+    rule: Option<AclWhyRule>,
+    other_rules: Vec<AclWhyRule>,
+    default_policy: String,
+    cause: String,
+    fix: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct AclWhyRule {
+    source: String,
+    role: String,
+    rule: String,
 }
 
 impl<'a> AccessQuestion<'a> {
@@ -86,56 +108,55 @@ async fn explain(client: AgentHttpClient, question: AccessQuestion<'_>) -> CliRe
         ("resource", question.action),
         ("name", question.name),
     ];
-    let answer = client.get("/v1/acl/why", &query).await?;
-    print(&client, &answer, describe)
+    let response = client.get("/v1/acl/why", &query).await?;
+    print(&client, &response, describe)
 }
 
-fn describe(answer: &Value) -> String {
-    let text = |name: &str| field_text(answer, name);
-    let decision = if answer["Allowed"] == true {
+fn describe(response: &AclWhyResponse) -> String {
+    let decision = if response.allowed {
         "Allowed"
     } else {
         "Denied"
     };
-    let name = match text("Name") {
-        none if none.is_empty() => none,
+    let name = match response.name.as_str() {
+        "" => String::new(),
         name => format!(" on {name:?}"),
     };
-    let (resource, access) = (text("Resource"), text("Access"));
     let mut lines = format!(
-        "{decision}: {resource}:{access}{name}\n{}\n\n",
-        printable_line(&text("Cause"))
+        "{decision}: {}:{}{name}\n{}\n\n",
+        response.resource,
+        response.access,
+        printable_line(&response.cause)
     );
     // Writing into a String cannot fail.
     let mut fact = |name: &str, value: String| {
         let _ = writeln!(lines, "  {name:<9}  {}", printable_line(&value));
     };
-    let accessor = text("AccessorID");
+    let accessor = &response.accessor_id;
     if !accessor.is_empty() {
-        fact("token", format!("{accessor}  {}", text("Description")));
+        fact("token", format!("{accessor}  {}", response.description));
     }
-    if !answer["Rule"].is_null() {
-        fact("rule", describe_rule(&answer["Rule"]));
+    if let Some(rule) = &response.rule {
+        fact("rule", describe_rule(rule));
     }
-    for rule in items(answer, "OtherRules") {
+    for rule in &response.other_rules {
         fact("overruled", describe_rule(rule));
     }
-    fact("default", text("DefaultPolicy"));
-    let command = printable_line(&text("Fix"));
+    fact("default", response.default_policy.clone());
+    let command = printable_line(&response.fix);
     if !command.is_empty() {
         let _ = writeln!(lines, "\nTo change it:\n  {command}");
     }
     lines
 }
 
-/// A rule, and where the token has it from.
-fn describe_rule(rule: &Value) -> String {
-    let text = |name: &str| field_text(rule, name);
-    let role = match text("Role") {
-        none if none.is_empty() => none,
+/// A rule, with the policy or identity that contains it.
+fn describe_rule(rule: &AclWhyRule) -> String {
+    let role = match rule.role.as_str() {
+        "" => String::new(),
         role => format!(" of role {role:?}"),
     };
-    format!("{}  from {}{role}", text("Rule"), text("Source"))
+    format!("{}  from {}{role}", rule.rule, rule.source)
 }
 
 #[cfg(test)]
@@ -175,14 +196,14 @@ mod tests {
 
     #[test]
     fn the_explanation_ends_with_the_command() {
-        let answer = json!({
+        let response = json!({
             "Allowed": false, "AccessorID": "a1", "Description": "ci", "Resource": "service", "Access": "write", "Name": "web",
             "Rule": {"Source": "policy \"no-web\"", "Role": "", "Rule": "service \"web\" { policy = \"deny\" }"},
             "OtherRules": [{"Source": "policy \"all\"", "Role": "ops", "Rule": "service_prefix \"\" { policy = \"write\" }"}],
             "DefaultPolicy": "deny", "Cause": "It is denied.", "Fix": "weft acl policy delete -id p1",
         });
         assert_eq!(
-            describe(&answer),
+            describe(&weft_api::decode(&response).unwrap()),
             "Denied: service:write on \"web\"\nIt is denied.\n\n  token      a1  ci\n  \
              rule       service \"web\" { policy = \"deny\" }  from policy \"no-web\"\n  \
              overruled  service_prefix \"\" { policy = \"write\" }  from policy \"all\" of role \"ops\"\n  \

@@ -5,27 +5,28 @@
 
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+use weft_api::config_entries::ConfigEntryHeader;
 use weft_catalog::canary::{CanaryDestination, CanaryEntry, CanaryState};
 use weft_catalog::config_entry::routing::{ServiceSplit, ServiceSplitter};
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 
 use super::keys::{ClusterEntries, EntryKey};
 use super::operations::PlannedWrites;
-use super::ownership::remove_marks;
+use super::ownership::{remove_marks, set_mark};
 
 const DIGEST: &str = "weft-applied-digest";
 const SHARED_KINDS: [Kind; 2] = [Kind::ServiceResolver, Kind::ServiceSplitter];
 
 pub(super) fn preserve(writes: &mut PlannedWrites, stored: &ClusterEntries) {
-    for entry in writes.entries.values_mut().flatten() {
-        if SHARED_KINDS
-            .iter()
-            .any(|kind| entry["Kind"] == kind.as_str())
+    for (key, entry) in &mut writes.entries {
+        if let Some(entry) = entry
+            && SHARED_KINDS.iter().any(|kind| key.kind == kind.as_str())
         {
             let mut content = entry.clone();
             remove_marks(&mut content);
             content.sort_all_objects();
-            entry["Meta"][DIGEST] = hex::encode(&Sha256::digest(content.to_string())[..8]).into();
+            let digest = hex::encode(&Sha256::digest(content.to_string())[..8]);
+            set_mark(entry, DIGEST, &digest);
         }
     }
     for (key, entry) in stored
@@ -77,13 +78,19 @@ fn preserve_one(
                     .any(|side| side.service_subset == *name))
     };
     if let Some(Some(new)) = writes.entries.get_mut(&resolver) {
-        let is_unchanged = new["Meta"][DIGEST] == old_resolver["Meta"][DIGEST];
+        let is_unchanged = digest(new) == digest(old_resolver);
         for (name, subset) in old_resolver["Subsets"].as_object().into_iter().flatten() {
             if (is_unchanged || is_used(name)) && new["Subsets"].get(name).is_none() {
                 new["Subsets"][name] = subset.clone();
             }
         }
     }
+}
+
+fn digest(entry: &Value) -> Option<String> {
+    ConfigEntryHeader::of(entry)
+        .meta_value(DIGEST)
+        .map(str::to_owned)
 }
 
 /// Whether the splits are as a finished canary left them.
@@ -101,8 +108,8 @@ fn is_result_of(canary: &CanaryEntry, splits: &[ServiceSplit]) -> bool {
 
 /// Whether the files declare the same splitter as before the canary.
 fn is_unchanged(new: &Value, old: &Value, canary: &CanaryEntry) -> bool {
-    if let Some(digest) = old["Meta"].get(DIGEST) {
-        return new["Meta"][DIGEST] == *digest;
+    if let Some(stored) = digest(old) {
+        return digest(new) == Some(stored);
     }
     // Earlier versions wrote no digest. `Before` is in the stored form.
     let new = ParsedConfigEntry::parse(new)

@@ -3,15 +3,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Map, Value};
+use weft_api::config_entries::IntentionSourceFields;
 use weft_catalog::config_entry::{ConfigEntryError, ParsedConfigEntry};
 use weft_config::hcl::tree::SourceSpan;
 use weft_config::{AgentConfigProblem, ProblemCode};
 use weft_proto::json::JsonWriter;
 
 use super::files::EntryFiles;
-use super::keys::{EntryKey, ItemKey, namespace_of};
+use super::keys::{EntryKey, ItemKey, namespace_of, sources};
 use super::problems::{self, ProblemList, position};
 use super::written::{EntryFromFile, read_entries};
+use crate::config_entry::entry_kind;
 use crate::failure::{CliExit, CliFailure};
 use crate::service_names::{KnownNamespaces, key_of, referenced_key};
 
@@ -81,18 +83,13 @@ impl DeclaredConfig {
     /// Keys of the services that should be in the catalog.
     pub(super) fn services(&self) -> BTreeSet<String> {
         let mut services = BTreeSet::new();
-        for DeclaredBlock {
-            entry,
-            is_intention,
-            ..
-        } in &self.blocks
-        {
-            if *is_intention || entry["Kind"] == "service-defaults" {
+        for block in &self.blocks {
+            let entry = &block.entry;
+            if block.is_intention || entry_kind(entry) == "service-defaults" {
                 services.insert(key_of(entry, "Name"));
             }
-            let source = &entry["Sources"][0];
-            if *is_intention && source["Peer"].is_null() {
-                services.insert(referenced_key(&namespace_of(entry), source));
+            if block.is_intention && IntentionSourceFields::of(block.source()).peer.is_none() {
+                services.insert(referenced_key(&namespace_of(entry), block.source()));
             }
         }
         services
@@ -109,6 +106,11 @@ impl DeclaredConfig {
 }
 
 impl DeclaredBlock {
+    /// The only source of an intention.
+    pub(super) fn source(&self) -> &Value {
+        sources(&self.entry).first().unwrap_or(&Value::Null)
+    }
+
     fn validate(written: EntryFromFile) -> Result<Self, Vec<AgentConfigProblem>> {
         let parsed = ParsedConfigEntry::parse(&written.entry)
             .and_then(|parsed| parsed.check_write().map(|()| parsed))
@@ -134,7 +136,7 @@ fn find_duplicates(blocks: &[DeclaredBlock], problems: &mut ProblemList) {
     for block in entries.into_iter().chain(intentions) {
         let whole = ItemKey::of_entry(&block.entry);
         let key = if block.is_intention && !seen.contains_key(&whole) {
-            ItemKey::of_source(&block.entry, &block.entry["Sources"][0])
+            ItemKey::of_source(&block.entry, block.source())
         } else {
             whole
         };

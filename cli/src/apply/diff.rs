@@ -1,9 +1,10 @@
-//! The old and new values of an entry that changes. Secrets and ownership marks are left out.
+//! The old and new values of an entry that changes. Secrets and ownership marks are omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 use serde_json::Value;
+use weft_api::config_entries::IntentionSourceFields;
 
 use super::declared::canonical;
 use super::keys::{EntryKey, ItemKey, sources};
@@ -97,11 +98,12 @@ fn values(mut entry: Value) -> BTreeMap<String, Value> {
         let key = ItemKey::of_source(&entry, source);
         let call = format!("{} => {}", key.source.unwrap_or_default(), key.entry.name);
         let mut part = source.clone();
-        part["Description"] = source["Description"].as_str().map(without_mark).into();
+        let fields = IntentionSourceFields::of(source);
+        part["Description"] = fields.description.as_deref().map(without_mark).into();
         parts.push((format!("{call} "), part));
         values.insert(
             call,
-            source["Action"].as_str().unwrap_or("permissions").into(),
+            fields.action.as_deref().unwrap_or("permissions").into(),
         );
     }
     for (prefix, part) in &parts {

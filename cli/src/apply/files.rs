@@ -114,12 +114,12 @@ impl EntryFiles {
                 format!("skipped {file}: {why}"),
             ));
         }
-        match has_files {
-            true => Ok(()),
-            false => Err(failed(
-                "no .hcl, .json, .yaml or .yml file with config entries; subdirectories are not read",
-            )),
+        if has_files {
+            return Ok(());
         }
+        Err(failed(
+            "no .hcl, .json, .yaml or .yml file with config entries; subdirectories are not read",
+        ))
     }
 
     pub(super) fn add(&mut self, input: usize, source: &Arc<SourceText>) {

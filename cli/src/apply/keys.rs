@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use serde_json::Value;
+use weft_api::config_entries::IntentionSourceFields;
 use weft_catalog::config_entry::Kind;
 use weft_proto::service_name::{ServiceName, WILDCARD};
 
-use crate::output::{field_in_any_case, field_text};
+use crate::config_entry::{entry_kind, entry_namespace};
+pub(super) use crate::intention::sources::sources;
 use crate::service_names::{key_of, referenced_key};
 
 /// The entries of the cluster, as the API returns them.
@@ -29,7 +31,7 @@ impl EntryKey {
     }
 
     pub(super) fn of(entry: &Value) -> Self {
-        Self::new(&field_text(entry, "Kind"), &key_of(entry, "Name"))
+        Self::new(&entry_kind(entry), &key_of(entry, "Name"))
     }
 }
 
@@ -57,7 +59,7 @@ impl ItemKey {
 
     pub(super) fn of_source(entry: &Value, source: &Value) -> Self {
         let name = referenced_key(&namespace_of(entry), source);
-        let name = match source["Peer"].as_str() {
+        let name = match IntentionSourceFields::of(source).peer {
             Some(peer) => format!("{name} (peer {peer})"),
             None => name,
         };
@@ -102,13 +104,9 @@ impl fmt::Display for ItemKey {
     }
 }
 
-pub(super) fn sources(entry: &Value) -> &[Value] {
-    entry["Sources"].as_array().map_or(&[], Vec::as_slice)
-}
-
 /// The namespace of an entry in lower case; `default` is spelled out.
 pub(super) fn namespace_of(entry: &Value) -> String {
-    let written = field_in_any_case(entry, "Namespace");
+    let written = entry_namespace(entry);
     ServiceName::new(&written, "")
         .namespace()
         .to_ascii_lowercase()

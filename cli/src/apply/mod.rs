@@ -1,6 +1,6 @@
 //! `weft apply`: makes the cluster match files of config entries and intentions.
 //!
-//! Owns: the order of plan, confirmation, write and wait, their output, and the exit code.
+//! A run requests a plan, obtains confirmation if needed, writes the changes, and waits for the proxies.
 
 mod canary;
 mod declared;
@@ -88,10 +88,10 @@ struct ApplyOptions {
     /// With -dry-run, exit with code 9 if there are changes
     #[arg(long)]
     detailed_exitcode: bool,
-    /// Skip all confirmations, including the one to delete what other files applied
+    /// Skip all confirmations, including for deleting entries that other files applied
     #[arg(long)]
     yes: bool,
-    /// How long to wait for the proxies; exit code 7 if some are not up to date by then. 0 does not wait
+    /// How long to wait for the proxies; exit code 7 on timeout. 0 disables waiting
     #[arg(long, value_name = "DURATION", default_value = "30s")]
     wait: String,
 }
@@ -139,12 +139,12 @@ pub(crate) fn validate(files: EntryFiles, format: OutputFormat, is_quiet: bool) 
     for warning in &declared.warnings {
         note!("{}", problems::describe(warning));
     }
-    match is_quiet {
-        true => Ok(()),
-        false => output::line(
-            "The config entries are valid. To check them against a cluster, run weft apply -dry-run.",
-        ),
+    if is_quiet {
+        return Ok(());
     }
+    output::line(
+        "The config entries are valid. To check them against a cluster, run weft apply -dry-run.",
+    )
 }
 
 async fn apply(
@@ -207,7 +207,7 @@ impl ApplyRun<'_> {
             .map(|warning| &warning.message)
             .chain(&plan.warnings);
         let mut result = json!({
-            "name": name, "plan": plan.response, "changes": plan.diffs, "warnings": Vec::from_iter(warnings), "applied": false,
+            "name": name, "plan": plan.dry_run.json, "changes": plan.diffs, "warnings": Vec::from_iter(warnings), "applied": false,
         });
         if let Err(failure) = self.approve(&plan) {
             if format == OutputFormat::Json {
@@ -229,10 +229,10 @@ impl ApplyRun<'_> {
         };
         if options.dry_run {
             output::print_result(format, text, result)?;
-            return match has_changes && options.detailed_exitcode {
-                true => Err(CliFailure::exit_with(CliExit::Changes as u8)),
-                false => Ok(()),
-            };
+            if has_changes && options.detailed_exitcode {
+                return Err(CliFailure::exit_with(CliExit::Changes as u8));
+            }
+            return Ok(());
         }
         // A run without changes waits too, because the previous one may have timed out. If that one pruned something,
         // the files no longer show which proxies it affected.

@@ -1,10 +1,11 @@
 //! The writes that make the stored entries match the files.
 //!
-//! Owns: merging intentions, pruning, and which removals need confirmation.
+//! Merges intentions, prunes, and determines which removals need confirmation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::{Value, json};
+use weft_api::config_entries::{ConfigEntryHeader, IntentionSourceFields};
 use weft_proto::service_name::{ServiceName, is_default};
 
 use super::canary;
@@ -12,7 +13,7 @@ use super::declared::{DeclaredBlock, DeclaredConfig};
 use super::keys::{ClusterEntries, EntryKey, ItemKey, namespace_of, sources};
 use super::origin::STDIN;
 use super::ownership::{AppliedSet, OwnerMark, OwnerRelation, SetOwnership, remove_marks};
-use crate::intention::sources::writable_sources;
+use crate::intention::sources::{set_sources, writable_sources};
 use crate::service_names::empty_entry;
 
 #[derive(Default)]
@@ -79,7 +80,7 @@ impl PlannedWrites {
     pub(super) fn operations(&self, stored: &ClusterEntries) -> Vec<Value> {
         let operations = self.entries.iter().map(|(key, entry)| {
             let old = stored.get(key).unwrap_or(&Value::Null);
-            let index = old["ModifyIndex"].as_u64().unwrap_or_default();
+            let index = ConfigEntryHeader::of(old).modify_index;
             match entry {
                 Some(entry) => json!({"Verb": "set", "Entry": entry, "Index": index}),
                 None => {
@@ -128,18 +129,13 @@ impl WritePlanner<'_> {
 
     fn merge_intentions(&mut self, key: EntryKey, blocks: &[&DeclaredBlock], old: &Value) {
         let marked = |block: &DeclaredBlock, mark: &OwnerMark| {
-            let mut source = block.entry["Sources"][0].clone();
+            let mut source = block.source().clone();
             mark.set_on_source(&mut source);
             source
         };
         let mut added: Vec<_> = blocks
             .iter()
-            .map(|block| {
-                (
-                    ItemKey::of_source(&block.entry, &block.entry["Sources"][0]),
-                    *block,
-                )
-            })
+            .map(|block| (ItemKey::of_source(&block.entry, block.source()), *block))
             .collect();
         let mut merged = Vec::new();
         // In their stored order, so that nothing changes if the files have not.
@@ -176,7 +172,7 @@ impl WritePlanner<'_> {
             remove_marks(&mut entry);
         }
         let is_needed = !merged.is_empty() || (!is_entry_pruned && !entry["JWT"].is_null());
-        entry["Sources"] = merged.into();
+        set_sources(&mut entry, merged);
         self.writes.entries.insert(key, is_needed.then_some(entry));
     }
 
@@ -209,7 +205,7 @@ impl WritePlanner<'_> {
         };
         let namespace = namespace_of(entry);
         let is_in_scope = self.namespaces.contains(&namespace);
-        let effect = match content["Action"].as_str() {
+        let effect = match IntentionSourceFields::of(content).action.as_deref() {
             Some("allow") => "still allows these calls",
             Some("deny") => "still denies these calls",
             _ => "is still in effect",

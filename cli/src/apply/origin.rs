@@ -1,6 +1,6 @@
 //! Where a file or directory comes from, in a form that is the same in every checkout of a Git repository.
 //!
-//! Never: runs `git`, which the images of CI jobs often lack, or keeps the credentials in a remote's URL.
+//! Does not run `git`, which the images of CI jobs often lack. Credentials in a remote's URL are removed.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -8,12 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use serde_json::Value;
+use weft_api::config_entries::{ConfigEntryHeader, IntentionSourceFields};
 use weft_proto::service_name::is_default;
 
 use super::declared::DeclaredConfig;
 use super::keys::{ClusterEntries, ItemKey, sources};
 use super::origin::{InputOrigin, repository, sibling_name};
-use crate::output::field_text;
 
 /// All keys that `weft apply` adds to `Meta` begin with this.
 pub(super) const MARK_PREFIX: &str = "weft-applied-";
@@ -33,9 +33,10 @@ pub(super) struct AppliedSet {
 impl AppliedSet {
     /// Its name in marks: `shop`, or `shop in staging`.
     pub(super) fn label(&self) -> String {
-        match is_default(&self.namespace) {
-            true => self.name.clone(),
-            false => format!("{} in {}", self.name, self.namespace),
+        if is_default(&self.namespace) {
+            self.name.clone()
+        } else {
+            format!("{} in {}", self.name, self.namespace)
         }
     }
 
@@ -64,31 +65,32 @@ enum MarkOrigin {
 
 impl OwnerMark {
     pub(super) fn of_entry(entry: &Value) -> Option<Self> {
-        let origin = match entry["Meta"][APPLIED_FROM].as_str() {
+        let header = ConfigEntryHeader::of(entry);
+        let origin = match header.meta_value(APPLIED_FROM) {
             Some(location) => MarkOrigin::Location(location.to_owned()),
-            None => MarkOrigin::WrittenAt(entry["ModifyIndex"].as_u64().unwrap_or_default()),
+            None => MarkOrigin::WrittenAt(header.modify_index),
         };
         Some(Self {
-            label: entry["Meta"][APPLIED_BY].as_str()?.to_owned(),
+            label: header.meta_value(APPLIED_BY)?.to_owned(),
             origin,
         })
     }
 
     /// `item`: the entry, or one of its sources. A source without a mark has that of its entry.
     pub(super) fn of_item(entry: &Value, item: &Value) -> Option<Self> {
-        let description = item["Description"].as_str().unwrap_or_default();
-        let Some((rest, label)) = split_suffix(description, "(applied by ") else {
+        let description = description(item);
+        let Some((rest, label)) = split_suffix(&description, "(applied by ") else {
             return Self::of_entry(entry);
         };
+        let header = ConfigEntryHeader::of(entry);
         let has_one_writer =
-            entry["CreateIndex"] == entry["ModifyIndex"] || sources(entry).len() == 1;
-        let origin = match (
-            split_suffix(rest, "(origin: "),
-            entry["ModifyIndex"].as_u64(),
-        ) {
-            (Some((_, location)), _) => MarkOrigin::Location(location.to_owned()),
-            (None, Some(index)) if has_one_writer => MarkOrigin::WrittenAt(index),
-            (None, _) => MarkOrigin::Unknown,
+            header.create_index == header.modify_index || sources(entry).len() == 1;
+        let origin = match split_suffix(rest, "(origin: ") {
+            Some((_, location)) => MarkOrigin::Location(location.to_owned()),
+            None if has_one_writer && header.modify_index != 0 => {
+                MarkOrigin::WrittenAt(header.modify_index)
+            }
+            None => MarkOrigin::Unknown,
         };
         Some(Self {
             label: label.to_owned(),
@@ -98,9 +100,9 @@ impl OwnerMark {
 
     pub(super) fn set_on_entry(&self, entry: &mut Value) {
         remove_marks(entry);
-        entry["Meta"][APPLIED_BY] = self.label.as_str().into();
+        set_mark(entry, APPLIED_BY, &self.label);
         if let Some(location) = self.location() {
-            entry["Meta"][APPLIED_FROM] = location.into();
+            set_mark(entry, APPLIED_FROM, location);
         }
     }
 
@@ -112,7 +114,7 @@ impl OwnerMark {
             .unwrap_or_default();
         let text = format!(
             "{}{origin} (applied by {})",
-            without_mark(&field_text(source, "Description")),
+            without_mark(&description(source)),
             self.label
         );
         source["Description"] = text.trim_start().into();
@@ -135,6 +137,17 @@ impl fmt::Display for OwnerMark {
             self.location().unwrap_or("origin not recorded")
         )
     }
+}
+
+fn description(source: &Value) -> String {
+    IntentionSourceFields::of(source)
+        .description
+        .unwrap_or_default()
+}
+
+/// Sets a key of the entry's metadata.
+pub(super) fn set_mark(entry: &mut Value, key: &str, value: &str) {
+    entry["Meta"][key] = value.into();
 }
 
 pub(super) fn remove_marks(entry: &mut Value) {

@@ -1,6 +1,5 @@
 //! The plan of `weft apply`: the changes, their effects according to the servers, and the reasons not to write them.
 
-use serde::Deserialize;
 use serde_json::Value;
 use weft_catalog::config_entry::Kind;
 
@@ -10,7 +9,7 @@ use super::keys::{ClusterEntries, EntryKey};
 use super::operations::PlannedWrites;
 use super::ownership::AppliedSet;
 use crate::client::AgentHttpClient;
-use crate::config_txn::{self, EntryActions};
+use crate::config_txn::{self, ConfigDryRun, EntryActions};
 use crate::failure::{CliExit, CliFailure};
 use crate::plan_text;
 
@@ -19,8 +18,7 @@ const LISTED_MAX: usize = 20;
 
 pub(super) struct ApplyPlan {
     pub(super) operations: Vec<Value>,
-    /// The servers' response to the dry run.
-    pub(super) response: Value,
+    pub(super) dry_run: ConfigDryRun,
     pub(super) actions: EntryActions,
     pub(super) diffs: Vec<EntryDiff>,
     pub(super) warnings: Vec<String>,
@@ -30,17 +28,6 @@ pub(super) struct ApplyPlan {
     pub(super) risks: Vec<String>,
     pub(super) denies_traffic: bool,
     pub(super) has_leftovers: bool,
-}
-
-/// A condition of a route or gateway that would fail.
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct FailedCondition {
-    kind: String,
-    name: String,
-    condition: String,
-    message: String,
-    is_error: bool,
 }
 
 impl ApplyPlan {
@@ -57,10 +44,10 @@ impl ApplyPlan {
             .collect();
         let mut writes = PlannedWrites::new(declared, &stored, set, prunes);
         let operations = writes.operations(&stored);
-        let response = config_txn::plan(client, &operations)
+        let dry_run = config_txn::plan(client, &operations)
             .await
             .map_err(|failure| with_sources(failure, declared, &writes, &stored))?;
-        let actions = EntryActions::of(&response);
+        let actions = EntryActions::of(&dry_run.response);
         let diffs = actions.iter().map(|change| {
             let key = EntryKey::new(&change.kind, &change.name);
             EntryDiff::new(
@@ -71,25 +58,22 @@ impl ApplyPlan {
             )
         });
         let diffs = diffs.collect();
-        let denied = plan_text::denied_calls(&response);
+        let denied = plan_text::denied_calls(&dry_run.response);
         let denies_traffic = !denied.is_empty();
         // Similar content is not enough evidence to interrupt traffic.
         if denies_traffic {
             writes.doubtful.append(&mut writes.inferred);
         }
-        let heading = match declared.blocks.is_empty() {
-            true => {
-                "The input is empty, so -prune would delete everything that was applied under this name:"
-            }
-            false => {
-                "This would delete what other files may have applied, because its origin or content does not match these files:"
-            }
+        let heading = if declared.blocks.is_empty() {
+            "The input is empty, so -prune would delete everything that was applied under this name:"
+        } else {
+            "This would delete what other files may have applied, because its origin or content does not match these files:"
         };
         let risks = Vec::from_iter(listed(heading, &writes.doubtful));
         let warnings = [writes.warnings, denied].concat();
         let mut plan = Self {
             operations,
-            response,
+            dry_run,
             actions,
             diffs,
             warnings,
@@ -103,8 +87,7 @@ impl ApplyPlan {
     }
 
     fn add_gateway_problems(&mut self, declared: &DeclaredConfig) {
-        let Ok(problems) = Vec::<FailedCondition>::deserialize(&self.response["GatewayProblems"])
-        else {
+        let Some(problems) = &self.dry_run.response.gateway_problems else {
             if declared
                 .blocks
                 .iter()
@@ -140,7 +123,7 @@ impl ApplyPlan {
 
     pub(super) fn lines(&self) -> Vec<String> {
         let mut lines: Vec<_> = self.diffs.iter().flat_map(EntryDiff::lines).collect();
-        let effects = plan_text::effects(&self.response);
+        let effects = plan_text::effects(&self.dry_run.response);
         if !effects.is_empty() && !lines.is_empty() {
             lines.push("Effects:".to_owned());
         }
@@ -187,8 +170,9 @@ fn with_sources(
         )
     });
     let notes: Vec<_> = entries.chain(canaries).take(LISTED_MAX).collect();
-    match failure.has_exit(CliExit::Negative) && !notes.is_empty() {
-        true => failure.hint(notes.join("; ")),
-        false => failure,
+    if failure.has_exit(CliExit::Negative) && !notes.is_empty() {
+        failure.hint(notes.join("; "))
+    } else {
+        failure
     }
 }

@@ -3,7 +3,7 @@
 //! A document is one entry, one intention, a consul-k8s resource, or named blocks. This module does not validate the
 //! fields of an entry.
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 use weft_catalog::config_entry::form::{FieldSchema, same_name};
 use weft_catalog::config_entry::{self, Kind, ParsedConfigEntry};
 use weft_config::hcl::tree::{EntrySyntax, HclEntry, HclNode, HclValue, SourceSpan};
@@ -18,7 +18,7 @@ use crate::client::AgentHttpClient;
 use crate::config_entry::place_entry;
 use crate::failure::{CliExit, CliFailure};
 use crate::input::closest_name;
-use crate::intention::sources::INTENTIONS;
+use crate::intention::sources::{INTENTIONS, set_sources};
 use crate::object_file::member_text;
 use crate::service_names::{KnownNamespaces, empty_entry, set_reference};
 
@@ -291,7 +291,16 @@ impl EntryReader<'_> {
             .filter(|_| name.is_empty())
             .unwrap_or(name);
         let body = self.resolve(body, config_entry::fields(kind));
-        let mut entry = Value::Object(fields_except(&body, &["Kind", "Name", "Meta"]));
+        let mut fields = fields_except(&body, &["Kind", "Name", "Meta"]);
+        // A saved response has a hash, which the servers ignore. YAML reads a number above `i64::MAX` as text, which
+        // would cause a warning.
+        fields.retain(|key, value| {
+            key != "Hash"
+                || value
+                    .as_str()
+                    .is_none_or(|text| text.parse::<u64>().is_err())
+        });
+        let mut entry = Value::Object(fields);
         entry["Kind"] = kind.as_str().into();
         entry["Name"] = name.into();
         if let Some(meta) = body.member("Meta") {
@@ -344,7 +353,7 @@ impl EntryReader<'_> {
         }
         set_reference(&mut source, to.namespace(), from);
         let mut entry = empty_entry(INTENTIONS, to);
-        entry["Sources"] = json!([source]);
+        set_sources(&mut entry, vec![source]);
         self.add(entry, true, body, span);
     }
 

@@ -1,16 +1,16 @@
-//! `weft intention audit`: calls that only pass because of audit mode.
+//! `weft intention audit`: calls that are allowed only because of audit mode.
 //!
-//! Owns: combining the exact counts of the traffic with the recorded requests, which name paths and rules.
-//! Never: decides about a call; the proxies did.
+//! Combines the exact counts from the traffic metrics with the sampled requests, which have paths and rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::client::{AgentHttpClient, ClientArgs};
+use crate::client::{AgentHttpClient, ClientArgs, decode};
 use crate::failure::CliResult;
 use crate::observation;
-use crate::output::{self, OutputFormat, field_text, row};
+use crate::output::{self, OutputFormat, row};
 
 /// Reason id of requests and connections that an intention denies in audit mode.
 const AUDITED: &str = "intention.audited";
@@ -34,14 +34,50 @@ struct AuditedCalls {
     denied_by: BTreeSet<String>,
 }
 
+/// The response of `/v1/internal/ui/traffic`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct IntentionAuditTraffic {
+    calls: Vec<IntentionAuditCall>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct IntentionAuditCall {
+    source: String,
+    destination: String,
+    /// The number of requests for each reason id.
+    reasons: BTreeMap<String, u64>,
+}
+
+/// The response of `/v1/internal/ui/refusals`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct IntentionAuditSamples {
+    refusals: Vec<IntentionAuditSample>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct IntentionAuditSample {
+    source: String,
+    destination: String,
+    /// Empty for a connection.
+    method: String,
+    path: String,
+    rule: String,
+    /// The number of similar requests that were not recorded.
+    skipped: u64,
+}
+
 type CallsByServices = BTreeMap<(String, String), AuditedCalls>;
 
 pub(super) async fn audit(client: AgentHttpClient) -> CliResult {
     let window = [("window", "15m")];
     let traffic = observation::read(&client, "/v1/internal/ui/traffic", &window).await?;
     let reason = [("reason", AUDITED)];
-    let requests = client.get("/v1/internal/ui/refusals", &reason).await?;
-    let calls = audited_calls(&traffic, &requests);
+    let requests = client.get_as("/v1/internal/ui/refusals", &reason).await?;
+    let calls = audited_calls(&decode(&traffic)?, &requests);
     if client.format() == OutputFormat::Json {
         return output::json(&objects(&calls));
     }
@@ -52,27 +88,32 @@ pub(super) async fn audit(client: AgentHttpClient) -> CliResult {
     output::table(&rows(&calls))
 }
 
-fn audited_calls(traffic: &Value, requests: &Value) -> CallsByServices {
+fn audited_calls(
+    traffic: &IntentionAuditTraffic,
+    samples: &IntentionAuditSamples,
+) -> CallsByServices {
     let mut calls = CallsByServices::new();
-    let services = |row: &Value| (field_text(row, "Source"), field_text(row, "Destination"));
-    for request in requests["Refusals"].as_array().into_iter().flatten() {
-        let of_pair = calls.entry(services(request)).or_default();
-        of_pair.count += 1 + request["Skipped"].as_u64().unwrap_or_default();
-        let method = field_text(request, "Method");
-        if !method.is_empty() {
-            let path = field_text(request, "Path");
-            let path = first_segments(&path);
-            of_pair.requests.insert(format!("{method} {path}"));
+    for request in &samples.refusals {
+        let services = (request.source.clone(), request.destination.clone());
+        let of_pair = calls.entry(services).or_default();
+        of_pair.count += 1 + request.skipped;
+        if !request.method.is_empty() {
+            let path = first_segments(&request.path);
+            of_pair
+                .requests
+                .insert(format!("{} {path}", request.method));
         }
-        let rule = field_text(request, "Rule");
-        let default = || "default policy".to_owned();
-        let rule = Some(rule).filter(|rule| !rule.is_empty());
-        of_pair.denied_by.insert(rule.unwrap_or_else(default));
+        let rule = match request.rule.as_str() {
+            "" => "default policy",
+            rule => rule,
+        };
+        of_pair.denied_by.insert(rule.to_owned());
     }
-    for call in traffic["Calls"].as_array().into_iter().flatten() {
-        let count = call["Reasons"][AUDITED].as_u64().unwrap_or_default();
+    for call in &traffic.calls {
+        let count = call.reasons.get(AUDITED).copied().unwrap_or_default();
         if count > 0 {
-            let of_pair = calls.entry(services(call)).or_default();
+            let services = (call.source.clone(), call.destination.clone());
+            let of_pair = calls.entry(services).or_default();
             // The proxies record only some of many requests.
             of_pair.count = of_pair.count.max(count);
         }
@@ -152,7 +193,7 @@ mod tests {
             {"Source": "api", "Destination": "db", "Requests": 50, "Reasons": {"intention.audited": 2}},
             {"Source": "shop", "Destination": "db", "Requests": 50, "Reasons": {"proxy.connect": 2}},
         ]});
-        let calls = audited_calls(&traffic, &requests);
+        let calls = audited_calls(&decode(&traffic).unwrap(), &decode(&requests).unwrap());
         let rows: Vec<String> = rows(&calls)[1..]
             .iter()
             .map(|row| row.join(" | "))

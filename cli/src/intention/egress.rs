@@ -1,23 +1,40 @@
-//! `weft intention suggest -egress`: `service-defaults` entries for the hosts outside the mesh that services have called.
+//! `weft intention suggest -egress`: `service-defaults` entries for the external hosts that services have called.
 //!
-//! Owns: the names of the suggested services. Never: suggests a host that a service stands for already.
+//! Hosts that a service already represents are omitted.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use weft_base::terminal::printable_line;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
+use weft_proto::service_name::ServiceName;
 
+use super::observed_calls::SuggestExternalCall;
 use super::suggestion::SuggestedEntry;
 use crate::hcl_text;
-use crate::output::field_text;
-use crate::service_names::key_of;
 
 /// Port of the services whose names do not contain it.
 const USUAL_PORT: u64 = 443;
 
-/// A host that is called, but that no service stands for.
+/// A stored `service-defaults` entry.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct EgressServiceDefaults {
+    name: String,
+    namespace: String,
+    destination: EgressServiceDestination,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct EgressServiceDestination {
+    addresses: Vec<String>,
+    port: u64,
+}
+
+/// A host that is called, but that no service represents.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct SuggestedHost {
     sources: BTreeSet<String>,
@@ -32,24 +49,27 @@ pub(super) struct EgressSuggestion {
 }
 
 impl EgressSuggestion {
-    /// `seen`: the response with the calls. `stored`: all `service-defaults` entries. With `only`, for this host.
-    pub(super) fn new(seen: &Value, stored: &[Value], only: Option<&str>) -> Self {
+    /// `stored` must contain all `service-defaults` entries. `only` limits the suggestion to one host.
+    pub(super) fn new(
+        calls: &[SuggestExternalCall],
+        stored: &[EgressServiceDefaults],
+        only: Option<&str>,
+    ) -> Self {
         let known = known_hosts(stored);
         let mut names: BTreeSet<String> = stored.iter().map(stored_name).collect();
         let mut hosts: BTreeMap<(String, u64), SuggestedHost> = BTreeMap::new();
         let mut since = None;
-        for row in seen["Outside"].as_array().into_iter().flatten() {
-            let number = |name: &str| row[name].as_u64().unwrap_or_default();
-            let called = (field_text(row, "Host"), number("Port"));
+        for row in calls {
+            let called = (row.host.clone(), row.port);
             let is_wanted = only.is_none_or(|only| only.eq_ignore_ascii_case(&called.0));
             if !is_wanted || known.contains(&called) {
                 continue;
             }
-            since = since.into_iter().chain(row["SinceMillis"].as_u64()).min();
+            since = since.into_iter().chain(row.since_millis).min();
             let host = hosts.entry(called).or_default();
-            host.sources.insert(field_text(row, "Source"));
-            host.passed += number("Passed");
-            host.denied += number("Denied");
+            host.sources.insert(row.source.clone());
+            host.passed += row.passed;
+            host.denied += row.denied;
         }
         let entries = hosts.into_iter().map(|((host, port), called)| {
             let name = free_name(&host, port, &mut names);
@@ -87,9 +107,10 @@ impl EgressSuggestion {
         let since = self.since.map_or(String::new(), |since| {
             format!(" since {}", rfc3339(UnixMillis(since)))
         });
-        let mut text = match self.entries.is_empty() {
-            true => "# No calls to other hosts were seen\n".to_owned(),
-            false => format!("# Hosts called{since}; link the services to a terminating gateway\n"),
+        let mut text = if self.entries.is_empty() {
+            "# No calls to other hosts were seen\n".to_owned()
+        } else {
+            format!("# Hosts called{since}; link the services to a terminating gateway\n")
         };
         let entries = self.entries.iter();
         let entries = entries.map(|(comment, entry)| {
@@ -100,17 +121,16 @@ impl EgressSuggestion {
     }
 }
 
-fn stored_name(entry: &Value) -> String {
-    key_of(entry, "Name").to_ascii_lowercase()
+fn stored_name(entry: &EgressServiceDefaults) -> String {
+    let name = ServiceName::new(&entry.namespace, &entry.name);
+    name.key().to_ascii_lowercase()
 }
 
-/// Hosts and ports that services stand for.
-fn known_hosts(stored: &[Value]) -> BTreeSet<(String, u64)> {
-    let destinations = stored.iter().map(|entry| &entry["Destination"]);
-    let hosts = destinations.flat_map(|destination| {
-        let port = destination["Port"].as_u64().unwrap_or_default();
-        let hosts = destination["Addresses"].as_array().into_iter().flatten();
-        let hosts = hosts.filter_map(Value::as_str);
+/// The hosts and ports that services represent.
+fn known_hosts(stored: &[EgressServiceDefaults]) -> BTreeSet<(String, u64)> {
+    let hosts = stored.iter().flat_map(|entry| {
+        let port = entry.destination.port;
+        let hosts = entry.destination.addresses.iter();
         hosts.map(move |host| (host.trim_end_matches('.').to_ascii_lowercase(), port))
     });
     hosts.collect()
@@ -132,6 +152,8 @@ fn free_name(host: &str, port: u64, taken: &mut BTreeSet<String>) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::client::decode;
+    use crate::intention::observed_calls::SuggestCallsResponse;
 
     #[test]
     fn each_host_without_a_service_gets_one() {
@@ -146,6 +168,8 @@ mod tests {
             json!({"Kind": "service-defaults", "Name": "known", "Destination": {"Addresses": ["Known.example.com"], "Port": 443}}),
             json!({"Kind": "service-defaults", "Name": "api-example-com"}),
         ];
+        let seen = decode::<SuggestCallsResponse>(&seen).unwrap().outside;
+        let stored = stored.map(|entry| decode(&entry).unwrap());
         let expected = "\
 # Hosts called since 2027-01-15T08:00:00.000Z; link the services to a terminating gateway
 # called by web: 1 passed, 0 denied

@@ -1,26 +1,55 @@
 //! `weft intention enforce`: ends audit mode, for one service or for the mesh.
 
+use std::collections::BTreeMap;
+
 use http::{Method, StatusCode};
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use weft_api::round_trip::null_as_default;
 use weft_proto::service_name::{WILDCARD, is_default};
 
+use crate::absent_objects::with_closest;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::config_entry;
+use crate::config_selector::SelectedConfigEntry;
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output;
 use crate::proxy_wait::ProxyWaitArgs;
+use crate::stored_record::decode_with_nulls;
 
 /// Key of the metadata that turns audit mode on.
 const MODE: &str = "weft-mode";
 
 #[derive(clap::Args)]
 pub(super) struct IntentionEnforceArgs {
-    /// Service whose intentions are in audit mode; default: the whole mesh
+    /// Destination service for which to end audit mode; default: the whole mesh
     destination: Option<String>,
     #[command(flatten)]
     wait: ProxyWaitArgs,
     #[command(flatten)]
     pub(super) client: ClientArgs,
+}
+
+/// A `mesh` or `service-intentions` entry.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct EnforcedConfigEntry {
+    #[serde(
+        deserialize_with = "null_as_default",
+        skip_serializing_if = "BTreeMap::is_empty"
+    )]
+    meta: BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    modify_index: Option<u64>,
+    #[serde(flatten)]
+    other_fields: Map<String, Value>,
+}
+
+impl EnforcedConfigEntry {
+    /// Returns whether the mode was set.
+    fn remove_mode(&mut self) -> bool {
+        self.meta.remove(MODE).is_some()
+    }
 }
 
 pub(super) async fn enforce(client: AgentHttpClient, args: &IntentionEnforceArgs) -> CliResult {
@@ -40,27 +69,36 @@ pub(super) async fn enforce(client: AgentHttpClient, args: &IntentionEnforceArgs
         None => ("mesh", "mesh"),
     };
     let path = config_entry::path(kind, name)?;
-    let answer = client
+    let response = client
         .in_namespace_of(name)
         .send(Method::GET, &path, &[], bytes::Bytes::new())
         .await?;
-    let mut entry = match answer.status {
-        StatusCode::OK => answer.json()?,
+    let mut entry = match response.status {
+        StatusCode::OK => decode_with_nulls(&response.json()?)?,
         // Without the entry, the mesh is not in audit mode.
-        StatusCode::NOT_FOUND if args.destination.is_none() => json!({}),
+        StatusCode::NOT_FOUND if args.destination.is_none() => EnforcedConfigEntry::default(),
         StatusCode::NOT_FOUND => {
             let text = format!("there is no service-intentions entry for {name}");
-            return Err(CliFailure::new(CliExit::NotFound, text));
+            let missing = SelectedConfigEntry {
+                client: client.in_namespace_of(name),
+                kind: kind.to_owned(),
+                key: name.to_owned(),
+            };
+            let closest = missing.closest_key().await;
+            return Err(with_closest(
+                CliFailure::new(CliExit::NotFound, text),
+                closest,
+            ));
         }
-        _ => return Err(answer.failure_of_status()),
+        _ => return Err(response.failure_of_status()),
     };
-    if !remove_mode(&mut entry) {
+    if !entry.remove_mode() {
         let text = format!("{kind}/{name} is not in audit mode; nothing was changed");
         let object = json!({"entry": format!("{kind}/{name}"), "done": "unchanged"});
         return output::print_result(client.format(), text, object);
     }
-    let index = entry["ModifyIndex"].as_u64();
-    let proxies = config_entry::put_entry(&client, &entry, index, &args.wait).await?;
+    let index = entry.modify_index;
+    let proxies = config_entry::put_entry(&client, &json!(entry), index, &args.wait).await?;
     config_entry::print_change(
         &client,
         &format!("{kind}/{name}"),
@@ -69,23 +107,16 @@ pub(super) async fn enforce(client: AgentHttpClient, args: &IntentionEnforceArgs
     )
 }
 
-/// Removes the mode from the metadata. Returns whether there was one.
-fn remove_mode(entry: &mut Value) -> bool {
-    let Some(meta) = entry.get_mut("Meta").and_then(Value::as_object_mut) else {
-        return false;
-    };
-    let was_set = meta.remove(MODE).is_some();
-    if meta.is_empty()
-        && let Some(entry) = entry.as_object_mut()
-    {
-        entry.remove("Meta");
-    }
-    was_set
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn remove_mode(entry: &mut Value) -> bool {
+        let mut typed: EnforcedConfigEntry = decode_with_nulls(entry).unwrap();
+        let was_set = typed.remove_mode();
+        *entry = json!(typed);
+        was_set
+    }
 
     #[test]
     fn only_the_mode_is_removed() {

@@ -1,12 +1,14 @@
 //! Reads the files of `weft intention create -file`.
 
+use serde::Deserialize;
 use serde_json::Value;
 use weft_proto::service_name::is_default;
 
+use super::request::IntentionWriteRequest;
 use crate::failure::{CliExit, CliFailure};
 use crate::input::{closest_name, unknown_field};
 use crate::object_file;
-use crate::output::{field_text, note};
+use crate::output::note;
 
 /// The fields that take effect if the source is in a peered cluster.
 const PEER_FIELDS: [&str; 9] = [
@@ -40,14 +42,17 @@ const NARROWING_FIELDS: [&str; 6] = [
     "Namespace",
 ];
 
-pub(super) fn read(path: &str) -> Result<Value, CliFailure> {
+pub(super) fn read(path: &str) -> Result<IntentionWriteRequest, CliFailure> {
+    let invalid = |why: String| CliFailure::usage(format!("{path}: {why}"));
     let intention = object_file::read(path, CliExit::Usage)?;
-    let warnings =
-        check_fields(&intention).map_err(|why| CliFailure::usage(format!("{path}: {why}")))?;
-    for warning in warnings {
+    for warning in check_fields(&intention).map_err(invalid)? {
         note!("warning: {path}: {warning}");
     }
-    Ok(intention)
+    parse(&intention).map_err(invalid)
+}
+
+fn parse(intention: &Value) -> Result<IntentionWriteRequest, String> {
+    IntentionWriteRequest::deserialize(intention).map_err(|error| error.to_string())
 }
 
 /// Returns warnings about the fields that the agent will not see. The agent reports unknown fields itself, but an
@@ -69,8 +74,12 @@ fn check_fields(intention: &Value) -> Result<Vec<String>, String> {
             return Err(format!("{name} must be a string"));
         }
     }
-    for required in ["SourceName", "DestinationName"] {
-        if field_text(intention, required).is_empty() {
+    let request = parse(intention)?;
+    for (required, value) in [
+        ("SourceName", &request.source_name),
+        ("DestinationName", &request.destination_name),
+    ] {
+        if value.is_empty() {
             let misspelt = fields().map(|(name, _)| name).find(|name| {
                 *name != required && closest_name(name, &PEER_FIELDS) == Some(required)
             });
@@ -83,7 +92,7 @@ fn check_fields(intention: &Value) -> Result<Vec<String>, String> {
             });
         }
     }
-    if field_text(intention, "SourcePeer").is_empty() {
+    if request.source_peer.is_empty() {
         return Ok(Vec::new());
     }
     let mut warnings = Vec::new();

@@ -5,21 +5,32 @@ mod audit;
 mod egress;
 mod enforce;
 mod file;
+mod observed_calls;
+pub(crate) mod request;
 pub(crate) mod sources;
 mod suggest;
 mod suggestion;
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use serde::Serialize;
 use serde_json::{Map, Value, json};
+use weft_api::intentions::{IntentionApiRecord, IntentionCheckResponse};
 use weft_proto::service_name::ServiceName;
 
-use super::catalog_names;
-use super::client::{AgentHttpClient, ClientArgs};
+use self::request::{IntentionWriteRequest, service_key};
+use self::sources::{NewIntentionSource, is_source};
+use super::absent_objects::{
+    AbsentObject, closest_existing, note_empty_list, read_list, with_closest,
+};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, row};
+use super::output::{self, OutputFormat, row};
 use super::proxy_wait::{self, ProxyWaitArgs};
-use super::service_names::set_reference;
+use super::stored_record::decode_with_nulls;
+use super::{catalog_names, config_txn};
 
 /// Manage intentions, which allow or deny calls between services
 #[derive(clap::Args)]
@@ -63,17 +74,17 @@ enum IntentionSubcommand {
     Delete(IntentionDeleteArgs),
     /// Show calls that would be denied without audit mode
     ///
-    /// In audit mode, requests and connections that an intention or the default policy denies pass, and are recorded. It is
-    /// on for a service if its service-intentions entry has the metadata weft-mode = "audit", and for all services if the
-    /// mesh entry has it. This command shows the calls of the last 15 minutes.
+    /// In audit mode, proxies record and allow the requests and connections that an intention or the default policy denies.
+    /// The metadata weft-mode = "audit" enables audit mode: in a service-intentions entry for one service, or in the mesh
+    /// entry for all services. This command shows the calls of the last 15 minutes.
     #[command(after_help = "Examples:\n  weft intention audit\n  weft intention audit -o json")]
     Audit(audit::IntentionAuditArgs),
-    /// Suggest intentions for the calls that agents have seen
+    /// Suggest intentions for the calls that agents have observed
     ///
-    /// It prints service-intentions entries in HCL. With them, none of these calls is refused, even if everything else is
-    /// denied. Calls that an intention denies by name stay denied, and are listed.
+    /// Prints service-intentions entries in HCL that allow the observed calls, even if the default policy is deny. Calls
+    /// that an intention explicitly denies remain denied, and are listed.
     ///
-    /// With -egress it prints service-defaults entries for hosts outside the mesh that services have called, as seen by `weft
+    /// With -egress, prints service-defaults entries for the external hosts that services have called, as observed by `weft
     /// connect redirect-traffic -egress=observe`.
     #[command(
         after_help = "Examples:\n  weft intention suggest\n  weft intention suggest -l7 db >db.hcl\n  weft intention suggest -apply\n  weft intention suggest -egress"
@@ -81,8 +92,8 @@ enum IntentionSubcommand {
     Suggest(suggest::IntentionSuggestArgs),
     /// End audit mode, so that intentions deny calls
     ///
-    /// With a destination, it removes weft-mode from the metadata of its service-intentions entry; without one, from the mesh
-    /// entry.
+    /// With a destination, removes weft-mode from the metadata of the destination's service-intentions entry. Without a
+    /// destination, removes weft-mode from the mesh entry.
     #[command(
         after_help = "Examples:\n  weft intention enforce\n  weft intention enforce -wait=10s db"
     )]
@@ -120,7 +131,7 @@ struct IntentionCreateArgs {
 
 #[derive(clap::Args)]
 struct IntentionPairArgs {
-    /// Source service; without a destination, the id of an intention
+    /// Source service; without a destination, the ID of an intention
     source: String,
     /// Destination service
     destination: Option<String>,
@@ -201,6 +212,7 @@ pub fn run(args: IntentionArgs) -> CliResult {
     }
 }
 
+const INDEX_HEADER: &str = "x-weft-index";
 const EXACT: &str = "/v1/connect/intentions/exact";
 const BY_ID: &str = "/v1/connect/intentions";
 
@@ -211,57 +223,23 @@ async fn create(client: AgentHttpClient, args: &IntentionCreateArgs) -> CliResul
     } else {
         vec![intention_from_arguments(args)?]
     };
-    let own = client.namespace().to_owned();
+    let namespace = client.namespace().to_owned();
     let client = client.without_namespace();
-    for mut intention in wanted {
-        let [source, destination] = ends_in(&own, &intention);
-        set_ends(&mut intention, &source, &destination);
-        let intention = &intention;
-        match field_text(intention, "SourcePeer").is_empty() {
-            true => create_one(&client, intention, args).await?,
-            false => create_for_peer(&client, intention, args).await?,
+    for intention in wanted {
+        let intention = intention.in_namespace(&namespace);
+        if intention.source_peer.is_empty() {
+            create_one(&client, &intention, args).await?;
+        } else {
+            create_for_peer(&client, &intention, args).await?;
         }
-        warn_if_unknown(&client, intention).await;
+        warn_if_unknown(&client, &intention).await;
     }
     Ok(())
 }
 
-/// The members with the name and the namespace of the source, and of the destination.
-const ENDS: [[&str; 2]; 2] = [
-    ["SourceName", "SourceNS"],
-    ["DestinationName", "DestinationNS"],
-];
-
-/// The keys of the source and the destination. `own`: the namespace of those that name none.
-fn ends_in(own: &str, intention: &Value) -> [String; 2] {
-    ENDS.map(|members| {
-        let [name, namespace] = members.map(|member| field_text(intention, member));
-        let namespace = if namespace.is_empty() {
-            own
-        } else {
-            &namespace
-        };
-        ServiceName::parse_in(namespace, &name).key().into_owned()
-    })
-}
-
-fn ends(intention: &Value) -> [String; 2] {
-    ends_in("", intention)
-}
-
-/// Sets the source and the destination by their keys.
-pub(crate) fn set_ends(intention: &mut Value, source: &str, destination: &str) {
-    let services = [source, destination].map(ServiceName::parse);
-    let has_namespace = services.iter().any(|service| !service.is_in_default());
-    for ([name, namespace], service) in ENDS.into_iter().zip(services) {
-        intention[name] = service.name().into();
-        if has_namespace {
-            intention[namespace] = service.namespace().into();
-        }
-    }
-}
-
-fn intention_from_arguments(args: &IntentionCreateArgs) -> Result<Value, CliFailure> {
+fn intention_from_arguments(
+    args: &IntentionCreateArgs,
+) -> Result<IntentionWriteRequest, CliFailure> {
     let refuse = |text: &str| CliFailure::new(CliExit::Usage, text);
     let [source, destination] = args.what.as_slice() else {
         return Err(refuse(
@@ -273,24 +251,21 @@ fn intention_from_arguments(args: &IntentionCreateArgs) -> Result<Value, CliFail
         .map(|pair| pair.map(|(key, value)| (key.to_owned(), json!(value))))
         .collect();
     let meta = pairs.ok_or_else(|| refuse("-meta needs the form key=value"))?;
-    let mut intention = json!({
-        "SourceName": source, "DestinationName": destination, "SourceType": "consul",
-        "Action": if args.deny { "deny" } else { "allow" },
-    });
-    if let Some(peer) = &args.peer {
-        intention["SourcePeer"] = peer.as_str().into();
-    }
+    let action = if args.deny { "deny" } else { "allow" };
+    let mut intention = IntentionWriteRequest::new(source, destination, action);
+    intention.source_peer = args.peer.clone().unwrap_or_default();
     if !meta.is_empty() {
-        intention["Meta"] = Value::Object(meta);
+        intention.meta = Value::Object(meta);
     }
     Ok(intention)
 }
 
 /// Warns about a misspelled service. The source may be in a peered cluster, which has a catalog of its own.
-async fn warn_if_unknown(client: &AgentHttpClient, intention: &Value) {
-    let [source, destination] = ends(intention);
+async fn warn_if_unknown(client: &AgentHttpClient, intention: &IntentionWriteRequest) {
+    let source = intention.source_key();
+    let destination = intention.destination_key();
     let mut names = vec![destination.as_str()];
-    if field_text(intention, "SourcePeer").is_empty() {
+    if intention.source_peer.is_empty() {
         names.insert(0, &source);
     }
     catalog_names::warn_if_unknown(client, &names).await;
@@ -298,10 +273,11 @@ async fn warn_if_unknown(client: &AgentHttpClient, intention: &Value) {
 
 async fn create_one(
     client: &AgentHttpClient,
-    intention: &Value,
+    intention: &IntentionWriteRequest,
     args: &IntentionCreateArgs,
 ) -> CliResult {
-    let [source, destination] = ends(intention);
+    let source = intention.source_key();
+    let destination = intention.destination_key();
     let pair = [
         ("source", source.as_str()),
         ("destination", destination.as_str()),
@@ -309,23 +285,15 @@ async fn create_one(
     let known = client.send(Method::GET, EXACT, &pair, Bytes::new()).await?;
     let known = match known.status {
         StatusCode::NOT_FOUND => None,
-        StatusCode::OK if args.replace => Some(field_text(&known.json()?, "ID")),
-        StatusCode::OK => {
-            let text = format!(
-                "there is an intention {source} => {destination} already; -replace puts this one in its place"
-            );
-            return Err(CliFailure::new(CliExit::Negative, text));
-        }
+        StatusCode::OK if args.replace => Some(known.decode::<IntentionApiRecord>()?.id),
+        StatusCode::OK => return Err(already_exists(&source, &destination)),
         _ => return Err(known.failure_of_status()),
     };
-    let has_meta = intention["Meta"]
-        .as_object()
-        .is_some_and(|meta| !meta.is_empty());
-    let body = Bytes::from(intention.to_string());
+    let body = Bytes::from(json!(intention).to_string());
     let wait: Vec<(&str, &str)> = args.wait.query().into_iter().collect();
     // Only intentions with an id can have metadata.
-    let answer = match known {
-        _ if !has_meta => {
+    let response = match known {
+        _ if !intention.has_meta() => {
             let query = [&pair[..], &wait[..]].concat();
             client.put(EXACT, &query, body).await?
         }
@@ -341,8 +309,8 @@ async fn create_one(
             return Err(CliFailure::new(CliExit::Negative, text));
         }
     };
-    let proxies = args.wait.outcome(&answer)?.proxies;
-    let action = action(intention);
+    let proxies = args.wait.outcome(&response)?.proxies;
+    let action = action_label(intention.action.as_str().unwrap_or_default());
     proxy_wait::print_change(
         client.format(),
         format!("Created: {source} => {destination} ({action})"),
@@ -353,33 +321,31 @@ async fn create_one(
 
 async fn create_for_peer(
     client: &AgentHttpClient,
-    intention: &Value,
+    intention: &IntentionWriteRequest,
     args: &IntentionCreateArgs,
 ) -> CliResult {
-    let (source, [key, destination]) = (source_label(intention), ends(intention));
+    let key = intention.source_key();
+    let destination = intention.destination_key();
+    let peer = &intention.source_peer;
+    let source = source_label(&key, peer);
     let own = ServiceName::parse(&destination).namespace();
-    let mut new = json!({"Peer": intention["SourcePeer"]});
-    set_reference(&mut new, own, ServiceName::parse(&key));
-    for name in ["Action", "Permissions", "Description"] {
-        new[name] = intention[name].clone();
-    }
+    let new = NewIntentionSource {
+        peer,
+        action: intention.action.clone(),
+        permissions: intention.permissions.clone(),
+        description: intention.description.clone(),
+    };
     let proxies = sources::change(client, &destination, &args.wait, |known| {
-        if known
-            .extract_if(.., |old| sources::is_same_source(own, old, &new))
-            .count()
-            > 0
-            && !args.replace
-        {
-            let text = format!(
-                "there is an intention {source} => {destination} already; -replace puts this one in its place"
-            );
-            return Err(CliFailure::new(CliExit::Negative, text));
+        let replaced = known.extract_if(.., |old| is_source(own, old, &key, peer));
+        if replaced.count() > 0 && !args.replace {
+            return Err(already_exists(&source, &destination));
         }
-        known.push(new);
+        known.push(new.named(own, &key));
         Ok(())
     });
-    let (proxies, action) = (proxies.await?, action(intention));
-    let object = json!({"source": key, "peer": intention["SourcePeer"], "destination": destination, "action": action});
+    let proxies = proxies.await?;
+    let action = action_label(intention.action.as_str().unwrap_or_default());
+    let object = json!({"source": key, "peer": peer, "destination": destination, "action": action});
     proxy_wait::print_change(
         client.format(),
         format!("Created: {source} => {destination} ({action})"),
@@ -388,36 +354,51 @@ async fn create_for_peer(
     )
 }
 
+fn already_exists(source: &str, destination: &str) -> CliFailure {
+    let text = format!(
+        "there is an intention {source} => {destination} already; use -replace to overwrite it"
+    );
+    CliFailure::new(CliExit::Negative, text)
+}
+
 /// `web`, or `web (peer east)`.
-fn source_label(intention: &Value) -> String {
-    let [name, _] = ends(intention);
-    match field_text(intention, "SourcePeer") {
-        peer if peer.is_empty() => name,
-        peer => format!("{name} (peer {peer})"),
+fn source_label(key: &str, peer: &str) -> String {
+    if peer.is_empty() {
+        key.to_owned()
+    } else {
+        format!("{key} (peer {peer})")
     }
 }
 
+/// The structured output of `intention check`: the response, and two of its headers.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct IntentionCheckOutput<'a> {
+    #[serde(flatten)]
+    response: Map<String, Value>,
+    reason: &'a str,
+    index: u64,
+}
+
 async fn check(client: AgentHttpClient, args: &IntentionCheckArgs) -> CliResult {
-    let (source, destination) = (client.key(&args.source), client.key(&args.destination));
+    let source = client.key(&args.source);
+    let destination = client.key(&args.destination);
     let pair = [
         ("source", source.as_str()),
         ("destination", destination.as_str()),
     ];
     let client = client.without_namespace();
     let path = "/v1/connect/intentions/check";
-    let answer = client.call(Method::GET, path, &pair, Bytes::new()).await?;
-    let mut decision = answer.json()?;
-    let allowed = decision["Allowed"] == Value::Bool(true);
+    let response = client.call(Method::GET, path, &pair, Bytes::new()).await?;
+    let allowed = response.decode::<IntentionCheckResponse>()?.allowed;
     if client.format() == OutputFormat::Json {
-        let header = |name: &str| {
-            let value = answer.headers.get(name);
-            value
-                .and_then(|value| value.to_str().ok())
-                .unwrap_or_default()
-        };
-        decision["Reason"] = json!(header("x-weft-reason"));
-        decision["Index"] = json!(header("x-weft-index").parse::<u64>().unwrap_or_default());
-        output::json(&decision)?;
+        let index = response.headers.get(INDEX_HEADER);
+        let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
+        output::json(&json!(IntentionCheckOutput {
+            response: decode_with_nulls(&response.json()?)?,
+            reason: config_txn::reason(&response).unwrap_or_default(),
+            index: index.unwrap_or_default(),
+        }))?;
     } else {
         output::line(if allowed { "Allowed" } else { "Denied" })?;
     }
@@ -431,16 +412,25 @@ async fn check(client: AgentHttpClient, args: &IntentionCheckArgs) -> CliResult 
 
 async fn matching(client: AgentHttpClient, args: &IntentionMatchArgs) -> CliResult {
     let by = if args.source { "source" } else { "destination" };
-    let (service, client) = (client.key(&args.service), client.without_namespace());
-    // Without a namespace, the response would leave out the sources in other ones.
+    let service = client.key(&args.service);
+    let client = client.without_namespace();
+    // Without a namespace, the response would omit the sources in other ones.
     let name = ServiceName::parse(&service);
     let name = format!("{}/{}", name.namespace(), name.name());
     let query = [("by", by), ("name", name.as_str())];
-    let answer = client.get("/v1/connect/intentions/match", &query).await?;
+    let path = "/v1/connect/intentions/match";
+    let response = client.call(Method::GET, path, &query, Bytes::new()).await?;
     if client.format() == OutputFormat::Json {
-        return output::json(&json!({&args.service: answer[&name]}));
+        return output::json(&json!({&args.service: response.json()?[&name]}));
     }
-    table(&answer[&name])
+    let mut by_name: BTreeMap<String, Vec<IntentionApiRecord>> = response.decode()?;
+    let intentions = by_name.remove(&name).unwrap_or_default();
+    if intentions.is_empty() {
+        let plural = "matching intentions";
+        note_empty_list(&client, plural, response.is_filtered_by_acls());
+        catalog_names::warn_if_unknown(&client, &[&service]).await;
+    }
+    output::table(&rows(&intentions))
 }
 
 impl IntentionPairArgs {
@@ -482,80 +472,138 @@ fn intention_name(args: &IntentionPairArgs) -> String {
 
 async fn get(client: AgentHttpClient, args: &IntentionPairArgs) -> CliResult {
     let (path, query) = intention_path(args)?;
-    let answer = client
+    let response = client
         .send(Method::GET, &path, &query, Bytes::new())
         .await?;
-    match answer.status {
+    match response.status {
         StatusCode::OK => {
-            let intention = answer.json()?;
+            let intention = response.json()?;
             if client.format() == OutputFormat::Json {
                 return output::json(&intention);
             }
-            table(&json!([intention]))
+            output::table(&rows(&[decode(&intention)?]))
         }
-        StatusCode::NOT_FOUND => Err(CliFailure::new(
-            CliExit::NotFound,
-            format!("there is no intention {}", intention_name(args)),
-        )),
-        _ => Err(answer.failure_of_status()),
+        StatusCode::NOT_FOUND => {
+            let text = format!("there is no intention {}", intention_name(args));
+            let failure = CliFailure::new(CliExit::NotFound, text);
+            Err(with_closest(failure, closest_pair(&client, args).await))
+        }
+        _ => Err(response.failure_of_status()),
     }
 }
 
 async fn list(client: AgentHttpClient) -> CliResult {
-    let answer = client.get("/v1/connect/intentions", &[]).await?;
-    super::namespace::require_if_empty(&client, &answer).await?;
+    let response = read_list(&client, BY_ID, &[], "intentions").await?;
     if client.format() == OutputFormat::Json {
-        return output::json(&answer);
+        return output::json(&response);
     }
-    table(&answer)
+    output::table(&rows(&decode::<Vec<_>>(&response)?))
 }
 
-fn table(intentions: &Value) -> CliResult {
-    let mut rows = vec![row(["Source", "Destination", "Action", "Precedence"])];
-    for intention in intentions.as_array().into_iter().flatten() {
-        let [_, destination] = ends(intention);
-        rows.push(vec![
-            source_label(intention),
-            destination,
-            action(intention),
-            field_text(intention, "Precedence"),
-        ]);
+fn source_key(intention: &IntentionApiRecord) -> String {
+    service_key(&intention.source_namespace, &intention.source_name)
+}
+
+fn destination_key(intention: &IntentionApiRecord) -> String {
+    service_key(
+        &intention.destination_namespace,
+        &intention.destination_name,
+    )
+}
+
+fn rows(intentions: &[IntentionApiRecord]) -> Vec<Vec<String>> {
+    let mut header = row(["Source", "Destination", "Action", "Precedence"]);
+    if output::is_wide() {
+        header.extend(row(["ID", "Description"]));
     }
-    output::table(&rows)
+    let mut rows = vec![header];
+    for intention in intentions {
+        let mut cells = vec![
+            source_label(&source_key(intention), &intention.source_peer),
+            destination_key(intention),
+            action_label(&intention.action).to_owned(),
+            intention.precedence.to_string(),
+        ];
+        if output::is_wide() {
+            let id = if intention.id.is_empty() {
+                "-"
+            } else {
+                &intention.id
+            };
+            cells.extend(row([id, &intention.description]));
+        }
+        rows.push(cells);
+    }
+    rows
+}
+
+/// The existing intention that the arguments probably mean. `None` if the intentions cannot be read.
+async fn closest_pair(client: &AgentHttpClient, args: &IntentionPairArgs) -> Option<String> {
+    let destination = args.destination.as_deref()?;
+    let all = client.get_in_all_namespaces(BY_ID, &[]).await.ok()?;
+    closest_among(&decode::<Vec<_>>(&all).ok()?, &args.source, destination)
+}
+
+/// Finds an intention in which one of the two services has a similar name, or else one in the opposite direction.
+fn closest_among(all: &[IntentionApiRecord], source: &str, destination: &str) -> Option<String> {
+    let pairs: Vec<(String, String)> = all
+        .iter()
+        .filter(|intention| intention.source_peer.is_empty())
+        .map(|intention| (source_key(intention), destination_key(intention)))
+        .collect();
+    let sources = pairs.iter().filter(|(_, to)| to == destination);
+    if let Some(source) = closest_existing(source, sources.map(|(from, _)| from.clone())) {
+        return Some(format!("{source} => {destination}"));
+    }
+    let destinations = pairs.iter().filter(|(from, _)| from == source);
+    if let Some(destination) = closest_existing(destination, destinations.map(|(_, to)| to.clone()))
+    {
+        return Some(format!("{source} => {destination}"));
+    }
+    let is_reversed = pairs
+        .iter()
+        .any(|(from, to)| from == destination && to == source);
+    is_reversed.then(|| format!("{destination} => {source}"))
 }
 
 async fn delete(client: AgentHttpClient, args: &IntentionDeleteArgs) -> CliResult {
     let pair = &args.pair;
+    let mut is_absent = false;
     let proxies = if let (Some(peer), Some(destination)) = (&args.peer, &pair.destination) {
         let own = ServiceName::parse(destination).namespace();
-        let mut source = json!({"Peer": peer});
-        set_reference(&mut source, own, ServiceName::parse(&pair.source));
-        let remove = |known: &mut Vec<Value>| match known
-            .extract_if(.., |old| sources::is_same_source(own, old, &source))
-            .count()
-        {
-            0 => Err(CliFailure::new(
-                CliExit::NotFound,
-                format!(
-                    "there is no intention {} for the peer {peer}",
-                    intention_name(pair)
-                ),
-            )),
-            _ => Ok(()),
+        let remove = |known: &mut Vec<Value>| {
+            let removed = known.extract_if(.., |old| is_source(own, old, &pair.source, peer));
+            if removed.count() == 0 {
+                let name = intention_name(pair);
+                let text = format!("there is no intention {name} for the peer {peer}");
+                return Err(CliFailure::new(CliExit::NotFound, text));
+            }
+            Ok(())
         };
         sources::change(&client, destination, &args.wait, remove).await?
     } else {
         let (path, mut query) = intention_path(pair)?;
+        // The response to a deletion does not show whether the intention existed.
+        let stored = client.send(Method::GET, &path, &query, Bytes::new()).await;
+        is_absent = stored.is_ok_and(|stored| stored.status == StatusCode::NOT_FOUND);
         query.extend(args.wait.query());
-        let answer = client
+        let response = client
             .call(Method::DELETE, &path, &query, Bytes::new())
             .await?;
-        args.wait.outcome(&answer)?.proxies
+        args.wait.outcome(&response)?.proxies
     };
     let deleted = match &pair.destination {
         Some(destination) => json!({"source": pair.source, "destination": destination}),
         None => json!({"id": pair.source}),
     };
+    let object = json!({"deleted": deleted});
+    if is_absent {
+        let absent = AbsentObject {
+            subject: format!("Intention {}", intention_name(pair)),
+            closest: closest_pair(&client, pair).await,
+        };
+        return absent.print(client.format(), object, proxies.as_ref());
+    }
     proxy_wait::print_change(
         client.format(),
         format!(
@@ -566,14 +614,51 @@ async fn delete(client: AgentHttpClient, args: &IntentionDeleteArgs) -> CliResul
                 .map(|peer| format!(" for the peer {peer}"))
                 .unwrap_or_default()
         ),
-        json!({"deleted": deleted}),
+        object,
         proxies.as_ref(),
     )
 }
 
-fn action(intention: &Value) -> String {
-    match field_text(intention, "Action") {
-        none if none.is_empty() => "permissions".to_owned(),
-        action => action,
+/// An intention without an action has permissions for HTTP requests.
+const fn action_label(action: &str) -> &str {
+    if action.is_empty() {
+        "permissions"
+    } else {
+        action
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn intentions() -> Vec<IntentionApiRecord> {
+        let response = json!([
+            {"SourceNS": "default", "SourceName": "web", "DestinationNS": "default", "DestinationName": "orders",
+             "SourceType": "consul", "Action": "allow", "Precedence": 9, "Meta": null},
+            {"SourceNS": "default", "SourceName": "api", "SourcePeer": "east", "DestinationNS": "shop",
+             "DestinationName": "db", "Permissions": [{"Action": "allow"}], "Precedence": 9},
+        ]);
+        decode(&response).unwrap()
+    }
+
+    #[test]
+    fn each_intention_is_a_row() {
+        let rows = rows(&intentions());
+        assert_eq!(rows[1], ["web", "orders", "allow", "9"]);
+        assert_eq!(rows[2], ["api (peer east)", "shop/db", "permissions", "9"]);
+    }
+
+    #[test]
+    fn a_misspelt_or_reversed_pair_gets_the_existing_intention() {
+        let closest = |source, destination| closest_among(&intentions(), source, destination);
+        for (source, destination) in [("wbe", "orders"), ("web", "order"), ("orders", "web")] {
+            assert_eq!(
+                closest(source, destination).as_deref(),
+                Some("web => orders")
+            );
+        }
+        assert_eq!(closest("cron", "orders"), None);
+        assert_eq!(closest("apu", "shop/db"), None);
     }
 }

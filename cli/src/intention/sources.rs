@@ -1,32 +1,65 @@
-//! Intentions as the sources of a `service-intentions` entry. Those of peers can be changed only there.
+//! Intentions as the sources of a `service-intentions` entry. Intentions with a peer can be changed only there.
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use serde::Serialize;
 use serde_json::{Value, json};
+use weft_api::config_entries::{ConfigEntryHeader, IntentionSourceFields};
 use weft_proto::service_name::ServiceName;
 
 use crate::client::AgentHttpClient;
 use crate::failure::CliFailure;
-use crate::output::field_text;
 use crate::proxy_wait::{ProxyRollout, ProxyWaitArgs};
-use crate::service_names::{empty_entry, referenced_key};
+use crate::service_names::{empty_entry, referenced_key, set_reference};
 use crate::{config_entry, config_txn};
 
 pub(crate) const INTENTIONS: &str = "service-intentions";
 
+/// The fields of a new source other than its name. The servers validate the values.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct NewIntentionSource<'a> {
+    #[serde(skip_serializing_if = "str::is_empty")]
+    pub(super) peer: &'a str,
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub(super) action: Value,
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub(super) permissions: Value,
+    #[serde(skip_serializing_if = "Value::is_null")]
+    pub(super) description: Value,
+}
+
+impl NewIntentionSource<'_> {
+    /// The item of `Sources` for the service `key`, in an entry in the namespace `own`.
+    pub(super) fn named(&self, own: &str, key: &str) -> Value {
+        let mut source = json!(self);
+        set_reference(&mut source, own, ServiceName::parse(key));
+        source
+    }
+}
+
+/// The sources of an entry; empty for other kinds of entries.
+pub(crate) fn sources(entry: &Value) -> &[Value] {
+    entry["Sources"].as_array().map_or(&[], Vec::as_slice)
+}
+
+pub(crate) fn set_sources(entry: &mut Value, sources: Vec<Value>) {
+    entry["Sources"] = sources.into();
+}
+
 /// The sources of a stored entry, without the fields that only servers may write.
 pub(crate) fn writable_sources(entry: &Value) -> Vec<Value> {
-    let mut sources = entry["Sources"].as_array().cloned().unwrap_or_default();
+    let mut sources = sources(entry).to_vec();
     for source in sources.iter_mut().filter_map(Value::as_object_mut) {
         source.retain(|name, _| !name.starts_with("Legacy"));
     }
     sources
 }
 
-/// `own`: the namespace of their entry.
-pub(crate) fn is_same_source(own: &str, one: &Value, other: &Value) -> bool {
-    referenced_key(own, one).eq_ignore_ascii_case(&referenced_key(own, other))
-        && field_text(one, "Peer").eq_ignore_ascii_case(&field_text(other, "Peer"))
+/// Whether `source`, from an entry in the namespace `own`, is the service `key` of `peer`.
+pub(super) fn is_source(own: &str, source: &Value, key: &str, peer: &str) -> bool {
+    let source_peer = IntentionSourceFields::of(source).peer.unwrap_or_default();
+    referenced_key(own, source).eq_ignore_ascii_case(key) && source_peer.eq_ignore_ascii_case(peer)
 }
 
 /// Changes the sources of a destination, unless its entry changes meanwhile.
@@ -36,7 +69,7 @@ pub(super) async fn change(
     wait: &ProxyWaitArgs,
     edit: impl FnOnce(&mut Vec<Value>) -> Result<(), CliFailure>,
 ) -> Result<Option<ProxyRollout>, CliFailure> {
-    let answer = client
+    let response = client
         .in_namespace_of(destination)
         .send(
             Method::GET,
@@ -45,16 +78,16 @@ pub(super) async fn change(
             Bytes::new(),
         )
         .await?;
-    let mut entry = match answer.status {
-        StatusCode::OK => answer.json()?,
+    let mut entry = match response.status {
+        StatusCode::OK => response.json()?,
         StatusCode::NOT_FOUND => empty_entry(INTENTIONS, ServiceName::parse(destination)),
-        _ => return Err(answer.failure_of_status()),
+        _ => return Err(response.failure_of_status()),
     };
     let mut sources = writable_sources(&entry);
     edit(&mut sources)?;
     let verb = if sources.is_empty() { "delete" } else { "set" };
-    entry["Sources"] = sources.into();
-    let index = entry["ModifyIndex"].as_u64().unwrap_or_default();
+    set_sources(&mut entry, sources);
+    let index = ConfigEntryHeader::of(&entry).modify_index;
     let operation = json!({"Verb": verb, "Index": index, "Entry": entry});
     Ok(config_txn::write(client, &[operation], wait).await?.1)
 }

@@ -5,8 +5,9 @@ use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 
 use super::egress::EgressSuggestion;
+use super::observed_calls::SuggestCallsResponse;
 use super::suggestion::{self, SeenCalls, SuggestedEntry};
-use crate::client::{AgentHttpClient, ClientArgs};
+use crate::client::{AgentHttpClient, ClientArgs, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat, note};
 use crate::proxy_wait::ProxyWaitArgs;
@@ -16,7 +17,7 @@ use crate::{config_entry, hcl_text, observation};
 pub(super) struct IntentionSuggestArgs {
     /// Only suggest intentions for this destination; with -egress, entries for this host
     destination: Option<String>,
-    /// Only allow the methods and paths that were seen, if there were at least 100 requests
+    /// Only allow the methods and paths that were observed, if there were at least 100 requests
     #[arg(long)]
     l7: bool,
     /// Suggest services for the hosts outside the mesh that were called
@@ -41,23 +42,20 @@ pub(super) async fn suggest(client: AgentHttpClient, args: &IntentionSuggestArgs
     };
     let seen = observation::read(&client, "/v1/internal/ui/calls", &[]).await?;
     observation::note_missing(&seen);
+    let seen: SuggestCallsResponse = decode(&seen)?;
     if args.egress {
         return suggest_egress(&client, args, &seen).await;
     }
-    let rows = seen["Calls"].as_array().into_iter().flatten();
-    let rows = rows.filter(|row| {
+    let rows = seen.calls.iter().filter(|row| {
         wanted
             .iter()
-            .all(|wanted| output::field_text(row, "Destination").eq_ignore_ascii_case(wanted))
+            .all(|wanted| row.destination.eq_ignore_ascii_case(wanted))
     });
     // Without the paths, the suggestion would allow all of them.
-    if let Some(row) = rows
-        .clone()
-        .find(|row| args.l7 && row["PathsHidden"] == true)
-    {
+    if let Some(row) = rows.clone().find(|row| args.l7 && row.paths_hidden) {
         let text = format!(
-            "-l7 needs the paths of requests, and so a token with service:write on {}",
-            row["Destination"]
+            "-l7 needs the paths of requests, and so a token with service:write on {:?}",
+            row.destination
         );
         return Err(CliFailure::new(CliExit::Negative, text));
     }
@@ -88,13 +86,13 @@ pub(super) async fn suggest(client: AgentHttpClient, args: &IntentionSuggestArgs
 async fn suggest_egress(
     client: &AgentHttpClient,
     args: &IntentionSuggestArgs,
-    seen: &Value,
+    seen: &SuggestCallsResponse,
 ) -> CliResult {
     let stored = client
         .get_in_all_namespaces("/v1/config/service-defaults", &[])
         .await?;
-    let stored = stored.as_array().map(Vec::as_slice).unwrap_or_default();
-    let suggestion = EgressSuggestion::new(seen, stored, args.destination.as_deref());
+    let stored: Vec<_> = decode(&stored)?;
+    let suggestion = EgressSuggestion::new(&seen.outside, &stored, args.destination.as_deref());
     if args.apply {
         return apply(client, &suggestion.into_entries()).await;
     }
@@ -122,16 +120,20 @@ async fn apply(client: &AgentHttpClient, entries: &[SuggestedEntry]) -> CliResul
 }
 
 /// The entries in HCL, after a comment about the calls that they are for.
-fn text(seen: &Value, calls: &[SeenCalls], entries: &[Map<String, Value>]) -> String {
+fn text(
+    seen: &SuggestCallsResponse,
+    calls: &[SeenCalls],
+    entries: &[Map<String, Value>],
+) -> String {
     let requests: u64 = calls.iter().map(|calls| calls.requests).sum();
-    let rows = seen["Calls"].as_array().into_iter().flatten();
-    let since = rows.filter_map(|row| row["SinceMillis"].as_u64()).min();
+    let since = seen.calls.iter().filter_map(|row| row.since_millis).min();
     let since = since.map_or(String::new(), |since| {
         format!(" since {}", rfc3339(UnixMillis(since)))
     });
-    let missing = match entries.is_empty() {
-        true => "; no intention is missing",
-        false => "",
+    let missing = if entries.is_empty() {
+        "; no intention is missing"
+    } else {
+        ""
     };
     let mut text = format!("# {requests} calls seen{since}{missing}\n");
     let entries: Vec<String> = entries.iter().map(hcl_text::entry).collect();
@@ -148,8 +150,8 @@ mod tests {
     #[test]
     fn a_suggestion_names_the_calls_behind_it() {
         let row = json!({"Source": "web", "Destination": "db", "Requests": 7, "SinceMillis": 1_800_000_000_000_u64});
-        let seen = json!({"Calls": [row]});
-        let calls = [SeenCalls::read(&row).unwrap()];
+        let seen: SuggestCallsResponse = decode(&json!({"Calls": [row]})).unwrap();
+        let calls = [SeenCalls::read(&seen.calls[0]).unwrap()];
         let suggestion = suggestion::suggest(&calls, &[], false).unwrap();
         let entries: Vec<_> = suggestion
             .entries

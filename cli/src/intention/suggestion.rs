@@ -1,11 +1,12 @@
-//! Intentions for calls that were seen, so that none of them is refused under the default policy `deny`.
+//! Computes the intentions that allow the observed calls under the default policy `deny`.
 //!
-//! Owns: which calls need an intention, and the config entries with it. Stored entries are extended, never narrowed.
-//! Never: overrules an intention that denies a call by name, or sends a request.
+//! Stored entries are only extended, and an intention that denies a caller by name is never overridden. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use serde::Serialize;
 use serde_json::{Map, Value, json};
+use weft_api::config_entries::{ConfigEntryHeader, IntentionSourceFields};
 use weft_catalog::config_entry::{ConfigEntryError, Kind, ParsedConfigEntry};
 use weft_catalog::intention::requests::RequestRules;
 use weft_catalog::intention::{
@@ -14,9 +15,9 @@ use weft_catalog::intention::{
 use weft_catalog::request_conditions::RequestAttributes;
 use weft_proto::service_name::ServiceName;
 
-use super::sources::is_same_source;
-use crate::output::field_text;
-use crate::service_names::{empty_entry, referenced_key, set_reference};
+use super::observed_calls::SuggestMeshCall;
+use super::sources::{NewIntentionSource, is_source, set_sources, sources};
+use crate::service_names::{empty_entry, referenced_key};
 
 /// Requests of a pair of services from which their paths count as complete. With fewer, all requests are allowed.
 const REQUESTS_MIN: u64 = 100;
@@ -61,16 +62,15 @@ struct StoredEntries(BTreeMap<String, (Value, ParsedConfigEntry)>);
 
 impl SeenCalls {
     /// Reads a row of the API; `None` if a service is unknown, or may not be read.
-    pub(super) fn read(row: &Value) -> Option<Self> {
-        let [source, destination] = ["Source", "Destination"].map(|name| field_text(row, name));
+    pub(super) fn read(row: &SuggestMeshCall) -> Option<Self> {
         let is_known = |name: &str| !name.is_empty() && name != "hidden";
-        let paths = row["Paths"].as_array().into_iter().flatten();
-        let paths = paths.map(|path| (field_text(path, "Method"), field_text(path, "Prefix")));
-        (is_known(&source) && is_known(&destination)).then(|| Self {
-            requests: row["Requests"].as_u64().unwrap_or_default(),
+        let paths = row.paths.iter();
+        let paths = paths.map(|path| (path.method.clone(), path.prefix.clone()));
+        (is_known(&row.source) && is_known(&row.destination)).then(|| Self {
+            source: row.source.clone(),
+            destination: row.destination.clone(),
+            requests: row.requests,
             paths: paths.collect(),
-            source,
-            destination,
         })
     }
 
@@ -134,14 +134,14 @@ impl StoredEntries {
     /// The permissions of a rule as they were received.
     fn permissions(&self, rule: &IntentionRule<'_>) -> Vec<Value> {
         let entry = self.0.get(&rule.entry.name.to_ascii_lowercase());
-        let sources = entry.and_then(|(entry, _)| entry["Sources"].as_array());
-        let is_rule = |source: &&Value| {
-            referenced_key(rule.entry.namespace(), source) == rule.source.name
-                && field_text(source, "Peer") == rule.source.peer
-        };
-        let source = sources.into_iter().flatten().find(is_rule);
-        let permissions = source.and_then(|source| source["Permissions"].as_array());
-        permissions.cloned().unwrap_or_default()
+        let mut sources = entry.into_iter().flat_map(|(entry, _)| sources(entry));
+        let permissions = sources.find_map(|source| {
+            let fields = IntentionSourceFields::of(source);
+            let is_rule = referenced_key(rule.entry.namespace(), source) == rule.source.name
+                && fields.peer.unwrap_or_default() == rule.source.peer;
+            is_rule.then_some(fields.permissions)
+        });
+        permissions.flatten().unwrap_or_default()
     }
 
     /// Allows the calls in the entry of their destination, unless an intention denies them by name.
@@ -164,28 +164,32 @@ impl StoredEntries {
             permissions = self.permissions(rule);
         }
         let is_complete = calls.requests >= REQUESTS_MIN && !calls.paths.is_empty();
-        let mut source = if !permissions.is_empty() {
+        let mut source = NewIntentionSource {
+            peer: caller.peer,
+            ..NewIntentionSource::default()
+        };
+        if !permissions.is_empty() {
             // The first permission that matches decides, so additional ones at the end overrule none.
             let unmatched = self.denied(calls).into_iter();
             let unmatched = unmatched.filter(|(_, reason)| *reason == "intention.default_deny");
             let unmatched: Vec<_> = unmatched.filter_map(|(request, _)| request).collect();
             permissions.extend(seen_permissions(&unmatched));
-            json!({"Permissions": permissions})
+            source.permissions = permissions.into();
         } else if by_path && is_complete {
-            json!({"Permissions": seen_permissions(&calls.paths)})
+            source.permissions = seen_permissions(&calls.paths).into();
         } else {
-            json!({"Action": "allow"})
-        };
-        let own = ServiceName::parse(&calls.destination).namespace();
-        set_reference(&mut source, own, ServiceName::parse(caller.service));
-        if !caller.peer.is_empty() {
-            source["Peer"] = caller.peer.into();
+            source.action = "allow".into();
         }
-        self.put_source(&calls.destination, source)
+        self.put_source(&calls.destination, caller.service, source)
     }
 
-    /// Replaces the source of this name in an entry, or adds it.
-    fn put_source(&mut self, destination: &str, source: Value) -> Result<(), ConfigEntryError> {
+    /// Adds the source `key` to the entry of `destination`, or replaces the permissions of that source.
+    fn put_source(
+        &mut self,
+        destination: &str,
+        key: &str,
+        source: NewIntentionSource<'_>,
+    ) -> Result<(), ConfigEntryError> {
         let stored = self.0.get(&destination.to_ascii_lowercase());
         let mut entry = match stored {
             Some((entry, _)) => entry.clone(),
@@ -194,14 +198,16 @@ impl StoredEntries {
                 ServiceName::parse(destination),
             ),
         };
-        let mut sources = entry["Sources"].as_array().cloned().unwrap_or_default();
+        let mut sources = sources(&entry).to_vec();
         let own = ServiceName::parse(destination).namespace();
-        let is_same = |other: &Value| is_same_source(own, other, &source);
-        match sources.iter().position(is_same) {
-            None => sources.push(source),
-            Some(at) => sources[at]["Permissions"] = source["Permissions"].clone(),
+        match sources
+            .iter_mut()
+            .find(|stored| is_source(own, stored, key, source.peer))
+        {
+            None => sources.push(source.named(own, key)),
+            Some(stored) => stored["Permissions"] = source.permissions,
         }
-        entry["Sources"] = Value::Array(sources);
+        set_sources(&mut entry, sources);
         let parsed = ParsedConfigEntry::parse(&entry)?;
         self.0
             .insert(destination.to_ascii_lowercase(), (entry, parsed));
@@ -209,25 +215,41 @@ impl StoredEntries {
     }
 }
 
+/// The `HTTP` conditions of a permission.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct SuggestedHttpMatch<'a> {
+    #[serde(flatten)]
+    path: SuggestedPathMatch<'a>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    methods: Option<BTreeSet<&'a str>>,
+}
+
+#[derive(Serialize)]
+enum SuggestedPathMatch<'a> {
+    PathExact(&'a str),
+    PathPrefix(&'a str),
+}
+
 /// One permission for each path, with its methods.
 fn seen_permissions(paths: &[(String, String)]) -> Vec<Value> {
-    let mut methods: BTreeMap<(&str, &str), BTreeSet<&str>> = BTreeMap::new();
+    let mut methods: BTreeMap<(&str, bool), BTreeSet<&str>> = BTreeMap::new();
     for (method, prefix) in paths {
-        // Every path begins with a slash.
-        let condition = if prefix == "/" {
-            "PathExact"
-        } else {
-            "PathPrefix"
-        };
-        // `*` stands for any id.
+        // As a prefix, a single slash would match every path.
+        let is_prefix = prefix != "/";
+        // `*` represents any id.
         let path = prefix.split('*').next().unwrap_or_default();
-        methods.entry((path, condition)).or_default().insert(method);
+        methods.entry((path, is_prefix)).or_default().insert(method);
     }
-    let permissions = methods.into_iter().map(|((path, condition), methods)| {
-        let mut http = json!({condition: path});
-        if methods.iter().all(|method| METHODS.contains(method)) {
-            http["Methods"] = json!(methods);
-        }
+    let permissions = methods.into_iter().map(|((path, is_prefix), methods)| {
+        let path = if is_prefix {
+            SuggestedPathMatch::PathPrefix(path)
+        } else {
+            SuggestedPathMatch::PathExact(path)
+        };
+        let are_supported = methods.iter().all(|method| METHODS.contains(method));
+        let methods = are_supported.then_some(methods);
+        let http = SuggestedHttpMatch { path, methods };
         json!({"Action": "allow", "HTTP": http})
     });
     permissions.collect()
@@ -266,7 +288,7 @@ pub(super) fn suggest(
         .iter()
         .filter(|(name, (entry, _))| is_changed(name, entry));
     let entries = changed.map(|(_, (entry, _))| SuggestedEntry {
-        index: entry["ModifyIndex"].as_u64().unwrap_or_default(),
+        index: ConfigEntryHeader::of(entry).modify_index,
         entry: without_computed(entry),
     });
     Ok(IntentionSuggestion {
@@ -277,16 +299,14 @@ pub(super) fn suggest(
 
 /// The entry as a user writes it.
 fn without_computed(entry: &Value) -> Map<String, Value> {
-    let mut entry = entry.as_object().cloned().unwrap_or_default();
-    entry.retain(|name, _| !["CreateIndex", "ModifyIndex", "Hash"].contains(&name.as_str()));
-    let sources = entry.get_mut("Sources").and_then(Value::as_array_mut);
-    for source in sources
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_object_mut)
-    {
+    let mut sources = sources(entry).to_vec();
+    for source in sources.iter_mut().filter_map(Value::as_object_mut) {
         source.retain(|name, _| !COMPUTED.contains(&name.as_str()));
     }
+    let mut entry = entry.clone();
+    set_sources(&mut entry, sources);
+    let mut entry = entry.as_object().cloned().unwrap_or_default();
+    entry.retain(|name, _| !["CreateIndex", "ModifyIndex", "Hash"].contains(&name.as_str()));
     entry
 }
 
@@ -468,7 +488,10 @@ mod tests {
 
     #[test]
     fn services_that_may_not_be_read_are_left_out() {
-        let row = |source: &str| json!({"Source": source, "Destination": "db", "Requests": 7, "Paths": [{"Method": "GET", "Prefix": "/a"}]});
+        let row = |source: &str| {
+            let row = json!({"Source": source, "Destination": "db", "Requests": 7, "Paths": [{"Method": "GET", "Prefix": "/a"}]});
+            weft_api::decode::<SuggestMeshCall>(&row).unwrap()
+        };
         assert_eq!(
             SeenCalls::read(&row("web")),
             Some(seen("web", "db", 7, "GET /a"))

@@ -1,8 +1,6 @@
-//! Logins that continue in a browser, with OpenID Connect.
+//! Browser logins with OpenID Connect.
 //!
-//! Owns: the local address to which the provider sends the browser back, and the page that the user sees there.
-//! Never: sees the user's password, or accepts a response to another login.
-//! Source: RFC 8252 §7.3; Consul docs, "OIDC auth method".
+//! Listens on a local address for the provider's redirect, and accepts only the redirect of this login. See RFC 8252 §7.3.
 
 use std::cell::RefCell;
 use std::convert::Infallible;
@@ -20,14 +18,14 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use percent_encoding::percent_decode_str;
+use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::net::{TcpListener, TcpStream};
 use weft_proto::ids::new_uuid;
 
 use super::post;
-use crate::client::AgentHttpClient;
+use crate::client::{AgentHttpClient, decode};
 use crate::failure::{CliExit, CliFailure};
-use crate::output::field_text;
 
 /// Time to log in at the provider. The servers forget a login after the same time.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(600);
@@ -36,6 +34,13 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of connections from browsers. They also open some that they never use.
 const CONNECTIONS_MAX: usize = 16;
 const CALLBACK_PATH: &str = "/oidc/callback";
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct OidcAuthUrlResponse {
+    #[serde(rename = "AuthURL")]
+    auth_url: String,
+}
 
 /// Lets the user log in at the provider, and returns the new token. `listen`: address for the browser's return.
 pub(super) async fn log_in(
@@ -46,9 +51,9 @@ pub(super) async fn log_in(
 ) -> Result<Value, CliFailure> {
     let listener = TcpListener::bind(listen.replace("localhost:", "127.0.0.1:")).await;
     let listener = listener.map_err(|error| {
-        let text = format!("cannot listen on {listen} for the return of the browser: {error}");
+        let text = format!("cannot listen on {listen} for the OIDC callback: {error}");
         CliFailure::new(CliExit::Negative, text).hint(
-            "use another port with -oidc-callback-listen-addr; the provider must know it, too",
+            "use another port with -oidc-callback-listen-addr; the provider must allow that redirect URI",
         )
     })?;
     let nonce = new_uuid();
@@ -57,7 +62,7 @@ pub(super) async fn log_in(
         "Meta": meta,
     });
     let begun = post(client, "/v1/acl/oidc/auth-url", &begin).await?;
-    let url = field_text(&begun, "AuthURL");
+    let url = decode::<OidcAuthUrlResponse>(&begun)?.auth_url;
     let login = PendingLogin {
         client,
         method,
@@ -68,7 +73,7 @@ pub(super) async fn log_in(
     open_browser(&url);
     let token = tokio::time::timeout(LOGIN_TIMEOUT, login.wait(&listener)).await;
     token.unwrap_or_else(|_| {
-        let text = "the browser has not returned from the login in time";
+        let text = "timed out waiting for the login in the browser";
         Err(CliFailure::new(CliExit::Timeout, text))
     })
 }

@@ -1,8 +1,7 @@
 //! `weft login` and `weft logout`.
 //!
-//! Owns: reading the credential for a login, and where the new token goes.
-//! Never: sends a token with a login: an earlier one may have expired.
-//! Source: Consul docs, "Consul Login", "Consul Logout".
+//! A login request carries no ACL token, because an earlier token may have expired. See "Consul Login" and "Consul Logout"
+//! in Consul's documentation.
 
 mod browser;
 
@@ -12,11 +11,12 @@ use bytes::Bytes;
 use clap::Args;
 use http::Method;
 use serde_json::{Map, Value, json};
+use weft_api::acl::AclTokenRecord;
 use weft_identity::files::{self, PRIVATE_FILE};
 
-use crate::client::{AgentHttpClient, ClientArgs};
+use crate::client::{AgentHttpClient, ClientArgs, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::output::{self, OutputFormat, field_text};
+use crate::output::{self, OutputFormat};
 use crate::with_client;
 
 /// Mode of missing directories above the file with the new token, as in Consul.
@@ -25,7 +25,7 @@ const SINK_DIRECTORY: u32 = 0o755;
 /// Log in with an auth method, and get a token
 ///
 /// Without -bearer-token-file, the login continues in a browser (type oidc). Without -token-sink-file, the output is the
-/// secret id of the new token: export CONSUL_HTTP_TOKEN=$(weft login -method=staff)
+/// secret ID of the new token: export CONSUL_HTTP_TOKEN=$(weft login -method=staff)
 #[derive(Args)]
 #[command(
     after_help = "Examples:\n  weft login -method=staff\n  weft login -method=build -bearer-token-file=job.jwt -token-sink-file=token"
@@ -40,20 +40,20 @@ pub struct LoginArgs {
     /// File with the credential of the provider, such as a JWT
     #[arg(long, value_name = "FILE")]
     bearer_token_file: Option<PathBuf>,
-    /// Write the secret id of the new token to this file instead of showing it
+    /// Write the secret ID of the new token to this file instead of showing it
     #[arg(long, value_name = "FILE")]
     token_sink_file: Option<PathBuf>,
     /// Metadata in the description of the token, `key=value`; may be repeated
     #[arg(long, value_name = "KEY=VALUE")]
     meta: Vec<String>,
-    /// Address to which the browser returns; the provider must know http://ADDRESS/oidc/callback
+    /// Address for the OIDC callback; the provider must allow the redirect URI http://ADDRESS/oidc/callback
     #[arg(long, value_name = "ADDRESS", default_value = "localhost:8550")]
     oidc_callback_listen_addr: String,
     #[command(flatten)]
     client: ClientArgs,
 }
 
-/// Log out: delete the token of the request, which a login has created
+/// Log out: delete the current token, which must come from weft login
 #[derive(Args)]
 #[command(after_help = "Examples:\n  weft logout\n  weft logout -token-file=token")]
 pub struct LogoutArgs {
@@ -119,24 +119,26 @@ async fn post(client: &AgentHttpClient, path: &str, body: &Value) -> Result<Valu
     answer.json()
 }
 
-/// Writes the secret id of the new token to the file, or else to standard output.
+/// Writes the secret ID of the new token to the file, or else to standard output.
 fn deliver(format: OutputFormat, sink: Option<&Path>, mut token: Value) -> CliResult {
+    let secret = decode::<AclTokenRecord>(&token)?.secret_id;
     if let Some(sink) = sink {
-        write_secret(sink, &field_text(&token, "SecretID"))?;
+        write_secret(sink, &secret)?;
         token["SecretID"] = Value::Null;
     }
     match format {
         OutputFormat::Json => output::json(&token),
         OutputFormat::Table if sink.is_some() => Ok(()),
-        OutputFormat::Table => output::line(field_text(&token, "SecretID")),
+        OutputFormat::Table => output::line(secret),
     }
 }
 
 fn write_secret(sink: &Path, secret: &str) -> CliResult {
     let directory = sink.parent().unwrap_or(Path::new(""));
-    let written = match directory.as_os_str().is_empty() {
-        true => Ok(()),
-        false => files::create_directory(directory, SINK_DIRECTORY),
+    let written = if directory.as_os_str().is_empty() {
+        Ok(())
+    } else {
+        files::create_directory(directory, SINK_DIRECTORY)
     };
     written
         .and_then(|()| files::write(sink, secret.as_bytes(), PRIVATE_FILE))

@@ -9,27 +9,34 @@
 //!
 //! A type has only the fields that a reader needs. To print a response or send it back, keep the original JSON.
 
-pub mod agent_self;
+pub mod acl;
 pub mod acme;
+pub mod agent_self;
 pub mod ca;
+pub mod canary;
 pub mod catalog;
 pub mod changes;
+pub mod config_entries;
 pub mod coordinates;
 mod decoding;
+pub mod discovery_chain;
 pub mod events;
 pub mod explain;
 pub mod health;
-pub mod members;
-pub mod observation;
-pub mod proxies;
-pub mod traffic;
+pub mod intentions;
 pub mod join_tokens;
 pub mod keyring;
 pub mod kv;
+pub mod members;
+pub mod namespaces;
+pub mod observation;
 pub mod operator;
 pub mod peering;
+pub mod proxies;
+pub mod round_trip;
 pub mod sessions;
 pub mod tap;
+pub mod traffic;
 pub mod views;
 
 pub use decoding::{ResponseDecodeError, decode};

@@ -1,0 +1,43 @@
+//! The summary of a discovery chain, as in `/v1/internal/ui/chain/SERVICE` and in plans of config entries.
+
+use serde::Deserialize;
+
+/// How the requests for a service are routed.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct DiscoveryChainSummary {
+    pub service: String,
+    pub protocol: String,
+    /// In the order in which proxies match them.
+    pub routes: Vec<ChainRouteSummary>,
+    pub problems: Vec<ChainProblemSummary>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ChainRouteSummary {
+    /// The match conditions as text, such as `path /api*`.
+    pub matches: String,
+    /// 0 if the route has no timeout.
+    pub timeout_millis: u64,
+    pub shares: Vec<ChainShareSummary>,
+}
+
+/// The target of a percentage of a route's requests.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ChainShareSummary {
+    pub percent: Option<f64>,
+    pub service: String,
+    pub subset: String,
+    /// Each as `NODE/ID`.
+    pub instances: Vec<String>,
+    pub failover: Vec<String>,
+}
+
+/// A setting that proxies cannot apply.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct ChainProblemSummary {
+    pub detail: String,
+}

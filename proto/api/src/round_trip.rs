@@ -1,0 +1,15 @@
+//! Reads records that a client modifies and writes back.
+//!
+//! Such a type keeps the fields that it does not know in a flattened map. [`decode`](crate::decode) would drop the `null`
+//! members of that map, so these types are deserialized directly and accept `null` themselves.
+
+use serde::{Deserialize, Deserializer};
+
+/// Deserializes `null` as the default value. Go encodes an empty list or map as `null`.
+pub fn null_as_default<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+where
+    D: Deserializer<'de>,
+    T: Deserialize<'de> + Default,
+{
+    Ok(Option::deserialize(deserializer)?.unwrap_or_default())
+}
