@@ -104,7 +104,7 @@ impl RunningAgent {
         let datacenter = &self.config().datacenter;
         let standing = self.role.summary(&self.gossip, datacenter);
         let gone = members.len() - alive;
-        format!("{standing}; {servers} servers and {alive} members alive, {gone} not")
+        format!("{standing}; {servers} servers and {alive} members alive, {gone} not alive")
     }
 
     /// Checks that the API answers a call from within this process. The call needs no token.
@@ -146,7 +146,7 @@ impl RunningAgent {
         }
         match self.gossip.take_fatal_error() {
             Some(fate) => format!("{}: {fate}", fate.reason()),
-            None => "gossip.stopped: the gossip task ended; this is a defect of weft".into(),
+            None => "gossip.stopped: the gossip task ended; this is a bug in weft".into(),
         }
     }
 
@@ -201,7 +201,7 @@ impl RunningAgent {
             within_limit(STOP_LIMIT, "ending checks", running.stop()).await;
         }
         let leaving = within_limit(LEAVE_LIMIT, "leaving", self.role.leave()).await;
-        let left = leaving.unwrap_or_else(|| Err(format!("no answer within {LEAVE_LIMIT:?}")));
+        let left = leaving.unwrap_or_else(|| Err(format!("no response within {LEAVE_LIMIT:?}")));
         tokio::join!(
             self.gossip.leave(GOSSIP_LEAVE_TIMEOUT),
             self.datacenters.leave(GOSSIP_LEAVE_TIMEOUT),

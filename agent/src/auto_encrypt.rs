@@ -122,7 +122,7 @@ impl AutomaticCertificate {
         access: &AccessControl,
         tls: &ConfiguredTls,
     ) -> anyhow::Result<Duration> {
-        let request = create_request("spiffe://agent").context("cannot make a key")?;
+        let request = create_request("spiffe://agent").context("cannot generate a key")?;
         let token = access.token(TokenSlot::Agent);
         let signed = leaves
             .sign_agent(&self.names, &token, request.request)

@@ -34,7 +34,7 @@ pub(crate) async fn run(
             match process.reload().await {
                 Ok(()) => tracing::info!("a file has changed: configuration reloaded"),
                 Err(why) => {
-                    tracing::error!(reason = %why, "a file has changed: reload refused, the old configuration stays in force")
+                    tracing::error!(reason = %why, "a file has changed: reload refused, the old configuration stays in effect")
                 }
             }
             loaded = None;

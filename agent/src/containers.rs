@@ -174,7 +174,7 @@ impl AgentHttpApi for ContainerRequests {
         )
         .await;
         let response =
-            response.map_err(|_| format!("no answer to {path} within {REQUEST_TIMEOUT:?}"))??;
+            response.map_err(|_| format!("no response to {path} within {REQUEST_TIMEOUT:?}"))??;
         Ok((
             response.status(),
             String::from_utf8_lossy(response.body()).into_owned(),

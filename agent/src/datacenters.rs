@@ -280,7 +280,7 @@ impl PoolFollower {
             }
         }
         if let Some(fate) = self.pool.take_fatal_error() {
-            tracing::error!(reason = fate.reason(), error = %fate, "this server left the pool of all datacenters; restart it after the cause is removed");
+            tracing::error!(reason = fate.reason(), error = %fate, "this server left the WAN gossip pool; restart it after the cause is removed");
         }
     }
 
@@ -396,7 +396,7 @@ async fn join_own_servers(lan: Arc<Gossip>, pool: Arc<Gossip>, datacenter: Strin
         let missing: Vec<_> = missing.into_iter().flatten().collect();
         if !missing.is_empty() {
             for (address, cause) in pool.join(&missing).await.errors {
-                tracing::debug!(peer.addr = %address, error = %cause, "a server of this datacenter is not in the pool of all datacenters yet");
+                tracing::debug!(peer.addr = %address, error = %cause, "a server of this datacenter is not in the WAN gossip pool yet");
             }
         }
         tokio::select! {
@@ -451,7 +451,7 @@ impl DatacenterNames {
                             self.interval
                         }
                         Err(error) => {
-                            tracing::debug!(%error, "no server has named the datacenters");
+                            tracing::debug!(%error, "no server has sent the list of datacenters");
                             NAMES_RETRY
                         }
                     };

@@ -31,7 +31,7 @@ impl Collector for WanPoolCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let (name, help) = (
             "weft_gossip_wan_members",
-            "Servers in the pool of all datacenters, by status",
+            "Servers in the WAN gossip pool, by status",
         );
         let metrics = self.0.metrics();
         let gauge = |value: u64| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
@@ -219,7 +219,7 @@ const TIMERS: &[GossipTimer] = &[
     ),
     (
         "weft_gossip_send_duration_seconds",
-        "Time to send the datagrams of one turn",
+        "Time to send the datagrams of one gossip round",
         |m| &m.send_durations,
     ),
     (

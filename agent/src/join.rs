@@ -55,7 +55,7 @@ pub(crate) async fn retry_join(
         }
         let is_alone = errors.is_empty() && names_only_this_node(&outcome);
         if !config.clouds.is_empty() && is_alone && (forms_alone || gossip.members().len() > 1) {
-            tracing::info!("the cloud names no other machine to join in the {pool} pool");
+            tracing::info!("cloud auto-join found no other machine to join in the {pool} pool");
             return Ok(());
         }
         tries += 1;

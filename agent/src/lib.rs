@@ -274,10 +274,10 @@ async fn serve(
             _ = signals.terminate.recv() => break leave.on_terminate,
             _ = signals.hangup.recv() => match process.reload().await {
                 Ok(()) => tracing::info!("configuration reloaded"),
-                Err(why) => tracing::error!(reason = %why, "reload refused, the old configuration stays in force"),
+                Err(why) => tracing::error!(reason = %why, "reload refused, the old configuration stays in effect"),
             },
             Some(StopRequest::Stop { left }) = stop_requests.recv() => {
-                tracing::info!(left, "stopping on request of the API");
+                tracing::info!(left, "stopping, as requested through the API");
                 parts.end_proxies();
                 goodbye.await;
                 return match parts.stop().await {

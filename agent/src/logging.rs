@@ -107,7 +107,11 @@ pub(crate) fn monitor(level: Level, json: bool) -> Result<LogLines, String> {
     let (lines, receiver) = running.monitors.add(level, json)?;
     running.update_monitor_level();
     // A quiet agent may log nothing for minutes: this line confirms the connection to the client.
-    tracing::info!(level = level_name(level), json, "a client follows the log");
+    tracing::info!(
+        level = level_name(level),
+        json,
+        "a client is streaming the log"
+    );
     tokio::spawn(async move {
         lines.closed().await;
         if let Some(running) = ACTIVE_LOGGING.get() {

@@ -87,7 +87,7 @@ pub(crate) fn lock_data_dir(data_dir: Option<&Path>) -> anyhow::Result<DataDirLo
         let _ = file.read_to_string(&mut holder);
         let holder = holder.trim();
         bail!(
-            "data_dir {} is in use by another weft process{}; stop that one, or set another data_dir for this one",
+            "data_dir {} is in use by another weft process{}; stop that process, or set a different data_dir for this agent",
             dir.display(),
             if holder.is_empty() {
                 String::new()

@@ -83,7 +83,7 @@ impl PodRequests {
     async fn send(&self, request: Request<Full<Bytes>>) -> Result<Response<Bytes>, String> {
         let sending = send_request(&self.api, request, RESPONSE_BYTES_MAX);
         let response = tokio::time::timeout(REQUEST_TIMEOUT, sending).await;
-        response.map_err(|_| format!("no answer within {REQUEST_TIMEOUT:?}"))?
+        response.map_err(|_| format!("no response within {REQUEST_TIMEOUT:?}"))?
     }
 }
 

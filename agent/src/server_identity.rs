@@ -216,7 +216,7 @@ pub(crate) fn verified_renewal(
         (root.not_before..root.not_after).contains(&(now.get() / 1_000).cast_signed())
     });
     root.context(
-        "the signer is of another CA, is not valid now, or may not sign the names of this server",
+        "the signer belongs to another CA, is not valid now, or may not sign the names of this server",
     )?;
     Ok(pki::certificates_pem(&chain))
 }

@@ -64,7 +64,7 @@ impl ServiceManager {
         );
         registry.register(
             "weft_process_signs_of_life_missed",
-            "Watchdog pings not sent because the API did not answer in time",
+            "Watchdog pings not sent because the API did not respond in time",
             self.pings_missed.clone(),
         );
     }
@@ -163,7 +163,7 @@ impl ServiceManager {
                     tokio::time::sleep(every / 4).await;
                 }
                 Err(_) => {
-                    tracing::warn!(reason = "process.not_alive", waited = ?every, "watchdog ping not sent: the API does not answer");
+                    tracing::warn!(reason = "process.not_alive", waited = ?every, "watchdog ping not sent: the API does not respond");
                 }
             }
             self.pings_missed.inc();

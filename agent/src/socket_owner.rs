@@ -27,7 +27,7 @@ pub(crate) fn ids(sockets: &UnixSocketsConfig) -> anyhow::Result<(Option<u32>, O
         let id = name.as_deref().filter(|name| !name.is_empty()).map(|name| {
             let listed = || id_in(&std::fs::read_to_string(file).ok()?, name);
             name.parse().ok().or_else(listed).with_context(|| {
-                format!("unix_sockets.{key}: {file} has no {name:?}; write its number")
+                format!("unix_sockets.{key}: {file} has no {name:?}; use the numeric id")
             })
         });
         id.transpose()

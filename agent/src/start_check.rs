@@ -27,7 +27,7 @@ pub fn check_start(config: &RuntimeConfig) -> Result<(), String> {
             .collect();
         if keys.len() > 1 {
             refusals.push(format!(
-                "one line allows all of this: {}",
+                "to allow all of this, add this line: {}",
                 Vec::from_iter(keys).join(", ")
             ));
         }

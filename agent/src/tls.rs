@@ -133,13 +133,13 @@ impl ConfiguredTls {
 
     /// Provides the HTTPS listener's configuration for each handshake.
     pub(crate) fn https(&self) -> anyhow::Result<TlsSource> {
-        let missing = "ports.https is on, but tls.https (or tls.defaults) names no cert_file and key_file; `weft tls cert create` makes them";
+        let missing = "ports.https is on, but tls.https (or tls.defaults) names no cert_file and key_file; `weft tls cert create` creates them";
         server_tls(self.https.as_ref(), missing)
     }
 
     /// Provides the configuration of the port for gRPC with TLS for each handshake.
     pub(crate) fn grpc(&self) -> anyhow::Result<GrpcTlsSource> {
-        let missing = "ports.grpc_tls is on, but tls.grpc (or tls.defaults) names no cert_file and key_file; `weft tls cert create` makes them";
+        let missing = "ports.grpc_tls is on, but tls.grpc (or tls.defaults) names no cert_file and key_file; `weft tls cert create` creates them";
         server_tls(self.grpc.as_ref(), missing)
     }
 
@@ -195,7 +195,7 @@ impl ConfiguredTls {
                 Ok(()) => {}
                 Err(cause) if name == "internal_rpc" => result = Err(cause.into()),
                 Err(cause) => {
-                    tracing::warn!(interface = name, error = %cause, "an interface keeps the certificates that it has")
+                    tracing::warn!(interface = name, error = %cause, "an interface keeps its current certificates")
                 }
             }
         }
@@ -522,7 +522,7 @@ fn require_server_certificate(
     Err(io::Error::new(
         io::ErrorKind::PermissionDenied,
         format!(
-            "the {side}'s certificate lacks the name server.{datacenter}.{domain}; make one with `weft tls cert create -server`"
+            "the {side}'s certificate lacks the name server.{datacenter}.{domain}; create a certificate with `weft tls cert create -server`"
         ),
     ))
 }

@@ -150,7 +150,7 @@ impl CaptureClient {
             io::Error::new(
                 io::ErrorKind::NotConnected,
                 format!(
-                    "weft capture does not answer at {}: {error}",
+                    "weft capture does not respond at {}: {error}",
                     self.0.display()
                 ),
             )

@@ -240,10 +240,10 @@ pub struct SnapshotEnd {
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     /// The first record is not [`SnapshotRecord::Meta`].
-    #[error("the snapshot does not begin with its numbers")]
+    #[error("the snapshot does not begin with its header record")]
     NoMeta,
     /// The last record is missing: the snapshot was truncated.
-    #[error("the snapshot ends after record {record} without its last record: it was cut off")]
+    #[error("the snapshot ends after record {record} without its last record: it is truncated")]
     NoEnd {
         /// Number of records read.
         record: u64,
@@ -264,7 +264,7 @@ pub enum RestoreError {
         what: &'static str,
     },
     /// The rebuilt state differs from the written one.
-    #[error("the restored state's hash is {found:#018x}, written was {expected:#018x}")]
+    #[error("the restored state's hash is {found:#018x}, but expected {expected:#018x}")]
     Hash {
         /// Hash of the rebuilt state.
         found: u64,

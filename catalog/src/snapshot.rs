@@ -42,7 +42,7 @@ pub enum SnapshotError {
     Magic,
     /// Written by a newer version of weft.
     #[error(
-        "snapshot has form {found}, this build reads form {VERSION}: restore it with a newer weft"
+        "snapshot has format {found}, but this version reads format {VERSION}: restore it with a newer weft"
     )]
     Version {
         /// Version in the header.
@@ -227,7 +227,7 @@ impl<R: Read> SnapshotFrameReader<'_, R> {
         })? {
             0 => return Ok(false),
             8 => {}
-            _ => return Err(self.damaged("it is cut off".to_owned())),
+            _ => return Err(self.damaged("it is truncated".to_owned())),
         }
         let [l0, l1, l2, l3, c0, c1, c2, c3] = head;
         let length = u32::from_le_bytes([l0, l1, l2, l3]) as usize;
@@ -240,7 +240,7 @@ impl<R: Read> SnapshotFrameReader<'_, R> {
             cause,
         })?;
         if found != length {
-            return Err(self.damaged(format!("it is cut off after {found} of {length} bytes")));
+            return Err(self.damaged(format!("it is truncated after {found} of {length} bytes")));
         }
         if crc32c::crc32c(&body) != u32::from_le_bytes([c0, c1, c2, c3]) {
             return Err(self.damaged("its checksum does not match".to_owned()));

@@ -441,7 +441,7 @@ impl ServerClient {
             biased;
             answered = answering => answered,
             () = gone => Err(SendFailure::Sent("the server stopped responding".into())),
-            () = after(limit) => Err(SendFailure::Sent(format!("no answer within {limit:?}"))),
+            () = after(limit) => Err(SendFailure::Sent(format!("no response within {limit:?}"))),
         }
     }
 

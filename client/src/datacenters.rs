@@ -137,7 +137,7 @@ impl RemoteDatacenters {
         );
         registry.register(
             "weft_datacenters_failures",
-            "HTTP requests for other datacenters that no server there has answered",
+            "HTTP requests for other datacenters that no server there has responded to",
             metrics.failures.clone(),
         );
     }

@@ -84,7 +84,7 @@ impl ServerPool {
         }
         let mut usable = servers.order().to_vec();
         if is_usable {
-            tracing::info!(server.addr = %server.address, node.name = %server.name, "using a server that answers, although gossip counts it as failed");
+            tracing::info!(server.addr = %server.address, node.name = %server.name, "using a server that responds, although gossip lists it as failed");
             usable.push(server.clone());
         } else {
             usable.retain(|one| one != server);

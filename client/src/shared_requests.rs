@@ -168,7 +168,7 @@ async fn open_stream(connection: ServerConnection) {
         Ok(opened) => opened,
         Err(status) => {
             // The state remains `Unavailable`. A server that was upgraded has a new connection.
-            tracing::debug!(error = %status.message(), "a server does not accept requests together; sending each by itself");
+            tracing::debug!(error = %status.message(), "a server does not accept batched requests; sending them individually");
             return;
         }
     };

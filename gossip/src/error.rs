@@ -37,7 +37,7 @@ pub enum GossipError {
         reason: &'static str,
     },
     /// `encrypt` does not hold a valid key.
-    #[error("encrypt: {reason}; `weft keygen` prints a good key")]
+    #[error("encrypt: {reason}; `weft keygen` prints a valid key")]
     Key { reason: String },
     /// A keyring operation was refused, or gossip is not encrypted.
     #[error("gossip key {reason}")]
@@ -147,7 +147,7 @@ pub enum GossipError {
     /// This node runs on a copy of a live node's data directory. It has not started, or has stopped; the pool is
     /// unchanged.
     #[error(
-        "the data_dir of this node at {own} is a copy: a live process at {elsewhere} uses the same node id {id}; if this node replaces that one, stop that one permanently, else remove this data_dir and set a different node_name"
+        "the data_dir of this node at {own} is a copy: a live process at {elsewhere} uses the same node id {id}; if this node replaces that process, stop that process permanently; otherwise remove this data_dir and set a different node_name"
     )]
     IdTaken {
         /// The node id.

@@ -156,7 +156,7 @@ impl GossipKeyring {
     pub fn remove(&mut self, key: &KeyringKey) -> Result<(), GossipError> {
         match self.position(key)? {
             0 => Err(GossipError::Keyring {
-                reason: "is the primary one; use another key first",
+                reason: "is the primary key; use another key first",
             }),
             at => {
                 self.keys.remove(at);

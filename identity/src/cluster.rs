@@ -117,7 +117,7 @@ pub struct ServerBundle {
 pub enum InitError {
     /// A file of an earlier run exists. Nothing was written.
     #[error(
-        "{path} exists already: the cluster has key material; -force makes a new CA, and certificates given out before stop working"
+        "{path} already exists: the cluster has key material; -force creates a new CA, and previously issued certificates stop working"
     )]
     Exists {
         /// The first existing file.
@@ -133,7 +133,7 @@ pub enum InitError {
     #[error(transparent)]
     File(#[from] FileError),
     /// The system gives no randomness. Nothing was written.
-    #[error("the system gives no randomness for the gossip key")]
+    #[error("cannot generate the gossip key: the system's random number generator failed")]
     Randomness,
 }
 
@@ -205,7 +205,7 @@ fn check_servers(servers: &[PlannedServer]) -> Result<(), InitError> {
     let bad = |reason: String| Err(InitError::Servers { reason });
     if servers.is_empty() || servers.len() > SERVERS_MAX {
         return bad(format!(
-            "{} servers asked for, 1 to {SERVERS_MAX} are allowed",
+            "{} servers were requested, but 1 to {SERVERS_MAX} are allowed",
             servers.len()
         ));
     }
@@ -224,7 +224,7 @@ fn check_servers(servers: &[PlannedServer]) -> Result<(), InitError> {
             .iter()
             .any(|s| s.name.eq_ignore_ascii_case(&seat.name))
         {
-            return bad(format!("{:?} is named twice", seat.name));
+            return bad(format!("{:?} is listed twice", seat.name));
         }
     }
     Ok(())
@@ -617,7 +617,7 @@ mod tests {
         let before = std::fs::read(&summary.ca_file).unwrap();
         let error = init(&request, now).unwrap_err().to_string();
         assert!(
-            error.contains("exists already") && error.contains("-force"),
+            error.contains("already exists") && error.contains("-force"),
             "{error}"
         );
         assert_eq!(std::fs::read(&summary.ca_file).unwrap(), before);
@@ -642,7 +642,7 @@ mod tests {
         };
         check(Vec::new(), "dc1", "0 servers");
         check(seats(&[("../x", None)]), "dc1", "not a node name");
-        check(seats(&[("a", None), ("A", None)]), "dc1", "named twice");
+        check(seats(&[("a", None), ("A", None)]), "dc1", "listed twice");
         check(seats(&[("a", None)]), "d c", "not a DNS name");
     }
 }

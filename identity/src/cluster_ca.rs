@@ -32,7 +32,7 @@ pub type DerCertificate = CertificateDer<'static>;
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CaReplacementError {
     #[error(
-        "this CA was retired, and is never trusted again: make a new one with `weft tls ca create`"
+        "this CA was retired, and is never trusted again: create a new CA with `weft tls ca create`"
     )]
     Retired,
     #[error(

@@ -38,7 +38,7 @@ impl FileError {
             ErrorKind::NotFound => {
                 ": no such file or directory; check the path in the configuration".to_owned()
             }
-            ErrorKind::AlreadyExists => ": it exists already".to_owned(),
+            ErrorKind::AlreadyExists => ": it already exists".to_owned(),
             ErrorKind::StorageFull => ": the disk is full".to_owned(),
             _ => String::new(),
         };

@@ -39,7 +39,7 @@ pub fn clock_refusal(node: &str, theirs: UnixMillis, ours: UnixMillis) -> Option
     let apart = Duration::from_millis(theirs.get().abs_diff(ours.get()));
     (apart > BACKDATED).then(|| {
         format!(
-            "the clocks of {node} ({}) and of the server ({}) differ by {}, and no certificate is created if they differ by more than {}; set the clock that is wrong",
+            "the clocks of {node} ({}) and of the server ({}) differ by {}, and no certificate is created if they differ by more than {}; correct the clock that is wrong",
             rfc3339(theirs),
             rfc3339(ours),
             duration::format(Duration::from_secs(apart.as_secs())),
@@ -59,7 +59,7 @@ pub enum PkiError {
     Name { name: String },
     /// The CA's certificate cannot be parsed, or is not one of a CA.
     #[error(
-        "the CA certificate {path} is not a PEM certificate that may sign; make one with `weft tls ca create`"
+        "the CA certificate {path} is not a PEM certificate that may sign; create a CA with `weft tls ca create`"
     )]
     Ca { path: String },
     /// The CA's private key cannot be parsed.
@@ -67,17 +67,17 @@ pub enum PkiError {
     CaKey { path: String },
     /// The private key does not match the CA's certificate.
     #[error(
-        "the CA key {key} does not belong to the CA certificate {certificate}; give the pair that was made together"
+        "the CA key {key} does not belong to the CA certificate {certificate}; use the key and certificate that were created together"
     )]
     CaPair { certificate: String, key: String },
     /// A file exists already.
-    #[error("{path} exists already; move it away, or use another -domain")]
+    #[error("{path} already exists; move it away, or use another -domain")]
     Exists { path: String },
     /// A file cannot be read or written.
     #[error(transparent)]
     File(#[from] FileError),
     /// The crypto library failed.
-    #[error("making a key or certificate failed")]
+    #[error("cannot generate a key or certificate")]
     Crypto(#[source] rcgen::Error),
 }
 

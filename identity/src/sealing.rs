@@ -87,7 +87,7 @@ pub enum SealingError {
     Damaged,
     #[error("was encrypted by a newer version of weft; start that version")]
     Version,
-    #[error("cannot be encrypted, because the system gives no randomness")]
+    #[error("cannot be encrypted, because the system's random number generator failed")]
     Randomness,
 }
 

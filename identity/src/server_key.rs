@@ -30,7 +30,7 @@ pub enum ServerKeyError {
     )]
     Damaged { path: String },
     /// The crypto library failed.
-    #[error("making or using the server key failed")]
+    #[error("cannot generate or use the server key")]
     Crypto(#[source] rcgen::Error),
 }
 

@@ -122,7 +122,7 @@ impl EgressPolicy {
             hosts.find_map(|host| self.destination(&called.service, host, to.port())?.address);
         sibling.ok_or_else(|| {
             format!(
-                "{} stands for {} at port {}, not at port {}",
+                "{} represents {} at port {}, not at port {}",
                 called.service,
                 called.hosts.join(", "),
                 called.port,

@@ -151,7 +151,7 @@ impl ReadIndexError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WaitError {
     /// The timeout passed.
-    #[error("not there after {after:?}: applied {applied}, waiting for {wanted}")]
+    #[error("index not reached after {after:?}: applied {applied}, waiting for {wanted}")]
     Timeout {
         /// The timeout.
         after: Duration,

@@ -60,7 +60,7 @@ impl DiskReserve {
             } else {
                 tracing::info!(
                     disk.available_bytes = available,
-                    "disk has room again, accepting writes"
+                    "disk has free space again, accepting writes"
                 );
             }
         }
@@ -91,8 +91,7 @@ impl DiskReserve {
             .unwrap_or_default();
         let total = self.total_bytes.load(Ordering::Relaxed);
         Err(format!(
-            "disk nearly full: {} MiB of {} MiB free under {dir}, below the reserve of {} MiB; \
-             nothing was written, reads go on; free space or grow the disk and writes resume by themselves",
+            "disk nearly full: {} MiB of {} MiB free under {dir}, below the reserve of {} MiB; nothing was written, reads still work; writes resume automatically once you free space or grow the disk",
             self.available_bytes.load(Ordering::Relaxed) >> 20,
             total >> 20,
             reserve_of(total) >> 20,

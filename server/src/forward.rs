@@ -185,7 +185,7 @@ impl Forwarder {
                 .map(tonic::Response::into_inner)
                 .map_err(|status| self.classify_error(address, &status)),
             Err(_) => Err(PeerCallError::Unknown(format!(
-                "no answer from {address} within {limit:?}"
+                "no response from {address} within {limit:?}"
             ))),
         }
     }

@@ -121,7 +121,7 @@ pub(crate) async fn watch_clock(server: Arc<ServerCore>) {
         match (std::mem::replace(&mut was_wrong, is_wrong), is_wrong) {
             (false, true) => {
                 let (own, majority) = (rfc3339(clock.own_wall()), rfc3339(server.clock.wall()));
-                tracing::error!(reason = "clock.skew", clock.own = %own, clock.majority = %majority, "this server's clock disagrees with the majority; set it");
+                tracing::error!(reason = "clock.skew", clock.own = %own, clock.majority = %majority, "this server's clock disagrees with the majority; correct the clock");
             }
             (true, false) => tracing::info!("this server's clock is no longer known to be wrong"),
             _ => {}

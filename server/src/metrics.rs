@@ -137,7 +137,7 @@ impl ServerMetrics {
         );
         registry.register(
             "weft_server_unfit_handovers",
-            "Times that this server handed the leadership over because of its disk or its clock",
+            "Times that this server transferred leadership because of its disk or its clock",
             self.unfit_handovers.clone(),
         );
         registry.register(

@@ -52,10 +52,10 @@ impl RaftOperator {
                     ServerError::NoLeader
                 }
                 PeerCallError::Unknown(why) if changes => {
-                    ServerError::Unknown(format!("the leader did not answer: {why}"))
+                    ServerError::Unknown(format!("the leader did not respond: {why}"))
                 }
                 PeerCallError::Unknown(why) => {
-                    ServerError::Failed(format!("the leader did not answer: {why}"))
+                    ServerError::Failed(format!("the leader did not respond: {why}"))
                 }
             })?;
         match reply {

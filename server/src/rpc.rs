@@ -125,7 +125,7 @@ impl v1::server_server::Server for ServerRpcService {
         let config = &self.core.config;
         if theirs != config.datacenter {
             return Err(Status::failed_precondition(format!(
-                "this server is of datacenter {:?}, the caller of {theirs:?}",
+                "this server belongs to datacenter {:?}, but the caller belongs to {theirs:?}",
                 config.datacenter
             )));
         }

@@ -340,8 +340,7 @@ impl Server {
                 return;
             }
             tracing::error!(reason = "server.task_ended", task, "{how}");
-            let why =
-                format!("server.task_ended: the task {task:?} {how}; this is a defect of weft");
+            let why = format!("server.task_ended: the task {task:?} {how}; this is a bug in weft");
             core.failed.send_replace(Some(why));
         }
     }

@@ -133,7 +133,7 @@ pub(crate) async fn run(server: &ServerCore) {
             .finalize_at
             .filter(|at| announced.replace(*at) != Some(*at))
         {
-            tracing::info!(cluster.version = version, until = %weft_proto::clock::rfc3339(at), "all servers are upgraded; the cluster keeps its version until then, or until `weft operator upgrade finalize`");
+            tracing::info!(cluster.version = version, until = %weft_proto::clock::rfc3339(at), "all servers are upgraded; the cluster keeps its version until the logged time, or until `weft operator upgrade finalize`");
         }
         tokio::time::sleep(if version == 0 {
             NEW_CLUSTER_INTERVAL

@@ -33,7 +33,7 @@ const MISSED_HEARTBEATS_MAX: u32 = 2;
 
 /// Text of [`WriteFailure::Denied`] if the rights for a write were checked on ACL tables that the leader has changed since.
 /// The caller catches up, checks them again and repeats the write.
-pub const RIGHTS_OUTDATED: &str = "the rights of the token may have changed";
+pub const RIGHTS_OUTDATED: &str = "the permissions of the token may have changed";
 
 impl ServerCore {
     /// Stamps and proposes a command (here or at the leader), and waits until this server has applied it.
@@ -234,7 +234,7 @@ impl ServerCore {
         let answer = tokio::select! {
             biased;
             answer = sent => answer,
-            () = deposed => Err(PeerCallError::Unknown(format!("{address} was replaced before it answered"))),
+            () = deposed => Err(PeerCallError::Unknown(format!("{address} was replaced before it responded"))),
         };
         let reply = match answer {
             Ok(reply) => reply,

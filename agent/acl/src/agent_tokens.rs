@@ -127,7 +127,7 @@ impl AgentTokens {
                 }
             }
             Err(error) => {
-                tracing::error!(reason = "acl.tokens_file", %error, "cannot use the saved tokens of this agent; only those of the configuration are in effect");
+                tracing::error!(reason = "acl.tokens_file", %error, "cannot use the saved tokens of this agent; only the tokens in the configuration are in effect");
             }
         }
         sources.configure(configured);
@@ -212,7 +212,7 @@ impl TokenSources {
             if !configured.is_empty() && set_by_api.is_some_and(|secret| secret != configured) {
                 tracing::warn!(
                     token.slot = slot.key(),
-                    "this token is set both in the configuration and by the API; the one of the API is in effect"
+                    "this token is set both in the configuration and by the API; the token set by the API is in effect"
                 );
             }
         }

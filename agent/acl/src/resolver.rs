@@ -105,7 +105,7 @@ impl TokenResolver {
         self: &Arc<Self>,
         key: TokenKey,
     ) -> Result<Arc<dyn Authorizer>, TokenError> {
-        let unavailable = || TokenError::Unavailable("no server has answered".to_owned());
+        let unavailable = || TokenError::Unavailable("no server has responded".to_owned());
         let fetched =
             tokio::time::timeout(EXTEND_AFTER, self.fetch(key).ok_or_else(unavailable)?).await;
         let Ok(Ok(Ok(token))) = fetched else {

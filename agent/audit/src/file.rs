@@ -269,7 +269,7 @@ impl CurrentAuditFile {
         }
         // File systems without locks are accepted.
         if matches!(file.try_lock(), Err(std::fs::TryLockError::WouldBlock)) {
-            let message = "another agent writes it; set another path for one of them";
+            let message = "another agent writes to it; set a different path for one of the agents";
             return Err(io::Error::new(ErrorKind::ResourceBusy, message));
         }
         let length = metadata.len();

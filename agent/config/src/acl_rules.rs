@@ -444,7 +444,7 @@ fn unknown_setting(
 fn enterprise(entry: &HclEntry, key: &str) -> AclRulesError {
     let advice = match key {
         "sentinel" => "remove it",
-        _ => "write the rules in it at the top level, because weft has one partition",
+        _ => "write its rules at the top level, because weft has one partition",
     };
     let message = format!("{key} belongs to Consul Enterprise and is not supported: {advice}");
     AclRulesError::at(&entry.span, message)

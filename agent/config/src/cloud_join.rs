@@ -132,12 +132,12 @@ impl CloudProvider {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloudJoinError {
     #[error(
-        "{0}; write key=value pairs, and put values with blanks, \"=\", quotes or backslashes in double quotes"
+        "{0}; write key=value pairs, and put values with spaces, \"=\", quotes or backslashes in double quotes"
     )]
     Syntax(String),
-    #[error("unknown provider {name:?}; known are: {known}")]
+    #[error("unknown provider {name:?}; supported providers: {known}")]
     UnknownProvider { name: String, known: String },
-    #[error("provider={provider} has no parameter {name:?}; known are: {known}")]
+    #[error("provider={provider} has no parameter {name:?}; supported parameters: {known}")]
     UnknownParameter {
         provider: &'static str,
         name: String,
@@ -336,7 +336,7 @@ fn parse_pairs(text: &str) -> Result<BTreeMap<String, String>, CloudJoinError> {
         };
         let (value, after) = take_token(after.trim_start(), &format!("the value of {key:?}"))?;
         if !after.is_empty() && !after.starts_with(char::is_whitespace) {
-            let message = format!("the value of {key:?} is not followed by a blank");
+            let message = format!("the value of {key:?} is not followed by a space");
             return Err(CloudJoinError::Syntax(message));
         }
         if pairs.contains_key(&key) {
@@ -422,7 +422,7 @@ mod tests {
             ("tag_key=a", "unknown provider \"\""),
             (
                 "provider=digitalocean tag=a",
-                "provider=digitalocean has no parameter \"tag\"; known are: region, tag_name, api_token",
+                "provider=digitalocean has no parameter \"tag\"; supported parameters: region, tag_name, api_token",
             ),
             (
                 "provider=aws tag_key=a",
@@ -459,7 +459,7 @@ mod tests {
                 "provider=aws tag_key=",
                 "the value of \"tag_key\" is missing",
             ),
-            ("provider=aws tag_key=a=b", "put values with blanks, \"=\""),
+            ("provider=aws tag_key=a=b", "put values with spaces, \"=\""),
             ("provider=aws tag_key=\"a", "unbalanced quotes"),
             ("provider=aws provider=gce", "\"provider\" is set twice"),
         ] {

@@ -36,9 +36,8 @@ impl fmt::Display for ExposedListener {
 /// Exit code of a refused start (`EX_CONFIG` of sysexits.h).
 pub const EXIT_CONFIG: u8 = 78;
 
-const FIX_KEYS: &str =
-    "weft init   (makes keys and configuration), or allow it by name: allow_unencrypted = true";
-const FIX_HTTP: &str = "listen on 127.0.0.1 or a unix:// socket, use ports.https with tls.https, or allow it by name: allow_open_http = true";
+const FIX_KEYS: &str = "weft init   (creates keys and configuration), or allow it explicitly: allow_unencrypted = true";
+const FIX_HTTP: &str = "listen on 127.0.0.1 or a unix:// socket, use ports.https with tls.https, or allow it explicitly: allow_open_http = true";
 
 /// Listeners that would send clear text beyond this host without explicit permission. The agent may start only if there
 /// are none.

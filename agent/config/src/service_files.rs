@@ -78,7 +78,10 @@ pub fn service_files(paths: &[PathBuf]) -> Result<ServiceFiles, AgentConfigProbl
                 }
                 _ => "put it into the agent's own configuration",
             };
-            let message = format!("\"{}\" is not registered: only services are", entry.key);
+            let message = format!(
+                "\"{}\" is not registered: only service definitions are registered",
+                entry.key
+            );
             let problem = AgentConfigProblem::new(ProblemCode::Advice, message).at(&entry.span);
             found.warnings.push(problem.hint(hint));
         }
@@ -159,7 +162,7 @@ mod tests {
         let messages: Vec<_> = warnings.iter().map(|warning| &warning.message).collect();
         let expected = [
             "key \"service.partition\" has no effect in this version",
-            "\"datacenter\" is not registered: only services are",
+            "\"datacenter\" is not registered: only service definitions are registered",
         ];
         assert_eq!(messages, expected);
         let text = "{\"service\": {\"name\": \"a\"},\n\"service\": {\"name\": \"b\"}}";

@@ -202,7 +202,7 @@ pub(super) fn merge_file(
     };
     let Some(format) = own.or(format) else {
         let message = format!(
-            "{}: the file name ends neither in .hcl nor in .json",
+            "{}: the file name does not end in .hcl or .json",
             path.display()
         );
         let problem = AgentConfigProblem::new(ProblemCode::Unreadable, message);

@@ -38,7 +38,7 @@ pub fn read_text_from(source: impl Read) -> io::Result<String> {
     source.take(limit).read_to_end(&mut bytes)?;
     let invalid = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
     if bytes.len() > SOURCE_SIZE_MAX_BYTES {
-        let why = format!("the file is too long; at most {SOURCE_SIZE_MAX_BYTES} bytes are read");
+        let why = format!("the file is too long; the limit is {SOURCE_SIZE_MAX_BYTES} bytes");
         return Err(invalid(why));
     }
     decode(bytes).map_err(invalid)

@@ -71,7 +71,7 @@ impl dyn AgentHttpApi + '_ {
             // Another host may have been faster.
             _ if self.has_namespace(name).await? => return Ok(()),
             (StatusCode::FORBIDDEN, _) => format!(
-                "the token for containers may not; run weft namespace create -name {name} and name its services in the join token, or set docker.token to a token that may write all services in it"
+                "the token for containers lacks the permission; run weft namespace create -name {name} and name its services in the join token, or set docker.token to a token that may write all services in it"
             ),
             (StatusCode::NOT_FOUND, _) => {
                 "that needs cluster version 6: upgrade the servers".to_owned()

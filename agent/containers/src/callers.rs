@@ -90,7 +90,7 @@ impl CallerResolver<'_> {
             NameHolder::Nobody if keys.is_empty() => _ = keys.insert(in_default),
             NameHolder::OtherProject(other) if is_bare && !is_claimed => {
                 warning = Some(format!(
-                    "weft.allow: this project has no {text}; that of the project {other} is allowed only as default/{text}"
+                    "weft.allow: this project has no {text}; to allow the service of the project {other}, write default/{text}"
                 ));
             }
             _ => {}

@@ -96,7 +96,7 @@ impl DeclarationWriter {
         });
         let placements = read.transpose().unwrap_or_else(|error| {
             if error.kind() != ErrorKind::NotFound {
-                tracing::warn!(reason = "container.placement", %error, "cannot read which project each name belongs to; the registered services keep theirs");
+                tracing::warn!(reason = "container.placement", %error, "cannot read which project each name belongs to; registered services keep their names");
             }
             None
         });
@@ -193,7 +193,7 @@ impl DeclarationWriter {
         if self.prepared.contains(&*key) {
             return Ok(());
         }
-        let unknown = |why| format!("cannot find out whether the name {name} is free: {why}");
+        let unknown = |why| format!("cannot determine whether the name {name} is free: {why}");
         let holder = match (self.placements.get(service), self.placements.owner(name)) {
             _ if self.mirrors_projects => NameHolder::Own(Placement::Namespace),
             (Some(placement @ (Placement::Default | Placement::Namespace)), _) => {
@@ -223,12 +223,12 @@ impl DeclarationWriter {
         self.placements.set(service, Placement::Namespace);
         if self.api.is_denied("write", service).await {
             return Err(format!(
-                "the token for containers may not register {key}: name it in the join token or with weft machine services -add, or set docker.token to a token that may"
+                "the token for containers may not register {key}: name it in the join token or with weft machine services -add, or set docker.token to a token with this permission"
             ));
         }
         if self.dns_api.is_denied("read", service).await {
             return Err(format!(
-                "the agent's token for DNS may not read the namespace {namespace}, so containers do not find its services on other hosts: name {key} in the join token, or give that token a namespace rule"
+                "the agent's DNS token may not read the namespace {namespace}, so containers do not find its services on other hosts: name {key} in the join token, or give that token a namespace rule"
             ));
         }
         self.prepared.insert(key.into_owned());
@@ -291,7 +291,9 @@ impl DeclarationWriter {
                 Ok::<_, String>(())
             };
             if let Err(why) = writing.await {
-                findings.push(format!("what its labels declare is not written: {why}"));
+                findings.push(format!(
+                    "cannot write the config entries that its labels declare: {why}"
+                ));
             }
             let services: BTreeSet<_> = containers.iter().map(|one| &one.service).collect();
             for service in services.into_iter().filter(|_| !findings.is_empty()) {

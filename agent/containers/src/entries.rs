@@ -131,7 +131,7 @@ pub(crate) async fn write(
         .await?;
     }
     if declared.is_audited && has_restrictions_of_others(&stored.intentions) {
-        return Err("weft.audit would also lift intentions that labels have not written: remove the label, or these".to_owned());
+        return Err("weft.audit would also stop enforcing intentions that were not created from labels: remove the label, or delete those intentions".to_owned());
     }
     conflict.map_or(Ok(()), Err)
 }
@@ -177,7 +177,7 @@ pub(crate) async fn read(
 
 fn refusal((status, body): (StatusCode, String)) -> String {
     let remedy = if status == StatusCode::FORBIDDEN {
-        "; a join token cannot choose callers or routes: set docker.token to a token that may, or remove these labels and use weft apply"
+        "; a join token cannot choose callers or routes: set docker.token to a token with these permissions, or remove these labels and use weft apply"
     } else {
         ""
     };
@@ -228,7 +228,7 @@ async fn find_gateway(
         ([only], _) => Ok(key_of(only, "")),
         (_, Some(name)) => Ok(name.to_owned()),
         ([], _) => Err(
-            "weft.route needs an api-gateway entry, and the token for containers sees none; with docker.acme_email, the agent runs a gateway"
+            "weft.route needs an api-gateway entry, and the token for containers cannot see any; with docker.acme_email, the agent runs a gateway"
                 .to_owned(),
         ),
         _ => Err("there are several API gateways: name one with weft.gateway".to_owned()),

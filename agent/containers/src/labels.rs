@@ -211,7 +211,7 @@ fn declared_entries(labels: &Labels) -> Result<DeclaredEntries, String> {
         .filter(|name| !PROTOCOLS.contains(&name.as_str()))
     {
         return Err(format!(
-            "weft.protocol: {other:?} is none of {}",
+            "weft.protocol: {other:?} is not one of {}",
             PROTOCOLS.join(", ")
         ));
     }

@@ -130,7 +130,7 @@ impl ContainerStatuses {
                 .iter()
                 .filter(|problem| was.is_none_or(|was| !was.problems.contains(problem)))
             {
-                tracing::warn!(reason = "container.problem", container.name = %container.name, error = %problem, "a container does not get what its labels ask for");
+                tracing::warn!(reason = "container.problem", container.name = %container.name, error = %problem, "the labels of a container are not fully applied");
             }
         }
         for state in STATES {

@@ -114,7 +114,7 @@ impl ContainerWatcher {
                 loop {
                     let error = watcher.follow_engine().await;
                     watcher.engine_error = Some(format!(
-                        "the container engine does not answer at {}: {error}",
+                        "the container engine does not respond at {}: {error}",
                         watcher.config.engine_socket.display()
                     ));
                     watcher.apply().await;
@@ -190,7 +190,7 @@ impl ContainerWatcher {
                 match event {
                     Some(Ok(event)) => self.note(event),
                     Some(Err(error)) => return with_cause(&error),
-                    None => return "it has ended the stream of events".to_owned(),
+                    None => return "it closed the event stream".to_owned(),
                 }
                 next = events.next().now_or_never();
             }
@@ -448,7 +448,7 @@ impl ContainerWatcher {
         {
             health = (
                 CheckStatus::Warning,
-                "the container engine does not answer".to_owned(),
+                "the container engine does not respond".to_owned(),
             );
             confirmed_at =
                 Duration::from_secs(now.as_secs().next_multiple_of(FULL_READ_INTERVAL.as_secs()));
@@ -501,13 +501,13 @@ impl ContainerWatcher {
             .first()
             .map(|instance| &instance.service.name)
         else {
-            return "it waits for the servers to say whether its name is free".to_owned();
+            return "waiting for the servers to confirm that its name is available".to_owned();
         };
         // Without servers there is no answer, and other containers must not wait for it.
         let checking = self.config.api.is_denied("write", ServiceName::parse(key));
         if tokio::time::timeout(PERMISSION_TIMEOUT, checking).await == Ok(true) {
             return format!(
-                "the token for containers may not register {key}: name it in the join token or with weft machine services -add, or set docker.token to a token that may"
+                "the token for containers may not register {key}: name it in the join token or with weft machine services -add, or set docker.token to a token with this permission"
             );
         }
         "its proxy does not listen; weft proxy status shows why".to_owned()

@@ -35,13 +35,13 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "acl.expiring_tokens",
         condition: "no token expires within an hour",
-        hint: "give the program that uses it a new one: weft acl token create",
+        hint: "create a new token for the program that uses it: weft acl token create",
         evaluate: expiring_tokens,
     },
     DiagnosticCheck {
         id: "acl.login_keys",
-        condition: "auth methods get the keys of their issuers with TLS",
-        hint: "a forged response lets its sender log in: turn on TLS at the issuer, or put its keys into JWTValidationPubKeys",
+        condition: "auth methods fetch their issuers' keys over TLS",
+        hint: "an attacker who forges the response can log in: enable TLS at the issuer, or put its keys into JWTValidationPubKeys",
         evaluate: login_keys,
     },
 ];
@@ -78,7 +78,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "acl.audit_log",
         condition: "the audit log is complete",
-        hint: "its disk is full or too slow; see \"When the disk is full\" in the guide's page about the audit log",
+        hint: "the disk of the audit log is full or too slow; see \"When the disk is full\" in the guide's page about the audit log",
         evaluate: audit_log,
     },
 ];

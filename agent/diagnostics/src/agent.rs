@@ -39,13 +39,13 @@ pub(crate) const WITHOUT_ACCESS: [&str; 2] = ["agent.permissions", "agent.own_fi
 pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: ANSWERS,
-        condition: "the agent answers",
-        hint: "check whether it is running (systemctl status weft), and that -http-addr or WEFT_HTTP_ADDR has its address",
+        condition: "the agent responds",
+        hint: "check whether the agent is running (systemctl status weft), and that -http-addr or WEFT_HTTP_ADDR has its address",
         evaluate: answers,
     },
     DiagnosticCheck {
         id: "agent.permissions",
-        condition: "the token may read what the checks need",
+        condition: "the token has the read permissions that the checks need",
         hint: "use -token-file or CONSUL_HTTP_TOKEN; weft acl token create -policy-name=builtin/global-read-only creates such a token",
         evaluate: permissions,
     },
@@ -58,7 +58,7 @@ pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "agent.version",
         condition: "the agent runs this program's version",
-        hint: "restart the agent: the program was replaced while it ran. Its proxies keep working meanwhile",
+        hint: "restart the agent: its binary was replaced while it was running. Proxies keep working during the restart",
         evaluate: version,
     },
 ];
@@ -73,12 +73,12 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "agent.secrets",
         condition: "secrets on disk are encrypted",
-        hint: "generate a key with weft keygen, save it outside data_dir, set sealing_key_file to its path, and restart the agent. If it is already set, the log lists the unencrypted files",
+        hint: "generate a key with weft keygen, save it outside data_dir, set sealing_key_file to its path, and restart the agent. If sealing_key_file is already set, the log lists the unencrypted files",
         evaluate: secrets,
     },
     DiagnosticCheck {
         id: "agent.exposed",
-        condition: "nothing leaves this machine unencrypted",
+        condition: "no traffic leaves this machine unencrypted",
         hint: "create keys and certificates with weft init, then remove allow_unencrypted and allow_open_http",
         evaluate: exposed,
     },
@@ -91,7 +91,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "agent.in_sync",
         condition: "the catalog matches the agent's registrations",
-        hint: "weft monitor shows which entry is refused; if no server answers, the agent retries later",
+        hint: "weft monitor shows which entry is refused; if no server responds, the agent retries later",
         evaluate: in_sync,
     },
     DiagnosticCheck {
@@ -108,7 +108,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
     DiagnosticCheck {
         id: "agent.responsive",
-        condition: "the agent answers the service manager's watchdog in time",
+        condition: "the agent pings the service manager's watchdog in time",
         hint: "the machine is overloaded: check CPU and disk, and CPUQuota of the agent's unit",
         evaluate: |facts| {
             let events = facts.events_if_counted("weft_process_signs_of_life_missed_total")?;
@@ -136,7 +136,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "agent.files",
         condition: "the agent is below its limit of open files",
-        hint: "set LimitNOFILE=65536 in its unit, or ulimit -n 65536: every connection counts as an open file",
+        hint: "set LimitNOFILE=65536 in the agent's systemd unit, or ulimit -n 65536: every connection counts as an open file",
         evaluate: open_files,
     },
     DiagnosticCheck {
@@ -150,8 +150,8 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
     DiagnosticCheck {
         id: "agent.blocking_queries",
-        condition: "the agent can answer more blocking queries",
-        hint: "find the programs that watch the most, or raise limits.http_max_blocking_queries",
+        condition: "the agent can accept more blocking queries",
+        hint: "find the programs that send the most blocking queries, or raise limits.http_max_blocking_queries",
         evaluate: blocking_queries,
     },
     DiagnosticCheck {
@@ -193,7 +193,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "agent.loopback_services",
         condition: "other machines can reach the agent's services",
-        hint: "register the service without an address, or with one that other machines can reach",
+        hint: "register the service without an address, or with an address that other machines can reach",
         evaluate: loopback_services,
     },
 ];
@@ -228,7 +228,7 @@ fn permissions(facts: &CheckFacts) -> CheckResult {
     if let Some(why) = facts.access_error() {
         let (cause, remedy) = match why {
             _ if why.contains(UNRESOLVED) => (
-                "the agent reaches no server that could check the token",
+                "the agent cannot reach a server to verify the token",
                 "restore its connection to port 8300 of the servers, or use the token of acl.tokens.agent_recovery",
             ),
             _ if why.contains("ACL not found") => ("the token does not exist", ""),

@@ -36,7 +36,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "ca.root",
         condition: "the mesh has a root certificate",
-        hint: "the first leader creates one; if it is still missing later, run weft ca rotate -force",
+        hint: "the first leader creates the root certificate; if it is still missing later, run weft ca rotate -force",
         evaluate: root,
     },
     DiagnosticCheck {
@@ -48,13 +48,13 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "ca.root_ends",
         condition: "the root certificate is valid for at least two months",
-        hint: "run weft ca drill, then weft ca rotate; connections are not interrupted. During a migration from Consul this is refused: finish that first",
+        hint: "run weft ca drill, then weft ca rotate; connections are not interrupted. During a migration from Consul this is refused: finish the migration first",
         evaluate: root_ends,
     },
     DiagnosticCheck {
         id: "acme.certificates",
         condition: "the gateways' certificates from certificate authorities are issued and renewed",
-        hint: "weft acme list shows the reason; once it is corrected, run weft acme renew",
+        hint: "weft acme list shows the reason; after you fix the cause, run weft acme renew",
         evaluate: acme,
     },
     DiagnosticCheck {
@@ -93,19 +93,19 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "ca.cluster",
         condition: "the CA of servers and agents is valid for at least three months",
-        hint: "run weft tls ca create and weft tls ca replace in a new directory; connections are not interrupted. During a migration from Consul this is refused: finish that first",
+        hint: "run weft tls ca create and weft tls ca replace in a new directory; connections are not interrupted. During a migration from Consul this is refused: finish the migration first",
         evaluate: cluster_ca,
     },
     DiagnosticCheck {
         id: "ca.files",
         condition: "the certificates in the agent's configuration are replaced in time",
-        hint: "make a new one with weft tls cert create, or ca create, and load it with weft reload",
+        hint: "create a new certificate with weft tls cert create or weft tls ca create, and load it with weft reload",
         evaluate: files,
     },
     DiagnosticCheck {
         id: "ca.gateways",
         condition: "the certificates that the agent's gateways serve are replaced in time",
-        hint: "put a new certificate into its config entry or its file",
+        hint: "put a new certificate into the config entry or file that contains the old certificate",
         evaluate: gateways,
     },
 ];
@@ -233,7 +233,7 @@ fn leaves(facts: &CheckFacts) -> CheckResult {
     Ok(match (is_failing, seconds > 0.0) {
         // Renewals begin when at least half of the lifetime is left, so there is time to act.
         (true, true) => CheckVerdict::warning(format!(
-            "the last renewal of a certificate failed; the first one expires in {}",
+            "the last renewal of a certificate failed; the next certificate expires in {}",
             rounded_duration(Duration::from_secs(seconds as u64))
         )),
         (true, false) | (false, true) => remaining_validity(seconds, 0.0),

@@ -12,7 +12,7 @@ use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     id: "containers.labels",
     condition: "the labels of all containers are valid and in effect",
-    hint: "weft containers shows the state of each",
+    hint: "weft containers shows the state of each container",
     evaluate: labels,
 }];
 
@@ -26,7 +26,7 @@ pub(crate) fn skip_on_single_host(facts: &CheckFacts) -> Result<(), CheckVerdict
         && report.is_ok_and(|report| report["Enabled"] == true)
     {
         true => Err(CheckVerdict::skipped(
-            "this mesh is for the containers of one host",
+            "this mesh covers only the containers of one host",
         )),
         false => Ok(()),
     }

@@ -23,7 +23,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
     DiagnosticCheck {
         id: "dns.recursors",
-        condition: "the recursors answer",
+        condition: "the recursors respond",
         hint: "correct recursors in the configuration, or open port 53 to them for UDP and TCP",
         evaluate: recursors,
     },
@@ -102,7 +102,7 @@ fn recursors(facts: &CheckFacts) -> CheckResult {
     }
     let silent = results.into_iter().filter_map(|(at, result)| {
         let why = result.as_ref().err()?;
-        Some(format!("the recursor {at} does not answer: {why}"))
+        Some(format!("the recursor {at} does not respond: {why}"))
     });
     pass_if_empty(silent.collect(), CheckVerdict::Warning)
 }

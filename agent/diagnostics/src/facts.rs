@@ -298,7 +298,7 @@ impl CheckFacts {
         }
         if self.is_passive && test.is_noticeable() {
             return Err(CheckVerdict::skipped(
-                "other programs would notice the test",
+                "the test would affect other programs",
             ));
         }
         if !self.is_remote {
@@ -376,7 +376,7 @@ async fn request(source: &dyn FactSource, path: &str, scope: CheckScope) -> Resu
     }
     // An agent is always a member of its own pool.
     if path == MEMBERS && answer.as_array().is_some_and(Vec::is_empty) {
-        return Err("the agent shows no member, as if it had answered 403".to_owned());
+        return Err("the agent lists no members, which is treated as status 403".to_owned());
     }
     Ok(answer)
 }
@@ -425,5 +425,5 @@ async fn send_unchanged(
     query: &[(&str, &str)],
 ) -> Result<Value, String> {
     let answer = tokio::time::timeout(REQUEST_TIMEOUT, source.get(path, query)).await;
-    answer.unwrap_or_else(|_| Err(format!("no answer to {path} within {REQUEST_TIMEOUT:?}")))
+    answer.unwrap_or_else(|_| Err(format!("no response to {path} within {REQUEST_TIMEOUT:?}")))
 }

@@ -56,7 +56,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "gossip.names",
         condition: "every node has a unique name",
-        hint: "change node_name of one of them; the older node keeps the name",
+        hint: "change node_name of one of the nodes; the older node keeps the name",
         evaluate: |facts| {
             members(facts, |member| {
                 let rivals = member["Why"]["Rivals"].as_array()?;
@@ -68,7 +68,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: CLOCKS,
         condition: CLOCKS_AGREE,
-        hint: "run chrony or systemd-timesyncd there: certificates fail if clocks differ",
+        hint: "run chrony or systemd-timesyncd on that machine: certificate validation fails if clocks differ",
         evaluate: clocks,
     },
     DiagnosticCheck {
@@ -80,13 +80,13 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "gossip.old_keys",
         condition: "there is only one gossip key",
-        hint: "finish the rotation: see weft keyring -list, and remove the old key with weft keyring -remove. During a migration from Consul this is refused: finish that first",
+        hint: "finish the rotation: see weft keyring -list, and remove the old key with weft keyring -remove. During a migration from Consul this is refused: finish the migration first",
         evaluate: old_keys,
     },
     DiagnosticCheck {
         id: "gossip.versions",
         condition: "the client agents run the version of the servers",
-        hint: "upgrade the older ones; servers first, then client agents: see \"Upgrade\" in the guide",
+        hint: "upgrade the older agents; servers first, then client agents: see \"Upgrade\" in the guide",
         evaluate: versions,
     },
     DiagnosticCheck {
@@ -112,7 +112,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
 pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "gossip.answers",
-        condition: "members answer this agent's probes",
+        condition: "members respond to this agent's probes",
         hint: "open port 8301 for UDP and TCP between all agents, in both directions",
         evaluate: |facts| members(facts, unanswered_probe),
     },
@@ -174,7 +174,7 @@ fn failed(facts: &CheckFacts) -> CheckResult {
         member_problem(
             member,
             &format!(
-                "has failed: it has not answered gossip probes{}",
+                "has failed: it has not responded to gossip probes{}",
                 time.unwrap_or_default()
             ),
         )
@@ -201,7 +201,7 @@ fn unanswered_probe(member: &Value) -> Option<String> {
     // Agents of 0.1 lack the field, so one missed probe is reported for them.
     let is_repeated = member["Why"]["MissedProbes"] != 1;
     (is_reachable && is_current && is_repeated && member["Why"]["Answered"] == false)
-        .then(|| "does not answer probes".to_owned())
+        .then(|| "does not respond to probes".to_owned())
 }
 
 fn member_problem(member: &Value, text: &str) -> CheckProblem {

@@ -63,7 +63,7 @@ impl LocalTest {
             }
         };
         let result = tokio::time::timeout(TEST_TIMEOUT, tested).await;
-        result.unwrap_or_else(|_| Err(format!("no answer within {TEST_TIMEOUT:?}")))
+        result.unwrap_or_else(|_| Err(format!("no response within {TEST_TIMEOUT:?}")))
     }
 }
 
@@ -101,7 +101,7 @@ pub async fn query_dns(server: &str, name: &str, kind: &str) -> Result<DnsRespon
         .map_err(|_| format!("{server:?} is not an address"))?;
     let question = encode_question(name, kind)?;
     let answer = exchange(at, &question).await;
-    let answer = answer.map_err(|error| format!("no answer from {at}: {error}"))?;
+    let answer = answer.map_err(|error| format!("no response from {at}: {error}"))?;
     let answer = Message::from_vec(&answer).map_err(|error| error.to_string())?;
     Ok(DnsResponse {
         code: answer.metadata.response_code,

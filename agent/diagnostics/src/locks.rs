@@ -27,7 +27,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "locks.endless",
         condition: "every lock is freed if its holder fails",
-        hint: "create the session with a TTL, as weft lock does; weft session destroy frees the locks of this one",
+        hint: "create the session with a TTL, as weft lock does; weft session destroy frees the locks of the existing session",
         evaluate: endless,
     },
 ];
@@ -98,7 +98,7 @@ fn endless(facts: &CheckFacts) -> CheckResult {
             "{subject} of {node} has no TTL and no checks, so it never expires"
         ))
         .with_remedy(format!(
-            "create sessions with a TTL; to release the locks of this one, run {}",
+            "create sessions with a TTL; to release the locks of this session, run {}",
             ShellCommand::new("weft session destroy").arg(field_text(session, "ID"))
         ))
         .about("node", &node)

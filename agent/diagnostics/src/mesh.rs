@@ -27,7 +27,7 @@ const STABLE_TIME: Duration = Duration::from_mins(5);
 
 /// Counts the clients of the gRPC port that have rejected the agent's certificate.
 pub(crate) const GRPC_REJECTIONS: &str = "weft_xds_certificate_rejections_total";
-const GRPC_CA_HINT: &str = "give it the agent's current CA: run weft connect envoy again with that -grpc-ca-file, and restart Envoy; the log has its address (grpc.certificate_rejected)";
+const GRPC_CA_HINT: &str = "give the client the agent's current CA: run weft connect envoy again with that -grpc-ca-file, and restart Envoy; the log has its address (grpc.certificate_rejected)";
 
 /// Checks of the config entries.
 pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
@@ -104,7 +104,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "mesh.intentions",
         condition: "every proxy has received the intentions",
-        hint: "it refuses all callers until a server has sent the intentions: see servers.leader",
+        hint: "the proxy refuses all callers until a server has sent the intentions: see servers.leader",
         evaluate: |facts| {
             for_each_proxy(facts, CheckVerdict::Failed, |proxy| {
                 // A container without a port has no callers.
@@ -140,7 +140,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "mesh.replaced",
         condition: "the proxy process runs the agent's version",
-        hint: "the log has the reason (proxy.replace); systemctl restart weft-proxy replaces it, and closes its connections",
+        hint: "the log has the reason (proxy.replace); systemctl restart weft-proxy replaces the process and closes its connections",
         evaluate: replaced,
     },
     DiagnosticCheck {
@@ -152,7 +152,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "mesh.access_log",
         condition: "the access log of the proxies is complete",
-        hint: "its disk or its reader is too slow, or the disk is full; the log has the error (proxy.access_log)",
+        hint: "the disk or the program that reads the access log is too slow, or the disk is full; the log has the error (proxy.access_log)",
         evaluate: |facts| {
             let events = facts.events_if_counted("weft_proxy_access_log_lost_total")?;
             Ok(events

@@ -21,7 +21,7 @@ pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "proxies.behind",
         condition: "all proxies have the newest configuration",
-        hint: "weft proxy status on that machine shows the problem; see servers.leader if all are behind",
+        hint: "weft proxy status on that machine shows the problem; see servers.leader if all proxies are outdated",
         evaluate: behind,
     },
     DiagnosticCheck {
@@ -33,13 +33,13 @@ pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "proxies.upstreams",
         condition: "every upstream on other machines has a healthy instance",
-        hint: "correct the name in the registration of the calling service, or start the called one",
+        hint: "correct the name in the registration of the calling service, or start the called service",
         evaluate: upstreams,
     },
     DiagnosticCheck {
         id: "proxies.loopback",
         condition: "proxies call each other at addresses that other machines can reach",
-        hint: "register the called service without an address, or with one that other machines can reach",
+        hint: "register the called service without an address, or with an address that other machines can reach",
         evaluate: loopback,
     },
 ];

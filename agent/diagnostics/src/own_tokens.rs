@@ -32,7 +32,7 @@ fn own_tokens(facts: &CheckFacts) -> CheckResult {
             .as_str()
             .filter(|end| *end < soon.as_str());
         let (is_failure, fault) = match (token["State"].as_str()?, expires) {
-            ("gone", _) => (true, "does not exist any more".to_owned()),
+            ("gone", _) => (true, "no longer exists".to_owned()),
             // The check `dns.answers` has this one.
             ("insufficient", _) if token["Use"] != "dns" => {
                 (true, "lacks the required permission".to_owned())
@@ -54,7 +54,7 @@ pub(crate) fn problem(token: &Value, node: &str, fault: &str) -> CheckProblem {
     };
     let (subject, remedy) = match usage.as_str() {
         "service" => {
-            let text = format!("the token with which {service} is registered {fault}");
+            let text = format!("the token that registered {service} {fault}");
             let remedy = ShellCommand::new("weft acl token create")
                 .flag("for-service", &service)
                 .comment("then register the service with this token");
@@ -63,11 +63,11 @@ pub(crate) fn problem(token: &Value, node: &str, fault: &str) -> CheckProblem {
                 .about("service", &service);
         }
         "agent" => (
-            "the token with which this agent writes its node".to_owned(),
+            "the token that this agent uses to register its node".to_owned(),
             replace(&format!("-for-node={}", shell_word(node))),
         ),
         "dns" => (
-            "the token with which this agent answers DNS queries".to_owned(),
+            "the token that this agent uses for DNS queries".to_owned(),
             replace("-templated-policy=builtin/dns"),
         ),
         other => (

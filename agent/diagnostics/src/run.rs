@@ -150,7 +150,7 @@ async fn run(
     for (group, check) in checks {
         let verdict = verdicts.remove(check.id);
         let verdict =
-            verdict.unwrap_or_else(|| CheckVerdict::skipped("it needs too many requests"));
+            verdict.unwrap_or_else(|| CheckVerdict::skipped("the check needs too many requests"));
         let outcome = check.outcome(verdict);
         match reports.last_mut().filter(|report| report.group == group) {
             Some(report) => report.outcomes.push(outcome),

@@ -76,31 +76,31 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "servers.odd",
         condition: "the number of voting servers is odd",
-        hint: "add or remove a server: an even number tolerates no more failures than one server less, and slows writes down",
+        hint: "add or remove a server: an even number tolerates no more failures than the next smaller odd number, and makes writes slower",
         evaluate: odd_voters,
     },
     DiagnosticCheck {
         id: "servers.vote",
-        condition: "every server has a vote, except read replicas",
-        hint: "a new server gets its vote after it has been healthy for autopilot's ServerStabilizationTime. A voter becomes a read replica if you remove it and start it with an empty data_dir",
+        condition: "every server is a voter, except read replicas",
+        hint: "a new server becomes a voter after it has been healthy for autopilot's ServerStabilizationTime. A voter becomes a read replica if you remove it and start it with an empty data_dir",
         evaluate: all_vote,
     },
     DiagnosticCheck {
         id: "servers.version",
         condition: "all servers run the same version",
-        hint: "upgrade the others one by one: see \"Upgrade\" in the guide",
+        hint: "upgrade the other servers one at a time: see \"Upgrade\" in the guide",
         evaluate: version,
     },
     DiagnosticCheck {
         id: "servers.admitted",
         condition: "every running server is part of the cluster",
-        hint: "see its log for the reason. If it has the data of another cluster, empty its data_dir and restart it",
+        hint: "see that server's log for the reason. If the server has the data of another cluster, empty its data_dir and restart it",
         evaluate: admitted,
     },
     DiagnosticCheck {
         id: "servers.spread",
-        condition: "every server has a machine of its own",
-        hint: "move one of them to another machine, so that one failure does not take down several servers",
+        condition: "every server runs on a separate machine",
+        hint: "move one of the servers to another machine, so that one failure does not take down several servers",
         evaluate: spread,
     },
 ];
@@ -131,7 +131,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "servers.slow_disk",
         condition: "the server's disk writes quickly",
-        hint: "use a disk of its own for data_dir, an SSD if possible: every write waits until it is on disk",
+        hint: "use a dedicated disk for data_dir, an SSD if possible: every write waits until it is on disk",
         evaluate: slow_disk,
     },
     DiagnosticCheck {
@@ -143,7 +143,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "servers.elections",
         condition: "the leader rarely changes",
-        hint: "check the servers for a slow disk, an overloaded processor and lost packets; on slow machines, raise performance.raft_multiplier",
+        hint: "check the servers for a slow disk, CPU overload and packet loss; on slow machines, raise performance.raft_multiplier",
         evaluate: elections,
     },
     DiagnosticCheck {
@@ -184,7 +184,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "servers.snapshots",
         condition: "the server's state is saved regularly",
-        hint: "enable the timer: systemctl enable --now weft-snapshot.timer. If it runs: journalctl -u weft-snapshot",
+        hint: "enable the timer: systemctl enable --now weft-snapshot.timer. If the timer is already enabled, see journalctl -u weft-snapshot",
         evaluate: snapshots,
     },
     DiagnosticCheck {
@@ -195,7 +195,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     },
     DiagnosticCheck {
         id: "servers.calls",
-        condition: "the servers answer the agent's calls",
+        condition: "the servers respond to the agent's requests",
         hint: "check the network to port 8300 of each server; weft monitor shows the errors (rpc.*)",
         evaluate: calls,
     },
@@ -236,7 +236,7 @@ fn unreachable(facts: &CheckFacts) -> Result<(Vec<CheckProblem>, bool), CheckVer
         addresses.map(|address| (address, LocalTest::ConnectServer(address.to_string()))),
     )?;
     let problems: Vec<_> = results.iter().filter_map(|(address, result)| {
-        let problem = CheckProblem::new(format!("the agent cannot connect to the server at {address}, which answers on its gossip port: {}", result.as_ref().err()?));
+        let problem = CheckProblem::new(format!("the agent cannot connect to the server at {address}, which responds on its gossip port: {}", result.as_ref().err()?));
         let remedy = match problem.text.contains("Cannot assign requested address") {
             true => "the machine has no free local port: find the program that uses them with ss -tanp".to_owned(),
             false => format!("allow TCP from this machine to port {} of the servers", address.port()),
@@ -250,7 +250,7 @@ fn unreachable(facts: &CheckFacts) -> Result<(Vec<CheckProblem>, bool), CheckVer
 /// Skips a check of the servers if the agent cannot reach any of them, since it would blame them.
 fn require_connection(facts: &CheckFacts) -> Result<(), CheckVerdict> {
     match unreachable(facts) {
-        Ok((_, true)) => Err(CheckVerdict::skipped("the agent reaches no server")),
+        Ok((_, true)) => Err(CheckVerdict::skipped("the agent cannot reach any server")),
         _ => Ok(()),
     }
 }
@@ -288,7 +288,9 @@ fn servers(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
     let servers = facts.response(SERVERS)?["Servers"].as_object();
     let servers: Vec<&Value> = servers.into_iter().flat_map(Map::values).collect();
     if servers.is_empty() {
-        return Err(CheckVerdict::skipped("no leader reports them"));
+        return Err(CheckVerdict::skipped(
+            "no leader is available to report the servers' health",
+        ));
     }
     Ok(servers)
 }
@@ -300,7 +302,7 @@ fn healthy(facts: &CheckFacts) -> CheckResult {
         .map(|server| {
             let (name, status) = (field_text(server, "Name"), field_text(server, "NodeStatus"));
             let contact = field_text(server, "LastContact");
-            CheckProblem::new(format!("the server {name} is unhealthy: its status is {status}, and its last contact with the leader was {contact} ago"))
+            CheckProblem::new(format!("the server {name} is unhealthy: it is unreachable or lags behind the leader (last contact {contact} ago; gossip status: {status})"))
 .with_remedy(ShellCommand::new("journalctl -u weft").comment(format_args!("on {name}"))).about("node", &name).suspecting("node", &name) });
     pass_without(ill, CheckVerdict::Failed)
 }

@@ -45,7 +45,7 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
     },
     DiagnosticCheck {
         id: "services.timeouts",
-        condition: "services answer their health checks in time",
+        condition: "services respond to their health checks in time",
         hint: "find out why the service is slow, or increase the check's timeout",
         evaluate: timeouts,
     },

@@ -45,13 +45,13 @@ pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
     },
     DiagnosticCheck {
         id: "calls.protocol",
-        condition: "services speak the protocol of their settings",
+        condition: "services use their configured protocol",
         hint: "set Protocol in the service-defaults of the service: weft config write",
         evaluate: protocol,
     },
     DiagnosticCheck {
         id: "calls.refused",
-        condition: "proxies refuse no requests",
+        condition: "proxies do not reject requests",
         hint: "run weft explain with the reason id",
         evaluate: refused,
     },

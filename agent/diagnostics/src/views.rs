@@ -9,13 +9,13 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "views.served",
         condition: "a server keeps the agent's views up to date",
-        hint: "check that the servers are running and reachable on port 8300; meanwhile, DNS and the mesh use cached data",
+        hint: "check that the servers are running and reachable on port 8300; until then, DNS and the mesh use cached data",
         evaluate: served,
     },
     DiagnosticCheck {
         id: "views.current",
         condition: "all views are current",
-        hint: "see weft views; they are updated automatically once a server answers",
+        hint: "see weft views; they are updated automatically once a server responds",
         evaluate: current,
     },
     DiagnosticCheck {
@@ -48,7 +48,7 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "views.limits",
         condition: "all views fit into the agent's limits",
-        hint: "raise the limit in the agent's configuration: DNS and the mesh need the views while no server answers",
+        hint: "raise the limit in the agent's configuration: DNS and the mesh need the views while no server responds",
         evaluate: limits,
     },
     DiagnosticCheck {

@@ -207,7 +207,7 @@ impl AzureCaller<'_> {
             }) => {
                 tracing::warn!(
                     right,
-                    "stopped machines are not left out, because their state may not be read"
+                    "stopped machines are not excluded, because the credentials may not read their state"
                 );
                 return Ok(None);
             }

@@ -32,7 +32,7 @@ pub enum DiscoveryError {
         answer: String,
         remedy: String,
     },
-    #[error("unusable answer to {operation}: {cause}")]
+    #[error("invalid response to {operation}: {cause}")]
     UnusableAnswer {
         operation: &'static str,
         cause: String,
@@ -58,7 +58,7 @@ impl DiscoveryError {
 
     /// More pages than a list may have.
     pub(crate) fn endless(operation: &'static str) -> Self {
-        Self::unusable(operation, "the list does not end")
+        Self::unusable(operation, "the list has too many pages")
     }
 }
 

@@ -157,7 +157,10 @@ impl CloudHttpClient {
         };
         match tokio::time::timeout(self.timeout, self.exchange(request)).await {
             Ok(response) => response.map_err(unreachable),
-            Err(_) => Err(unreachable(format!("no answer within {:?}", self.timeout))),
+            Err(_) => Err(unreachable(format!(
+                "no response within {:?}",
+                self.timeout
+            ))),
         }
     }
 

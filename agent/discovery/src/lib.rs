@@ -58,7 +58,7 @@ pub async fn discover_addresses(
             cloud.query = %query,
             found = found.len(),
             used = ADDRESSES_MAX,
-            "more machines match than are used; give the servers a tag of their own"
+            "more machines match than are used; give the servers a dedicated tag"
         );
     }
     Ok(found.into_iter().take(ADDRESSES_MAX).collect())

@@ -121,7 +121,7 @@ fn target_steps(facts: &DnsFacts<'_>, target: &QueriedName) -> Vec<ExplainStep> 
         }
         QueriedName::EmptyNonTerminal { .. } => vec![
             ANSWER
-                .failed("the name has no records; it is only the end of other names")
+                .failed("the name has no records; it is only a suffix of other names")
                 .because("dns.no_such_type")
                 .mended_by(example()),
         ],
@@ -164,10 +164,10 @@ fn is_datacenter(facts: &DnsFacts<'_>, name: &str) -> bool {
 
 fn other_datacenter(facts: &DnsFacts<'_>, datacenter: &str) -> ExplainStep {
     if is_datacenter(facts, datacenter) {
-        return ANSWER.ok(format!("DNS returns what the datacenter {datacenter} has for this name; run this command there to see it"));
+        return ANSWER.ok(format!("DNS returns the records of the datacenter {datacenter} for this name; run this command there to see them"));
     }
     let text = format!(
-        "the name is in the datacenter {datacenter}, but this one is {}",
+        "the name is in the datacenter {datacenter}, but this datacenter is {}",
         facts.cluster.datacenter
     );
     let right = facts
@@ -288,10 +288,7 @@ fn foreign_name(facts: &DnsFacts<'_>) -> ExplainStep {
         .find_map(|kind| Some((name.split_once(kind)?.0, kind)));
     let remedy = match kind {
         Some((before, kind)) => dig(&format!("{before}{kind}{domain}")),
-        None => {
-            "set recursors in the agent's configuration, if agents are to resolve other domains"
-                .to_owned()
-        }
+        None => "set recursors in the agent's configuration, to resolve other domains".to_owned(),
     };
     step.because("dns.foreign_name").mended_by(remedy)
 }
@@ -418,7 +415,7 @@ fn healthy(
         let fault = rows.find_map(|row| instance_fault::of_instance(cluster, row));
         let (why, remedy) = fault.map_or_else(
             || {
-                let why = "dns_config.only_passing leaves out instances with a warning";
+                let why = "dns_config.only_passing omits instances with a warning";
                 (
                     why.to_owned(),
                     ShellCommand::new("weft explain health").arg(name).into(),

@@ -28,7 +28,7 @@ pub(crate) fn compare(
     let step = match (is_answered, is_expected) {
         _ if !result.error.is_empty() => PROBE
             .failed(format!(
-                "the DNS port of the agent on {node} does not answer: {}",
+                "the DNS port of the agent on {node} does not respond: {}",
                 result.error
             ))
             .because("dns.no_answer")
@@ -71,7 +71,7 @@ fn missing_answer(
     result: &v1::DnsProbeResult,
 ) -> ExplainStep {
     let why = match (result.is_token_gone, result.has_token) {
-        (true, _) => "its token for DNS does not exist any more",
+        (true, _) => "its DNS token no longer exists",
         _ if result.reads_service && result.reads_all_nodes => {
             let text = format!("{seen} without records, although its token may read them");
             return PROBE
@@ -80,10 +80,10 @@ fn missing_answer(
                 .mended_by(on_node("weft check -only=views -only=servers", node));
         }
         (false, false) => {
-            "it has no token for DNS (acl.tokens.dns), and the anonymous token may not read the records"
+            "it has no DNS token (acl.tokens.dns), and the anonymous token may not read the records"
         }
-        (false, true) if result.reads_service => "its token for DNS may not read the nodes",
-        (false, true) => "its token for DNS may not read the service",
+        (false, true) if result.reads_service => "its DNS token may not read the nodes",
+        (false, true) => "its DNS token may not read the service",
     };
     PROBE
         .failed(format!("{seen}, because {why}"))

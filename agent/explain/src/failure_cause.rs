@@ -34,12 +34,12 @@ pub fn failure_cause(request: &v1::ObservedRequest) -> String {
         }
         ("proxy.client_gone", "sent") => {
             return format!(
-                "the application had the request, and had not answered when the client gave up after {took}"
+                "the application received the request, but had not responded when the client gave up after {took}"
             );
         }
         ("proxy.client_gone", "first_byte") => {
             return format!(
-                "the response had begun, and the client closed the connection after {took}, before its end"
+                "the response had begun, but the client closed the connection after {took}, before the response was complete"
             );
         }
         ("proxy.client_gone", _) => {
@@ -50,9 +50,9 @@ pub fn failure_cause(request: &v1::ObservedRequest) -> String {
         }
         ("proxy.no_application", _) => "the called proxy cannot connect to its application",
         ("proxy.timeout", _) => "the response did not arrive within the timeout",
-        ("probe.proxy_silent", _) => "the called proxy accepts connections, but does not answer",
+        ("probe.proxy_silent", _) => "the called proxy accepts connections, but does not respond",
         ("probe.application_silent", _) => {
-            "the application accepts connections, but does not react to them"
+            "the application accepts connections, but does not respond"
         }
         ("intention.default_deny", _) => "no intention allows the call",
         ("intention.unknown", _) => "the called proxy has not received the intentions yet",
@@ -148,7 +148,7 @@ mod tests {
             ),
             (
                 request("proxy.client_gone", 0, "sent"),
-                "had not answered when the client gave up after 6s",
+                "had not responded when the client gave up after 6s",
             ),
             (
                 v1::ObservedRequest {

@@ -103,7 +103,7 @@ pub(crate) fn deregistered(
             ShellCommand::new("weft changes")
                 .flag("name", service)
                 .comment(format_args!(
-                    "then see in the log of {service} on {node} whether it has exited"
+                    "then check the log of {service} on {node} to see whether it has exited"
                 )),
         ),
     )

@@ -179,14 +179,16 @@ fn of_check(check: &v1::Check, owner: &str) -> InstanceFault {
     if has("weft run is waiting for the program") || has(DRAINING) || check.notes.contains(DRAINING)
     {
         let state = if has("is waiting") {
-            "has not started yet"
+            "is not ready yet: weft run is still waiting for the program"
         } else {
             "is shutting down"
         };
         return InstanceFault::new(
             "instance.critical",
             format!("{owner} {state}"),
-            format!("if this lasts, see the output of weft run on {node}"),
+            format!(
+                "if this persists, see the output of weft run on {node}; with -port, the program must listen on 127.0.0.1, not only on ::1"
+            ),
         );
     }
     if check.id == NODE_MAINTENANCE || check.short_id().starts_with(SERVICE_MAINTENANCE) {

@@ -55,7 +55,7 @@ pub fn explain_lock(facts: &LockFacts<'_>) -> Explanation {
 fn servers(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
     let text = "the servers have no leader, so no lock can be acquired or released. This explanation may be based on old data";
     let remedy =
-        "start the missing servers; weft operator raft list-peers -stale shows which there are";
+        "start the missing servers; weft operator raft list-peers -stale lists the servers";
     let step = SERVERS.failed(text).because("raft.no_leader");
     (!cluster.has_leader).then(|| step.mended_by(remedy))
 }
@@ -147,7 +147,7 @@ impl<'a> LockCase<'a> {
         let step = LOCK.failed(text).because("lock.held");
         match self.node_status() {
             Some("critical") => step.mended_by(destroy),
-            _ => step.mended_by(destroy.comment("only if its holder does not run any more")),
+            _ => step.mended_by(destroy.comment("only if the lock holder is no longer running")),
         }
     }
 
@@ -162,9 +162,9 @@ impl<'a> LockCase<'a> {
             _ => "releases the keys that it holds",
         };
         text.push(match session.lock_delay_millis {
-            0 => format!("Its end {keys} (behaviour {})", session.behavior),
+            0 => format!("Ending the session {keys} (behaviour {})", session.behavior),
             delay => format!(
-                "Its end {keys} (behaviour {}), and they cannot be locked for another {}",
+                "Ending the session {keys} (behaviour {}), and they cannot be locked for another {}",
                 session.behavior,
                 duration::format(Duration::from_millis(delay))
             ),
@@ -193,14 +193,12 @@ impl<'a> LockCase<'a> {
         let checks = || session.node_checks.iter().chain(&session.service_checks);
         let has_node_health = checks().any(|check| check == NODE_HEALTH);
         match (has_node_health, checks().next()) {
-            (true, _) => {
-                "has no TTL: it lives until its node fails or somebody destroys it".to_owned()
-            }
+            (true, _) => "has no TTL: it lasts until its node fails or it is destroyed".to_owned(),
             (false, Some(check)) => format!(
-                "has no TTL: it lives until its check {check} becomes critical or somebody destroys it"
+                "has no TTL: it lasts until its check {check} becomes critical or it is destroyed"
             ),
             (false, None) => {
-                "has no TTL and no checks: it lives until somebody destroys it, even if its node fails"
+                "has no TTL and no checks: it lasts until it is destroyed, even if its node fails"
                     .to_owned()
             }
         }
@@ -259,12 +257,12 @@ impl<'a> LockCase<'a> {
 
     fn delay(&self) -> ExplainStep {
         let Some(left) = self.delay_left() else {
-            return DELAY.ok("no lock-delay runs");
+            return DELAY.ok("no lock-delay is in effect");
         };
         let millis = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
         let until = UnixMillis(self.facts.cluster.now.get().saturating_add(millis));
         let text = format!(
-            "{} cannot be locked for another {}, until {}: the session of its last holder has ended, and its lock-delay still runs",
+            "{} cannot be locked for another {}, until {}: the session of its last holder has ended, and its lock-delay is still in effect",
             self.name,
             duration::format(left),
             rfc3339(until)

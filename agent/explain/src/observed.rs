@@ -287,16 +287,16 @@ impl<'a> ObservedTraffic<'a> {
         self.requests <= self.failures
     }
 
-    /// How often there are requests, such as `3 times in the last minute`.
+    /// How often there are requests, such as `(3 calls in the last minute)`.
     pub(crate) fn frequency(&self) -> String {
         if self.requests < self.seconds {
             return match self.requests {
-                1 => "once in the last minute".to_owned(),
-                requests => format!("{requests} times in the last minute"),
+                1 => "(1 call in the last minute)".to_owned(),
+                requests => format!("({requests} calls in the last minute)"),
             };
         }
         let tenths = self.requests * 10 / self.seconds.max(1);
-        format!("{}.{} times a second", tenths / 10, tenths % 10)
+        format!("({}.{} calls per second)", tenths / 10, tenths % 10)
     }
 
     /// The failures are outdated. Successes count only if they came after them.

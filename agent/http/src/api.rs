@@ -158,7 +158,7 @@ impl HttpApi {
         let now = self.deps.clock.monotonic();
         if let Some(repeated) = self.log_throttle.lock().admit(knob, now) {
             let client = client.map_or_else(|| "-".to_owned(), |client| client.to_string());
-            tracing::warn!(limit = knob, peer.addr = %client, enforced, repeated, "a limit was met");
+            tracing::warn!(limit = knob, peer.addr = %client, enforced, repeated, "a limit was reached");
         }
     }
 
@@ -168,10 +168,10 @@ impl HttpApi {
         if let Some(repeated) = self.log_throttle.lock().admit("deferred connection", now) {
             match queue {
                 RequestQueue::Writes(_) => {
-                    tracing::warn!(peer.addr = %client, repeated, "a client writes too much, so its new connections wait");
+                    tracing::warn!(peer.addr = %client, repeated, "a client sends too many writes, so its new connections are delayed");
                 }
                 RequestQueue::Reads(_) => {
-                    tracing::warn!(peer.addr = %client, repeated, "a client reads too much, so its new connections wait");
+                    tracing::warn!(peer.addr = %client, repeated, "a client sends too many reads, so its new connections are delayed");
                 }
             }
         }

@@ -34,7 +34,9 @@ pub enum LocalError {
     #[error("CheckID {0:?} does not have associated TTL")]
     NotTtl(String),
     /// The agent has the maximum number of services or checks. Nothing changed.
-    #[error("this agent already has {count} {what}, its limit: spread them over more hosts")]
+    #[error(
+        "this agent already has {count} {what}, which is its limit: spread them over more hosts"
+    )]
     Full {
         /// `services` or `checks`.
         what: &'static str,
@@ -44,7 +46,7 @@ pub enum LocalError {
     #[error(transparent)]
     Scripts(#[from] ScriptsRefused),
     /// The change took effect, but could not be written to disk and will be lost at the next restart.
-    #[error("registered, but not saved to data_dir, so a restart would forget it: {0}")]
+    #[error("registered, but not saved to data_dir, so a restart would lose it: {0}")]
     NotSaved(String),
 }
 

@@ -42,7 +42,7 @@ impl PersistedRegistrations {
     pub(super) fn forget_results(&mut self, store: &RegistrationStore) {
         for (id, state) in &mut self.states {
             state.status = CheckStatus::Critical;
-            "No result since the machine has rebooted".clone_into(&mut state.output);
+            "No result since the machine rebooted".clone_into(&mut state.output);
             // Not waited for, like every change of a saved status.
             drop(store.remove(SavedObjectKind::State, id));
         }

@@ -136,7 +136,9 @@ impl LoginGrants {
                 Ok(name)
             } else {
                 let kind = &rule.bind_type;
-                Err(format!("invalid BindName: {name:?} is no name of a {kind}"))
+                Err(format!(
+                    "invalid BindName: {name:?} is not a valid name of a {kind}"
+                ))
             }
         };
         match rule.bind_type.as_str() {
@@ -199,7 +201,7 @@ fn templated_policy(
             render(value, variable).map_err(|error| format!("invalid BindVars: {error}"))?;
         if !is_variable_value(&variable_name) {
             return Err(format!(
-                "invalid BindVars: {name} needs a \"Name\", and {variable_name:?} is none"
+                "invalid BindVars: {name} needs a \"Name\", and {variable_name:?} is not a valid name"
             ));
         }
     }

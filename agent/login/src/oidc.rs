@@ -128,7 +128,9 @@ impl LoginVerifier {
         }
         let key = BrowserLoginKey::new(&method.name, client_nonce, self.state_secret.reveal());
         let (login, sealed) = key.open(state).ok_or_else(|| {
-            begin_again("it was begun with another ClientNonce, or at a server that has restarted")
+            begin_again(
+                "it was started with another ClientNonce, or at a server that has restarted",
+            )
         })?;
         check_age(&login, self.clock.wall())?;
         let metadata = self.providers.metadata(&settings.discovery).await?;
@@ -230,10 +232,10 @@ impl LoginVerifier {
             // OpenID Connect Core §5.3.2: the response may be about this user only.
             Ok(info) if info.get("sub") == claims.get("sub") => add_missing(claims, info),
             Ok(_) => {
-                tracing::warn!(provider.url = %url, "ignored information about another user than the one who logs in");
+                tracing::warn!(provider.url = %url, "ignored information about a different user than the user who is logging in");
             }
             Err(error) => {
-                tracing::warn!(provider.url = %url, reason = error.reason(), %error, "cannot read further claims of a user");
+                tracing::warn!(provider.url = %url, reason = error.reason(), %error, "cannot read additional claims of a user");
             }
         }
     }
@@ -331,7 +333,7 @@ fn add_missing(claims: &mut Value, info: Value) {
 }
 
 fn begin_again(why: &str) -> LoginError {
-    let message = format!("Provider login failed: {why}. Begin the login again");
+    let message = format!("Provider login failed: {why}. Start the login again");
     LoginError::denied("login.oidc", message)
 }
 

@@ -171,7 +171,7 @@ impl LoginProviders {
         let metadata = self.metadata.get(&address, None).await?;
         if metadata.issuer != discovery.url() {
             return Err(discovery.unusable_response(&format!(
-                "its issuer is {:?}, and OIDCDiscoveryURL must be the same text",
+                "its issuer is {:?}, and OIDCDiscoveryURL must match it exactly",
                 metadata.issuer
             )));
         }

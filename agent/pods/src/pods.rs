@@ -168,7 +168,7 @@ impl KnownPods {
                                 .insert(local.service.id.clone(), Arc::new(local));
                         }
                         Err(error) => {
-                            tracing::warn!(reason = "container.problem", container.name = %record.name, %error, "cannot make the proxy of a pod")
+                            tracing::warn!(reason = "container.problem", container.name = %record.name, %error, "cannot create the proxy of a pod")
                         }
                     }
                 }

@@ -43,7 +43,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// The plugin gets a reason before it gives up.
 const WAITING_MAX: Duration = Duration::from_secs(9);
 const QUEUE_LENGTH: usize = 64;
-const CAPTURED_LATE: &str = "it was captured late: the CNI plugin did not hold it. Restart it to end the connections from before";
+const CAPTURED_LATE: &str = "it was captured late: the CNI plugin did not hold it. Restart it to close the connections that it opened before the capture";
 
 /// Settings and dependencies of the watcher.
 pub struct PodWatcherConfig {

@@ -680,7 +680,7 @@ fn start_joining(
             let joining = join::retry_join(pool, join, "WAN", &wan_addresses, true);
             // The agent runs on: its own cluster needs no other one.
             if let Err(cause) = joining.await {
-                tracing::error!(reason = "gossip.wan_join", error = %cause, "this server joins no other datacenter any more; `weft join -wan` tries again");
+                tracing::error!(reason = "gossip.wan_join", error = %cause, "this server has stopped trying to join other datacenters; run `weft join -wan` to retry");
             }
         });
     }

@@ -334,7 +334,7 @@ mod tests {
     #[async_trait]
     impl FactSource for NoFacts {
         async fn get(&self, path: &str, _query: &[(&str, &str)]) -> Result<Value, String> {
-            Err(format!("no answer to {path}"))
+            Err(format!("no response to {path}"))
         }
 
         fn is_local(&self) -> bool {

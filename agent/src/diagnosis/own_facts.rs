@@ -32,7 +32,7 @@ impl FactSource for OwnFacts {
         let response = send_request(&self.api, request, RESPONSE_BYTES_MAX);
         let response = tokio::time::timeout(REQUEST_TIMEOUT, response).await;
         let response = response
-            .unwrap_or_else(|_| Err(format!("no answer to {path} within {REQUEST_TIMEOUT:?}")))?;
+            .unwrap_or_else(|_| Err(format!("no response to {path} within {REQUEST_TIMEOUT:?}")))?;
         parse_response(response.status(), response.body())
     }
 
@@ -56,7 +56,7 @@ fn parse_response(status: StatusCode, body: &[u8]) -> Result<Value, String> {
             .into(),
         text => String::from_utf8_lossy(text),
     };
-    Err(format!("the agent answered {}: {text}", status.as_u16()))
+    Err(format!("the agent returned {}: {text}", status.as_u16()))
 }
 
 #[cfg(test)]
@@ -67,8 +67,8 @@ mod tests {
 
     #[test]
     fn a_status_may_describe_the_cluster() {
-        let denied = "the agent answered 403: Permission denied";
-        let empty = "the agent answered 500: Internal Server Error";
+        let denied = "the agent returned 403: Permission denied";
+        let empty = "the agent returned 500: Internal Server Error";
         for (status, body, expected) in [
             (200, r#"[1]"#, Ok(json!([1]))),
             (429, r#"{"Healthy":false}"#, Ok(json!({"Healthy": false}))),

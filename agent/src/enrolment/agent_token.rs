@@ -25,7 +25,7 @@ pub(super) async fn create(
 ) -> Result<String, EnrolmentRefusal> {
     let state = server.state();
     let Some(used) = join_token(&state, &request.secret) else {
-        let text = "this join token was revoked while it was used; make a new one with `weft join-token create`";
+        let text = "this join token was revoked while it was used; create a new token with `weft join-token create`";
         return Err(EnrolmentRefusal::new("join_token.unknown", text));
     };
     let secret = new_uuid();

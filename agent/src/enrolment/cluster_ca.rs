@@ -241,18 +241,18 @@ fn with_checked_root(
     let given = certificates([root]);
     let root = given
         .first()
-        .ok_or_else(|| invalid("RootCert is no certificate in PEM"))?;
+        .ok_or_else(|| invalid("RootCert is not a PEM certificate"))?;
     let is_current = certificates([&record.root])
         .iter()
         .any(|current| is_same_ca(current, root));
     if !is_current && !may_replace {
         return Err(invalid(
-            "this is not the CA of this cluster: name that one with -ca and -key, or move to this one with `weft tls ca replace`",
+            "this is not the CA of this cluster: specify the cluster's CA with -ca and -key, or switch to this CA with `weft tls ca replace`",
         ));
     }
     if is_current && may_replace && record.earlier_roots.is_empty() {
         return Err(invalid(
-            "this is the CA of this cluster already: make a new one with `weft tls ca create` in an empty directory",
+            "this is already the CA of this cluster: create a new CA with `weft tls ca create` in an empty directory",
         ));
     }
     cluster_ca::with_root(record, root).map_err(invalid)
@@ -265,7 +265,7 @@ fn retired(
 ) -> Result<ClusterCa, OperatorError> {
     if record.earlier_roots.is_empty() {
         return Err(invalid(
-            "there is no replaced CA to retire: `weft tls ca replace` comes first",
+            "there is no replaced CA to retire: run `weft tls ca replace` first",
         ));
     }
     if !status.has_signer {

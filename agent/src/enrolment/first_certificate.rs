@@ -69,7 +69,7 @@ pub fn enrolled(
     if config.server || config.dev {
         if token.is_some() {
             bail!(
-                "join tokens are for agents without the server role; `weft init` makes the certificates of servers"
+                "join tokens are for agents without the server role; `weft init` creates the certificates of servers"
             );
         }
         return Ok(None);
@@ -131,7 +131,7 @@ pub fn enrolled(
     });
     match requested {
         Err(cause) if has_identity => weft_config::stderr::note!(
-            "the join token was not accepted ({cause:#}); this agent keeps the identity that it has"
+            "the join token was not accepted ({cause:#}); this agent keeps its current identity"
         ),
         requested => requested?,
     }
@@ -223,7 +223,7 @@ async fn request_from_servers(
         ..TlsSettings::default()
     };
     let context = TlsContext::load(material, clock.wall())
-        .context("the join token's certificates cannot be used; make a new one with `weft join-token create`")?;
+        .context("the join token's certificates cannot be used; create a new token with `weft join-token create`")?;
     // It was read, and the next attempt writes it again.
     let _ = std::fs::remove_file(ca_file);
     let request = v1::EnrolRequest {
@@ -321,11 +321,11 @@ pub(super) async fn request_certificate(
         let reply: v1::EnrolReply = wire::receive(&mut stream)
             .await
             .context("the server closed the connection; see its log for the reason")?;
-        reply.answer.context("the server's answer was empty")
+        reply.answer.context("the server's response was empty")
     };
     tokio::time::timeout(LIMIT, asking)
         .await
-        .with_context(|| format!("no answer within {LIMIT:?}"))?
+        .with_context(|| format!("no response within {LIMIT:?}"))?
 }
 
 /// Writes the certificate, and then the settings. Their file marks the identity as complete.
@@ -334,7 +334,7 @@ fn write_identity(
     ticket: &v1::JoinTicket,
     enrolled: &v1::Enrolled,
 ) -> anyhow::Result<()> {
-    let key = files.next_key.read()?.context("the new key is gone")?;
+    let key = files.next_key.read()?.context("the new key is missing")?;
     files.key.write(key.reveal())?;
     files::write(&files.ca, enrolled.ca.as_bytes(), PRIVATE)?;
     files::write(

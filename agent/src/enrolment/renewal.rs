@@ -144,7 +144,7 @@ impl CertificateRenewal {
                     if self.time_until_renewal().is_zero() {
                         // A new certificate can only be due if a clock is wrong; another one would not help.
                         let now = rfc3339(self.clock.wall());
-                        tracing::warn!(reason = "clock.skew", clock = %now, "the agent's new certificate is due for renewal at once: the clock of this machine, or that of the servers, is wrong");
+                        tracing::warn!(reason = "clock.skew", clock = %now, "the agent's new certificate is due for renewal immediately: the clock of this machine, or that of the servers, is wrong");
                         tokio::select! {
                             () = stop.cancelled() => return,
                             () = tokio::time::sleep(RETRY_PAUSE_MAX) => {}
@@ -235,7 +235,11 @@ impl CertificateRenewal {
     }
 
     async fn renew(&self) -> anyhow::Result<()> {
-        let pem = self.files.key.read()?.context("the agent's key is gone")?;
+        let pem = self
+            .files
+            .key
+            .read()?
+            .context("the agent's key is missing")?;
         let public_key = std::str::from_utf8(pem.reveal())
             .ok()
             .and_then(pki::public_key);

@@ -153,7 +153,7 @@ impl EnrolmentService {
         };
         enrolment::agent_certificate_name(&example, self.datacenter_and_domain()).map_err(|_| {
             invalid(format!(
-                "{node:?} cannot {what} the name of a node with a certificate: letters, digits, - and _ in parts of at most 63, with dots between"
+                "{node:?} cannot {what} the name of a node with a certificate: use letters, digits, - and _, in dot-separated labels of at most 63 characters"
             ))
         })?;
         let roots = context.roots();
@@ -286,7 +286,7 @@ impl EnrolmentService {
     ) -> Result<v1::Enrolled, EnrolmentRefusal> {
         if request.datacenter != self.datacenter {
             let text = format!(
-                "this is a server of datacenter {:?}, the agent belongs to {:?}",
+                "this server belongs to datacenter {:?}, but the agent belongs to {:?}",
                 self.datacenter, request.datacenter
             );
             return Err(EnrolmentRefusal::new("join.datacenter", text));
@@ -444,7 +444,7 @@ impl EnrolmentService {
             .unwrap_or_default();
         if issuer_among(&certificates([&signed.chain]), &roots, None).is_none() {
             return Err(failed(
-                "this server's signer is of a CA that it does not trust: run `weft tls ca signer`"
+                "this server's signer belongs to a CA that the server does not trust: run `weft tls ca signer`"
                     .into(),
             ));
         }
@@ -532,7 +532,7 @@ impl EnrolmentService {
             return Ok(());
         };
         let text = format!(
-            "the name {node:?} belongs to {holder}: set another node_name, or retry when that is gone"
+            "the name {node:?} belongs to {holder}: set another node_name, or retry when the name is free"
         );
         Err(EnrolmentRefusal::new("join_token.name_taken", text))
     }

@@ -71,7 +71,7 @@ impl<F: AsFd> Write for BoundedOutput<F> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         if self.dropped_lines > 0 {
             let note = format!(
-                "... {} lines left out: the output was not read\n",
+                "... {} lines dropped: the output was not read\n",
                 self.dropped_lines
             );
             if !self.write_if_room(note.as_bytes())? {
@@ -117,7 +117,7 @@ mod tests {
         let mut rest = String::new();
         reader.read_to_string(&mut rest).unwrap();
         assert!(
-            rest.contains(" lines left out: the output was not read\nlater\n"),
+            rest.contains(" lines dropped: the output was not read\nlater\n"),
             "{rest}"
         );
     }

@@ -44,7 +44,7 @@ impl LogMonitors {
         watchers.retain(|watcher| !watcher.lines.is_closed());
         if watchers.len() >= MONITORS_MAX {
             return Err(format!(
-                "{MONITORS_MAX} clients stream the log of this agent already; stop one of them"
+                "{MONITORS_MAX} clients are already streaming the log of this agent; stop one of them"
             ));
         }
         let (lines, receiver) = mpsc::channel(LINES_WAITING_MAX);
@@ -93,7 +93,10 @@ impl LogMonitors {
 impl LogMonitor {
     fn send_line(&mut self, line: &Bytes) {
         if self.missed > 0 {
-            let note = format!("... {} lines left out: read faster\n", self.missed);
+            let note = format!(
+                "... {} lines dropped: the client reads too slowly\n",
+                self.missed
+            );
             if self.lines.try_send(Ok(note.into())).is_ok() {
                 self.missed = 0;
             }
@@ -162,7 +165,7 @@ mod tests {
         monitors.send_line(Level::INFO, |_| "later\n".into());
         assert_eq!(
             text(lines.recv().await),
-            "... 7 lines left out: read faster\n"
+            "... 7 lines dropped: the client reads too slowly\n"
         );
         assert_eq!(text(lines.recv().await), "later\n");
     }

@@ -94,7 +94,7 @@ fn report_rejections(rejections: Counter, clock: Arc<dyn Clock>) -> HandshakeObs
         }
         rejections.inc();
         if throttle.lock().should_log(clock.monotonic(), peer.ip()) {
-            tracing::warn!(reason = "grpc.certificate_rejected", peer.addr = %peer, %error, "a client of the gRPC port has rejected this agent's certificate; after a replacement of the CA, give Envoy the new one with -grpc-ca-file, and restart it");
+            tracing::warn!(reason = "grpc.certificate_rejected", peer.addr = %peer, %error, "a client of the gRPC port has rejected this agent's certificate; after a replacement of the CA, give Envoy the new CA with -grpc-ca-file, and restart it");
         }
     })
 }

@@ -44,7 +44,7 @@ async fn respond(api: InProcessApi, path: String) -> Response<String> {
     if path == PATH {
         return api.scrape_metrics().await;
     }
-    let mut response = Response::new(format!("this port of weft has only {PATH}\n"));
+    let mut response = Response::new(format!("this port of weft serves only {PATH}\n"));
     *response.status_mut() = StatusCode::NOT_FOUND;
     response
 }

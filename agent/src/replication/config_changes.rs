@@ -26,7 +26,7 @@ pub(super) fn check_not_lost(
         return Ok(());
     }
     Err(format!(
-        "it has no config entries, and this datacenter has {}: write those that are to remain there",
+        "it has no config entries, and this datacenter has {}: write the entries that you want to keep to the primary datacenter",
         here.len()
     ))
 }

@@ -136,7 +136,7 @@ impl PrimaryFollower {
             match self.follow_once(subject, index).await {
                 Ok(next) => {
                     if index == 0 {
-                        tracing::info!(replication.subject = subject.name(), datacenter = %primary, "following the primary datacenter");
+                        tracing::info!(replication.subject = subject.name(), datacenter = %primary, "replicating from the primary datacenter");
                     }
                     (index, backoff, logged) = (next, BACKOFF, None);
                     self.monitor.succeeded(subject, next);
@@ -147,7 +147,7 @@ impl PrimaryFollower {
                     self.monitor.failed(subject, &why);
                     self.report(true);
                     if logged.as_ref() != Some(&why) {
-                        tracing::warn!(replication.subject = subject.name(), datacenter = %primary, error = %why, "cannot follow the primary datacenter; what is known here stays in effect");
+                        tracing::warn!(replication.subject = subject.name(), datacenter = %primary, error = %why, "cannot replicate from the primary datacenter; the local copy stays in effect");
                         logged = Some(why);
                     }
                     tokio::time::sleep(backoff.fail()).await;
@@ -166,7 +166,7 @@ impl PrimaryFollower {
                 let row = rows.mesh_ca.ok_or("there is no CA yet")?;
                 if self.is_independent() && !self.has_followed_rest() {
                     return Err(
-                        "the mesh changes over once this datacenter follows everything else"
+                        "the mesh switches to the primary datacenter's CA once everything else is replicated"
                             .to_owned(),
                     );
                 }
@@ -254,7 +254,7 @@ impl PrimaryFollower {
         {
             let (own, primary) = (&self.datacenter, &self.source.servers.name);
             return Err(format!(
-                "this datacenter has worked by itself, and would lose its {lost}: write the same in {primary:?} first. To delete it here, or to stay independent, set primary_datacenter = {own:?}"
+                "this datacenter has been running independently, and would lose its {lost}: write the same data in {primary:?} first. To delete the data here, or to stay independent, set primary_datacenter = {own:?}"
             ));
         }
         Ok(())

@@ -66,7 +66,7 @@ impl ReplicationMonitor {
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_replication_failures",
-            "Failed attempts to follow the primary datacenter, by subject",
+            "Failed attempts to replicate from the primary datacenter, by subject",
             self.failures.clone(),
         );
         registry.register_collector(Box::new(self.clone()));
@@ -124,7 +124,7 @@ impl Collector for ReplicationMonitor {
         let gauge = |value: u64| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
         let mut family = encoder.encode_descriptor(
             "weft_replication_age_seconds",
-            "Time since this leader last had everything from the primary datacenter, by subject",
+            "Time since this leader was last in sync with the primary datacenter, by subject",
             None,
             gauge(0).metric_type(),
         )?;

@@ -384,13 +384,14 @@ impl ObservationSink for ClientObservations {
         let stream = self.views.serving_stream();
         let is_informed = self.informed_stream.load(Ordering::Relaxed) == stream.number;
         if !is_informed && !weft_mesh::has_all_traffic(&report) {
-            let why = "another server serves this agent now, and needs all traffic";
+            let why = "another server serves this agent now, and needs a full traffic report";
             return Err(ReadError::Unreachable(why.to_owned()));
         }
         let reported = self.client.report(report, &stream.server_name).await;
         let reply = reported.map_err(|error| ReadError::Unreachable(error.to_string()))?;
         if reply.wants_complete {
-            let why = "the server has dropped this node's observations, and needs all traffic";
+            let why =
+                "the server has dropped this node's observations, and needs a full traffic report";
             return Err(ReadError::Unreachable(why.to_owned()));
         }
         self.informed_stream.store(stream.number, Ordering::Relaxed);

@@ -99,7 +99,7 @@ fn http_listen(
                 addresses.push(ListenAddress::Tls(*address, tls.https()?))
             }
             runtime::ListenAddr::Unix(path) => anyhow::bail!(
-                "addresses.https: {} is a unix socket; give it to addresses.http instead",
+                "addresses.https: {} is a unix socket; set it in addresses.http instead",
                 path.display()
             ),
         }

@@ -161,7 +161,7 @@ pub(crate) fn recovery_key(config: &RuntimeConfig) -> anyhow::Result<Option<Serv
     match read(path) {
         Ok(Some(key)) => Ok(Some(key)),
         Ok(None) => anyhow::bail!(
-            "recovery_key_file: {} is no P-256 key in PKCS #8; create one with `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256`",
+            "recovery_key_file: {} is not a P-256 key in PKCS #8; create one with `openssl genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256`",
             path.display()
         ),
         Err(cause) => Err(anyhow::Error::new(cause).context("recovery_key_file")),

@@ -24,7 +24,7 @@ pub(crate) fn grpc_addresses(
             ListenAddr::Ip(_) if config.server => {}
             ListenAddr::Ip(address) => addresses.push(GrpcAddress::Tls(*address, tls.grpc()?)),
             ListenAddr::Unix(path) => anyhow::bail!(
-                "addresses.grpc_tls: {} is a unix socket; give it to addresses.grpc instead",
+                "addresses.grpc_tls: {} is a unix socket; set it in addresses.grpc instead",
                 path.display()
             ),
         }

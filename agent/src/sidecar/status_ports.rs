@@ -77,7 +77,7 @@ impl SidecarStatus {
             _ if !paths.contains(&path) => (
                 StatusCode::NOT_FOUND,
                 format!(
-                    "this is weft's proxy, which has {} here\n",
+                    "this is weft's proxy, which serves {} on this port\n",
                     paths.join(", ")
                 ),
             ),

@@ -92,7 +92,7 @@ async fn post(request: &HttpCheck, update: &WatchUpdate) -> Result<String, Strin
         Ok((CheckStatus::Passing, text)) => Ok(text),
         Ok((_, text)) => Err(text),
         Err(_) => Err(format!(
-            "no answer within {}",
+            "no response within {}",
             weft_proto::duration::format(limit)
         )),
     }

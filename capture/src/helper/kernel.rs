@@ -226,7 +226,7 @@ impl LinuxKernel {
             .filter_map(|dir| dir.canonicalize().ok());
         if !dirs.any(|dir| path.parent() == Some(&dir)) {
             return Err(io::Error::other(
-                "it is in none of the directories of weft capture -namespaces",
+                "it is not in any of the directories of weft capture -namespaces",
             ));
         }
         let file = File::open(path)?;

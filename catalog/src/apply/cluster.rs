@@ -107,7 +107,7 @@ pub(crate) fn version(
         return Err(conflict(
             "cluster.version.lower",
             format!(
-                "the cluster is at version {} and cannot go back to {}",
+                "the cluster is at version {} and cannot be rolled back to {}",
                 change.state.scalars.cluster_version, command.version
             ),
         ));

@@ -132,7 +132,7 @@ fn set(
         return Err(invalid(
             "config.too_large",
             format!(
-                "the entry has {} bytes, at most {CONFIG_ENTRY_BYTES_MAX} are allowed: divide it",
+                "the entry has {} bytes, at most {CONFIG_ENTRY_BYTES_MAX} are allowed: split it into several entries",
                 row.json.len()
             ),
         ));
@@ -152,7 +152,7 @@ fn set(
         return Err(conflict(
             "config.too_many",
             format!(
-                "there are {CONFIG_ENTRIES_MAX} config entries, the most a cluster holds: delete those no longer needed"
+                "there are {CONFIG_ENTRIES_MAX} config entries, which is the limit: delete those no longer needed"
             ),
         ));
     }
@@ -161,7 +161,7 @@ fn set(
         return Err(conflict(
             "config.too_many_bytes",
             format!(
-                "all config entries together would have more than {CONFIG_BYTES_MAX} bytes, the most a cluster holds: delete those no longer needed"
+                "all config entries together would have more than {CONFIG_BYTES_MAX} bytes, which is the limit: delete those no longer needed"
             ),
         ));
     }
@@ -198,7 +198,7 @@ fn check_certificate_count(change: &StateChange<'_>) -> Result<(), v1::Refusal> 
     Err(conflict(
         "acme.too_many",
         format!(
-            "there are {ACME_CERTIFICATES_MAX} {kind} entries, the most a cluster holds: put several host names into one"
+            "there are {ACME_CERTIFICATES_MAX} {kind} entries, which is the limit: put several host names into one entry"
         ),
     ))
 }

@@ -39,7 +39,7 @@ pub(crate) fn command(
         Some(Op::Revoke(id)) => revoke_token(change, id),
         None => Err(invalid(
             "join_token.verb",
-            "Nothing to do with a join token",
+            "The command has no join token operation",
         )),
     }
 }
@@ -65,7 +65,7 @@ fn create_token(
     if !(1..=ttl_millis_max).contains(&create.ttl_millis) {
         return Err(invalid(
             "join_token.ttl",
-            "A join token lives between 1 ms and 7 days, or 365 days for a group",
+            "The TTL of a join token must be between 1 ms and 7 days, or up to 365 days for a group",
         ));
     }
     let limit = make_room(change, now);
@@ -79,7 +79,7 @@ fn create_token(
     if change.state.join_tokens.contains_key(&key) {
         return Err(conflict(
             "join_token.exists",
-            format!("join token {:?} exists already", create.id),
+            format!("join token {:?} already exists", create.id),
         ));
     }
     let token = v1::JoinToken {
@@ -109,7 +109,7 @@ fn redeem_token(
     let Some(token) = change.state.join_token(&redeem.secret_hash).cloned() else {
         return Err(not_found(
             "join_token.unknown",
-            "this join token is not known here: it was revoked, ran out more than a day ago, was lost with the servers, or is another cluster's; make a new one with `weft join-token create`",
+            "this join token is not known here: it was revoked, expired more than a day ago, was lost with the servers' data, or belongs to another cluster; create a new token with `weft join-token create`",
         ));
     };
     if token.group.is_none() && !token.node.eq_ignore_ascii_case(&redeem.node) {
@@ -124,7 +124,7 @@ fn redeem_token(
     if now.get() >= token.expires_millis {
         return Err(conflict(
             "join_token.expired",
-            "this join token has expired; make a new one with `weft join-token create`",
+            "this join token has expired; create a new token with `weft join-token create`",
         ));
     }
     let used = match &token.group {
@@ -160,7 +160,7 @@ fn use_for_node(
     if token.used_by != redeem.used_by {
         return Err(conflict(
             "join_token.used",
-            "this join token was used already, with another key: make a new one with `weft join-token create`, and find out who used this one",
+            "this join token was already used with another key: create a new token with `weft join-token create`, and find out who used this one",
         ));
     }
     if change
@@ -170,7 +170,7 @@ fn use_for_node(
     {
         return Err(conflict(
             "join_token.used",
-            "this join token was used already, and the machine's permissions have changed since: make a new one with `weft join-token create`",
+            "this join token was already used, and the machine's permissions have changed since: create a new token with `weft join-token create`",
         ));
     }
     Ok(None)
@@ -227,14 +227,14 @@ fn use_for_group(
     }
     if token.uses >= group.uses_max {
         let text = format!(
-            "all {} uses of this join token are spent; make a new one with `weft join-token create`",
+            "this join token has reached its limit of {} uses; create a new token with `weft join-token create`",
             group.uses_max
         );
         return Err(conflict("join_token.used", text));
     }
     if let Some(holder) = machine::name_holder(change.state, now, node) {
         let text = format!(
-            "the name {node:?} belongs to {holder}: set another node_name, or retry when that is gone"
+            "the name {node:?} belongs to {holder}: set another node_name, or retry when the name is free"
         );
         return Err(conflict("join_token.name_taken", text));
     }

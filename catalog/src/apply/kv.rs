@@ -64,7 +64,7 @@ pub(crate) fn check_bounds(entry: &KvEntry) -> Result<(), v1::Refusal> {
         return Err(invalid(
             "kv.value.too_large",
             format!(
-                "value of {} bytes is above the hard bound of {KV_VALUE_BYTES_MAX} bytes",
+                "value of {} bytes exceeds the hard limit of {KV_VALUE_BYTES_MAX} bytes",
                 entry.value.len()
             ),
         ));
@@ -73,7 +73,7 @@ pub(crate) fn check_bounds(entry: &KvEntry) -> Result<(), v1::Refusal> {
         return Err(invalid(
             "kv.key.too_large",
             format!(
-                "key of {} bytes is above the hard bound of {KV_KEY_BYTES_MAX} bytes",
+                "key of {} bytes exceeds the hard limit of {KV_KEY_BYTES_MAX} bytes",
                 entry.key.len()
             ),
         ));

@@ -37,7 +37,12 @@ pub(crate) fn command(
         Some(Op::Cleanup(command)) => clean_up(change, now, command),
         Some(Op::LeafIssued(command)) => super::revoke::note_leaf(change, command)?,
         Some(Op::CutOff(command)) => super::revoke::set_cut_off(change, command),
-        None => return Err(invalid("join_token.verb", "Nothing to do with a machine")),
+        None => {
+            return Err(invalid(
+                "join_token.verb",
+                "The command has no machine operation",
+            ));
+        }
     }
     Ok(unit())
 }

@@ -39,7 +39,7 @@ pub(crate) fn command(
     match command.verb() {
         NamespaceVerb::Create if change.state.has_namespace(&name) => Err(conflict(
             "namespace.exists",
-            format!("the namespace {name} exists already"),
+            format!("the namespace {name} already exists"),
         )),
         NamespaceVerb::Create | NamespaceVerb::Set => set(change, v1::Namespace { name, ..wanted }),
         NamespaceVerb::Delete => delete(change, &name, false),
@@ -78,7 +78,7 @@ fn set(change: &mut StateChange<'_>, mut row: v1::Namespace) -> CatalogCommandRe
 fn check_new(state: &CatalogState, name: &str) -> Result<(), v1::Refusal> {
     if state.namespaces.len() >= NAMESPACES_MAX {
         let text = format!(
-            "there are {NAMESPACES_MAX} namespaces, the most a cluster holds: delete those no longer needed"
+            "there are {NAMESPACES_MAX} namespaces, which is the limit: delete those no longer needed"
         );
         return Err(conflict("namespace.too_many", text));
     }
@@ -89,7 +89,7 @@ fn check_new(state: &CatalogState, name: &str) -> Result<(), v1::Refusal> {
     taken.next().map_or(Ok(()), |taken| {
         Err(conflict(
             "namespace.name_taken",
-            format!("a service or config entry in the namespace default is named {taken:?}: rename it, or choose another name than {name}"),
+            format!("a service or config entry in the namespace default is named {taken:?}: rename it, or choose a name other than {name}"),
         ))
     })
 }

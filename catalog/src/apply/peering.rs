@@ -81,7 +81,7 @@ fn put(
     if known.is_none() && records.len() >= PEERINGS_MAX {
         return Err(conflict(
             "peering.too_many",
-            format!("{PEERINGS_MAX} clusters are peered already: delete a peering first"),
+            format!("{PEERINGS_MAX} clusters are already peered: delete a peering first"),
         ));
     }
     let mut row = wanted.clone();

@@ -96,9 +96,7 @@ fn check_bounds(
     if bytes > QUERY_BYTES_MAX {
         return Err(invalid(
             "query.too_large",
-            format!(
-                "prepared query of {bytes} bytes is above the bound of {QUERY_BYTES_MAX} bytes"
-            ),
+            format!("prepared query of {bytes} bytes exceeds the limit of {QUERY_BYTES_MAX} bytes"),
         ));
     }
     if change.state.queries.len() >= QUERIES_MAX && !change.state.queries.contains_key(id) {

@@ -41,7 +41,7 @@ pub(crate) fn begin(
         return Err(invalid(
             "restore.too_large",
             format!(
-                "snapshot of {} bytes is above the bound of {RESTORE_BYTES_MAX} bytes",
+                "snapshot of {} bytes exceeds the limit of {RESTORE_BYTES_MAX} bytes",
                 command.size_bytes
             ),
         ));
@@ -67,7 +67,7 @@ fn staged<'a>(
             conflict(
                 "restore.unknown",
                 format!(
-                    "restore {id:?} is not under way: it was replaced, given up or never begun"
+                    "restore {id:?} is not in progress: it was replaced, abandoned or never started"
                 ),
             )
         })
@@ -136,7 +136,7 @@ pub(crate) fn commit(
         return Err(invalid(
             "restore.index",
             format!(
-                "the snapshot's index {index} is beyond {RESTORED_INDEX_MAX}, state unchanged: it is damaged or made up"
+                "the snapshot's index {index} is beyond {RESTORED_INDEX_MAX}, state unchanged: it is damaged or forged"
             ),
         ));
     }
@@ -191,7 +191,7 @@ pub(crate) fn commit(
         return Err(invalid(
             "restore.version",
             format!(
-                "the snapshot is of a later version than some servers, state unchanged: {FINALIZE_HINT}"
+                "the snapshot is from a later version than some servers, state unchanged: {FINALIZE_HINT}"
             ),
         ));
     }
@@ -220,7 +220,7 @@ fn verify(staging: &StagedRestore) -> Result<(), v1::Refusal> {
     Err(invalid(
         "restore.checksum",
         format!(
-            "SHA-256 of the staged bytes is {found}, announced was {}, state unchanged",
+            "SHA-256 of the staged bytes is {found}, but expected {}, state unchanged",
             staging.sha256
         ),
     ))

@@ -38,7 +38,7 @@ pub fn change_canary(
 ) -> Result<CanaryEntry, v1::Refusal> {
     if !canary.is_active() {
         let text = format!(
-            "the canary of {service} has ended: {}. Start another one with `{}`",
+            "the canary of {service} has ended: {}. Start a new canary with `{}`",
             canary.message,
             ShellCommand::new("weft canary start").arg(service)
         );
@@ -51,7 +51,7 @@ pub fn change_canary(
     let promoted = || {
         if canary.pending {
             let text = format!(
-                "the share of {} is just being changed: repeat this in a second",
+                "the traffic share of {} is being changed: retry in a second",
                 canary.target.label(service)
             );
             return Err(conflict("canary.pending", text));
@@ -71,7 +71,7 @@ pub fn change_canary(
             Ok(next)
         }
         CanaryChange::Abort => {
-            let why = ("canary.aborted", "a person has ended it".to_owned());
+            let why = ("canary.aborted", "aborted by a user".to_owned());
             Ok(returned(canary, CanaryState::Aborted, why, now))
         }
     }
@@ -80,7 +80,10 @@ pub fn change_canary(
 /// The entry after the servers have refused to write the splitter or resolver.
 #[must_use]
 pub fn refuse_write(canary: &CanaryEntry, refusal: &v1::Refusal, now: UnixMillis) -> CanaryEntry {
-    let text = format!("the shares could not be changed: {}", refusal.message);
+    let text = format!(
+        "the traffic shares could not be changed: {}",
+        refusal.message
+    );
     match canary.is_active() {
         true => returned(canary, CanaryState::Failed, ("canary.refused", text), now),
         false => given_up(canary, &text),

@@ -298,7 +298,7 @@ fn ended(
 }
 
 fn edited(service: &str) -> String {
-    format!("service-splitter/{service} was changed by somebody else, and stays as it is")
+    format!("service-splitter/{service} was changed outside the canary, and is left unchanged")
 }
 
 fn stopped(service: &str, canary: &CanaryEntry, now: UnixMillis) -> CanaryEntry {

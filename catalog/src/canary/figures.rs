@@ -63,7 +63,7 @@ pub(super) fn broken_limit(
     // With few requests, only errors that would be too many for the minimum of requests count.
     if errors * 10_000 > max_errors * requests.max(min_requests) {
         let text = format!(
-            "{name} answered {} % of {} requests with errors (limit {} %)",
+            "{name} has an error rate of {} % over {} requests (limit {} %)",
             percent(errors, requests),
             grouped(requests),
             canary.max_errors.text()
@@ -80,7 +80,7 @@ pub(super) fn broken_limit(
             _ => String::new(),
         };
         let text = format!(
-            "{name} needed {} for the slowest 1 % of {} requests (limit {}{why})",
+            "{name} has a p99 latency of {} over {} requests (limit {}{why})",
             time(latency),
             grouped(requests),
             time(limit)

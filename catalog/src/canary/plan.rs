@@ -105,7 +105,7 @@ pub fn plan_canary(
     }
     let (target, baseline) = match (request.to.as_str(), request.to_service.as_str()) {
         ("", "") => {
-            let text = "name the new version: To is a version or subset, ToService another service";
+            let text = "specify the new version: set To to a version or subset, or ToService to another service";
             return Err(invalid("canary.target", text));
         }
         (to, "") => {
@@ -114,12 +114,12 @@ pub fn plan_canary(
             (target, baseline)
         }
         ("", _) if request.prepare => {
-            let text = "Prepare is for a version: another service gets no requests before its canary anyway";
+            let text = "Prepare requires To: a separate service receives no requests before its canary starts";
             return Err(invalid("canary.setting", text));
         }
         ("", to) => (service_subset(reader, service, to)?, present),
         _ => {
-            let text = "To and ToService cannot both be set: the new version is one of them";
+            let text = "To and ToService cannot both be set: set one of them to the new version";
             return Err(invalid("canary.target", text));
         }
     };
@@ -179,12 +179,13 @@ fn settings(request: &CanaryRequest) -> Result<CanaryEntry, v1::Refusal> {
         ));
     }
     if request.max_latency.nanos < 0 {
-        return refuse("MaxLatency is a duration such as 300ms".to_owned());
+        return refuse("MaxLatency must be a duration such as 300ms".to_owned());
     }
     let min_requests = request.min_requests.unwrap_or(MIN_REQUESTS);
     if min_requests == 0 {
         return refuse(
-            "MinRequests is at least 1: no version is promoted without requests".to_owned(),
+            "MinRequests must be at least 1: a version is never promoted without requests"
+                .to_owned(),
         );
     }
     Ok(CanaryEntry {
@@ -216,14 +217,14 @@ fn check_running(reader: StateReader<'_>, service: &str) -> Result<(), v1::Refus
     let mut same = running.iter();
     if let Some((_, canary)) = same.find(|(name, _)| name.eq_ignore_ascii_case(service)) {
         let text = format!(
-            "a canary of {service} runs already, to {}: wait for its end, or end it with `{}`",
+            "a canary of {service} to {} is already running: wait until it ends, or abort it with `{}`",
             canary.target.label(service),
             ShellCommand::new("weft canary abort").arg(service)
         );
         return Err(conflict("canary.running", text));
     }
     if running.len() >= RUNNING_MAX {
-        let text = format!("{RUNNING_MAX} canaries run already, the most at a time");
+        let text = format!("{RUNNING_MAX} canaries are already running, which is the limit");
         return Err(conflict("canary.too_many", text));
     }
     Ok(())
@@ -246,7 +247,7 @@ fn check_service(
             false => invalid(
                 "canary.no_proxy",
                 format!(
-                    "the instances of {service} have no proxy, and only requests through the mesh can be divided: register them with `connect {{ sidecar_service {{}} }}`"
+                    "the instances of {service} have no proxy, and only requests through the mesh can be split: register them with `connect {{ sidecar_service {{}} }}`"
                 ),
             ),
         });
@@ -256,7 +257,7 @@ fn check_service(
         return Ok(());
     }
     let text = format!(
-        "{service} has the protocol {protocol}, and only requests of http, http2 and grpc can be divided: set Protocol in service-defaults/{service}"
+        "{service} has the protocol {protocol}, and only http, http2 and grpc traffic can be split: set Protocol in service-defaults/{service}"
     );
     Err(invalid("canary.protocol", text))
 }
@@ -275,7 +276,7 @@ fn present_subset(reader: StateReader<'_>, service: &str) -> Result<PlannedLeg, 
         },
         _ => {
             let text = format!(
-                "service-splitter/{service} divides the requests already, or sends them to another service: give one subset of {service} the weight 100, or delete the entry"
+                "service-splitter/{service} already splits the requests, or sends them to another service: give one subset of {service} the weight 100, or delete the entry"
             );
             return Err(conflict("canary.split_already", text));
         }
@@ -319,10 +320,10 @@ fn version_subset(
         let versions: Vec<&str> = versions.into_iter().take(VERSIONS_SHOWN_MAX).collect();
         let versions = match versions.is_empty() {
             true => "no instance has a version".to_owned(),
-            false => format!("there are: {}", versions.join(", ")),
+            false => format!("registered versions: {}", versions.join(", ")),
         };
         let text = format!(
-            "no instance of {service} is of the version {to:?} ({versions}): register the new instances with `meta {{ version = {literal} }}`, or with this tag; -prepare starts the canary before them"
+            "no instance of {service} has the version {to:?} ({versions}): register the new instances with `meta {{ version = {literal} }}`, or with this tag; -prepare starts the canary before they are registered"
         );
         return Err(not_found("canary.version_unknown", text));
     };
@@ -354,7 +355,7 @@ fn service_subset(
     to: &str,
 ) -> Result<PlannedLeg, v1::Refusal> {
     if to.eq_ignore_ascii_case(service) {
-        let text = "ToService is the service itself: name another one, or a version with To";
+        let text = "ToService is the service itself: specify another service, or a version with To";
         return Err(invalid("canary.target", text));
     }
     let rows = reader.connect_instances(to).rows;
@@ -391,7 +392,7 @@ fn remaining_subset(
     let mut named = named.into_iter();
     let named = named.find(|name| !name.is_empty() && !is_rest(name));
     if named == Some(new) {
-        let text = format!("{new} gets all requests of {service} already");
+        let text = format!("{new} already gets all requests of {service}");
         return Err(conflict("canary.promoted_already", text));
     }
     let other = || {
@@ -413,13 +414,13 @@ fn remaining_subset(
     let (is_new, is_other) = (selection(&selected), selection(&subset));
     if rows.iter().any(|row| is_new(row) && is_other(row)) {
         let text = format!(
-            "the subset {name} of service-resolver/{service} also selects instances of {new}: change its Filter, so that each instance is in one of them"
+            "the subset {name} of service-resolver/{service} also selects instances of {new}: change its Filter, so that each instance is in only one subset"
         );
         return Err(conflict("canary.subsets_overlap", text));
     }
     if !rows.iter().any(is_other) {
         let text = format!(
-            "every instance of {service} is of the version {new}: there is no other one to compare it with"
+            "every instance of {service} has the version {new}: there is no other version to compare it with"
         );
         return Err(conflict("canary.promoted_already", text));
     }

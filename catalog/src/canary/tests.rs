@@ -233,7 +233,7 @@ fn a_failing_version_gets_no_requests_any_more() {
     assert_eq!(canary.canary_state(), Some(CanaryState::Failed));
     assert_eq!(
         canary.message,
-        "v2 answered 7 % of 200 requests with errors (limit 1 %)"
+        "v2 has an error rate of 7 % over 200 requests (limit 1 %)"
     );
     // Another attempt is possible, also with another version.
     world.register("db", "v3", "passing");
@@ -445,16 +445,17 @@ fn each_limit_has_its_reason() {
     };
     let good = || figures(1_000, 0, FAST);
     check(figures(1_204, 12, FAST), good(), none(), 0, "");
-    let text = "v2 answered 7.2 % of 1,204 requests with errors (limit 1 %)";
+    let text = "v2 has an error rate of 7.2 % over 1,204 requests (limit 1 %)";
     check(figures(1_204, 87, FAST), good(), none(), 0, text);
     check(figures(20, 1, FAST), good(), none(), 0, "");
-    let text = "v2 answered 10 % of 20 requests with errors (limit 1 %)";
+    let text = "v2 has an error rate of 10 % over 20 requests (limit 1 %)";
     check(figures(20, 2, FAST), good(), none(), 0, text);
-    let text = "v2 needed 992ms for the slowest 1 % of 200 requests (limit 10ms, 1.5 times that of not-v2)";
+    let text =
+        "v2 has a p99 latency of 992ms over 200 requests (limit 10ms, 1.5 times that of not-v2)";
     check(figures(200, 0, SLOW), good(), none(), 0, text);
     check(figures(200, 0, SLOW), figures(200, 0, SLOW), none(), 0, "");
     check(figures(200, 0, SLOW), none(), none(), 0, "");
-    let text = "v2 needed 992ms for the slowest 1 % of 200 requests (limit 500ms)";
+    let text = "v2 has a p99 latency of 992ms over 200 requests (limit 500ms)";
     check(figures(200, 0, SLOW), good(), none(), 500, text);
     let text = "v2 received 0 of about 500 requests, and 490 got no response";
     check(none(), good(), figures(1_000, 490, FAST), 0, text);

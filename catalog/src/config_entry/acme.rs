@@ -104,7 +104,7 @@ impl AcmeCertificate {
             external.validate()?;
         }
         if !self.directory_ca.is_empty() && !self.directory_ca_file.is_empty() {
-            return refuse("DirectoryCA and DirectoryCAFile exclude each other".to_owned());
+            return refuse("DirectoryCA and DirectoryCAFile are mutually exclusive".to_owned());
         }
         if !self.directory_ca.is_empty() && !self.directory_ca.contains("-----BEGIN CERTIFICATE") {
             return refuse(
@@ -136,7 +136,7 @@ impl ExternalAccount {
         }
         if self.hmac_key == HIDDEN {
             return refuse(
-                "HMACKey is what weft shows in place of a key: put the key itself there",
+                "HMACKey is the placeholder that weft shows for a hidden key: set the actual key",
             );
         }
         let is_base64 = |byte: u8| byte.is_ascii_alphanumeric() || b"-_+/=".contains(&byte);

@@ -210,7 +210,7 @@ impl ApiGateway {
             return Ok(());
         };
         Err(ConfigEntryError::invalid(format!(
-            "listener {:?}: port {} is also that of listener {:?}, which {why}: use another port, or the same settings",
+            "listener {:?}: port {} is also used by listener {:?}, which {why}: use another port, or the same settings",
             listener.name, listener.port, first.name
         )))
     }
@@ -229,7 +229,10 @@ impl ApiListener {
         let place = format!("listener {:?}", self.name);
         let refuse = |why: String| Err(ConfigEntryError::invalid(format!("{place}: {why}")));
         if !(1..=65_535).contains(&self.port) {
-            return refuse(format!("Port is between 1 and 65535, not {}", self.port));
+            return refuse(format!(
+                "Port must be between 1 and 65535, not {}",
+                self.port
+            ));
         }
         one_of(
             &format!("{place}: Protocol"),
@@ -238,7 +241,7 @@ impl ApiListener {
         )?;
         check_hostname(&format!("{place}: Hostname"), self.hosts())?;
         if self.protocol == "tcp" && self.hosts() != "*" {
-            return refuse("a tcp listener cannot tell hosts apart: leave Hostname out".to_owned());
+            return refuse("a tcp listener cannot distinguish hosts: omit Hostname".to_owned());
         }
         check_networks(&place, self.client_networks.as_deref())?;
         let tls = &self.tls;
@@ -247,7 +250,7 @@ impl ApiListener {
                 || self.default.is_some()
                 || self.override_policy.is_some())
         {
-            return refuse("a tls listener does not open connections, so it has no TLS, Default or Override: use tcp or http to end TLS here".to_owned());
+            return refuse("a tls listener passes TLS through, so it cannot have TLS, Default or Override: use tcp or http to terminate TLS at the gateway".to_owned());
         }
         for certificate in &tls.certificates {
             check_certificate(certificate)?;
@@ -296,7 +299,7 @@ impl FrontendTls {
             let place = format!("FrontendTLS.PerPort[{at}]");
             if !ports.insert(own.port) {
                 return Err(ConfigEntryError::invalid(format!(
-                    "{place}: port {} is there twice",
+                    "{place}: port {} is listed twice",
                     own.port
                 )));
             }
@@ -497,7 +500,7 @@ impl HttpRoute {
             return Ok(());
         }
         Err(ConfigEntryError::invalid(format!(
-            "the route has {matches} matches for each of {} Hostnames, together at most {ROUTE_RULES_MAX} are allowed: divide it",
+            "the route has {matches} matches for each of {} Hostnames, together at most {ROUTE_RULES_MAX} are allowed: split it into several routes",
             self.hostnames.len()
         )))
     }
@@ -532,7 +535,7 @@ impl HttpRule {
         if self.filters.redirect.is_some() && !self.services.is_empty() {
             return refuse(
                 place,
-                "a rule with RequestRedirect calls no service: leave Services out",
+                "a rule with RequestRedirect calls no service: omit Services",
             );
         }
         for (at, matching) in self.matches.iter().enumerate() {
@@ -644,7 +647,7 @@ fn check_filters(place: &str, filters: &HttpFilters) -> Result<(), ConfigEntryEr
         if filters.url_rewrite.is_some() || !filters.mirrors.is_empty() {
             return refuse(
                 place,
-                "with RequestRedirect no request is forwarded: leave URLRewrite and RequestMirrors out",
+                "with RequestRedirect no request is forwarded: omit URLRewrite and RequestMirrors",
             );
         }
     }
@@ -672,12 +675,12 @@ fn check_parents(parents: &[ConfigEntryReference]) -> Result<(), ConfigEntryErro
         )?;
         if parent.name.is_empty() {
             return Err(ConfigEntryError::invalid(format!(
-                "Parents[{at}].Name is required: the gateway's"
+                "Parents[{at}].Name is required: set it to the gateway's name"
             )));
         }
         if !seen.insert((&parent.name, &parent.section_name)) {
             return Err(ConfigEntryError::invalid(format!(
-                "route parents must be unique: {:?} {:?} is there twice",
+                "route parents must be unique: {:?} {:?} is listed twice",
                 parent.name, parent.section_name
             )));
         }

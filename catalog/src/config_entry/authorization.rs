@@ -172,7 +172,7 @@ impl ExtAuthz {
             return refuse(
                 place,
                 &format!(
-                    "StatusOnError is between 400 and 599, not {}",
+                    "StatusOnError must be between 400 and 599, not {}",
                     self.status_on_error
                 ),
             );
@@ -180,7 +180,7 @@ impl ExtAuthz {
         match &self.with_request_body {
             Some(body) if !(1..=BODY_BYTES_MAX).contains(&body.max_request_bytes) => refuse(
                 place,
-                &format!("WithRequestBody.MaxRequestBytes is between 1 and {BODY_BYTES_MAX}"),
+                &format!("WithRequestBody.MaxRequestBytes must be between 1 and {BODY_BYTES_MAX}"),
             ),
             _ => Ok(()),
         }
@@ -274,7 +274,7 @@ impl AuthorizerTarget {
         not_negative(&format!("{place}.Target.Timeout"), self.timeout)?;
         match self.time_limit() <= TIMEOUT_MAX {
             true => Ok(()),
-            false => refuse(place, "Target.Timeout is at most 1m"),
+            false => refuse(place, "Target.Timeout must be at most 1m"),
         }
     }
 }

@@ -192,7 +192,7 @@ pub(crate) fn check_steps(steps: &[SplitWeight]) -> Result<(), String> {
     let is_share = |step: &SplitWeight| (1..=10_000).contains(&step.hundredths);
     if steps.is_empty() || !steps.iter().all(is_share) {
         return Err(format!(
-            "Steps {:?}: give percentages between 0.01 and 100, such as 5,25,50,100",
+            "Steps {:?}: use percentages between 0.01 and 100, such as 5,25,50,100",
             texts()
         ));
     }
@@ -204,7 +204,7 @@ pub(crate) fn check_steps(steps: &[SplitWeight]) -> Result<(), String> {
     }
     if !steps.is_sorted_by(|one, next| one < next) {
         return Err(format!(
-            "Steps {:?} do not rise: each share must be greater than the one before, such as 5,25,50,100",
+            "Steps {:?} must increase: each percentage must be greater than the previous percentage, such as 5,25,50,100",
             texts()
         ));
     }

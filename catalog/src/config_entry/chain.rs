@@ -171,7 +171,7 @@ impl<'a> ProposedConfig<'a> {
         Err(internal(
             "config.chain.too_wide",
             format!(
-                "{} {:?} affects chains of more than {CHAIN_STEPS_MAX} routes, splits and redirects together: lead fewer services through it",
+                "{} {:?} affects chains of more than {CHAIN_STEPS_MAX} routes, splits and redirects together: route fewer services through it",
                 self.kind.as_str(),
                 &**self.name
             ),
@@ -563,7 +563,7 @@ fn too_long(start: &str, what: &str) -> v1::Refusal {
     internal(
         "config.chain.too_long",
         format!(
-            "discovery chain {start:?} has more than {CHAIN_LENGTH_MAX} {what} after each other: lead there directly"
+            "discovery chain {start:?} has more than {CHAIN_LENGTH_MAX} {what} in a row: route to the final service directly"
         ),
     )
 }

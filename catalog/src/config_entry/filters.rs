@@ -131,7 +131,7 @@ impl CorsPolicy {
             let is_any = host.starts_with('*') && host.matches('.').count() < 2;
             if is_any && self.allow_credentials {
                 let why = format!(
-                    "with AllowCredentials, the origin {origin:?} would let any web site act in the name of your users: name the origins"
+                    "with AllowCredentials, the origin {origin:?} would let any web site act on behalf of your users: list the origins explicitly"
                 );
                 return refuse(place, &why);
             }
@@ -178,13 +178,13 @@ impl RedirectFilter {
             );
         }
         if self.port > 65_535 {
-            return refuse(place, "Port is at most 65535");
+            return refuse(place, "Port must be at most 65535");
         }
         if ![0, 301, 302, 303, 307, 308].contains(&self.status_code) {
             return refuse(
                 place,
                 &format!(
-                    "StatusCode is 301, 302, 303, 307 or 308, not {}",
+                    "StatusCode must be 301, 302, 303, 307 or 308, not {}",
                     self.status_code
                 ),
             );
@@ -197,7 +197,7 @@ impl RedirectFilter {
         {
             return refuse(
                 place,
-                "it leads to the address of the request itself: set Scheme, Hostname, Port, Path or FullPath",
+                "it redirects to the request's own URL: set Scheme, Hostname, Port, Path or FullPath",
             );
         }
         Ok(())
@@ -237,7 +237,7 @@ pub(super) fn check_new_path(
     {
         Some(path) => refuse(
             place,
-            &format!("{path:?} is not a path: it begins with /, and has no ?, # or space"),
+            &format!("{path:?} is not a path: it must begin with /, and contain no ?, # or space"),
         ),
         None => Ok(()),
     }
@@ -279,9 +279,7 @@ pub(super) fn check_networks(
     if !(1..=NETWORKS_MAX).contains(&networks.len()) {
         return refuse(
             &place,
-            &format!(
-                "name 1 to {NETWORKS_MAX} networks, or leave the setting out to allow all clients"
-            ),
+            &format!("list 1 to {NETWORKS_MAX} networks, or omit the setting to allow all clients"),
         );
     }
     match networks.iter().find(|text| parse_network(text).is_none()) {
@@ -345,11 +343,11 @@ mod tests {
             ),
             (
                 json!({"RequestRedirect": {"StatusCode": 301}}),
-                "the request itself",
+                "the request's own URL",
             ),
             (
                 json!({"RequestRedirect": {"Port": 1, "StatusCode": 200}}),
-                "StatusCode is 301",
+                "StatusCode must be 301",
             ),
             (
                 json!({"URLRewrite": {"Path": "/a", "FullPath": "/b"}}),

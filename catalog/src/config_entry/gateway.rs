@@ -131,7 +131,7 @@ pub(crate) fn check_hostname(place: &str, hostname: &str) -> Result<(), ConfigEn
         return Ok(());
     }
     Err(ConfigEntryError::invalid(format!(
-        "{place} {hostname:?} is not valid: a wildcard stands alone or first, as *.example.com"
+        "{place} {hostname:?} is not valid: a wildcard must be the whole name or the first label, as in *.example.com"
     )))
 }
 
@@ -145,7 +145,7 @@ impl IngressListener {
         };
         if !(1..=65_535).contains(&port) {
             return Err(ConfigEntryError::invalid(format!(
-                "a listener's Port is between 1 and 65535, not {port}"
+                "a listener's Port must be between 1 and 65535, not {port}"
             )));
         }
         let http = L7.contains(&self.protocol.as_str());

@@ -31,7 +31,7 @@ impl GatewayCertificate {
     pub(crate) fn validate_inline(&self) -> Result<(), ConfigEntryError> {
         if self.private_key == HIDDEN {
             return Err(ConfigEntryError::invalid(
-                "PrivateKey is what weft shows in place of a key: put the key itself there",
+                "PrivateKey is the placeholder that weft shows for a hidden key: set the actual key",
             ));
         }
         for (name, text, label) in [

@@ -19,7 +19,7 @@ pub enum ConfigEntryKindError {
     Enterprise(&'static str),
     /// Created by the servers; users cannot write it.
     #[error(
-        "invalid config entry kind: {0}: the servers make it from a gateway and its routes; write those"
+        "invalid config entry kind: {0}: the servers generate it from a gateway and its routes; write those entries instead"
     )]
     CreatedByServers(&'static str),
     /// Written by the servers while a canary runs.

@@ -403,7 +403,7 @@ impl ParsedConfigEntry {
         let short = kind.check_name(qualified.name().to_owned())?;
         if !qualified.is_in_default() && short.contains('/') {
             return Err(ConfigEntryError::Decode(format!(
-                "the Name {short:?} has a slash, which no name in a namespace can have"
+                "the Name {short:?} contains a slash, which is not allowed in a namespace"
             )));
         }
         let qualified = qualified.sibling(&short);
@@ -421,7 +421,7 @@ impl ParsedConfigEntry {
         let json = canonical(kind, qualified, &body);
         if json.len() > CONFIG_ENTRY_BYTES_MAX {
             return Err(ConfigEntryError::invalid(format!(
-                "the entry has {} bytes, at most {CONFIG_ENTRY_BYTES_MAX} are allowed: divide it",
+                "the entry has {} bytes, at most {CONFIG_ENTRY_BYTES_MAX} are allowed: split it into several entries",
                 json.len()
             )));
         }

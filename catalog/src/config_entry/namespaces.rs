@@ -94,7 +94,7 @@ pub(super) fn to_keys(
     let namespace = checked_namespace(&written, is_all)?;
     if !namespace.is_empty() && !kind.has_namespaces() {
         return Err(ConfigEntryError::Decode(format!(
-            "{kind} is about the whole mesh, and exists only in the namespace default"
+            "{kind} applies to the whole mesh, and exists only in the namespace default"
         )));
     }
     let own = ServiceName::new(&namespace, name);

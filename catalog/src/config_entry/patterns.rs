@@ -20,9 +20,9 @@ pub(super) fn check_total_size(body: &ConfigEntryBody) -> Result<(), ConfigEntry
     let (copies, remedy) = match body {
         ConfigEntryBody::HttpRoute(route) if route.hostnames.len() > 1 => (
             route.hostnames.len(),
-            "use fewer of them, fewer repetitions, or fewer Hostnames, each of which has a copy",
+            "use fewer expressions, fewer repetitions, or fewer Hostnames, each of which has a copy",
         ),
-        _ => (1, "use fewer of them, or fewer repetitions"),
+        _ => (1, "use fewer expressions, or fewer repetitions"),
     };
     let mut bytes: usize = 0;
     for pattern in patterns(body).iter().filter(|pattern| !pattern.is_empty()) {

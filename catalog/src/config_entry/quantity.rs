@@ -84,7 +84,12 @@ impl ConfigField for SplitWeight {
         };
         hundredths(&text)
             .map(|hundredths| Self { hundredths })
-            .ok_or_else(|| bad_value(path, format_args!("{text} is not a share such as 33.33")))
+            .ok_or_else(|| {
+                bad_value(
+                    path,
+                    format_args!("{text} is not a percentage such as 33.33"),
+                )
+            })
     }
 
     fn write(&self, json: &mut JsonWriter) {

@@ -224,7 +224,7 @@ impl ServiceRouter {
             let ahead = Duration::from_millis(end.saturating_sub(now.get()));
             if ahead > FAULT_AHEAD_MAX {
                 return Err(ConfigEntryError::invalid(format!(
-                    "Route[{at}] Fault: Until {:?} is more than 24 hours from now: faults that last longer are forgotten",
+                    "Route[{at}] Fault: Until {:?} is more than 24 hours from now: longer faults are easily forgotten",
                     fault.until
                 )));
             }
@@ -283,7 +283,7 @@ fn check_route(place: &str, route: &ServiceRoute) -> Result<(), ConfigEntryError
     let mut codes = destination.retry_on_status_codes.iter();
     if let Some(code) = codes.find(|code| !(100..=599).contains(*code)) {
         return Err(ConfigEntryError::invalid(format!(
-            "{place} RetryOnStatusCodes: {code} is no HTTP status, those are 100 to 599"
+            "{place} RetryOnStatusCodes: {code} is not an HTTP status from 100 to 599"
         )));
     }
     if let Some(fault) = &destination.fault {
@@ -321,7 +321,7 @@ impl RouteDestination {
         if only != *self {
             return refuse(
                 place,
-                "with Redirect no request is forwarded: only CORS and ResponseHeaders may stand beside it",
+                "with Redirect no request is forwarded: only CORS and ResponseHeaders can be combined with it",
             );
         }
         if !redirect.path.is_empty() && !has_prefix {
@@ -359,7 +359,7 @@ impl RouteFault {
         let refuse = |why: String| Err(ConfigEntryError::invalid(format!("{place}: {why}")));
         if self.end().is_none() {
             return refuse(format!(
-                "Until is the time at which the faults end, such as {:?}, not {:?}",
+                "Until must be the time at which the faults end, such as {:?}, not {:?}",
                 "2026-11-23T09:30:00Z", self.until
             ));
         }
@@ -373,7 +373,7 @@ impl RouteFault {
             let time = Duration::from_nanos(u64::try_from(nanos).unwrap_or_default());
             if time.is_zero() || time > FAULT_DELAY_MAX {
                 return refuse(format!(
-                    "Delay.FixedDelay is a duration up to 10m, not {:?}",
+                    "Delay.FixedDelay must be a duration of up to 10m, not {:?}",
                     duration::format_nanos(nanos)
                 ));
             }
@@ -386,12 +386,12 @@ impl RouteFault {
                 (0, "") => return refuse("Abort needs HTTPStatus or GRPCStatus".to_owned()),
                 (0, grpc) => {
                     return refuse(format!(
-                        "Abort.GRPCStatus: {grpc:?} is no error of gRPC, such as \"UNAVAILABLE\""
+                        "Abort.GRPCStatus: {grpc:?} is not a gRPC error status, such as \"UNAVAILABLE\""
                     ));
                 }
                 (status, "") => {
                     return refuse(format!(
-                        "Abort.HTTPStatus: {status} is no error, those are 400 to 599"
+                        "Abort.HTTPStatus: {status} is not an error status from 400 to 599"
                     ));
                 }
                 _ => {
@@ -412,7 +412,7 @@ fn check_percentage(place: &str, share: SplitWeight) -> Result<(), ConfigEntryEr
         return Ok(());
     }
     Err(ConfigEntryError::invalid(format!(
-        "{place} is a percentage between 0.01 and 100, not {}",
+        "{place} must be a percentage between 0.01 and 100, not {}",
         share.text()
     )))
 }
@@ -545,7 +545,7 @@ impl ServiceSplitter {
             }
             if !(0..=10_000).contains(&split.weight.hundredths) {
                 return Err(ConfigEntryError::invalid(format!(
-                    "a split's Weight is between 0 and 100, not {}",
+                    "a split's Weight must be between 0 and 100, not {}",
                     split.weight.text()
                 )));
             }

@@ -293,7 +293,7 @@ impl ServiceDefaults {
             && size > REQUEST_HEADERS_KB_MAX
         {
             return Err(ConfigEntryError::invalid(format!(
-                "MaxRequestHeadersKB is at most {REQUEST_HEADERS_KB_MAX}, not {size}"
+                "MaxRequestHeadersKB must be at most {REQUEST_HEADERS_KB_MAX}, not {size}"
             )));
         }
         self.check_destination()?;
@@ -353,7 +353,7 @@ impl ServiceDefaults {
             };
             if config.overrides[..at].iter().any(|other| twice(&other)) {
                 return Err(ConfigEntryError::invalid(format!(
-                    "{place}: {:?} is there twice",
+                    "{place}: {:?} is listed twice",
                     over.name
                 )));
             }
@@ -396,7 +396,7 @@ fn check_protocol(protocol: &str) -> Result<(), ConfigEntryError> {
         return Ok(());
     }
     Err(ConfigEntryError::invalid(format!(
-        "invalid value for protocol: {protocol}: it is tcp, http, http2 or grpc"
+        "invalid value for protocol: {protocol}: it must be tcp, http, http2 or grpc"
     )))
 }
 
@@ -419,7 +419,7 @@ fn common(
         )?;
         if path.listener_port > 65_535 || path.local_path_port > 65_535 {
             return Err(ConfigEntryError::invalid(format!(
-                "{place}: a port is at most 65535"
+                "{place}: a port must be at most 65535"
             )));
         }
     }
@@ -479,7 +479,7 @@ impl PassiveHealthCheck {
         ] {
             if let Some(percent) = percent.filter(|percent| *percent > 100) {
                 return Err(ConfigEntryError::invalid(format!(
-                    "{place}.{name} is a percentage between 0 and 100, not {percent}"
+                    "{place}.{name} must be a percentage between 0 and 100, not {percent}"
                 )));
             }
         }

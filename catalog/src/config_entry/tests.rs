@@ -230,7 +230,7 @@ fn a_value_that_is_no_entry_gets_its_error() {
         (r#"{"Kind":"rate-limit","Name":"x"}"#, "Consul Enterprise"),
         (
             r#"{"Kind":"bound-api-gateway","Name":"x"}"#,
-            "the servers make it",
+            "the servers generate it",
         ),
         ("[]", "'' expected a map, got 'slice'"),
         (r#"{"Kind":"service-defaults"}"#, "serviceName is required"),
@@ -292,7 +292,7 @@ fn a_private_key_is_kept_and_not_shown() {
     );
     assert_eq!(shown["PrivateKey"], gateway_certificate::HIDDEN);
     let error = ParsedConfigEntry::parse(&shown).unwrap_err();
-    assert!(error.to_string().contains("put the key itself"), "{error}");
+    assert!(error.to_string().contains("set the actual key"), "{error}");
     // Another form of the key is no other content.
     let mut row = entry.row();
     ParsedConfigEntry::set_secret(&mut row, "sealed").unwrap();

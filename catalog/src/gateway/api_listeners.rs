@@ -18,7 +18,8 @@ use crate::config_entry::api_gateway::{
 use crate::config_entry::{Kind, ParsedConfigEntry};
 
 /// Why a listener with `SDS` accepts no connection.
-pub(super) const NO_SDS: &str = "SDS: certificates cannot be fetched from a secret discovery service, so that nobody can connect";
+pub(super) const NO_SDS: &str =
+    "SDS: certificates cannot be fetched from a secret discovery service, so no client can connect";
 
 /// A listener of the entry.
 #[derive(Clone, Debug)]
@@ -158,16 +159,16 @@ impl<'a> ApiGatewayListeners<'a> {
             let conflict = if first.protocol != one.listener.protocol {
                 let (name, protocol) = (&first.name, &first.protocol);
                 format!(
-                    "port {port} is also that of listener {name:?}, whose protocol is {protocol}"
+                    "port {port} is also used by listener {name:?}, whose protocol is {protocol}"
                 )
             } else if *port_has_tls && !members().any(|state| state.has_tls) {
-                format!("another listener of port {port} uses TLS, so this one needs it too")
+                format!("another listener of port {port} uses TLS, so this listener needs TLS too")
             } else if is_tcp && self.routes_of(group).len() > 1 {
                 let routes = self.routes_of(group);
                 let names = routes.iter().map(|route| route.entry.name.as_str());
                 let names: Vec<&str> = names.collect();
                 format!(
-                    "a tcp listener forwards to one route, but these name it: {}. Its port is closed",
+                    "a tcp listener forwards to one route, but several routes refer to it: {}. Its port is closed",
                     names.join(", ")
                 )
             } else {
@@ -297,9 +298,7 @@ fn client_authority(
         _ => {}
     }
     let Some(reference) = validation.ca_certificates.first() else {
-        return Err(
-            "CACertificateRefs names no certificate, so that nobody can connect".to_owned(),
-        );
+        return Err("CACertificateRefs names no certificate, so no client can connect".to_owned());
     };
     let (kind, name) = (&reference.kind, &reference.name);
     let parsed = Kind::parse(kind).ok().filter(|kind| {
@@ -310,9 +309,9 @@ fn client_authority(
         Some((kind, CertificateState::Usable)) => return Ok(Some((kind, name.clone()))),
         Some((_, CertificateState::Invalid)) => "has no valid certificate",
         Some((_, CertificateState::Missing)) => "does not exist",
-        None => "has no certificates of an authority",
+        None => "has no CA certificates",
     };
-    Err(format!("{kind} {name:?} {why}, so that nobody can connect"))
+    Err(format!("{kind} {name:?} {why}, so no client can connect"))
 }
 
 /// The certificates that a listener can serve, and what is wrong with the others.

@@ -357,7 +357,7 @@ pub(super) fn ignored_parts(route: &HttpRoute) -> Vec<String> {
         [] if rule.filters.redirect.is_none() => Some(format!("rule[{at}] names no service, so its requests get status 500")),
         [] | [_] => None,
         services if services.iter().any(|service| has_own(&service.filters)) => Some(format!(
-            "rule[{at}] has several services, so that URLRewrite, RetryFilter and TimeoutFilter are ignored in their Filters: set them in those of the rule"
+            "rule[{at}] has several services, so URLRewrite, RetryFilter and TimeoutFilter are ignored in the services' Filters: set them in the rule's Filters"
         )),
         _ => None,
     });

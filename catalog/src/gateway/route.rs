@@ -149,7 +149,7 @@ impl<'a> GatewayRoute<'a> {
         }
         self.hosts_on(hostname).is_empty().then(|| {
             format!(
-                "listener {:?} accepts requests to {hostname}, which none of the route's Hostnames fits",
+                "listener {:?} accepts requests to {hostname}, which matches none of the route's Hostnames",
                 listener.name
             )
         })

@@ -278,7 +278,7 @@ fn clients_need_a_certificate_of_the_authority_of_their_port() {
         (
             clients("", "acme-certificate", "ca"),
             "tls[]",
-            "has no certificates of an authority",
+            "has no CA certificates",
         ),
         (json!({"Mode": "DenyAll"}), "tls[]", "refuses all clients"),
     ] {

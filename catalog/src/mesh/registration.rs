@@ -123,7 +123,7 @@ pub struct RegisteredUpstream {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProxyRegistrationError {
     /// The service is of another kind.
-    #[error("kind {0:?} is no proxy of a service")]
+    #[error("kind {0:?} is not a service proxy")]
     Kind(String),
     /// The stored `Proxy` object is not valid JSON.
     #[error("its Proxy cannot be read: {0}")]
@@ -132,10 +132,10 @@ pub enum ProxyRegistrationError {
     #[error("Proxy.DestinationServiceName is empty")]
     Destination,
     /// A number that is not a valid port.
-    #[error("{0} is {1}, which is no port")]
+    #[error("{0} is {1}, which is not a valid port")]
     Port(&'static str, i64),
     /// The mode is not an octal number.
-    #[error("LocalBindSocketMode {0:?} is no octal number")]
+    #[error("LocalBindSocketMode {0:?} is not an octal number")]
     Mode(String),
 }
 

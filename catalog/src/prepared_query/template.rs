@@ -233,7 +233,8 @@ fn evaluate(text: &str, values: &TemplateVariables<'_>) -> Result<String, Prepar
             .ok_or_else(|| error("query.template", "`${` without `}`"))?;
         out.push_str(variable(inside.trim(), values)?);
         if out.len() > QUERY_BYTES_MAX {
-            let text = format!("filled in, a text is longer than {QUERY_BYTES_MAX} bytes");
+            let text =
+                format!("a string of the rendered template is longer than {QUERY_BYTES_MAX} bytes");
             return Err(error("query.template", text));
         }
         rest = after;

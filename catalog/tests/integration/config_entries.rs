@@ -413,7 +413,7 @@ fn chains_have_a_length() {
         log.ok(&redirect(at));
         log.ok(&split(at));
     }
-    let expected = "after each other: lead there directly";
+    let expected = "in a row: route to the final service directly";
     log.refused(&redirect(32), "config.chain.too_long", expected);
     log.refused(&split(32), "config.chain.too_long", expected);
     log.ok(&redirect(40));
@@ -434,7 +434,7 @@ fn the_number_of_chains_that_one_change_affects_is_limited() {
     log.refused(
         r#"{"Kind":"proxy-defaults","Config":{"protocol":"grpc"}}"#,
         "config.chain.too_wide",
-        "lead fewer services through it",
+        "route fewer services through it",
     );
     log.delete(Kind::ServiceRouter, "w0").unwrap();
     log.delete(Kind::ServiceRouter, "w1").unwrap();

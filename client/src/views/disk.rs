@@ -119,7 +119,7 @@ impl ViewStore {
             .any(|id| id.is_empty())
             && contact.cluster_id != config.cluster_id
         {
-            tracing::warn!(dir = %self.dir.display(), "the stored views are of another cluster; removing them");
+            tracing::warn!(dir = %self.dir.display(), "the stored views belong to another cluster; removing them");
             // What cannot be removed is found and refused again at the next start.
             let _ = fs::remove_dir_all(&self.dir);
             return LoadedViews::default();

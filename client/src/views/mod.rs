@@ -281,7 +281,7 @@ impl CatalogViews {
         {
             let mut work = self.inner.work.lock();
             if !self.inner.contact.is_open() {
-                return Err("no server serves this agent's views at present".to_owned());
+                return Err("no server serves this agent's views at the moment".to_owned());
             }
             work.syncs.push(done);
         }
@@ -289,7 +289,7 @@ impl CatalogViews {
         match tokio::time::timeout(limit, synced).await {
             Ok(Ok(synced)) => synced,
             Ok(Err(_)) => Err("the server that served this agent's views is gone".to_owned()),
-            Err(_) => Err(format!("no server answered within {limit:?}")),
+            Err(_) => Err(format!("no server responded within {limit:?}")),
         }
     }
 

@@ -516,7 +516,7 @@ impl<'a> ViewSession<'a> {
         let Some(seat) = self.views.remove(&id) else {
             return;
         };
-        tracing::warn!(reason = "views.mismatch", topic = ?seat.view.topic, why, "a change did not fit a view; fetching the view again");
+        tracing::warn!(reason = "views.mismatch", topic = ?seat.view.topic, why, "an update did not match a view; fetching the view again");
         self.inner.metrics.mismatches.inc();
         seat.view.mark_stale(self.inner.contact.last_contact());
         self.outgoing.push_back(Request::Leave(id));

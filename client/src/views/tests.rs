@@ -335,7 +335,7 @@ async fn a_view_ages_without_servers_survives_a_restart_and_is_resumed() {
     assert_eq!((seen.age, seen.connected), (Duration::from_secs(32), false));
     assert_eq!(
         world.views.sync(WAIT).await.unwrap_err(),
-        "no server serves this agent's views at present"
+        "no server serves this agent's views at the moment"
     );
     // Keep the servers' catalog for the restarted agent.
     let (catalog, index) = (world.catalog.clone(), world.index);

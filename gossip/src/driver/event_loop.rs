@@ -400,7 +400,7 @@ impl GossipEventLoop {
         self.published.metrics.tcp_only_probes.add(1);
         let peer = probe.address();
         if self.datagram_warnings.should_log(now, (peer.ip(), "udp")) {
-            tracing::warn!(reason = "gossip.udp_blocked", node.name = probe.node_name(), peer.addr = %peer, "a member answers over TCP, but not over UDP; it stays alive, but news reach it late: allow UDP to the gossip port in both directions");
+            tracing::warn!(reason = "gossip.udp_blocked", node.name = probe.node_name(), peer.addr = %peer, "a member responds over TCP, but not over UDP; it stays alive, but receives updates late: allow UDP to the gossip port in both directions");
         }
     }
 
@@ -569,7 +569,7 @@ impl GossipEventLoop {
                         .datagram_warnings
                         .should_log(self.clock.monotonic(), (rival.ip(), "name"))
                     {
-                        tracing::error!(node.name = %name, %holder, %rival, "two live nodes have the same name; the holder keeps it: change node_name of the rival");
+                        tracing::error!(node.name = %name, %holder, %rival, "two live nodes have the same name; the first node keeps it: change node_name of the other node");
                     }
                 }
                 GossipAction::NameTaken { name, holder } => {

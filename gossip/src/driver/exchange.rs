@@ -134,7 +134,7 @@ async fn limited(
 ) -> Result<(), GossipError> {
     match tokio::time::timeout(EXCHANGE_TIMEOUT, call).await {
         Ok(done) => done,
-        Err(_) => Err(late(peer, "no answer within 10 s")),
+        Err(_) => Err(late(peer, "no response within 10 s")),
     }
 }
 

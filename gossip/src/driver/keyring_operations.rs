@@ -196,7 +196,7 @@ async fn request_member(
         let answer = answer.and_then(|body| postcard::from_bytes(body).ok());
         answer.ok_or_else(|| malformed(peer))
     };
-    let timeout = std::io::Error::new(std::io::ErrorKind::TimedOut, "no answer within 5 s");
+    let timeout = std::io::Error::new(std::io::ErrorKind::TimedOut, "no response within 5 s");
     tokio::time::timeout(ANSWER_TIMEOUT, call)
         .await
         .unwrap_or(Err(GossipError::Exchange {

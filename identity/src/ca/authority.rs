@@ -51,7 +51,7 @@ pub enum AuthorityError {
     #[error("the public key to certify cannot be read")]
     PublicKey,
     /// The crypto library failed.
-    #[error("making a key or certificate failed")]
+    #[error("cannot generate a key or certificate")]
     Crypto(#[from] PkiError),
 }
 

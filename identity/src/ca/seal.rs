@@ -29,7 +29,7 @@ pub enum SealError {
     /// Sealed for another key or another purpose, or modified.
     #[error("the sealed key cannot be opened with this server's key")]
     Unopenable,
-    #[error("the system gives no randomness")]
+    #[error("the system's random number generator failed")]
     Randomness,
 }
 

@@ -94,12 +94,12 @@ reasons! {
     Trailing = "identity.certificate.trailing", "there is extra data after the peer's certificate";
     Version = "identity.certificate.version", "the peer's certificate is not X.509 version 3";
     Serial = "identity.certificate.serial", "the serial number of the peer's certificate is not positive, or longer than 20 octets";
-    Validity = "identity.certificate.validity", "the peer's certificate ends before it begins";
+    Validity = "identity.certificate.validity", "the peer's certificate expires before it becomes valid";
     Extension = "identity.certificate.extension", "an extension of the peer's certificate is malformed, duplicated, or critical and unknown";
     LeafIsCa = "identity.leaf.ca", "the peer's certificate is a CA certificate";
     LeafKeyUsage = "identity.leaf.key_usage", "the key usage of the peer's certificate does not allow digital signatures, or allows signing certificates";
     LeafPurposeMissing = "identity.leaf.purpose_missing", "the peer's certificate has no extended key usage, which must allow TLS";
-    LeafPurpose = "identity.leaf.purpose", "the extended key usage of the peer's certificate does not allow its end of a TLS connection";
+    LeafPurpose = "identity.leaf.purpose", "the extended key usage of the peer's certificate does not allow its role in the TLS connection";
     LeafKey = "identity.leaf.key", "the peer's key is of a type that is not allowed; allowed are ECDSA on P-256, P-384 or P-521, Ed25519, and RSA with at least 2048 bits";
     NoNames = "identity.san.none", "the peer's certificate has no subject alternative names; its common name is not used";
     NoUri = "identity.san.no_uri", "the peer's certificate has no URI, which must be its SPIFFE id";

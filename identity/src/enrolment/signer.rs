@@ -51,7 +51,7 @@ pub enum SignerError {
     Pair(#[from] PkiError),
     /// The signer's certificate has expired.
     #[error(
-        "join_tokens.cert_file: the signer's certificate has expired; make another with `weft tls ca signer`, or `weft tls ca replace` if the CA ends too"
+        "join_tokens.cert_file: the signer's certificate has expired; create a new signer with `weft tls ca signer`, or run `weft tls ca replace` if the CA expires too"
     )]
     Expired,
     /// The agent's public key cannot be parsed.

@@ -30,10 +30,10 @@ impl std::fmt::Debug for JoinToken {
 pub enum JoinTokenError {
     /// Truncated, or not a join token.
     #[error(
-        "this is not a join token, or not a complete one: it begins with {PREFIX} and has no spaces; copy all of it from the output of `weft join-token create`"
+        "this is not a join token, or it is incomplete: a join token begins with {PREFIX} and has no spaces; copy all of it from the output of `weft join-token create`"
     )]
     Form,
-    #[error("this join token has expired; make a new one with `weft join-token create`")]
+    #[error("this join token has expired; create a new token with `weft join-token create`")]
     Expired,
 }
 

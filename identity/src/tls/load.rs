@@ -231,7 +231,7 @@ fn roots(material: &TlsSettings, now: i64) -> Result<Option<LoadedRoots>, TlsErr
                     key,
                     path: file.display().to_string(),
                     problem: "holds a certificate that is not a CA's".to_owned(),
-                    remedy: "give the file that `weft tls ca create` made",
+                    remedy: "use the file that `weft tls ca create` wrote",
                 })?;
             taken.push(certificate);
         }
@@ -286,7 +286,7 @@ fn certificates(key: &'static str, path: &Path) -> Result<Vec<CertificateDer<'st
         remedy,
     };
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    let remedy = "give a PEM file with -----BEGIN CERTIFICATE-----";
+    let remedy = "use a PEM file with -----BEGIN CERTIFICATE-----";
     match found {
         Ok(found) if !found.is_empty() => {
             if found
@@ -376,7 +376,7 @@ fn load_certified_key(
         } else {
             content(
                 "is not a PEM private key",
-                "give a PEM file with -----BEGIN (EC|RSA) PRIVATE KEY-----",
+                "use a PEM file with -----BEGIN (EC|RSA) PRIVATE KEY-----",
             )
         }
     })?;
@@ -412,14 +412,14 @@ fn check_validity(
         let days = (now - facts.not_after) / 86_400;
         return Err(content(
             format!("expired {days} days ago"),
-            "make a new one with `weft tls cert create` (or `ca create`), then reload",
+            "create a new certificate with `weft tls cert create` (or `ca create`), then reload",
         ));
     }
     if now < facts.not_before {
         let seconds = facts.not_before - now;
         return Err(content(
             format!("is not valid for another {seconds} s"),
-            "set this machine's clock, or make the certificate again",
+            "correct this machine's clock, or create the certificate again",
         ));
     }
     if expires_soon(&facts, now) {

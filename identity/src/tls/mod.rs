@@ -119,7 +119,7 @@ pub enum TlsError {
     },
     /// The private key does not match the certificate.
     #[error(
-        "tls.key_file: {key} is not the key of the certificate in {certificate}; give the two files that were made together"
+        "tls.key_file: {key} is not the key of the certificate in {certificate}; use the key and certificate that were created together"
     )]
     KeyMismatch { certificate: String, key: String },
     /// A setting requires another one.
@@ -148,7 +148,7 @@ pub enum TlsError {
     },
     /// A handshake exceeded its time limit.
     #[error(
-        "TLS handshake with {peer} did not end within {limit:?} (limits.rpc_handshake_timeout, limits.https_handshake_timeout)"
+        "TLS handshake with {peer} did not finish within {limit:?} (limits.rpc_handshake_timeout, limits.https_handshake_timeout)"
     )]
     Timeout {
         /// Address or name of the peer.

@@ -136,7 +136,7 @@ impl PluginCall {
             Ok(answer) if answer == MAY_START => Ok(()),
             Ok(reason) => Err(reason),
             Err(error) if is_listed => {
-                Err(format!("weft-agent on this node does not answer: {error}"))
+                Err(format!("weft-agent on this node does not respond: {error}"))
             }
             // The agent notes the namespace before it begins to capture the pod.
             Err(_)

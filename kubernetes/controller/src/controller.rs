@@ -211,7 +211,7 @@ impl ClusterController {
             match round.await {
                 Ok((mut known, read_at)) => {
                     if !std::mem::take(&mut logged).is_empty() {
-                        tracing::info!("weft agrees with Kubernetes again");
+                        tracing::info!("weft is in sync with Kubernetes again");
                     }
                     tokio::select! {
                         () = tokio::time::sleep((read_at + READ_INTERVAL).saturating_sub(clock.monotonic())) => {}

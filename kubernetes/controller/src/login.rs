@@ -128,7 +128,7 @@ impl AgentLogins {
             .get::<IgnoredAny>(&format!("/v1/acl/token/{accessor}"))
             .await
             .context(
-                "the token for this node's pods cannot be read; the leading controller makes it",
+                "the token for this node's pods cannot be read; the leader among the controllers creates it",
             )?;
         let request = NodeJoinRequest { node, ttl: "10m" };
         let created: NodeJoinToken = self.weft.put("/v1/operator/join-token", &request).await?;

@@ -180,7 +180,7 @@ impl WeftApi {
             .body(body)?;
         let response = tokio::time::timeout(REQUEST_TIMEOUT, (self.transport)(request)).await;
         let response = response
-            .unwrap_or_else(|_| Err(format!("no answer within {REQUEST_TIMEOUT:?}")))
+            .unwrap_or_else(|_| Err(format!("no response within {REQUEST_TIMEOUT:?}")))
             .map_err(|why| {
                 self.failures.store(failures + 1, Relaxed);
                 anyhow!("{server}: {why}")

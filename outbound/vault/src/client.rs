@@ -382,7 +382,7 @@ impl VaultClient {
         };
         VaultError::new(
             fault,
-            format!("Vault at {address} answers {status} for {path}: {message}"),
+            format!("Vault at {address} returned {status} for {path}: {message}"),
         )
     }
 }

@@ -110,7 +110,7 @@ pub(crate) fn read_credential(path: &Path, is_jwt: bool) -> Result<Secret<String
     let unusable = |why: &dyn std::fmt::Display| format!("cannot use {}: {why}", path.display());
     // Opening a pipe would block.
     if !path.metadata().map_err(|why| unusable(&why))?.is_file() {
-        return Err(unusable(&"it is no regular file"));
+        return Err(unusable(&"it is not a regular file"));
     }
     let mut text = String::new();
     let file = std::fs::File::open(path).map_err(|why| unusable(&why))?;

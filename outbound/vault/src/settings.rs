@@ -63,7 +63,7 @@ impl VaultSettings {
             (None, Some(file), None) => VaultCredentials::TokenFile(file),
             (None, None, Some(login)) => VaultCredentials::Login(login),
             (None, None, None) => return Err("a token or an auth_method is needed".to_owned()),
-            _ => return Err("a token and an auth_method exclude each other".to_owned()),
+            _ => return Err("a token and an auth_method are mutually exclusive".to_owned()),
         };
         let identity = match (fields.path("cert_file")?, fields.path("key_file")?) {
             (Some(certificate), Some(key)) => Some((certificate, key)),
@@ -180,7 +180,7 @@ impl SettingFields {
         match self.take(name) {
             None => Ok(None),
             Some(Value::String(text)) => Ok(Some(text)),
-            Some(_) => Err(format!("{name} must be a text")),
+            Some(_) => Err(format!("{name} must be a string")),
         }
     }
 
@@ -202,7 +202,7 @@ impl SettingFields {
         let path = text.trim_matches('/');
         match path.split('/').all(is_segment) {
             true => Ok(path.to_owned()),
-            false => Err(format!("{name} {text:?} is no path in Vault")),
+            false => Err(format!("{name} {text:?} is not a valid path in Vault")),
         }
     }
 

@@ -206,7 +206,7 @@ fn a_wrong_setting_is_named() {
         ),
         (
             json!({"token": "t", "auth_method": {"type": "cert"}}),
-            "exclude each other",
+            "are mutually exclusive",
         ),
         (
             json!({"token": "t", "address": "vault:8200"}),
@@ -214,7 +214,7 @@ fn a_wrong_setting_is_named() {
         ),
         (
             json!({"token": "t", "root_pki_path": "a/../b"}),
-            "no path in Vault",
+            "not a valid path in Vault",
         ),
         (
             json!({"token": "t", "root_pki_path": "/int/"}),

@@ -201,7 +201,7 @@ impl RequestAuthorizer {
         let values = list.iter().map(|(_, value)| value);
         let mut values = values.chain(response.iter().map(|header| &header.value));
         if values.any(|value| has_control_character(value)) {
-            return Err("its answer has a header with control characters".to_owned());
+            return Err("its response has a header with control characters".to_owned());
         }
         Ok(decision)
     }
@@ -390,7 +390,7 @@ impl RequestAuthorizer {
                     })),
                 })
             }
-            status @ 500.. => Err(format!("it has answered with status {status}")),
+            status @ 500.. => Err(format!("it returned status {status}")),
             status => {
                 let is_returned = |name: &str| {
                     http.response.client.is_empty()
@@ -418,7 +418,7 @@ fn grpc_decision(
             answer.header("grpc-message").unwrap_or_default(),
         );
         return Err(format!(
-            "it has answered with status {} and the gRPC status {code} {why}",
+            "it returned status {} and the gRPC status {code} {why}",
             answer.status
         ));
     }
@@ -428,7 +428,7 @@ fn grpc_decision(
             && u32::try_from(rest.len()).is_ok_and(|size| frame[1..] == size.to_be_bytes())
     });
     let response = whole.and_then(|(_, message)| CheckResponse::decode(message).ok());
-    let response = response.ok_or("its answer is not one uncompressed CheckResponse")?;
+    let response = response.ok_or("its response is not one uncompressed CheckResponse")?;
     if response.status.is_some_and(|status| status.code != 0) || response.denied.is_some() {
         let denied = response.denied.unwrap_or_default();
         let status = denied

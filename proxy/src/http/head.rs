@@ -22,7 +22,10 @@ pub const APPLICATION_HEAD_MAX: (usize, usize) = (60 * 1024, 100);
 /// Room for the headers that the proxies add, in bytes.
 const ADDED_BYTES_MAX: usize = HEAD_BYTES_MAX - APPLICATION_HEAD_MAX.0;
 /// The head is larger than the configured maximum.
-const TOO_LARGE: &str = "the head is larger than MaxRequestHeadersKB allows";
+const TOO_LARGE: &str = "the request headers are larger than MaxRequestHeadersKB allows";
+const TOO_LARGE_BY_DEFAULT: &str =
+    "the request headers are larger than 60 KiB; raise MaxRequestHeadersKB to allow more";
+const RESPONSE_TOO_LARGE: &str = "the response headers are larger than 64 KiB";
 const INVALID_NAME: &str = "a header's name has invalid characters";
 /// Maximum length of a method.
 const METHOD_BYTES_MAX: usize = 32;
@@ -188,6 +191,14 @@ impl RequestHead {
         }
     }
 
+    /// The error text for a head above the limit.
+    const fn size_error(&self) -> &'static str {
+        match self.bytes_max {
+            0 => TOO_LARGE_BY_DEFAULT,
+            _ => TOO_LARGE,
+        }
+    }
+
     /// Checks that a head of `length` bytes leaves room for the headers that proxies add.
     ///
     /// # Errors
@@ -195,14 +206,10 @@ impl RequestHead {
     pub fn has_room(&self, length: usize) -> Result<(), MessageRefusal> {
         let (reason, detail) = match () {
             () if length > self.size_limit() - ADDED_BYTES_MAX => {
-                let detail = match self.bytes_max {
-                    0 => "the head is larger than 60 KiB",
-                    _ => TOO_LARGE,
-                };
-                ("http.head_too_large", detail)
+                ("http.head_too_large", self.size_error())
             }
             () if self.fields.len() > APPLICATION_HEAD_MAX.1 => {
-                ("http.too_many_fields", "the head has more than 100 headers")
+                ("http.too_many_fields", "more than 100 request headers")
             }
             () => return Ok(()),
         };
@@ -221,7 +228,7 @@ impl RequestHead {
     pub fn parse(&mut self, bytes: &[u8]) -> Result<Option<usize>, MessageRefusal> {
         // Some old clients send an additional empty line after a POST (RFC 9112 §2.2).
         let start = if bytes.starts_with(b"\r\n") { 2 } else { 0 };
-        let Some(end) = end_of_head(bytes, start, self.size_limit())? else {
+        let Some(end) = end_of_head(bytes, start, self.size_limit(), self.size_error())? else {
             return Ok(None);
         };
         let first = line(bytes, start, end)?;
@@ -402,7 +409,7 @@ impl ResponseHead {
         bytes: &[u8],
         summary: RequestSummary,
     ) -> Result<Option<usize>, MessageRefusal> {
-        let Some(end) = end_of_head(bytes, 0, HEAD_BYTES_MAX)? else {
+        let Some(end) = end_of_head(bytes, 0, HEAD_BYTES_MAX, RESPONSE_TOO_LARGE)? else {
             return Ok(None);
         };
         let first = line(bytes, 0, end)?;
@@ -572,7 +579,12 @@ impl TransferCoding {
 }
 
 /// Position of the empty line after the head. Only CRLF ends a line.
-fn end_of_head(bytes: &[u8], start: usize, max: usize) -> Result<Option<usize>, MessageRefusal> {
+fn end_of_head(
+    bytes: &[u8],
+    start: usize,
+    max: usize,
+    too_large_detail: &'static str,
+) -> Result<Option<usize>, MessageRefusal> {
     let window = &bytes[..bytes.len().min(max + start)];
     let end = memchr_iter(b'\n', &window[start..])
         .map(|at| start + at + 1)
@@ -582,10 +594,7 @@ fn end_of_head(bytes: &[u8], start: usize, max: usize) -> Result<Option<usize>, 
         None if window.len() < bytes.len() => Err(MessageRefusal {
             status: 431,
             reason: "http.head_too_large",
-            detail: match max {
-                HEAD_BYTES_MAX => "the head is larger than 64 KiB",
-                _ => TOO_LARGE,
-            },
+            detail: too_large_detail,
         }),
         // A client that ends lines with LF alone would wait for a response forever.
         None if has_bare_newline(&window[start..]) => Err(bad("a line ends without CR")),
@@ -660,7 +669,7 @@ fn field_refusal(bytes: &[u8], from: usize, end: usize, count: usize) -> Message
         return MessageRefusal {
             status: 431,
             reason: "http.too_many_fields",
-            detail: "the head has more than 116 headers",
+            detail: "too many headers: the limit is 100 for a request, and 116 for a response",
         };
     }
     if matches!(text.first(), Some(b' ' | b'\t')) {

@@ -41,7 +41,7 @@ pub enum PathError {
     #[error("the path has an escaped NUL")]
     Nul,
     /// `..` beyond the root.
-    #[error("the path leads above its root")]
+    #[error("the path points above its root")]
     AboveRoot,
     /// [`EscapedSlashes::Reject`], or a `..` between escaped slashes: an application that decodes them would see
     /// another path.

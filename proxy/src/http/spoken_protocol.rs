@@ -61,7 +61,9 @@ impl SpokenProtocol {
     pub const fn refusal(self) -> Option<MessageRefusal> {
         let detail = match self {
             Self::Http1 => return None,
-            Self::Tls => "sends TLS: let it call http:// addresses, the proxies encrypt them",
+            Self::Tls => {
+                "sends TLS: configure it to call http:// addresses, because the proxies encrypt the connection"
+            }
             Self::Http2 | Self::Other | Self::Nothing => {
                 "does not send HTTP: set Protocol in the service-defaults of the called service to the protocol that it speaks"
             }

@@ -490,7 +490,7 @@ impl ParsedRequest {
         let late = MessageRefusal {
             status: 408,
             reason: "http.head_timeout",
-            detail: "the head took longer than 10 s",
+            detail: "the request headers did not arrive within 10 s",
         };
         let Some(length) = reading.await.map_err(|_| late)?? else {
             return Ok(false);

@@ -93,7 +93,7 @@ impl ProxyShard {
         name: &str,
     ) -> Result<Arc<PassthroughRoute>, RefusalCause> {
         let unknown = || {
-            let detail = format!("the server name {name:?} leads to no healthy instance");
+            let detail = format!("the server name {name:?} matches no healthy instance");
             RefusalCause::with(UNKNOWN_NAME, &detail)
         };
         if !gateway.is_known_domain(name) {

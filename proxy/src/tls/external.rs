@@ -32,7 +32,7 @@ impl ExternalAuthorities {
         // A bundle of the system may have certificates of unusual forms; all others still count.
         roots.add_parsable_certificates(trusted.filter_map(Result::ok));
         if roots.is_empty() {
-            let what = "there is no certificate of an authority in the CA file";
+            let what = "there is no CA certificate in the CA file";
             return Err(Error::General(what.to_owned()));
         }
         let roots = Arc::new(roots);

@@ -244,7 +244,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Stream for AppendSes
             Err(cause) => {
                 this.ended = true;
                 *this.conn = None;
-                tracing::debug!(error = %cause, "append stream to a peer broke");
+                tracing::debug!(error = %cause, "append stream to a peer failed");
                 Some(Err(unreachable(cause)))
             }
         };

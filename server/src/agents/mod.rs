@@ -306,7 +306,7 @@ impl v1::agents_server::Agents for AgentRpcService {
         let Some(command @ (Command::Register(_) | Command::Deregister(_))) = stamped.command
         else {
             return Err(Status::permission_denied(
-                "agents register and deregister; everything else is for the HTTP API",
+                "agents can only register and deregister; use the HTTP API for other operations",
             ));
         };
         let agent = RegisteringAgent {

@@ -26,7 +26,7 @@ impl CertificateAuthority {
         if let Some(name) = sign.names.iter().find(|name| is_of_server(name)) {
             return Err(invalid_request(
                 "ca.agent_certificate",
-                format!("auto_encrypt.dns_san {name:?} is a name of servers"),
+                format!("auto_encrypt.dns_san {name:?} is reserved for servers"),
             ));
         }
         if names.len() > NAMES_MAX {

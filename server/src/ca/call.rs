@@ -103,7 +103,7 @@ impl CertificateAuthority {
         called.unwrap_or_else(|cause| match cause {
             PeerCallError::NotSent(_) => not_leader(),
             PeerCallError::Unknown(why) if !may_repeat => {
-                let unknown = ServerError::Unknown(format!("the leader did not answer: {why}"));
+                let unknown = ServerError::Unknown(format!("the leader did not respond: {why}"));
                 refused_reply(&temporary_error(
                     "raft.outcome_unknown",
                     unknown.to_string(),
@@ -111,7 +111,7 @@ impl CertificateAuthority {
             }
             PeerCallError::Unknown(why) => refused_reply(&temporary_error(
                 "ca.unreachable",
-                format!("the leader did not answer: {why}"),
+                format!("the leader did not respond: {why}"),
             )),
         })
     }
@@ -203,7 +203,7 @@ impl CertificateAuthority {
         if let (Some(false), Some(Reply::Refusal(refusal))) = (is_right, &mut reply.result) {
             let node = &self.server.config.node_name;
             refusal.message = format!(
-                "the clock of the leader {node} disagrees with the other servers, so it signs nothing; set that clock"
+                "the clock of the leader {node} disagrees with the other servers, so it signs nothing; correct that clock"
             );
         }
         Some(reply)
@@ -458,7 +458,7 @@ impl CertificateAuthority {
         };
         let facts = root_facts(certificate);
         let facts = facts.ok_or_else(|| {
-            invalid_request("ca.root.certificate", "RootCert is no certificate in PEM")
+            invalid_request("ca.root.certificate", "RootCert is not a PEM certificate")
         })?;
         if let Some(key) = &config.root_key {
             Authority::read(certificate, key.reveal(), &domain_of(row)?, self.now())
@@ -470,7 +470,7 @@ impl CertificateAuthority {
         if config.root_key.is_none() {
             return Err(invalid_request(
                 "ca.config.pair",
-                "RootCert is not the active root: to replace that one, set PrivateKey too; to keep it, omit RootCert",
+                "RootCert is not the active root: to replace the active root, set PrivateKey too; to keep it, omit RootCert",
             ));
         }
         Ok(GivenRoot::New)
@@ -513,18 +513,19 @@ impl CertificateAuthority {
         let row = self.row().ok_or_else(ca_not_ready)?;
         let at = row.roots.iter().position(|root| root.id == root_id);
         let at = at.ok_or_else(|| {
-            let text = format!("{root_id:?} is no root of this mesh: `weft ca status` names them");
+            let text =
+                format!("{root_id:?} is not a root of this mesh: `weft ca status` lists the roots");
             invalid_request("ca.root.unknown", text)
         })?;
         if row.roots[at].active {
-            let text = "the active root cannot retire: `weft ca rotate` puts another in its place";
+            let text = "the active root cannot be retired: replace it with `weft ca rotate` first";
             return Err(invalid_request("ca.root.active", text));
         }
         let mut wanted = row.clone();
         keep_roots(&mut wanted, at);
         replace_row(self, row.modify_index, wanted).await?;
         let retired = row.roots.len() - at;
-        tracing::warn!(ca.root = %root_id, ca.retired = retired, "roots of the mesh were retired by hand");
+        tracing::warn!(ca.root = %root_id, ca.retired = retired, "roots of the mesh were retired manually");
         Ok(self.ca_done(format!("retired: {retired}")))
     }
 
@@ -539,7 +540,7 @@ impl CertificateAuthority {
         let of = if row.provider == VAULT {
             "from Vault"
         } else {
-            "of the new one"
+            "of the new root"
         };
         let verdict = match signing.prove(self, &row.roots).await? {
             Ok(id) => format!(

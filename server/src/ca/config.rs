@@ -208,7 +208,7 @@ impl CaConfig {
             }
             other => {
                 let text = format!(
-                    "unknown CA provider {other:?}: weft has \"consul\", the built-in one, and \"vault\""
+                    "unknown CA provider {other:?}: the supported providers are \"consul\" (built in) and \"vault\""
                 );
                 return Err(config_error("ca.provider", text));
             }

@@ -36,7 +36,7 @@ impl CaMetrics {
         );
         registry.register(
             "weft_ca_rotations",
-            "Roots that this server put in the place of another",
+            "Root rotations performed by this server",
             self.rotations.clone(),
         );
         registry.register(
@@ -51,7 +51,7 @@ impl CaMetrics {
         );
         registry.register(
             "weft_ca_failing",
-            "1 on the leader while the CA cannot sign, for example because Vault is away; else 0",
+            "1 on the leader while the CA cannot sign, for example because Vault is unreachable; else 0",
             self.failing.clone(),
         );
     }

@@ -370,7 +370,7 @@ async fn replace_lost_secret(ca: &CertificateAuthority, row: &v1::MeshCa) -> Res
     let config = CaConfig::from_stored(&row.config_json).with_own_root();
     if row.provider == VAULT {
         let Some(settings) = ca.configured.get().and_then(|file| file.vault.as_ref()) else {
-            let text = "no server can open the credentials for Vault, which a restore has brought: set them again with `weft connect ca set-config`";
+            let text = "no server can decrypt the restored credentials for Vault: set them again with `weft connect ca set-config`";
             return Err(temporary_error("ca.key.lost", text));
         };
         let config = config.with_vault(Some(settings.clone()));
@@ -380,7 +380,7 @@ async fn replace_lost_secret(ca: &CertificateAuthority, row: &v1::MeshCa) -> Res
     }
     tracing::warn!(
         reason = "ca.key.lost",
-        "no server can open the key of the mesh's root, which a restore has brought; making a new root, and keeping the old one trusted"
+        "no server can decrypt the restored key of the mesh's root; creating a new root, and keeping the old one trusted"
     );
     let candidate = ca.root_from_config(&config, &domain_of(row)?).await?;
     let wanted = ca.row_with_new_root(row, candidate, &config, true).await?;
@@ -579,7 +579,7 @@ fn authority_key(
         temporary_error(
             "ca.key.sealed",
             format!(
-                "the key of root {} is not sealed for this server: another server must lead, or `weft ca rotate -force` makes a new root",
+                "the key of root {} is not sealed for this server: another server must lead, or `weft ca rotate -force` creates a new root",
                 root.id
             ),
         )

@@ -55,7 +55,7 @@ impl CertificateAuthority {
             .map_err(|why| temporary_error("ca.trust_domain", why.to_string()))?;
         // Checked only here: once there is a CA, `private_key` may be removed from the file.
         if config.root_cert.is_some() && config.root_key.is_none() {
-            let why = "connect.ca_config: root_cert needs private_key beside it";
+            let why = "connect.ca_config: root_cert also needs private_key";
             return Err(temporary_error("ca.config.pair", why.to_owned()));
         }
         let candidate = self.root_from_config(&config, &domain).await?;
@@ -240,7 +240,7 @@ impl CertificateAuthority {
         if known.is_some() && config.vault.is_none() {
             return Err(invalid_request(
                 "ca.root.known",
-                "RootCert is a root of this mesh already",
+                "RootCert is already a root of this mesh",
             ));
         }
         // The CA of a former secondary datacenter is an intermediate, which cannot sign a root.
@@ -341,7 +341,7 @@ impl CertificateAuthority {
 fn not_cross_signed(why: CaError) -> CaError {
     CaError {
         text: format!(
-            "the present root cannot sign the new one: {}. ForceWithoutCrossSigning does without, and calls then fail until every proxy knows the new root",
+            "the current root cannot cross-sign the new root: {}. ForceWithoutCrossSigning skips cross-signing, and calls then fail until every proxy knows the new root",
             why.text
         ),
         ..why

@@ -209,7 +209,7 @@ impl CertificateAuthority {
             .as_ref()
             .is_some_and(|row| row.trust_domain != wanted.trust_domain);
         if changes_over {
-            tracing::warn!(ca.trust_domain = %wanted.trust_domain, "the mesh changes over to the roots of the primary datacenter; connections between services are made again");
+            tracing::warn!(ca.trust_domain = %wanted.trust_domain, "the mesh switches to the roots of the primary datacenter; connections between services are re-established");
         }
         let root_id = active_root(&wanted).map(|root| root.id.clone());
         replace_row(self, row.map_or(0, |row| row.modify_index), wanted).await?;

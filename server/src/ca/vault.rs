@@ -264,7 +264,7 @@ impl VaultMounts {
         {
             return Ok(());
         }
-        let text = "the root in Vault is no longer the mesh's: make that one the default issuer again, or change to the new one with `weft ca rotate -force`";
+        let text = "the root in Vault is no longer the mesh's: make the mesh's root the default issuer again, or switch to the new root with `weft ca rotate -force`";
         Err(temporary_error("ca.vault.root_changed", text))
     }
 }
@@ -322,7 +322,7 @@ impl CaProvider for VaultSigner {
                 };
                 temporary_error(
                     reason,
-                    format!("a certificate from Vault was not handed out, because {why}"),
+                    format!("a certificate from Vault was rejected, because {why}"),
                 )
             })
         });

@@ -170,7 +170,7 @@ async fn save(server: &ServerCore, entry: &ParsedConfigEntry, next: CanaryEntry)
             }
         }
     } else if before.pending && !next.pending {
-        tracing::info!(service.name = %entry.name, canary.version = version, canary.share = %next.share.text(), "canary has a new share");
+        tracing::info!(service.name = %entry.name, canary.version = version, canary.share = %next.share.text(), "canary changed its traffic share");
     }
 }
 

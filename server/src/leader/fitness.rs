@@ -38,10 +38,10 @@ pub(super) async fn run(server: &ServerCore) {
         else {
             continue;
         };
-        tracing::warn!(reason = "raft.leader_unfit", fault, server.name = %hello.node_name, "handing the leadership to a healthy server");
+        tracing::warn!(reason = "raft.leader_unfit", fault, server.name = %hello.node_name, "transferring leadership to a healthy server");
         server.metrics.unfit_handovers.inc();
         if let Err(cause) = server.raft.transfer_leader(Some(id)).await {
-            tracing::warn!(error = %cause, "the leadership was not handed over");
+            tracing::warn!(error = %cause, "the leadership transfer failed");
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
     }

@@ -52,7 +52,7 @@ pub(crate) fn decide_admission(
     let name = &request.node_name;
     if request.datacenter != seen.datacenter {
         return Err(format!(
-            "join.datacenter: this cluster is of datacenter {:?}, the server of {:?}",
+            "join.datacenter: this cluster belongs to datacenter {:?}, but the server belongs to {:?}",
             seen.datacenter, request.datacenter
         ));
     }
@@ -131,7 +131,7 @@ fn check_replaceable(
 ) -> Result<(), String> {
     let clash = |why: &str| {
         Err(format!(
-            "join.name_taken: the name {:?} belongs to the server at {}, which {why}; the server at {} cannot have it: give that one another node_name, or stop the other and wait a moment",
+            "join.name_taken: the name {:?} belongs to the server at {}, which {why}; the server at {} cannot have it: give it another node_name, or stop the first server and wait a moment",
             request.node_name, holder.peer.address, request.address
         ))
     };

@@ -57,7 +57,7 @@ impl Membership {
         for other in set.iter().filter(|s| s.raft_id != server.raft.status().id) {
             let hello = hellos.get(&other.raft_id).ok_or_else(|| {
                 format!(
-                    "{} ({}) does not answer on its server port",
+                    "{} ({}) does not respond on its server port",
                     other.name, other.address
                 )
             })?;
@@ -68,7 +68,7 @@ impl Membership {
                     client.reserve(query).await
                 })
                 .await
-                .map_err(|cause| format!("{} did not answer: {cause:?}", other.name))?;
+                .map_err(|cause| format!("{} did not respond: {cause:?}", other.name))?;
             if !reply.granted {
                 return Err(reply.reason);
             }

@@ -77,7 +77,7 @@ impl Membership {
             let result = request.clone();
             let call = async move |mut client: ServerRpcClient| client.reserve(result).await;
             let answer = server.forwarder.call(address, HELLO_TIMEOUT, call).await;
-            let reply = answer.map_err(|cause| format!("{address} does not answer: {cause:?}"))?;
+            let reply = answer.map_err(|cause| format!("{address} does not respond: {cause:?}"))?;
             if !reply.granted {
                 return Err(reply.reason);
             }
@@ -94,7 +94,7 @@ fn unanswered_join(result: &JoinOutcome) -> Option<String> {
     let (address, cause) = result.errors.iter().find(silent)?;
     (result.contacted == 0).then(|| {
         format!(
-            "formation.unsure: -bootstrap with addresses to join, none of which answers ({address}: {cause}): they may have a cluster already; start one of them, or leave out -join and -retry-join to form a new cluster in any case"
+            "formation.unsure: -bootstrap with addresses to join, none of which answers ({address}: {cause}): they may have a cluster already; start one of them, or omit -join and -retry-join to form a new cluster in any case"
         )
     })
 }
@@ -112,7 +112,7 @@ fn next_bootstrap_step(
     let lost = |s: &&PoolServer| !s.alive && !s.left && s.raft_id != me && s.name != name;
     if let Some(lost) = pool.iter().find(lost) {
         return BootstrapStep::Wait(format!(
-            "formation.unsure: {} ({}) is known to the pool and does not answer; it may have a cluster already: start it, or run `{}` if it is gone for good",
+            "formation.unsure: {} ({}) is known to the pool and does not answer; it may have a cluster already: start it, or run `{}` if it is gone permanently",
             lost.name,
             lost.address,
             ShellCommand::new("weft force-leave").arg(&lost.name)

@@ -106,9 +106,7 @@ impl RecoveredServer {
     pub(super) fn warning_message(&self) -> String {
         let Self { name, address } = self;
         format!(
-            "recover.superseded: {name} ({address}) was recovered without this server, which belongs to a working quorum; \
-             if that was a mistake, stop {name}, move its raft folder away and start it again: it then joins as a new server; \
-             if {name} is to go on, stop the servers of this quorum and move their raft folders away"
+            "recover.superseded: {name} ({address}) was recovered without this server, which belongs to a working quorum; if that was a mistake, stop {name}, move its raft folder away and start it again: it then joins as a new server; to keep {name} instead, stop the servers of this quorum and move their raft folders away"
         )
     }
 }

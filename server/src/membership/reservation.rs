@@ -59,7 +59,7 @@ impl Membership {
         }
         if request.datacenter != server.config.datacenter {
             return Err(format!(
-                "{} is of datacenter {:?}",
+                "{} belongs to datacenter {:?}",
                 server.config.node_name, server.config.datacenter
             ));
         }

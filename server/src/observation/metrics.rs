@@ -89,7 +89,7 @@ impl ObservationMetrics {
         );
         registry.register(
             "weft_observation_query_duration_seconds",
-            "Time until all servers have replied to a query of observations, or were given up",
+            "Time until all servers have replied to a query of observations, or timed out",
             self.duration.clone(),
         );
     }

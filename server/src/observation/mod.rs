@@ -32,12 +32,12 @@ const OBSERVATION_LIFETIME: Duration = Duration::from_secs(20);
 /// Why a report or a query was refused. Nothing was stored.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ObservationRefusal {
-    #[error("this server already has reports of {0} nodes, the most it keeps")]
+    #[error("this server already has reports of {0} nodes, which is its limit")]
     NodeLimit(usize),
     #[error("this server has no memory left for a report of {0} bytes")]
     OutOfMemory(usize),
     #[error(
-        "{0} taps run already, the most at a time; each ends 20 seconds after it was last read"
+        "{0} taps are already running, which is the limit; each ends 20 seconds after it was last read"
     )]
     TapLimit(usize),
 }

@@ -16,7 +16,8 @@ use super::import_size::IMPORTED_BYTES_MAX;
 use super::records::{is_usable, peering_by_name};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
-const NEW_TOKEN: &str = "make a new token in the other cluster, and establish the peering again";
+const NEW_TOKEN: &str =
+    "generate a new token in the other cluster, and establish the peering again";
 
 fn finding(step: &str, result: Result<String, (String, &str)>) -> PeeringFinding {
     let is_ok = result.is_ok();
@@ -78,7 +79,7 @@ impl ServerPeerings {
             finding(
                 "connection",
                 Ok(
-                    "the other cluster connects to this one: weft peering doctor tries more there"
+                    "the other cluster connects to this one: run weft peering doctor there for more tests"
                         .to_owned(),
                 ),
             ),

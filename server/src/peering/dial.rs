@@ -116,7 +116,7 @@ impl ServerPeerings {
             Ok(Ok(stream)) => Box::new(stream) as ServerPortConnection,
             Ok(Err(why)) => return Err(DialError::new(DialStep::Tls, &why, tls_remedy(&why))),
             Err(_) => {
-                let text = "no answer to the handshake";
+                let text = "no response to the handshake";
                 let remedy = "check that this is the peering port (ports.grpc_tls) of a server";
                 return Err(DialError::new(DialStep::Tls, text, remedy));
             }
@@ -152,7 +152,7 @@ async fn client_over(stream: ServerPortConnection) -> Result<PeerClient, tonic::
 
 async fn connect_server(address: &str) -> Result<TcpStream, DialError> {
     let found = tokio::time::timeout(STEP_TIMEOUT, tokio::net::lookup_host(address));
-    let remedy = "make this server resolve the name, or let the other cluster make a token with -server-external-addresses";
+    let remedy = "make this server resolve the name, or generate a token in the other cluster with -server-external-addresses";
     let found: Vec<SocketAddr> = match found.await {
         Ok(Ok(found)) => found.collect(),
         Ok(Err(why)) => return Err(DialError::new(DialStep::Dns, why, remedy)),
@@ -174,7 +174,11 @@ async fn connect_server(address: &str) -> Result<TcpStream, DialError> {
 /// Connects to the first mesh gateway that accepts.
 async fn connect_gateway(gateways: &[String]) -> Result<TcpStream, DialError> {
     let remedy = "start a mesh gateway in this cluster, or set Peering.PeerThroughMeshGateways to false in the config entry mesh";
-    let mut last = DialError::new(DialStep::Gateway, "this cluster has no healthy one", remedy);
+    let mut last = DialError::new(
+        DialStep::Gateway,
+        "this cluster has no healthy mesh gateway",
+        remedy,
+    );
     for gateway in gateways {
         match connect_server(gateway).await {
             Ok(tcp) => return Ok(tcp),
@@ -197,14 +201,14 @@ async fn connect_tcp(address: SocketAddr) -> io::Result<TcpStream> {
 const fn tls_remedy(why: &PeeringTlsError) -> &'static str {
     match why {
         PeeringTlsError::Validity => {
-            "compare the clocks of this server and of that one, and correct the wrong one"
+            "compare the clocks of this server and of the peer's server, and correct the wrong clock"
         }
         PeeringTlsError::Issuer | PeeringTlsError::Name => {
-            "check that the address leads to the cluster that has made the token; if its CA was replaced while it was away, establish the peering again with a new token"
+            "check that the address belongs to the cluster that generated the token; if its CA was replaced while it was disconnected, establish the peering again with a new token"
         }
         PeeringTlsError::Settings(_) => "establish the peering again with a new token",
         PeeringTlsError::Handshake(_) => {
-            "check that the address is the peering port (ports.grpc_tls) of a server, and that nothing on the way ends TLS"
+            "check that the address is the peering port (ports.grpc_tls) of a server, and that nothing in between terminates TLS"
         }
     }
 }

@@ -74,7 +74,7 @@ pub(crate) async fn run(peerings: &Arc<ServerPeerings>) {
             let task = tasks.get(&peering.id);
             let has_task = task.is_some_and(|task| !task.is_finished());
             if let Err(why) = peerings.tidy(peering, has_task).await {
-                tracing::debug!(peering.peer = %peering.name, error = %why, "a peering was not tidied up; it will be later");
+                tracing::debug!(peering.peer = %peering.name, error = %why, "a peering was not cleaned up; will retry");
             }
         }
         tokio::select! {
@@ -199,7 +199,7 @@ impl ServerPeerings {
         let greeting = message(Message::Greeting(self.greeting(peering, secret)));
         // The channel is new, so it has room.
         let _ = outgoing.try_send(greeting);
-        let late = |_| Status::deadline_exceeded("no answer to the greeting");
+        let late = |_| Status::deadline_exceeded("no response to the greeting");
         let answer = client.exchange(ReceiverStream::new(messages));
         let answer = tokio::time::timeout(GREETING_TIMEOUT, answer);
         let mut incoming = answer.await.map_err(late)??.into_inner();
@@ -208,7 +208,7 @@ impl ServerPeerings {
             message: Some(Message::Greeting(greeting)),
         })) = first.await.map_err(late)?
         else {
-            return Err(Status::aborted("the server did not greet"));
+            return Err(Status::aborted("the server sent no greeting"));
         };
         let facts = greeting.facts.unwrap_or_default();
         if peering.stage() != PeeringStage::Deleting {

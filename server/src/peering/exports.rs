@@ -241,7 +241,7 @@ impl PeerExports {
         {
             shorten(service, room);
             problem = Some(format!(
-                "the peer's version has no room for more. In the peer's cluster, {}",
+                "the peer's version does not support more instances. In the peer's cluster, {}",
                 weft_catalog::FINALIZE_HINT
             ));
         }

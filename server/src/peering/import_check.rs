@@ -140,7 +140,7 @@ fn check_namespace(service: &v1::PeerService, has_namespaces: bool) -> Result<()
         .peekable();
     let namespace = instances.peek().map_or("", |first| &first.namespace);
     if !namespace.is_empty() && !has_namespaces {
-        return Err("this cluster is at a version without namespaces".to_owned());
+        return Err("this cluster is at a version that does not support namespaces".to_owned());
     }
     let is_key = |key: &str| ServiceName::from_key(namespace, key).key() == key;
     let is_valid = parse_namespace(namespace).is_ok_and(|parsed| parsed == namespace)
@@ -221,7 +221,7 @@ fn check_object(what: &str, json: &str) -> Result<(), String> {
     let is_object = json.is_empty() || serde_json::from_str::<Map<String, Value>>(json).is_ok();
     is_object
         .then_some(())
-        .ok_or_else(|| format!("{what} is no JSON object"))
+        .ok_or_else(|| format!("{what} is not a JSON object"))
 }
 
 /// An IP address or a host name. Virtual addresses (`240.0.0.0/4`) belong to this cluster's own mesh.

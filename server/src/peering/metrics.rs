@@ -45,7 +45,7 @@ impl PeeringMetrics {
     pub(super) fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_peering_connected",
-            "1 if this server has the connection to the peer. Add up the values of all servers: 0 means that the peer is away",
+            "1 if this server has the connection to the peer. Add up the values of all servers: 0 means that the peer is disconnected",
             self.connected.clone(),
         );
         registry.register(

@@ -87,7 +87,7 @@ impl PeeringOperator for ServerPeerings {
         self.write(Change::Put(record), Some(expected)).await?;
         // The port opens with the first peering, and a script may use the token at once.
         self.port.until_open().await;
-        tracing::info!(peering.peer = %request.peer, "made a peering token");
+        tracing::info!(peering.peer = %request.peer, "generated a peering token");
         Ok(token.text())
     }
 
@@ -99,7 +99,7 @@ impl PeeringOperator for ServerPeerings {
             .is_some_and(|known| !known.dials && is_usable(known))
         {
             return Err(PeeringError::Invalid(format!(
-                "a token was made for the peering {:?} in this cluster, so the other one has to establish it; use another name, or delete it first",
+                "a token was generated for the peering {:?} in this cluster, so the other cluster has to establish it; use another name, or delete it first",
                 request.peer
             )));
         }
@@ -110,7 +110,7 @@ impl PeeringOperator for ServerPeerings {
             .is_some_and(|same| same.trust_domain != domain)
         {
             return Err(PeeringError::Invalid(format!(
-                "the peering {:?} leads to another cluster; use another name, or delete it first",
+                "the peering {:?} connects to another cluster; use another name, or delete it first",
                 request.peer
             )));
         }
@@ -144,7 +144,7 @@ impl PeeringOperator for ServerPeerings {
         let written = self.write(Change::Put(record), None).await;
         written.map_err(|why| {
             PeeringError::Failed(format!(
-                "the other cluster has accepted the token, but this one could not store the peering ({why}): establish it with a new token"
+                "the other cluster has accepted the token, but this cluster could not store the peering ({why}): establish it with a new token"
             ))
         })?;
         tracing::info!(peering.peer = %request.peer, peer.trust_domain = %servers.name.trust_domain, "established a peering");
@@ -311,7 +311,7 @@ impl ServerPeerings {
                 Ok(Ok(_)) => return Ok(()),
                 Ok(Err(status)) => status,
                 Err(_) => {
-                    failures.push(format!("{address}: no answer within {CALL_TIMEOUT:?}"));
+                    failures.push(format!("{address}: no response within {CALL_TIMEOUT:?}"));
                     continue;
                 }
             };
@@ -339,7 +339,9 @@ impl ServerPeerings {
 /// The secret of a token or a connection.
 fn connection_secret() -> Result<Secret<String>, PeeringError> {
     let secret = new_secret().ok_or_else(|| {
-        PeeringError::Failed("the system gives no randomness for a secret".to_owned())
+        PeeringError::Failed(
+            "cannot generate a secret: the system's random number generator failed".to_owned(),
+        )
     })?;
     Ok(Secret::new(URL_SAFE_NO_PAD.encode(secret)))
 }

@@ -22,7 +22,7 @@ use super::session::{OUTGOING_MAX, RETRY_PAUSE, SessionEnd, message};
 
 /// Time for the first message of a connection.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
-const TOKEN_USED: &str = "the token was used already, or a newer one has replaced it: make a new one with `weft peering generate-token`";
+const TOKEN_USED: &str = "the token was already used, or a newer token has replaced it: generate a new token with `weft peering generate-token`";
 
 /// The service that peers call.
 pub(super) struct PeerRpcService(pub(super) Arc<ServerPeerings>);

@@ -107,7 +107,7 @@ impl ServerPeerings {
             }
             if !peering.trust_domain.is_empty() && peering.trust_domain != facts.trust_domain {
                 return Err(PeeringWriteError::Refused(format!(
-                    "the trust domain of the peer was {} and is {} now: if that cluster was made anew, delete the peering and establish it again",
+                    "the trust domain of the peer was {} and is {} now: if that cluster was recreated, delete the peering and establish it again",
                     peering.trust_domain, facts.trust_domain
                 )));
             }
@@ -151,7 +151,7 @@ impl ServerPeerings {
         match other {
             None => Ok(()),
             Some(other) => Err(PeeringWriteError::Refused(format!(
-                "this cluster is peered with that one already, as {:?}",
+                "this cluster is already peered with that cluster as {:?}",
                 other.name
             ))),
         }

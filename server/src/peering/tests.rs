@@ -234,7 +234,7 @@ async fn refused_requests_have_a_reason_and_change_nothing() {
         (&east, "me", &new, "own peer"),
         (&west, "East", &new, "lower-case"),
         (&west, "east", &"e30=".to_owned(), "no CA"),
-        (&west, "east", &old, "newer one has replaced it"),
+        (&west, "east", &old, "newer token has replaced it"),
     ] {
         let refused = establish(server, peer, token).await.unwrap_err();
         assert!(refused.to_string().contains(expected), "{refused}");

@@ -51,7 +51,7 @@ async fn identify_member(
     match connecting.await {
         Ok(Ok(_)) => {}
         Ok(Err(cause)) => return MemberPresence::Silent(cause.to_string()),
-        Err(_) => return MemberPresence::Silent(format!("no answer within {CONNECT_WITHIN:?}")),
+        Err(_) => return MemberPresence::Silent(format!("no response within {CONNECT_WITHIN:?}")),
     }
     let request = v1::HelloRequest {
         datacenter: datacenter.to_owned(),

@@ -144,7 +144,7 @@ impl SurvivingServer {
     pub fn recover_alone(mut self) -> Result<RecoveryResult, ServerError> {
         let Some(me) = self.own_member().cloned() else {
             return Err(ServerError::Invalid(format!(
-                "recover.not_a_member: the membership in this server's log does not hold its Raft id {}: it was removed, and others have gone on without it; recover one of them, or restore a backup",
+                "recover.not_a_member: the membership in this server's log does not hold its Raft id {}: it was removed, and the other servers continued without it; recover one of them, or restore a backup",
                 self.raft_id
             )));
         };
@@ -186,7 +186,7 @@ pub(crate) fn refuse_incomplete_recovery(raft_dir: &Path) -> Result<(), ServerEr
         return Ok(());
     }
     Err(ServerError::Store(format!(
-        "recover.unfinished: {} is there, so a recovery of this server was interrupted; run `weft recover -yes` again with the same arguments",
+        "recover.unfinished: {} exists, so a recovery of this server was interrupted; run `weft recover -yes` again with the same arguments",
         raft_dir.join(INTENT_FILE).display()
     )))
 }

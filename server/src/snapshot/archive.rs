@@ -100,7 +100,7 @@ pub enum ArchiveError {
         max: u64,
     },
     /// `meta.json` is invalid.
-    #[error("meta.json cannot be understood: {0}")]
+    #[error("meta.json cannot be parsed: {0}")]
     Meta(#[from] serde_json::Error),
     /// The state is damaged, or was written by a newer weft.
     #[error("state.bin: {0}")]

@@ -106,7 +106,7 @@ async fn restore_archive(
         commit.is_secondary = server.config.primary_datacenter.is_some();
     } else if archived.state().has_version_7_records() {
         let text = format!(
-            "restore.version: the snapshot is of a later version than this cluster; nothing was restored: {FINALIZE_HINT}"
+            "restore.version: the snapshot is from a later version than this cluster; nothing was restored: {FINALIZE_HINT}"
         );
         return Err(ServerError::Invalid(text));
     }
@@ -304,7 +304,7 @@ async fn commit_restore(
 fn check_restored_index(index: u64) -> Result<(), ServerError> {
     if index > weft_catalog::RESTORED_INDEX_MAX {
         return Err(ServerError::Invalid(format!(
-            "restore.index: the snapshot's index {index} is beyond {}; it is damaged or made up",
+            "restore.index: the snapshot's index {index} is beyond {}; it is damaged or forged",
             weft_catalog::RESTORED_INDEX_MAX
         )));
     }

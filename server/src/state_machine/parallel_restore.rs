@@ -129,7 +129,7 @@ mod tests {
     fn damage_after_the_first_batch_is_reported() {
         let mut bytes = snapshot_with_keys(BATCH_RECORDS * 6);
         let late = bytes.len() - 1_000;
-        assert!(restore(&bytes[..late]).unwrap_err().contains("cut off"));
+        assert!(restore(&bytes[..late]).unwrap_err().contains("truncated"));
         bytes[late] ^= 1;
         assert!(restore(&bytes).unwrap_err().contains("checksum"));
     }

@@ -197,7 +197,7 @@ impl SubscriberStream {
         let ours = &shared.identity.datacenter;
         if open.datacenter != *ours {
             let message = format!(
-                "this server is of datacenter {ours:?}, the agent of {:?}",
+                "this server belongs to datacenter {ours:?}, but the agent belongs to {:?}",
                 open.datacenter
             );
             let later = Duration::from_secs(60);
@@ -244,7 +244,7 @@ impl SubscriberStream {
         if is_new_cluster
             && (shared.identity.awaits_restore || self.permissions(&open.token).is_unknown())
         {
-            let message = "these servers are a new cluster: restore a snapshot, or give this agent a token of theirs".to_owned();
+            let message = "these servers are a new cluster: restore a snapshot, or give this agent a token from this cluster".to_owned();
             return Err(Some(refused(
                 "subscribe.awaiting_restore",
                 message,

@@ -236,7 +236,7 @@ async fn identify_protocol(
         }
         (None, true) => {
             return Err(refuse(
-                "TLS connection to a port without TLS; set tls.defaults.cert_file and key_file here, or switch verify_outgoing off at the caller",
+                "TLS connection to a port without TLS; set tls.defaults.cert_file and key_file here, or disable verify_outgoing at the caller",
             ));
         }
         (_, false) => (Box::new(tcp), None),

@@ -122,7 +122,7 @@ impl AgentAdmission {
                 Some(CertificateRefusal::Revoked) => return Some(revoked(node)),
                 Some(CertificateRefusal::Replaced) => {
                     let text = format!(
-                        "another machine has taken over the name {node:?}; start this one with a new join token (`weft join-token create -node`)"
+                        "another machine has taken over the name {node:?}; start this machine with a new join token (`weft join-token create -node`)"
                     );
                     return Some((REVOKED_REASON, text));
                 }

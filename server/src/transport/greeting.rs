@@ -52,7 +52,7 @@ fn connection_closed(cause: io::Error) -> io::Error {
     }
     io::Error::new(
         io::ErrorKind::ConnectionAborted,
-        "the server closed the connection before its greeting: it requires a certificate of its CA from this agent (tls.internal_rpc, or auto_encrypt.allow_tls there), has too many connections of this address (limits.rpc_max_conns_per_client), or is no weft server that serves agents; its log says which",
+        "the server closed the connection before its greeting: it requires a certificate of its CA from this agent (tls.internal_rpc, or auto_encrypt.allow_tls there), has too many connections of this address (limits.rpc_max_conns_per_client), or is not a weft server that serves agents; its log says which",
     )
 }
 
@@ -95,7 +95,7 @@ pub(crate) async fn accept_greeting<S: AsyncRead + AsyncWrite + Unpin>(
         return Ok(greeting);
     }
     let text = format!(
-        "the server {:?} is of datacenter {:?}, the agent {:?} of {:?}",
+        "the server {:?} belongs to datacenter {:?}, but the agent {:?} belongs to {:?}",
         us.node_name, us.datacenter, greeting.node_name, greeting.datacenter
     );
     refuse_greeting(stream, "rpc.wrong_datacenter", &text).await;

@@ -59,7 +59,7 @@ pub(crate) struct HealthCheckArgs {
 }
 
 /// Heading of the checks of `-pre`.
-const PREFLIGHT_HEADING: &str = "Before an agent starts here";
+const PREFLIGHT_HEADING: &str = "Before starting an agent on this machine";
 
 /// Pause before failing checks are repeated.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -93,7 +93,7 @@ pub(crate) fn run(args: HealthCheckArgs) -> CliResult {
     };
     if let Some(unknown) = args.only.iter().find(|begin| !is_known(begin)) {
         return Err(CliFailure::usage(format!(
-            "no check's id begins with {unknown:?}: weft check -list shows all"
+            "no check id begins with {unknown:?}: weft check -list shows all checks"
         )));
     }
     if args.list {

@@ -62,14 +62,14 @@ pub(super) const CHECKS: &[DiagnosticCheck<PreflightFacts>] = &[
     },
     DiagnosticCheck {
         id: "pre.exposed",
-        condition: "nothing would leave this machine unencrypted",
+        condition: "no traffic would leave this machine unencrypted",
         hint: "create keys and certificates with weft init",
         evaluate: |facts| facts.fail_if_any(&facts.exposed),
     },
     DiagnosticCheck {
         id: "pre.ports",
         condition: "the agent's ports are free",
-        hint: "find the process with ss -lntup. No problem if it is systemd with weft-http.socket, or an agent that is running already",
+        hint: "find the process with ss -lntup. You can ignore this if the process is systemd with weft-http.socket, or an agent that is already running",
         evaluate: |facts| facts.fail_if_any(&failures(&facts.ports)),
     },
     DiagnosticCheck {
@@ -101,7 +101,7 @@ pub(super) const CHECKS: &[DiagnosticCheck<PreflightFacts>] = &[
     DiagnosticCheck {
         id: "pre.files",
         condition: "the agent may open enough files",
-        hint: "set LimitNOFILE=65536 in its unit, or ulimit -n 65536: every connection counts as an open file",
+        hint: "set LimitNOFILE=65536 in the agent's systemd unit, or ulimit -n 65536: every connection counts as an open file",
         evaluate: |facts| {
             Ok(match facts.files_max {
                 Some(max) if max < FILES_MIN => {
@@ -114,8 +114,8 @@ pub(super) const CHECKS: &[DiagnosticCheck<PreflightFacts>] = &[
     },
     DiagnosticCheck {
         id: "pre.join",
-        condition: "the addresses to join answer",
-        hint: "start an agent there, and open port 8301 for TCP and UDP. The first of several new servers always gets this",
+        condition: "the addresses to join are reachable",
+        hint: "start an agent there, and open port 8301 for TCP and UDP. This is expected on the first server of a new cluster",
         evaluate: join,
     },
 ];
@@ -132,7 +132,7 @@ fn failures(tried: &[PreflightTest]) -> Vec<String> {
 fn join(facts: &PreflightFacts) -> CheckResult {
     if facts.joins.is_empty() {
         return Err(CheckVerdict::skipped(if facts.joins_by_cloud {
-            "retry_join names a cloud; weft discover shows what it finds there"
+            "retry_join uses cloud auto-join; weft discover lists the addresses that it finds"
         } else {
             "retry_join is empty"
         }));

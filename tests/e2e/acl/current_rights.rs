@@ -211,7 +211,7 @@ fn a_token_for_one_service_reaches_nothing_else_on_the_machine() {
         (sidecar(json!({"LocalServicePort": 8500})), "agent:write"),
         (
             sidecar(json!({"LocalServicePort": 5432})),
-            "past its intentions",
+            "bypassing its intentions",
         ),
     ] {
         let reply = web

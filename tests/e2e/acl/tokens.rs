@@ -290,7 +290,7 @@ fn weft_acl_why_names_the_cause_of_each_confusion() {
     // An identity is for its service, and not for the service's keys.
     let identity = json!({"ServiceIdentities": [{"ServiceName": "web"}]});
     let token = acl::create(&api, &identity);
-    let cause = "A service identity gives rights on its service";
+    let cause = "A service identity grants permissions on its service";
     why(MANAGEMENT, &[&token.accessor, "key:read", "web/a"], cause);
 
     // The policy is for another datacenter.

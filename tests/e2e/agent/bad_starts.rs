@@ -22,7 +22,7 @@ fn two_processes_cannot_share_a_data_dir() {
         data_dir.to_str().unwrap(),
         "in use by another weft process",
         &format!("(pid {pid})"),
-        "stop that one",
+        "stop that process",
     ] {
         assert!(
             printed.contains(expected),

@@ -94,7 +94,7 @@ fn a_check_names_what_is_wrong_and_nothing_else() {
     );
     assert!(brief.contains("nothing has failed, 1 warning."), "{brief}");
     let all = output_text(&w.cli(11, &["check", "-only=agent", "-v"]));
-    assert!(!brief.contains("  ok  ") && all.contains("  ok  the agent answers: client c11"));
+    assert!(!brief.contains("  ok  ") && all.contains("  ok  the agent responds: client c11"));
 
     drop(db);
     let (code, found) = checked(&w, 11, &["-only=mesh"]);
@@ -121,5 +121,5 @@ fn a_check_names_what_is_wrong_and_nothing_else() {
     let failed = of(&found, "critical");
     assert_eq!((code, failed), (Some(1), vec!["agent.answers"]));
     let text = output_text(&w.cli(11, &["check", "-only=sevrers"]));
-    assert!(text.contains("no check's id begins with"), "{text}");
+    assert!(text.contains("no check id begins with"), "{text}");
 }

@@ -442,7 +442,7 @@ fn check_link_local_target() {
     let w = World::servers(1).with(file).start();
     assert_eq!(
         check_output(&w),
-        "refused to send to 169.254.7.7:9: it is link-local, where clouds hand out credentials; enable_link_local_checks allows it"
+        "refused to send to 169.254.7.7:9: it is link-local, where cloud providers serve credentials; enable_link_local_checks allows it"
     );
     let w = World::servers(1)
         .with(file)

@@ -242,7 +242,7 @@ fn a_client_of_the_log_gets_a_line_at_once() {
         let mut lines = BufReader::new(stream).lines().map(Result::unwrap);
         // Another thread may log between the subscription and its confirmation.
         let confirmation = lines
-            .find(|line| line.contains("a client follows the log"))
+            .find(|line| line.contains("a client is streaming the log"))
             .expect("a line");
         assert!(confirmation.starts_with(begin), "{query}: {confirmation}");
     }

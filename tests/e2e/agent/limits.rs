@@ -172,7 +172,7 @@ fn bounds_of_values_and_connections_are_taken_by_a_reload() {
     });
     let bound = "bound=\"limits.http_max_conns_per_client\"";
     assert!(metric(&w, 1, "weft_http_connections_refused_total", bound) >= 1.0);
-    assert!(w.log(1).contains("a limit was met"));
+    assert!(w.log(1).contains("a limit was reached"));
 
     // The server port has its own.
     write("limits { rpc_max_conns_per_client = 1 }");
@@ -262,7 +262,8 @@ fn writes_beyond_those_in_progress_wait_and_are_refused() {
     });
     w.until("a warning", || {
         let log = w.log(1);
-        log.contains("so its new connections wait").then_some(())
+        log.contains("so its new connections are delayed")
+            .then_some(())
     });
 
     w.launch(2);
@@ -315,7 +316,9 @@ fn new_connections_of_a_flood_of_reads_wait_and_are_answered() {
         (metric(&w, 1, "weft_http_connections_deferred", "") >= 1.0).then_some(patient)
     });
     w.until("a warning", || {
-        w.log(1).contains("a client reads too much").then_some(())
+        w.log(1)
+            .contains("a client sends too many reads")
+            .then_some(())
     });
     let response = std::io::read_to_string(patient).unwrap();
     assert!(response.ends_with("red"), "{response}");

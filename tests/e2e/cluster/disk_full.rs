@@ -30,7 +30,11 @@ fn a_nearly_full_disk_refuses_writes_and_serves_reads() {
         (reply.status != 200).then_some(reply)
     });
     assert_eq!(refused.status, 500);
-    for expected in ["disk nearly full", "reads go on", dir.to_str().unwrap()] {
+    for expected in [
+        "disk nearly full",
+        "reads still work",
+        dir.to_str().unwrap(),
+    ] {
         assert!(
             refused.text().contains(expected),
             "{expected:?} is missing: {}",
@@ -127,7 +131,12 @@ fn a_server_waits_for_room_for_its_next_log_segment() {
         world.until("the log to wait for room", || {
             let deletion = format!("/v1/kv/{}", keys.borrow_mut().pop()?);
             at.within(Duration::from_secs(1)).delete(&deletion).ok();
-            (world.log(1).matches("raft log waits for room").count() == waits).then_some(())
+            (world
+                .log(1)
+                .matches("raft log is waiting for disk space")
+                .count()
+                == waits)
+                .then_some(())
         });
     };
 
@@ -139,7 +148,7 @@ fn a_server_waits_for_room_for_its_next_log_segment() {
         let reply = at.put("/v1/kv/color", "green").ok();
         reply.filter(|reply| reply.status == 200)
     });
-    assert!(w.world.log(1).contains("raft log has room again"));
+    assert!(w.world.log(1).contains("raft log has disk space again"));
 
     // The wait does not delay a shutdown.
     fill_segment(&w.world, 2);

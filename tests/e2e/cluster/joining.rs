@@ -135,7 +135,7 @@ fn a_machine_with_a_token_joins_by_one_command_and_stays_without_it() {
     let mut thief = Machine::new(&mut w, 5, "thief");
     let stolen = thief.token_file(&text(&made, "Token"));
     let printed = thief.refused(&w, &[&stolen]);
-    assert!(printed.contains("used already"), "{printed}");
+    assert!(printed.contains("already used"), "{printed}");
     assert!(!thief.identity().join("agent.pem").exists());
 }
 

@@ -261,7 +261,7 @@ fn restore_in_a_secondary_datacenter_does_not_undo_changes_of_the_primary_one() 
     let starts = || {
         second
             .log(1)
-            .matches("following the primary datacenter")
+            .matches("replicating from the primary datacenter")
             .count()
     };
     let earlier_starts = starts();

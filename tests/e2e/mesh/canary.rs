@@ -140,7 +140,7 @@ fn start(w: &World, steps: &str) {
     w.until("the canary to start", || {
         let output = w.cli(11, &arguments);
         let text = output_text(&output);
-        let early = ["older version", "no instance", "runs already"];
+        let early = ["older version", "no instance", "is already running"];
         let is_early = early.iter().any(|expected| text.contains(expected));
         assert!(output.status.success() || is_early, "{text}");
         output.status.success().then_some(())
@@ -197,7 +197,7 @@ fn a_version_that_begins_to_fail_gets_no_requests_until_it_is_repaired() {
     let status = w.cli(11, &["canary", "status", "-watch", "shop"]);
     let text = output_text(&status);
     assert_eq!(status.status.code(), Some(1), "{text}");
-    assert!(text.contains("requests with errors (limit 20 %)"), "{text}");
+    assert!(text.contains("requests (limit 20 %)"), "{text}");
 
     shop.second.fails.store(false, Ordering::SeqCst);
     start(&w, "100");

@@ -561,7 +561,7 @@ class Checks:
         self.now(
             "an engine that is gone",
             host.restart_docker(),
-            "the container engine does not answer",
+            "the container engine does not respond",
         )
         self.soon(
             "calls after its restart",

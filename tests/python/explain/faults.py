@@ -88,7 +88,7 @@ FAULTS = [
         "upstreams of two services have the same local port",
         "call scanner labels",
         "proxy.listen",
-        "another local_bind_port for the upstream labels of scanner",
+        "a different local_bind_port for the upstream labels of scanner",
         (Service("labels"), caller("cashier", upstream("labels", 6_900), node="c3")),
         # The proxy that is ready first keeps the port.
         listening=(("c3", 6_900),),

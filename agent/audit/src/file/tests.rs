@@ -195,7 +195,7 @@ fn two_agents_cannot_write_one_file() {
         panic!("the second agent uses it too");
     };
     assert!(
-        cause.to_string().contains("another agent writes it"),
+        cause.to_string().contains("another agent writes to it"),
         "{cause}"
     );
 }

@@ -90,15 +90,17 @@ impl ChainBreak {
                 let last = found - 1;
                 return format!("lines {expected} to {last} of the log are missing before it");
             }
-            Self::Inserted => "the line was inserted: a later one follows the line before it",
+            Self::Inserted => {
+                "the line was inserted: a later line continues the hash chain of the previous line"
+            }
             Self::Repeated { found } => {
                 return format!(
                     "the line was inserted: its number is {found} instead of {expected}"
                 );
             }
-            Self::PreviousInserted => "the line was inserted: the next one has the same number",
+            Self::PreviousInserted => "the line was inserted: the next line has the same number",
             Self::PreviousReplaced => {
-                "the line was replaced: the next one follows a different line"
+                "the line was replaced: the next line follows a different line"
             }
         };
         text.to_owned()
@@ -147,7 +149,7 @@ impl ChainVerifier {
                 file: paths.first().cloned().unwrap_or_default(),
                 line: 1,
                 kind: AuditFaultKind::Missing,
-                message: "there are no lines, but each audit log has at least one".to_owned(),
+                message: "the file is empty, but an audit log has at least one line".to_owned(),
             });
         }
         self.report

@@ -154,7 +154,7 @@ fn errors_have_a_position_and_a_correction() {
         ),
         (
             "partition \"default\" { acl = \"read\" }",
-            "1:1: partition belongs to Consul Enterprise and is not supported: write the rules in it at the top level, because weft has one partition",
+            "1:1: partition belongs to Consul Enterprise and is not supported: write its rules at the top level, because weft has one partition",
         ),
         (
             "key \"a\" { policy = \"write\" sentinel { code = \"main = rule { true }\" } }",

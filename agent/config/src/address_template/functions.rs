@@ -136,7 +136,7 @@ fn filter(
         }
         ("attr" | "Attr", [attribute]) => return joined(&list[..list.len().min(1)], attribute, ""),
         ("join", [attribute, separator]) => return joined(&list, attribute, separator),
-        _ => return Err(format!("{name} does not take {} arguments", words.len())),
+        _ => return Err(format!("{name} does not accept {} arguments", words.len())),
     }
     Ok(TemplateValue::List(list))
 }

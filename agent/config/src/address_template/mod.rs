@@ -99,7 +99,7 @@ impl TemplateRun<'_> {
         for node in nodes {
             self.steps += 1;
             if self.steps > STEPS_MAX || self.output.len() > TEXT_MAX_BYTES {
-                return Err("the template takes too many steps".into());
+                return Err("the template exceeds the limit on evaluation steps".into());
             }
             match node {
                 TemplateNode::Text(text) => self.output.push_str(text),
@@ -260,7 +260,7 @@ fn formatted(format: &str, values: &[TemplateValue]) -> Result<String, String> {
             Some(Some('s' | 'v' | 'd')) => {
                 text.push_str(&values.next().ok_or("printf has too few values")?.text()?)
             }
-            Some(_) => return Err("printf knows only %s, %v and %d".into()),
+            Some(_) => return Err("printf supports only %s, %v and %d".into()),
         }
     }
     Ok(text)

@@ -58,7 +58,7 @@ type TemplateTokens = Peekable<IntoIter<TemplateToken>>;
 pub(super) fn parse(text: &str) -> Result<Vec<TemplateNode>, String> {
     match nodes(&mut tokens(text)?.into_iter().peekable(), 0)? {
         (nodes, None) => Ok(nodes),
-        (_, Some(word)) => Err(format!("{word} belongs to no if, with or range")),
+        (_, Some(word)) => Err(format!("{word} has no matching if, with or range")),
     }
 }
 
@@ -168,7 +168,9 @@ fn pipeline(tokens: &mut TemplateTokens, depth: usize) -> Result<TemplatePipelin
 
 fn check_depth(depth: usize) -> Result<(), String> {
     if depth > DEPTH_MAX {
-        return Err(format!("the template is nested more than {DEPTH_MAX} deep"));
+        return Err(format!(
+            "the template is nested more than {DEPTH_MAX} levels deep"
+        ));
     }
     Ok(())
 }
@@ -185,7 +187,7 @@ fn close(tokens: &mut TemplateTokens) -> Result<(), String> {
     tokens
         .next_if_eq(&TemplateToken::Close)
         .map(drop)
-        .ok_or_else(|| "the template has more where \"}}\" belongs".into())
+        .ok_or_else(|| "the template has unexpected text before \"}}\"".into())
 }
 
 fn tokens(text: &str) -> Result<Vec<TemplateToken>, String> {

@@ -194,5 +194,8 @@ fn attributes_and_arithmetic_are_those_of_go_sockaddr() {
 #[test]
 fn nested_loops_end() {
     let template = "{{range $}}".repeat(12) + &"{{end}}".repeat(12);
-    check(&template, Err("the template takes too many steps"));
+    check(
+        &template,
+        Err("the template exceeds the limit on evaluation steps"),
+    );
 }

@@ -113,8 +113,8 @@ impl ConfigBuilder<'_> {
             self.problem(ProblemCode::Advice, "audit", message, None);
         }
         if acl.enabled && config.server && !config.dev && !config.tls.internal_rpc.verify_incoming {
-            let message = "ACLs do not protect the server port: without tls.internal_rpc.verify_incoming, everything that reaches it can act as a server";
-            let hint = Some("`weft init` creates certificates and sets it");
+            let message = "ACLs do not protect the server port: without tls.internal_rpc.verify_incoming, any client that reaches the port can act as a server";
+            let hint = Some("`weft init` creates certificates and enables this setting");
             self.problem(ProblemCode::Advice, "acl.enabled", message, hint);
         }
         if config.tls.auto_encrypt == AutoEncryptRole::Server
@@ -129,7 +129,7 @@ impl ConfigBuilder<'_> {
             .is_some_and(|(key_file, data_dir)| key_file.starts_with(data_dir));
         if is_in_data_dir {
             let message = "sealing_key_file is in data_dir: copies of that directory contain the key for its secrets";
-            let hint = Some("move it elsewhere");
+            let hint = Some("move the key file out of data_dir");
             self.problem(ProblemCode::Advice, "sealing_key_file", message, hint);
         }
     }

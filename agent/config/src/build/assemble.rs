@@ -249,7 +249,7 @@ fn refuse_unsupported(values: &mut ConfigBuilder<'_>, raw: &RawConfig) {
         .connect
         .as_ref()
         .and_then(|connect| connect.enable_mesh_gateway_wan_federation);
-    let apart = "remove it, or run a cluster of its own and peer it";
+    let apart = "remove it, or run a separate cluster and peer the two clusters";
     let direct = "remove it, and let the servers of all datacenters reach each other (retry_join_wan), or peer the clusters";
     for (key, is_set, hint) in [
         ("partition", is_named(&raw.partition), apart),

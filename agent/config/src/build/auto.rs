@@ -65,7 +65,8 @@ impl ConfigBuilder<'_> {
             return;
         }
         if (intro.is_some() || intro_file.is_some()) && (token.is_some() || token_file.is_some()) {
-            let message = "auto_config has a token, and so has join_token or join_token_file";
+            let message =
+                "the token of auto_config cannot be combined with join_token or join_token_file";
             self.problem(
                 ProblemCode::Conflict,
                 "auto_config",
@@ -113,7 +114,7 @@ impl ConfigBuilder<'_> {
                     Ok(_) => names.push(address),
                     Err(_) => {
                         let message = format!(
-                            "auto_encrypt.ip_san {address:?} is not an IP address, and is left out"
+                            "auto_encrypt.ip_san {address:?} is not an IP address, and is ignored"
                         );
                         self.problem(ProblemCode::Advice, "auto_encrypt.ip_san", message, None);
                     }

@@ -188,7 +188,7 @@ impl ConfigBuilder<'_> {
                 ProblemCode::Conflict,
                 "join_tokens",
                 "join_tokens needs both cert_file and key_file".to_owned(),
-                Some("`weft init` creates both and configures them"),
+                Some("`weft init` creates both files and configures them"),
             );
         }
         let token = token.filter(|token| !token.is_empty());
@@ -311,7 +311,7 @@ impl ConfigBuilder<'_> {
             allowed_networks: Vec::new(),
         };
         if config.probe_timeout > config.probe_interval {
-            let message = "gossip_lan.probe_timeout is above probe_interval; no probe could be answered in time";
+            let message = "gossip_lan.probe_timeout is greater than probe_interval, so a probe could not finish before the next probe starts";
             self.problem(
                 ProblemCode::Conflict,
                 "gossip_lan.probe_timeout",
@@ -332,7 +332,7 @@ impl ConfigBuilder<'_> {
                 ProblemCode::BadValue,
                 "encrypt",
                 message,
-                Some("make one with: weft keygen"),
+                Some("generate a key with: weft keygen"),
             );
         }
         key.map(ConfiguredGossipKey::new)

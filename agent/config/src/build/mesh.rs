@@ -13,7 +13,7 @@ impl ConfigBuilder<'_> {
         let provider = connect.ca_provider.as_deref();
         if let Some(other) = provider.filter(|name| !matches!(*name, "" | "consul" | "vault")) {
             let message = format!("connect.ca_provider {other:?} is not supported");
-            let hint = "weft has \"vault\", and \"consul\", the built-in CA, which can use your own root certificate and key (root_cert and private_key in connect.ca_config)";
+            let hint = "the supported providers are \"vault\" and \"consul\", the built-in CA, which can use your own root certificate and key (root_cert and private_key in connect.ca_config)";
             self.problem(
                 ProblemCode::BadValue,
                 "connect.ca_provider",

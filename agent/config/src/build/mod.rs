@@ -136,7 +136,7 @@ impl ConfigBuilder<'_> {
     fn check_query_times(&mut self, config: &RuntimeConfig) {
         if config.default_query_time > config.max_query_time {
             let message = format!(
-                "default_query_time {} is above max_query_time {}",
+                "default_query_time {} is greater than max_query_time {}",
                 weft_proto::duration::format(config.default_query_time),
                 weft_proto::duration::format(config.max_query_time)
             );
@@ -157,7 +157,7 @@ impl ConfigBuilder<'_> {
         // As in Consul, `bootstrap_expect = 1` means the same as `bootstrap = true`, so the two may be combined.
         if expect > 1 && alone {
             let message = if self.dev {
-                "bootstrap_expect > 1 is not allowed with -dev, which forms a cluster of one at once"
+                "bootstrap_expect > 1 is not allowed with -dev, which forms a single-server cluster immediately"
             } else {
                 "bootstrap_expect > 1 and bootstrap = true are mutually exclusive"
             };

@@ -180,7 +180,7 @@ impl ConfigBuilder<'_> {
             }
             let message = format!("{key} is set, but there is no certificate: {name} is off");
             let hint = format!(
-                "set cert_file and key_file in tls.{section}; `weft tls cert create` makes them"
+                "set cert_file and key_file in tls.{section}; `weft tls cert create` creates them"
             );
             self.problem(ProblemCode::Advice, key, message, Some(&hint));
         }
@@ -192,8 +192,8 @@ impl ConfigBuilder<'_> {
         let from = self.port(min, ports.sidecar_min_port, 21_000)?;
         let to = self.port(max, ports.sidecar_max_port, 21_255)?;
         if to < from {
-            let message = format!("{min} {from} is above {max} {to}");
-            let help = "swap them; to name every sidecar's port yourself, set both to 0";
+            let message = format!("{min} {from} is greater than {max} {to}");
+            let help = "swap them; to assign every sidecar's port yourself, set both to 0";
             self.problem(ProblemCode::Conflict, min, message, Some(help));
         }
         Some(from..=to)
@@ -220,11 +220,11 @@ impl ConfigBuilder<'_> {
             }
             (_, true) => (
                 "bind_addr is not set and there is no key material: RPC and gossip listen on 127.0.0.1 only, so other agents cannot reach advertise_addr",
-                "make keys with: weft init; or set allow_unencrypted = true",
+                "create keys with: weft init; or set allow_unencrypted = true",
             ),
             (_, false) => (
                 "bind_addr is not set and there is no key material: RPC and gossip listen on 127.0.0.1 only",
-                "make keys with: weft init; or set bind_addr",
+                "create keys with: weft init; or set bind_addr",
             ),
         };
         self.problem(ProblemCode::Advice, "bind_addr", message, Some(hint));
@@ -271,8 +271,9 @@ impl ConfigBuilder<'_> {
         let found: Vec<_> = found.collect();
         for (key, address) in &found {
             if address.is_some_and(|a| a.is_unspecified()) {
-                let message =
-                    format!("{key} must not be the unspecified address; others could not reach it");
+                let message = format!(
+                    "{key} must not be the unspecified address; other agents could not connect to it"
+                );
                 self.problem(ProblemCode::BadValue, key, message, None);
             }
         }
@@ -310,7 +311,7 @@ impl ConfigBuilder<'_> {
                     ProblemCode::BadValue,
                     "bind_addr",
                     message,
-                    Some("set advertise_addr, or bind_addr to one of them"),
+                    Some("set advertise_addr, or bind_addr to one of these addresses"),
                 );
                 LOOPBACK
             }
@@ -367,7 +368,7 @@ impl ConfigBuilder<'_> {
                 self.problem(
                     ProblemCode::BadValue,
                     key,
-                    format!("{key} cannot be switched off"),
+                    format!("{key} cannot be disabled"),
                     None,
                 );
                 default
@@ -497,7 +498,7 @@ impl ConfigBuilder<'_> {
                     ProblemCode::Conflict,
                     key,
                     message,
-                    Some("give one of them another port"),
+                    Some("change one of the two ports"),
                 );
             }
         }

@@ -203,7 +203,7 @@ impl ConfigBuilder<'_> {
                 Ok(Some(address)) if self.is_own(address, own) => self.problem(
                     ProblemCode::BadValue,
                     "recursors",
-                    format!("recursors: {text:?} is this agent's own DNS port; name another resolver, or change ports.dns"),
+                    format!("recursors: {text:?} is this agent's own DNS port; use another resolver, or change ports.dns"),
                     None,
                 ),
                 Ok(Some(address)) => out.push(address),
@@ -306,7 +306,7 @@ impl ConfigBuilder<'_> {
             if !host.split('.').all(is_dns_label) {
                 let key = "http_config.allowed_hosts";
                 let message = format!("{key}: {text:?} is not a host name");
-                let hint = Some("write the name alone, without https:// and port");
+                let hint = Some("specify only the host name, without https:// or a port");
                 self.problem(ProblemCode::BadValue, key, message, hint);
             }
             hosts.push(host);

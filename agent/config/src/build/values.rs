@@ -161,7 +161,7 @@ impl ConfigBuilder<'_> {
         self.problem(
             ProblemCode::BadValue,
             key,
-            format!("{key} {text:?} is none of: {known}"),
+            format!("{key} {text:?} is not one of: {known}"),
             None,
         );
         default

@@ -153,7 +153,7 @@ fn judge(mut raw: RawCheck) -> Result<CheckDefinition, DefinitionError> {
     if !raw.script.is_empty() {
         return Err(DefinitionError::invalid(
             "check.script.legacy",
-            "script is no longer run, because a shell read it; give the program and its arguments as a list instead: args = [\"/bin/sh\", \"-c\", \"...\"]",
+            "script is no longer supported, because a shell interpreted its value; specify the program and its arguments as a list instead: args = [\"/bin/sh\", \"-c\", \"...\"]",
         ));
     }
     let polled = raw.polled();
@@ -358,7 +358,7 @@ fn judge_url(url: &str) -> Result<(), DefinitionError> {
     };
     match (uri.scheme_str(), uri.host()) {
         (Some("http" | "https"), Some(host)) if !host.is_empty() => Ok(()),
-        (Some("http" | "https"), _) => refuse("it names no host"),
+        (Some("http" | "https"), _) => refuse("it has no host"),
         _ => refuse("it must begin with http:// or https://"),
     }
 }

@@ -35,7 +35,7 @@ pub(super) fn move_service(
     if !namespace.is_empty() && service.service_name().name().contains('/') {
         let name = service.service_name().name();
         return Err(invalid(format!(
-            "the name {name:?} has a slash, which no name in a namespace can have"
+            "the name {name:?} contains a slash, which is not allowed in a namespace"
         )));
     }
     for check in &mut definition.checks {

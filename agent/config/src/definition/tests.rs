@@ -268,7 +268,7 @@ fn invalid_checks_get_consuls_error_texts() {
         ),
         (
             json!({"Name": "c", "Script": "true", "Interval": "1s"}),
-            "script is no longer run, because a shell read it; give the program and its arguments as a list",
+            "script is no longer supported, because a shell interpreted its value; specify the program and its arguments as a list",
         ),
         (
             json!({"Name": "c", "Args": ["true"]}),

@@ -99,7 +99,7 @@ fn parser(
             end: 0,
         };
         let message = format!(
-            "the text has {} bytes; at most {SOURCE_SIZE_MAX_BYTES} are read",
+            "the text has {} bytes; the limit is {SOURCE_SIZE_MAX_BYTES}",
             source.text.len()
         );
         return Err(SyntaxError { span, message });

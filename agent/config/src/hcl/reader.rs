@@ -449,16 +449,16 @@ impl<'s> HclParser<'s> {
 fn likely_cause(rest: &str, json: bool) -> Option<&'static str> {
     Some(match rest.chars().next()? {
         '\u{a0}' | '\u{2007}' | '\u{202f}' | '\u{3000}' => {
-            "a special space, as in text copied from a web page: type a plain one"
+            "a special space, as in text copied from a web page: replace it with a plain space"
         }
         '\u{200b}'..='\u{200f}' | '\u{2060}' | '\u{ad}' => {
             "an invisible character, as in text copied from a web page: delete it"
         }
         '\u{2018}'..='\u{201f}' | '\u{ab}' | '\u{bb}' => "a typographic quote: type \"",
         '\'' => "put text in double quotes",
-        '`' => "a Markdown fence is no part of the file: delete it",
+        '`' => "a Markdown fence is not part of the file: delete it",
         c if c.is_control() => "a control character, as copied from a terminal: delete it",
-        '/' | '#' if json => "JSON has no comments; a file that ends in .hcl may have some",
+        '/' | '#' if json => "JSON does not allow comments; use a .hcl file if you need them",
         _ => return None,
     })
 }

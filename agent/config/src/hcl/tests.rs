@@ -171,7 +171,7 @@ fn a_syntax_error_has_its_position_and_cause() {
         ("a = 1.2.3", "1:5 \"1.2.3\" is not a number"),
         (
             "a = \"\\q\"",
-            "1:6 this escape is not known; a backslash itself is written \\\\",
+            "1:6 unknown escape sequence; write a literal backslash as \\\\",
         ),
         ("a = <<EOF\nx\n", "1:5 no line with the marker EOF follows"),
         ("a = 1,, b = 2", "1:7 expected a key, found \",\""),
@@ -181,7 +181,7 @@ fn a_syntax_error_has_its_position_and_cause() {
         ),
         (
             "a\u{a0}= 1",
-            "1:2 expected \"=\" or \"{\" after key \"a\", found \"\\u{a0}\" (a special space, as in text copied from a web page: type a plain one)",
+            "1:2 expected \"=\" or \"{\" after key \"a\", found \"\\u{a0}\" (a special space, as in text copied from a web page: replace it with a plain space)",
         ),
         (
             "a = \u{201c}x\u{201d}",
@@ -189,7 +189,7 @@ fn a_syntax_error_has_its_position_and_cause() {
         ),
         (
             "```hcl\na = 1\n```",
-            "1:1 expected a key, found \"`\" (a Markdown fence is no part of the file: delete it)",
+            "1:1 expected a key, found \"`\" (a Markdown fence is not part of the file: delete it)",
         ),
     ] {
         check_error(text, ConfigFormat::Hcl, expected);
@@ -209,7 +209,7 @@ fn a_syntax_error_has_its_position_and_cause() {
         ("{} x", "1:4 expected the end of the text, found \"x\""),
         (
             "{\"a\": 1 // c\n}",
-            "1:9 expected \",\" or \"}\", found \"/\" (JSON has no comments; a file that ends in .hcl may have some)",
+            "1:9 expected \",\" or \"}\", found \"/\" (JSON does not allow comments; use a .hcl file if you need them)",
         ),
         (
             "{\"a\": [1,]}",
@@ -241,10 +241,7 @@ fn nesting_and_size_are_bounded() {
     assert!(error.message.contains("nested deeper"), "{error}");
     let long = " ".repeat(super::SOURCE_SIZE_MAX_BYTES + 1);
     let error = read(&SourceText::text("t", long), ConfigFormat::Hcl).unwrap_err();
-    assert!(
-        error.message.contains("at most 8388608 are read"),
-        "{error}"
-    );
+    assert!(error.message.contains("the limit is 8388608"), "{error}");
 }
 
 /// A JSON value as users write them, for round trips.

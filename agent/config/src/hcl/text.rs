@@ -101,7 +101,7 @@ fn escape(input: &mut HclInput<'_>, at: usize, json: bool) -> ParseResult<char> 
         _ => {
             return Err(bad(
                 input,
-                "this escape is not known; a backslash itself is written \\\\",
+                "unknown escape sequence; write a literal backslash as \\\\",
             ));
         }
     })

@@ -61,11 +61,11 @@ fn acls_are_configured_as_for_consul() {
     for (text, expected) in [
         (
             "acl { default_policy = \"block\" }",
-            "acl.default_policy \"block\" is none of: allow, deny",
+            "acl.default_policy \"block\" is not one of: allow, deny",
         ),
         (
             "acl { down_policy = \"cache\" }",
-            "acl.down_policy \"cache\" is none of: allow, deny, extend-cache, async-cache",
+            "acl.down_policy \"cache\" is not one of: allow, deny, extend-cache, async-cache",
         ),
         (
             "acl { tokens { agnt = \"a\" } }",
@@ -333,7 +333,7 @@ fn a_wrong_audit_log_is_refused() {
         ),
         (
             "audit { sink \"a\" { path = \"b\" format = \"text\" } }",
-            "audit.sink.a.format \"text\" is none of: json",
+            "audit.sink.a.format \"text\" is not one of: json",
         ),
     ] {
         check_error(text, expected);

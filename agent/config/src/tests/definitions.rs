@@ -94,7 +94,7 @@ fn watches_append_and_commands_need_permission() {
     check_error(&watch("type = \"key\" handler = \"a\""), "needs key");
     check_error(
         &watch("type = \"nodes\" key = \"a\" args = [\"a\"]"),
-        "does not belong",
+        "is not valid for",
     );
     check_error(
         &watch("type = \"connect_leaf\" args = [\"a\"]"),

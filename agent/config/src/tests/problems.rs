@@ -89,7 +89,7 @@ const INVALID_VALUES: &[(&str, &str)] = &[
     ),
     (
         "ports { serf_lan = -1 }",
-        "ports.serf_lan cannot be switched off",
+        "ports.serf_lan cannot be disabled",
     ),
     (
         "ports { http = 8600 }",
@@ -126,7 +126,7 @@ const INVALID_VALUES: &[(&str, &str)] = &[
     ),
     (
         "log_level = \"loud\"",
-        "log_level \"loud\" is none of: TRACE, DEBUG, INFO, WARN, ERR, ERROR",
+        "log_level \"loud\" is not one of: TRACE, DEBUG, INFO, WARN, ERR, ERROR",
     ),
     ("node_id = \"x\"", "node_id is not a UUID"),
     (
@@ -143,7 +143,7 @@ const INVALID_VALUES: &[(&str, &str)] = &[
     ),
     (
         "raft_logstore { backend = \"files\" }",
-        "raft_logstore.backend \"files\" is none of: wal, sled, default",
+        "raft_logstore.backend \"files\" is not one of: wal, sled, default",
     ),
     (
         "retry_join = [\"provider=aws tag_key=a\"]",
@@ -163,7 +163,7 @@ const INVALID_VALUES: &[(&str, &str)] = &[
     ),
     (
         "service { name = \"a\" check { script = \"x\" interval = \"5s\" } }",
-        "script is no longer run, because a shell read it",
+        "script is no longer supported, because a shell interpreted its value",
     ),
     (
         "check { name = \"a\" alias_service = \"b\" ttl = \"5s\" }",
@@ -197,7 +197,7 @@ const INVALID_VALUES: &[(&str, &str)] = &[
     ("check { ttl = \"5s\" }", "check: Missing check name"),
     (
         "default_query_time = \"20m\"",
-        "default_query_time 20m0s is above max_query_time 10m0s",
+        "default_query_time 20m0s is greater than max_query_time 10m0s",
     ),
     ("a = [", "expected a value, found the end of the text"),
 ];
@@ -265,7 +265,7 @@ fn unreadable_and_oddly_named_files_are_reported() {
         .unwrap_err()
         .to_string();
     assert!(
-        text.contains("the file name ends neither in .hcl nor in .json"),
+        text.contains("the file name does not end in .hcl or .json"),
         "{text}"
     );
 }
@@ -288,7 +288,7 @@ fn auto_keys_without_effect_are_reported() {
         ("auto_encrypt { tls = true }", "no ca_file"),
         (
             "join_token = \"a\" auto_config { enabled = true intro_token = \"b\" }",
-            "auto_config has a token",
+            "the token of auto_config cannot be combined",
         ),
         (
             "server = true bootstrap = true auto_config { enabled = true intro_token = \"b\" }",

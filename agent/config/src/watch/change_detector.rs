@@ -33,16 +33,16 @@ pub struct WatchUpdate {
 #[derive(Debug, thiserror::Error)]
 pub enum WatchResponseError {
     /// The agent returned an error status.
-    #[error("the agent answered {status}: {text}")]
+    #[error("the agent returned {status}: {text}")]
     Status {
         status: StatusCode,
         /// The response body.
         text: String,
     },
     /// The response has no index, which the next blocking query needs.
-    #[error("the agent's answer has no X-Consul-Index")]
+    #[error("the agent's response has no X-Consul-Index")]
     NoIndex,
-    #[error("the agent's answer is not JSON")]
+    #[error("the agent's response is not JSON")]
     NotJson(#[source] serde_json::Error),
 }
 

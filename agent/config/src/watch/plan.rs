@@ -70,7 +70,7 @@ pub enum WatchPlanError {
         name: &'static str,
     },
     /// A parameter is not valid for this type of watch.
-    #[error("{name} does not belong to a watch of type {kind}")]
+    #[error("{name} is not valid for a watch of type {kind}")]
     UnexpectedParameter {
         /// The type of watch.
         kind: String,

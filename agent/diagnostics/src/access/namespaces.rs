@@ -20,7 +20,7 @@ const NAMESPACE_VARIABLES: [&str; 3] = ["consul_namespace", "namespace", "ns"];
 pub(crate) const CHECKS: &[AgentCheck] = &[
     DiagnosticCheck {
         id: "acl.login_namespace",
-        condition: "the binding rules of an auth method use the namespace that it reads from a claim",
+        condition: "the binding rules of an auth method use the namespace that the auth method reads from a claim",
         hint: "put the variable into BindName, as in ${value.ns}/${value.service}, or into Selector; if it is not needed, remove it from ClaimMappings",
         evaluate: login_namespace,
     },
@@ -56,7 +56,7 @@ fn login_namespace(facts: &CheckFacts) -> CheckResult {
                 && !own.iter().any(|rule| uses_variable(rule, variable))
         });
         problems.extend(unused.map(|variable| {
-            format!("no binding rule of {name} uses value.{variable}, so logins from all namespaces get the same rights")
+            format!("no binding rule of {name} uses value.{variable}, so logins from all namespaces get the same permissions")
         }));
     }
     pass_if_empty(problems, CheckVerdict::Warning)

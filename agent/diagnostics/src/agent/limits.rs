@@ -12,8 +12,8 @@ pub(super) const USED_MAX_PERCENT: f64 = 80.0;
 
 pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     id: "agent.limits",
-    condition: "less than 80 % of each limit is in use; the leader also reports those of the cluster",
-    hint: "raise the limit, or remove what is no longer needed; see the page Limits of the reference",
+    condition: "less than 80 % of each limit is in use; the leader also reports cluster-wide limits",
+    hint: "raise the limit, or remove what is no longer needed; see \"Limits\" in the guide",
     evaluate: nearly_reached,
 }];
 
@@ -102,10 +102,10 @@ const fn remedy(limit: CapacityLimit) -> &'static str {
             "see weft join-token list, and revoke unused tokens; a group of machines needs only one"
         }
         CapacityLimit::RevokedMachines => {
-            "see weft revoke -list; undo those whose certificates expired more than 90 days ago, and revoke only machines that are lost or stolen"
+            "see weft revoke -list; undo the revocation of machines whose certificates expired more than 90 days ago, and revoke only machines that are lost or stolen"
         }
         CapacityLimit::MachineRecords => {
-            "a record stays for 120 days if its name was reused or its token was changed: give machines unique names, and set their services in the join token"
+            "a machine's record is kept for 120 days if its name was reused or its token was changed: give machines unique names, and set their services in the join token"
         }
         CapacityLimit::ConfigEntries => {
             "delete the entries of services that no longer exist; move common settings to proxy-defaults"
@@ -139,7 +139,7 @@ const fn remedy(limit: CapacityLimit) -> &'static str {
         CapacityLimit::LeavesPerMinute => "raise CSRMaxPerSecond with weft connect ca set-config",
         CapacityLimit::GatewayConnections => "run more instances of the mesh gateway",
         CapacityLimit::ServerNames => {
-            "let only other clusters reach the gateway's port; a name is forgotten after 10 minutes without a call"
+            "restrict the gateway's port to other clusters; a service stops counting after 10 minutes without a call"
         }
         CapacityLimit::VirtualAddresses => {
             "declare the services that must stay reachable as upstreams of the proxy"

@@ -12,7 +12,7 @@ pub(super) const FAULTS: &[Fault] = &[
         }
     }),
     (&["agent.permissions"], |facts| {
-        let refusal = "the agent answered 403: Permission denied: …".to_owned();
+        let refusal = "the agent returned 403: Permission denied: …".to_owned();
         facts.responses.insert(facts::KEYRING.into(), Err(refusal));
     }),
     (&["agent.version"], |facts| {

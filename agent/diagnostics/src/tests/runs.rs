@@ -37,7 +37,7 @@ impl FactSource for RemoteAgent {
     async fn get(&self, path: &str, _: &[(&str, &str)]) -> Result<Value, String> {
         self.requested.lock().insert(path.to_owned());
         let response = self.responses.get(path).cloned();
-        response.unwrap_or_else(|| Err("the agent answered 404: not found".to_owned()))
+        response.unwrap_or_else(|| Err("the agent returned 404: not found".to_owned()))
     }
 
     fn is_local(&self) -> bool {
@@ -97,7 +97,7 @@ async fn an_agent_that_does_not_answer_is_always_reported() {
 #[tokio::test(start_paused = true)]
 async fn missing_permissions_are_known_after_all_other_requests() {
     let mut facts = well();
-    let refusal = "the agent answered 403: Permission denied".to_owned();
+    let refusal = "the agent returned 403: Permission denied".to_owned();
     facts
         .responses
         .insert(facts::ROOTS.to_owned(), Err(refusal));
@@ -143,12 +143,12 @@ async fn the_leader_alone_reports_problems_of_the_cluster() {
 async fn a_missing_token_and_missing_servers_get_different_messages() {
     for (error, cause) in [
         (
-            "the agent answered 403: Permission denied: anonymous token lacks permission",
+            "the agent returned 403: Permission denied: anonymous token lacks permission",
             "you have no token",
         ),
         (
-            "the agent answered 500: the token could not be checked: no server could resolve it",
-            "the agent reaches no server",
+            "the agent returned 500: the token could not be checked: no server could resolve it",
+            "the agent cannot reach a server",
         ),
     ] {
         let mut facts = well();

@@ -22,7 +22,7 @@ pub(crate) const MESH_CHECKS: &[AgentCheck] = &[
     },
     DiagnosticCheck {
         id: "calls.status",
-        condition: "no call has gone from success to client errors or redirects",
+        condition: "no call that used to succeed now gets client errors or redirects",
         hint: "review the last changes: weft changes",
         evaluate: |facts| problems(facts, "calls.status"),
     },

@@ -51,7 +51,7 @@ fn gone(facts: &CheckFacts) -> CheckResult {
             rounded_duration(age)
         );
         let problem = CheckProblem::new(text).with_remedy(format!(
-            "start or register {name} again; its log on {node} may show why it went away"
+            "start or register {name} again; its log on {node} may show why it was deregistered"
         ));
         problems.push((
             !callers.is_empty(),

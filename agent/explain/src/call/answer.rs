@@ -66,7 +66,7 @@ pub(super) fn limits(case: &CallCase<'_>) -> ExplainStep {
             step.decided_by(Some(entry)).mended_by(remedy)
         }
         None => step.mended_by(format!(
-            "remove limits from config of the upstream {upstream} of {caller}, and register it again"
+            "remove limits from the config of the upstream {upstream} of {caller}, and register it again"
         )),
     }
 }
@@ -155,10 +155,12 @@ pub(super) fn not_listening(case: &CallCase<'_>, node: &str, address: &str) -> E
             "register {name} with the address at which it listens: its health check reaches {other}"
         ),
         (None, Some(allocation)) => {
-            format!("let the job's task listen at {address}: nomad alloc status {allocation}")
+            format!(
+                "configure the job's task to listen at {address}: nomad alloc status {allocation}"
+            )
         }
         (None, None) => format!(
-            "start {name} on {node}, so that it listens at {address}; if it does, a firewall rejects the connection"
+            "start {name} on {node}, so that it listens at {address}; if it already does, a firewall rejects the connection"
         ),
     };
     APPLICATION
@@ -208,7 +210,7 @@ pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
             .partly(true);
     }
     if traffic.is_outdated && traffic.failures == 0 {
-        return ANSWER.skipped("earlier calls have succeeded, but the intention refuses them now");
+        return ANSWER.skipped("earlier calls have succeeded, but the intention now denies them");
     }
     if traffic.requests == 0 {
         return ANSWER.unknown(no_success(case));
@@ -232,7 +234,7 @@ pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
         )),
         failures if case.is_specific() && traffic.failure.is_none() && !traffic.is_failing() => {
             ANSWER.ok(format!(
-                "{rate}. {} failed in the last minute, but none like this one",
+                "{rate}. {} failed in the last minute, but none that matches this request",
                 counted_calls(failures)
             ))
         }

@@ -287,7 +287,7 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
     if let Some(port) = case.facts.port {
         return APPLICATION.failed(format!("the application does not accept connections at {}: {}", port.label, detail_of(failure)))
 .because("proxy.no_application")
-.mended_by("let it listen at that port on the pod's address, not only on loopback, or correct the Service's targetPort");
+.mended_by("configure the application to listen at that port on the pod's address, not only on loopback, or correct the Service's targetPort");
     }
     let cluster = &case.facts.cluster;
     // The called proxy recorded it itself, or the caller's proxy knows its address.
@@ -320,7 +320,7 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
             .any(|sign| detail.contains(sign))
     }) {
         return APPLICATION
-            .failed(format!("connections of the proxy on {node} to {name} at {address} fail without a refusal: a firewall blocks them, or {name} does not accept them"))
+            .failed(format!("connections of the proxy on {node} to {name} at {address} fail without being refused: a firewall blocks them, or {name} does not accept them"))
             .because("proxy.no_application")
             .mended_by(format!("allow TCP to {address} in the firewall of {node}"));
     }
@@ -523,7 +523,7 @@ fn limit_reached(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
         let place = format!("limits in config of the upstream {}", case.upstream);
         return LIMITS
             .failed(format!(
-                "{caller} has more calls to {destination} open than {place} allow"
+                "{caller} has more concurrent calls to {destination} than {place} allow"
             ))
             .because(&*request.reason)
             .mended_by(format!("raise {place} of {caller}, and register it again"));
@@ -531,7 +531,7 @@ fn limit_reached(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainS
     let command = read_entry(Kind::ServiceDefaults, service);
     LIMITS
         .failed(format!(
-            "{caller} has more calls to {destination} open than {limit} of {service} allows"
+            "{caller} has more concurrent calls to {destination} than {limit} of {service} allows"
         ))
         .because(&*request.reason)
         .decided_by(entry)
@@ -566,7 +566,7 @@ fn certificate_refused(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Ex
             on_node("weft check -only=views -only=servers", &node),
         ),
         "identity.not_issued_before" => (
-            "was revoked, and the new one has not arrived yet",
+            "was revoked, and the new certificate has not arrived yet",
             on_node("weft ca status", &node),
         ),
         "identity.trust_domain.foreign" => {
@@ -591,7 +591,7 @@ fn certificate_refused(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Ex
     };
     CERTIFICATE
         .failed(format!(
-            "the proxy on {node} ends connections, because a certificate {why}. {detail}"
+            "the proxy on {node} closes connections, because a certificate {why}. {detail}"
         ))
         .because(reason)
         .mended_by(remedy)

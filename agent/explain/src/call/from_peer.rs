@@ -102,10 +102,7 @@ false => INTENTION
         )
     }));
     let question = format!("{} calls {destination}", facts.caller);
-    let success = format!(
-        "{question} {}, and {destination} answers",
-        traffic.frequency()
-    );
+    let success = format!("{question} and gets responses {}", traffic.frequency());
     // Calls that fail on the way leave no trace here.
     let unseen = || {
         format!(

@@ -68,7 +68,7 @@ pub(super) fn route(case: &CallCase<'_>, id: &str) -> ExplainStep {
         "weft check -only=config # then name {name} in Services of a route or listener, and {gateway} in the route's Parents"
     );
     UPSTREAM
-        .failed(format!("no route of the gateway {gateway} leads to {name}"))
+        .failed(format!("the gateway {gateway} has no route to {name}"))
         .because("call.no_upstream")
         .mended_by(remedy)
 }

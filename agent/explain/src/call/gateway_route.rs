@@ -187,7 +187,7 @@ impl<'a> RouteSearch<'a> {
                 .chain(self.rival_rules(own))
         });
         self.with_rivals(
-            format!("requests go to {destination} by {sources}"),
+            format!("requests go to {destination} through {sources}"),
             rivals.collect(),
         )
     }

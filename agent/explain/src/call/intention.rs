@@ -238,7 +238,7 @@ fn judged(
         ),
         "intention.jwt" => (
             format!(
-                "the intention {rule} requires a JSON Web Token, which connections do not have, and the protocol of {service} is tcp"
+                "the intention {rule} requires a JSON Web Token, which only HTTP requests can carry, but the protocol of {service} is tcp"
             ),
             set_field(
                 reader,
@@ -406,14 +406,14 @@ fn misspelt_intention(case: &CallCase<'_>, service: &str) -> Option<String> {
         !other.is_in(wanted.namespace()) && wanted.sibling(other.name()).covers(wanted)
     }) {
         return Some(format!(
-            "and the one for {other} is about the namespace {}",
+            "and the intention for {other} applies to the namespace {}",
             other.namespace()
         ));
     }
     let sources = sources.map(|source| source.name.as_str());
     if let Some(name) = similar::services(caller, sources.filter(is_unknown)).first() {
         return Some(format!(
-            "but there is one for {name}, which is not registered"
+            "but there is an intention for {name}, which is not registered"
         ));
     }
     let entries = reader.config_entries(Kind::ServiceIntentions).rows;
@@ -421,7 +421,7 @@ fn misspelt_intention(case: &CallCase<'_>, service: &str) -> Option<String> {
     let similar = similar::services(service, names.filter(is_unknown));
     let name = similar.first()?;
     Some(format!(
-        "but there is one to {name}, which is not registered"
+        "but there is an intention to {name}, which is not registered"
     ))
 }
 

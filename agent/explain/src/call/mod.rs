@@ -159,12 +159,12 @@ fn success(question: &str, traffic: &ObservedTraffic<'_>) -> String {
     match (traffic.is_tcp, traffic.is_proven()) {
         (true, _) => format!("{question}: a connection has reached the application just now"),
         (false, true) if traffic.failures > 0 => format!(
-            "{question}, and gets responses now; {} of {} calls failed in the last minute",
+            "{question} and gets responses now; {} of {} calls failed in the last minute",
             traffic.failures, traffic.requests
         ),
-        (false, true) => format!("{question} {}, and gets responses", traffic.frequency()),
+        (false, true) => format!("{question} and gets responses {}", traffic.frequency()),
         (false, false) => format!(
-            "{question} {}, and gets responses to most calls",
+            "{question} and gets responses to most calls {}",
             traffic.frequency()
         ),
     }

@@ -165,7 +165,7 @@ impl RemoteCall<'_, '_> {
         }
         UPSTREAM
             .failed(format!(
-                "the upstream {name} of {caller} leads to {place}, which this cluster does not know"
+                "the upstream {name} of {caller} points to {place}, which this cluster does not know"
             ))
             .because(reason)
             .mended_by(format!(

@@ -27,7 +27,7 @@ fn meaning(name: &str) -> Option<String> {
         }
         _ => return None,
     };
-    Some(format!("{name} is not a service: it stands for {meaning}"))
+    Some(format!("{name} is not a service: it represents {meaning}"))
 }
 
 /// `None`: both names are services.

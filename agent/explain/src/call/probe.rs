@@ -89,13 +89,13 @@ pub(super) fn probe_fault(
             .failed(format!("the network loses packets between {from} and {address} {place}: {detail}"))
             .mended_by(on_node(format!("mtr --tcp --port {} {}", port_of(address), host_of(address)), &from)),
         "probe.proxy_silent" => PROXIES
-            .failed(format!("the proxy at {address} {place} accepts connections, but does not answer the handshake"))
+            .failed(format!("the proxy at {address} {place} accepts connections, but does not respond to the TLS handshake"))
             .mended_by(node.map_or_else(
                 || format!("check the mesh gateway at {address}, and its connection to {service}"),
                 |node| on_node("systemctl restart weft-proxy", node),
             )),
         "probe.application_silent" => APPLICATION
-            .failed(format!("{service} {place} accepts connections, but does not react to them: its process is stopped or overloaded"))
+            .failed(format!("{service} {place} accepts connections, but does not respond: its process is stopped or overloaded"))
             .mended_by(format!("restart {service} {place}")),
         "probe.local_port" => UPSTREAM
             .failed(format!("programs on {from} cannot connect to {address}, where the proxy accepts calls to {service}: {detail}"))

@@ -73,7 +73,7 @@ pub(super) fn destination(case: &CallCase<'_>) -> ExplainStep {
     if let (Some(other), true) = (other, service.proxies.is_empty()) {
         let name = case.facts.cluster.service_name(&other.service);
         let text = format!(
-            "{} needs no instances, because its config entries lead to {name}",
+            "{} needs no instances, because its config entries route to {name}",
             service.name
         );
         return DESTINATION.ok(text);
@@ -194,7 +194,7 @@ fn unknown_service(case: &CallCase<'_>, kind: StepKind, name: &str) -> ExplainSt
             Some((node, _)) => {
                 let node = cluster.node_name(node);
                 step.mended_by(format!(
-                    "{remedy}. If the agent on {node} has it already, its token is refused: {create_token}"
+                    "{remedy}. If the agent on {node} already has the service, the service's token is refused: {create_token}"
                 ))
             }
         };

@@ -109,7 +109,7 @@ fn unknown_cluster(case: &CallCase<'_>) -> Option<ExplainStep> {
         Some((reason, detail.trim()))
     })?;
     let step = ROUTE.failed(format!(
-        "config entries lead requests for {} to another cluster, but {detail}",
+        "config entries route requests for {} to another cluster, but {detail}",
         case.upstream
     ));
     let remedy = without_redirect(cluster.reader, &case.upstream);
@@ -152,7 +152,7 @@ fn leads_nowhere(case: &CallCase<'_>) -> ExplainStep {
     let (id, detail) = reason.map_or(
         (
             "proxy.resolver_redirect",
-            "its config entries lead to no service",
+            "its config entries do not resolve to a service",
         ),
         |problem| (problem.reason, problem.detail.as_str()),
     );
@@ -162,7 +162,7 @@ fn leads_nowhere(case: &CallCase<'_>) -> ExplainStep {
         .rows;
     ROUTE
         .failed(format!(
-            "requests for {} go nowhere: {detail}",
+            "requests for {} cannot be routed: {detail}",
             case.upstream
         ))
         .because(id)
@@ -209,7 +209,9 @@ fn no_such_target(case: &CallCase<'_>, target: &ChainTarget, weight: u32) -> Exp
         .filter(|name| !name.eq_ignore_ascii_case(&case.upstream));
     let meant = others.next();
     let (entry, remedy) = repair(cluster.reader, &case.upstream, &dead, meant);
-    let hint = meant.map_or_else(String::new, |meant| format!(". Perhaps {meant} is meant"));
+    let hint = meant.map_or_else(String::new, |meant| {
+        format!(". The closest name is {meant}")
+    });
     ROUTE
         .failed(format!(
             "{share} go to {name}, which is not registered{hint}"
@@ -267,7 +269,7 @@ fn described(case: &CallCase<'_>, shares: &[&ChainShare]) -> String {
 
 pub(super) fn instances(case: &CallCase<'_>) -> ExplainStep {
     if !case.pod_names().is_empty() {
-        return INSTANCES.ok("a pod's address leads to that pod, ready or not");
+        return INSTANCES.ok("a call to a pod's address goes to that pod, even if it is not ready");
     }
     if let Some(step) = terminating::instances(case) {
         return step;

@@ -25,9 +25,8 @@ pub(super) fn destination(case: &CallCase<'_>) -> Option<ExplainStep> {
     }
     let name = &service.name;
     let Some(gateway) = service.gateways.first() else {
-        let text = format!(
-            "{name} is outside the mesh, and no terminating gateway that is linked to it is registered"
-        );
+        let text =
+            format!("{name} is outside the mesh, and no terminating gateway for it is registered");
         let remedy =
             "register the gateway on its machine, as a service of the kind terminating-gateway";
         return Some(

@@ -166,7 +166,7 @@ fn registered_upstream(
         );
         let caller = &case.caller.name;
         let other = format!(
-            "set another local_bind_port for the upstream {name} of {caller}, and register it again"
+            "set a different local_bind_port for the upstream {name} of {caller}, and register it again"
         );
         return UPSTREAM
             .failed(text)
@@ -256,7 +256,7 @@ fn virtual_address(case: &CallCase<'_>) -> ExplainStep {
     let (caller, destination) = (&case.caller.name, &case.destination.name);
     if let Some(port) = case.facts.port {
         if port.outside_pods > 0 {
-            return UPSTREAM.ok(format!("{} has the name {destination} in the mesh. It also leads to {} outside the mesh, where no TLS and no intentions apply", port.label, crate::counted_noun::counted(port.outside_pods, "endpoint")));
+            return UPSTREAM.ok(format!("{} has the name {destination} in the mesh. It also routes to {} outside the mesh, where no TLS and no intentions apply", port.label, crate::counted_noun::counted(port.outside_pods, "endpoint")));
         }
         return UPSTREAM.ok(match port.guards.as_slice() {
             [] | [_] => format!("{} has the name {destination} in the mesh", port.label),
@@ -294,7 +294,7 @@ fn missing(
     let called = ServiceName::parse(destination);
     if let Some(misspelt) = similar::services(destination, unknown).first() {
         let text = format!(
-            "{caller} on {node} has no upstream {destination}, but one to {misspelt}, which is not registered"
+            "{caller} on {node} has no upstream {destination}, but has an upstream {misspelt}, which is not registered"
         );
         let (field, right) = match ServiceName::parse(misspelt).is_in(called.namespace()) {
             true => ("destination_name", called.name()),

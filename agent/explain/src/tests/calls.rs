@@ -33,7 +33,7 @@ const FAULTS: &[FaultCase] = &[
     ("the named port is misspelt", |w| { w.upstream("DestinationPort", json!("admni")); w.service("db").ports = ports(); }, "upstream", "set destination_port to admin"),
     ("the upstream listens at a name", |w| w.upstream("LocalBindAddress", json!("localhost")), "upstream", "correct local_bind_address"),
     ("another program has the upstream's port", |w| w.problem("web-proxy", "proxy.listen", "cannot listen on 127.0.0.1:5000: Address in use"), "upstream", "'sport = :5000' # on n1"),
-    ("another proxy has the upstream's port", |w| w.problem("web-proxy", "proxy.listen", "web-proxy cannot listen on 127.0.0.1:5000: shop-proxy already does"), "upstream", "another local_bind_port"),
+    ("another proxy has the upstream's port", |w| w.problem("web-proxy", "proxy.listen", "web-proxy cannot listen on 127.0.0.1:5000: shop-proxy already does"), "upstream", "a different local_bind_port"),
     ("the gateway has no config entry", |w| { gateway(w); w.problem("web", "gateway.entry", "there is no api-gateway entry"); }, "proxies", "weft proxy status"),
     // ---- protocol
     ("the registration sets another protocol", |w| w.upstream("Config", json!({"protocol": "http"})), "protocol", "remove protocol"),
@@ -44,8 +44,8 @@ const FAULTS: &[FaultCase] = &[
     ("the application is no HTTP server", |w| { http(w); speaks(w, "db-proxy", "does not answer in HTTP: set Protocol of its service-defaults to the protocol that it speaks"); }, "protocol", r#""Protocol":"tcp""#),
     ("the application has HTTP/1 instead of HTTP/2", |w| { http(w); speaks(w, "db-proxy", "does not answer in HTTP/2: set Protocol of its service-defaults to http"); }, "protocol", r#""Protocol":"http""#),
     ("the application has HTTP/2 instead of HTTP/1", |w| { http(w); speaks(w, "db-proxy", "does not answer in HTTP: set Protocol of its service-defaults to http2 or grpc"); }, "protocol", r#""Protocol":"http2""#),
-    ("the application expects TLS", |w| { http(w); speaks(w, "db-proxy", "expects TLS: let it accept plain connections, the proxies encrypt them"); }, "protocol", "plain connections"),
-    ("the client uses https", |w| { http(w); speaks(w, "web-proxy", "sends TLS: let it call http:// addresses, the proxies encrypt them"); }, "protocol", "http:// instead of https://"),
+    ("the application expects TLS", |w| { http(w); speaks(w, "db-proxy", "expects TLS: configure it to accept plain connections, because the proxies encrypt them"); }, "protocol", "plain connections"),
+    ("the client uses https", |w| { http(w); speaks(w, "web-proxy", "sends TLS: configure it to call http:// addresses, because the proxies encrypt the connection"); }, "protocol", "http:// instead of https://"),
     ("the application closes each connection", |w| { http(w); speaks(w, "db-proxy", "closes the connection without an answer in HTTP: if it speaks another protocol, set Protocol"); }, "application", "log of db"),
     // ---- routes
     ("a split goes to an empty subset", |w| { http(w); w.entry(subsets(json!({}))); w.entry(json!({"Kind": "service-splitter", "Name": "db", "Splits": [{"Weight": 80, "ServiceSubset": "v1"}, {"Weight": 20, "ServiceSubset": "v3"}]})); }, "route", r#""Weight":100"#),
@@ -232,7 +232,7 @@ fn a_healthy_call_works() {
     world.traffic(0, 134, 0);
     let busy = world.explain_call();
     assert_eq!(busy.verdict, ExplainVerdict::Works, "{busy:#?}");
-    assert!(busy.summary.contains("2.0 times a second"), "{busy:#?}");
+    assert!(busy.summary.contains("(2.0 calls per second)"), "{busy:#?}");
 }
 
 #[test]

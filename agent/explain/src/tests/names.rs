@@ -37,7 +37,7 @@ fn names_with_records_are_answered() {
         ("consul.", "the name is the domain itself"),
         (
             "db.service.far.consul",
-            "DNS returns what the datacenter far has",
+            "DNS returns the records of the datacenter far",
         ),
     ] {
         let explanation = explained(&world, name, "A");

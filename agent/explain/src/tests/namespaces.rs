@@ -51,7 +51,7 @@ fn a_call_into_another_namespace_needs_an_upstream_and_an_intention_for_it() {
     world.entry(json!({"Kind": "service-intentions", "Name": "db", "Sources": [{"Name": "web", "Action": "allow"}]}));
     check(
         &world.explain_call(),
-        "the one for web is about the namespace default",
+        "the intention for web applies to the namespace default",
         remedy,
     );
 }

@@ -60,11 +60,15 @@ fn calls_that_have_stopped_do_not_work() {
 fn the_probe_shows_what_a_client_was_waiting_for() {
     for (reason, step, words) in [
         ("", "application", "is slow"),
-        ("probe.application_silent", "application", "does not react"),
+        (
+            "probe.application_silent",
+            "application",
+            "does not respond",
+        ),
         (
             "probe.proxy_silent",
             "proxies",
-            "does not answer the handshake",
+            "does not respond to the TLS handshake",
         ),
         ("probe.packet_loss", "connection", "loses packets"),
         ("proxy.connect_timeout", "connection", "cannot connect"),

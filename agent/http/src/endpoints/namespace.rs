@@ -186,7 +186,7 @@ async fn written(call: &mut ApiCall, in_path: &str) -> Result<v1::Namespace, Api
         (name, _) if name.is_empty() || name.eq_ignore_ascii_case(in_path) => in_path.to_owned(),
         (name, _) => {
             return Err(invalid(&format!(
-                "the body names {name:?} and the path {in_path:?}: a namespace cannot be renamed"
+                "the name is {name:?} in the body, but {in_path:?} in the path: a namespace cannot be renamed"
             )));
         }
     };

@@ -31,7 +31,7 @@ fn write(json: &mut JsonWriter, routes: &[&'static ApiRoute]) {
             json.key("title").string("weft");
             json.key("version").string(env!("CARGO_PKG_VERSION"));
             json.key("description")
-                .string("Consul's HTTP API v1, as this version of weft answers it.");
+                .string("Consul's HTTP API v1, as this version of weft implements it.");
         });
         json.key("paths").object(|json| {
             for (path, routes) in &paths {
@@ -91,15 +91,15 @@ fn write_route(json: &mut JsonWriter, route: &ApiRoute) {
         described(
             json,
             "400",
-            "The request cannot be understood; the text says where.",
+            "The request is invalid; the response text identifies the error.",
         );
         if !matches!(route.permission, RequiredPermission::Public(_)) {
-            described(json, "403", "The token lacks a right.");
+            described(json, "403", "The token lacks a permission.");
         }
         described(
             json,
             "500",
-            "No leader, or the outcome is not known; the text says which.",
+            "There is no leader, or the outcome is unknown; see the response text.",
         );
     });
     if !matches!(route.permission, RequiredPermission::Public(_)) {

@@ -113,7 +113,7 @@ async fn announce_restore(call: &ApiCall) {
     let id: [u8; 16] = call.api.rng.lock().random();
     let pool = &call.api.deps.membership;
     if let Err(error) = pool.send_user_event(id, encode(&restore_notice())).await {
-        tracing::warn!(%error, "cannot tell the agents about the restore; they correct their registrations within minutes");
+        tracing::warn!(%error, "cannot notify the agents of the restore; they correct their registrations within minutes");
     }
 }
 

@@ -118,7 +118,7 @@ impl HttpMetrics {
         );
         registry.register(
             "weft_http_request_duration_seconds",
-            "Time from a request's head to its response, including waits, by route",
+            "Time from receiving the request headers to the response, including waits, by route",
             metrics.seconds.clone(),
         );
         registry.register(

@@ -144,7 +144,7 @@ impl ConsulClient {
                     None => RelayError::Unknown(why.into_error().to_string()),
                 })?;
         if response.status() == StatusCode::MISDIRECTED_REQUEST {
-            return Err(RelayError::NotSent("it is an agent of weft".to_owned()));
+            return Err(RelayError::NotSent("it is a weft agent".to_owned()));
         }
         let response = response.map(|body| body.map_err(std::io::Error::other).boxed_unsync());
         Ok((response, ConsulConnection { server, sender }))

@@ -32,12 +32,12 @@ pub(crate) fn check_ca_change(state: &CatalogState, ignores_consul: bool) -> Res
     let remedy = if state.migration_phase().is_owned_by_consul() {
         "Run this again after `weft migrate bridge -finish`"
     } else if has_begun_without_bridge(state) && !ignores_consul {
-        "Finish the move first; if no host runs Consul any more, add -ignore-consul"
+        "Finish the migration first; if no host runs Consul any more, add -ignore-consul"
     } else {
         return Ok(());
     };
     Err(refusal(format!(
-        "the CA cannot be changed during the migration from Consul: hosts that still run Consul trust only the present CA, and could not move any more. Nothing was changed. {remedy}"
+        "the CA cannot be changed during the migration from Consul: hosts that still run Consul trust only the current CA, and could no longer be migrated. Nothing was changed. {remedy}"
     )))
 }
 
@@ -47,7 +47,7 @@ pub(crate) fn check_gossip_key_change(state: &CatalogState) -> Result<(), ApiErr
         return Ok(());
     }
     Err(refusal(
-        "gossip keys cannot be replaced during the migration from Consul: hosts that still run Consul join with their present key. Nothing was changed. Run this again after `weft migrate bridge -finish`; or rotate Consul's key in the same way, add -ignore-consul, and restart the bridge".to_owned(),
+        "gossip keys cannot be replaced during the migration from Consul: hosts that still run Consul join with their current key. Nothing was changed. Run this again after `weft migrate bridge -finish`; or rotate Consul's key in the same way, add -ignore-consul, and restart the bridge".to_owned(),
     ))
 }
 
@@ -56,7 +56,7 @@ pub(crate) fn check_bridge_start(state: &CatalogState) -> Result<(), ApiError> {
     if state.migration_phase() != MigrationPhase::None || !is_replacing_ca(state) {
         return Ok(());
     }
-    let text = "weft's CA is being replaced. Complete that with `weft tls ca replace` and `retire`, each with -ignore-consul, and give Consul's hosts the new CA and certificates of it";
+    let text = "weft's CA is being replaced. Complete that with `weft tls ca replace` and `retire`, each with -ignore-consul, and give Consul's hosts the new CA and certificates that it has signed";
     Err(ApiError::new(StatusCode::CONFLICT, "migration.step", text))
 }
 

@@ -223,7 +223,7 @@ impl MigrationRequest<'_> {
             Ok(_) if is_repeatable => Ok(None),
             Err(failure) if is_repeatable => Err(failure),
             Ok(_) => Err(outcome_unknown(
-                "weft has taken the data over from Consul meanwhile",
+                "weft has already taken over the data from Consul",
             )),
             Err(failure) => Err(outcome_unknown(&failure.text)),
         }
@@ -435,7 +435,7 @@ impl HttpApi {
                 return Ok(state.migration_phase());
             }
             if self.deps.clock.monotonic() >= deadline {
-                let text = "weft is taking the data over from Consul; try again";
+                let text = "weft is taking over the data from Consul; try again";
                 return Err(ApiError::new(
                     StatusCode::SERVICE_UNAVAILABLE,
                     "migration.paused",
@@ -513,7 +513,7 @@ fn no_response(failure: RelayError) -> ApiError {
         why => ApiError::internal(
             "migration.unreachable",
             format!(
-                "Consul owns this data until the migration is finished, and does not answer: {why}"
+                "Consul owns this data until the migration is finished, and does not respond: {why}"
             ),
         ),
     }

@@ -73,7 +73,7 @@ impl BlockingQueryLimiter {
             return Err(ApiError::too_many(
                 "http.blocking.too_many_of_agent",
                 format!(
-                    "too many blocking queries of the agent {agent:?} at this server, limit {max}: raise limits.rpc_max_blocking_queries_per_agent on the servers, or ask with ?cached"
+                    "too many blocking queries of the agent {agent:?} at this server, limit {max}: raise limits.rpc_max_blocking_queries_per_agent on the servers, or use ?cached"
                 ),
             ));
         }

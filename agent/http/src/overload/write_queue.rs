@@ -221,7 +221,7 @@ impl<'a> WaitingWrite<'a> {
             self.end = WaitEnd::Refused;
             return Err(match started {
                 Ok(_) => QUEUE_FULL.to_owned(),
-                Err(_) => format!("this one has waited for {WAIT_MAX:?}"),
+                Err(_) => format!("this write has waited for {WAIT_MAX:?}"),
             });
         };
         self.has_turn = true;

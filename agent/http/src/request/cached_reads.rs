@@ -157,7 +157,7 @@ impl HttpApi {
         {
             AnswerSource::View(view) => Ok(Some(view)),
             AnswerSource::Servers | AnswerSource::Agent => {
-                let text = "the servers refuse this agent the view from which it would answer";
+                let text = "the servers denied this agent the view that this request needs";
                 let status = StatusCode::SERVICE_UNAVAILABLE;
                 Err(ApiError::new(status, "views.refused", text))
             }
@@ -179,7 +179,8 @@ impl HttpApi {
                 Ok(seen) => seen,
                 Err(ViewUnavailable::Refused { .. }) => return Ok(AnswerSource::Servers),
                 Err(unknown @ ViewUnavailable::NotYet) => {
-                    let text = format!("this agent has no view to answer from yet: {unknown}");
+                    let text =
+                        format!("this agent has not cached the requested data yet: {unknown}");
                     let status = StatusCode::SERVICE_UNAVAILABLE;
                     return Err(ApiError::new(status, "views.unknown", text));
                 }

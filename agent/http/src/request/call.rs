@@ -196,7 +196,7 @@ impl ApiCall {
             tokio::select! {
                 () = forward => {}
                 () = sender.closed() => {}
-                () = changed => drop(sender.send(Err(std::io::Error::other("the rights of the token have changed"))).await),
+                () = changed => drop(sender.send(Err(std::io::Error::other("the permissions of the token have changed"))).await),
             }
         });
         ApiReply::stream(content_type, stream)

@@ -254,7 +254,7 @@ fn only_in_default(route: &ApiRoute, place: &str, name: &str) -> ApiError {
             "sessions exist only in the namespace default: remove the namespace"
         }
         path if path.starts_with("/v1/acl/") => {
-            "tokens, policies, roles and auth methods exist only in the namespace default: remove the namespace, and grant rights in it by a service identity such as \"shop/web\" or a block namespace \"shop\" { … } in a policy"
+            "tokens, policies, roles and auth methods exist only in the namespace default: remove the namespace, and grant permissions in it with a service identity such as \"shop/web\" or a block namespace \"shop\" { … } in a policy"
         }
         _ => "this request cannot be limited to a namespace: remove the namespace",
     };
@@ -276,7 +276,7 @@ pub(crate) fn invalid(why: &impl ToString) -> ApiError {
 }
 
 pub(crate) fn only_in_lists() -> ApiError {
-    invalid(&"the namespace * is only for lists: name one namespace")
+    invalid(&"the namespace * is only for lists: specify one namespace")
 }
 
 impl ApiCall {

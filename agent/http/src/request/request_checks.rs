@@ -48,7 +48,7 @@ impl HttpApi {
             return Ok(summary);
         }
         let text = format!(
-            "Request head ({size} bytes) too large, max size: {max} bytes. See http_config.max_header_bytes in the agent's configuration."
+            "Request headers ({size} bytes) too large, max size: {max} bytes. See http_config.max_header_bytes in the agent's configuration."
         );
         Err(ApiError::new(
             StatusCode::REQUEST_HEADER_FIELDS_TOO_LARGE,

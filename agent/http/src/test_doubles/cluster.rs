@@ -158,7 +158,7 @@ impl PoolMembership for TestCluster {
             ..KeyringReport::default()
         };
         if action == KeyringAction::Remove {
-            let error = "gossip key is the primary one; use another key first";
+            let error = "gossip key is the primary key; use another key first";
             report.errors.insert("n2".to_owned(), error.to_owned());
         }
         Ok(report)

@@ -504,7 +504,7 @@ async fn why_names_the_cause_of_common_confusions() {
             identity.clone(),
             "key:read&name=app",
             false,
-            "none on key resources",
+            "no permissions on key resources",
             "weft acl policy create",
         ),
         (

@@ -238,7 +238,7 @@ async fn a_body_that_stalls_is_given_up_and_a_slow_one_is_taken() {
             "{text}"
         );
         assert!(
-            text.contains("The request body stalled: 400 bytes came in")
+            text.contains("The request body stalled: 400 bytes arrived in")
                 && text.contains("http_config.stall_timeout (150ms)"),
             "{text}"
         );

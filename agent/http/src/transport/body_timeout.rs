@@ -106,7 +106,7 @@ impl ReceiveBudget {
 
     fn failure(&self) -> ApiError {
         let text = format!(
-            "The request body stalled: {} bytes came in {:.1} s of waiting for the next, which is less than http_config.stall_timeout ({}) and {BYTES_PER_SECOND_MIN} bytes per second allow",
+            "The request body stalled: {} bytes arrived in {:.1} s of waiting, which is slower than http_config.stall_timeout ({}) and the minimum of {BYTES_PER_SECOND_MIN} bytes per second allow",
             self.bytes,
             self.waited.as_secs_f64(),
             weft_proto::duration::format(self.stall),

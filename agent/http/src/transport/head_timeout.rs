@@ -186,7 +186,7 @@ impl<S> TimeoutStream<S> {
             (self.timeouts.stall, text)
         } else if self.in_head {
             let text =
-                "the request head was not complete in time (http_config.read_header_timeout)";
+                "the request headers did not arrive in time (http_config.read_header_timeout)";
             (self.timeouts.head, text)
         } else {
             return Poll::Pending;

@@ -21,7 +21,7 @@ pub(super) fn redirect_refusal(from: IpAddr, to: IpAddr) -> Option<&'static str>
 pub(super) fn target_refusal(to: IpAddr) -> Option<&'static str> {
     Some(match CredentialSource::at(to)? {
         CredentialSource::LinkLocal => {
-            "link-local, where clouds hand out credentials; enable_link_local_checks allows it"
+            "link-local, where cloud providers serve credentials; enable_link_local_checks allows it"
         }
         CredentialSource::MetadataService => {
             "a cloud's metadata service; enable_link_local_checks allows it"

@@ -27,7 +27,7 @@ pub(super) async fn connect_unless_refused(
         .await
         .map_err(|error| match error {
             ConnectError::Lookup(error) => {
-                format!("dial tcp: lookup {address}: {}", go_error_text(&error))
+                format!("dial tcp: lookup {address}: {}", lookup_error_text(&error))
             }
             ConnectError::NoAddress => format!("dial tcp: lookup {address}: no such host"),
             ConnectError::Forbidden(reason) => reason,
@@ -43,8 +43,19 @@ pub(super) async fn resolve(network: &str, address: &str) -> Result<Vec<SocketAd
         Ok(resolved) => Ok(resolved.collect()),
         Err(error) => Err(format!(
             "dial {network}: lookup {address}: {}",
-            go_error_text(&error)
+            lookup_error_text(&error)
         )),
+    }
+}
+
+/// Formats the error of a name lookup. For a timeout (`EAI_AGAIN`), musl's text is only "Try again".
+fn lookup_error_text(error: &std::io::Error) -> String {
+    let text = go_error_text(error);
+    if text.ends_with("try again") || text.ends_with("temporary failure in name resolution") {
+        "temporary failure in name resolution: the DNS server timed out or returned an error"
+            .to_owned()
+    } else {
+        text
     }
 }
 
@@ -60,6 +71,17 @@ pub(super) fn go_error_text(error: &std::io::Error) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_dns_timeout_is_named_with_musl_and_glibc() {
+        let text = |cause: &str| {
+            let message = format!("failed to lookup address information: {cause}");
+            lookup_error_text(&std::io::Error::other(message))
+        };
+        assert!(text("Try again").contains("the DNS server timed out"));
+        assert!(text("Temporary failure in name resolution").contains("the DNS server timed out"));
+        assert!(text("Name does not resolve").ends_with("name does not resolve"));
+    }
 
     #[tokio::test]
     async fn an_address_without_a_host_is_on_this_machine_and_may_be_refused() {

@@ -56,7 +56,7 @@ async fn execute(
     let created = answer(send(&socket, Method::POST, &path, &command).await?).await?;
     let id = created["Id"].as_str().unwrap_or_default();
     if id.is_empty() || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-        return Err("the engine gave no exec id".to_owned());
+        return Err("the engine returned no exec id".to_owned());
     }
     let start = json!({"Detach": false, "Tty": false});
     let path = format!("/exec/{id}/start");
@@ -122,7 +122,7 @@ async fn answer(response: Response<Incoming>) -> Result<Value, String> {
         .chars()
         .take(512)
         .collect();
-    Err(format!("the engine answered {status}: {message}"))
+    Err(format!("the engine returned {status}: {message}"))
 }
 
 /// Reads the output to its end. Returns `false` if there is too much of it.

@@ -144,7 +144,9 @@ async fn read(response: Response<RecvStream>) -> Result<i32, String> {
     while let Some(data) = body.data().await {
         let data = data.map_err(|error| error.to_string())?;
         if bytes.len() + data.len() > ANSWER_MAX_BYTES {
-            return Err(format!("the answer has more than {ANSWER_MAX_BYTES} bytes"));
+            return Err(format!(
+                "the response has more than {ANSWER_MAX_BYTES} bytes"
+            ));
         }
         bytes.extend_from_slice(&data);
         let flow = body.flow_control().release_capacity(data.len());
@@ -163,9 +165,9 @@ fn decode(body: &[u8]) -> Result<i32, String> {
         }
         _ => None,
     };
-    let message = message.ok_or("the answer is not a gRPC message")?;
+    let message = message.ok_or("the response is not a gRPC message")?;
     let answer = HealthCheckResponse::decode(message)
-        .map_err(|error| format!("the answer is not a health answer: {error}"))?;
+        .map_err(|error| format!("the response is not a health check response: {error}"))?;
     Ok(answer.status)
 }
 

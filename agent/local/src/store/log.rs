@@ -120,7 +120,7 @@ fn scan(salt: ChecksumSalt, bytes: &[u8], path: &Path) -> RegistrationLogContent
         tracing::warn!(
             file.path = %path.display(),
             file.offset = from,
-            "the last write of registrations was cut short; it had not been acknowledged and is dropped"
+            "the last write of registrations was incomplete; it had not been acknowledged and is dropped"
         );
         // Records after the incomplete one belong to the same unfinished write.
         read_to = *from as u64;

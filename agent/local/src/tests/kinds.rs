@@ -116,7 +116,7 @@ async fn grpc_checks_use_the_health_protocol() {
         (
             "/junk",
             CheckStatus::Critical,
-            "the answer is not a gRPC message",
+            "the response is not a gRPC message",
         ),
     ];
     for (service, status, what) in cases {
@@ -314,7 +314,7 @@ async fn docker_checks_run_a_command_in_the_container() {
         );
     }
     let socket = dir.path().join("0.sock");
-    let gone = "docker exec in x: the engine answered 404 Not Found: No such container: x";
+    let gone = "docker exec in x: the engine returned 404 Not Found: No such container: x";
     assert_eq!(
         run_docker("x", &socket).await,
         (CheckStatus::Critical, gone.to_owned())

@@ -130,7 +130,7 @@ impl<'m> SettingsReader<'m> {
             Some(Value::String(text)) if text.is_empty() => Some(Vec::new()),
             Some(single) => scalar(single).map(|text| vec![text]),
         };
-        texts.ok_or_else(|| wrong_type(name, "a list of texts"))
+        texts.ok_or_else(|| wrong_type(name, "a list of strings"))
     }
 
     pub(super) fn mapping(&self, name: &str) -> Result<BTreeMap<String, String>, LoginError> {
@@ -143,7 +143,7 @@ impl<'m> SettingsReader<'m> {
                 .map(|(key, value)| Some((key.clone(), scalar(value)?)))
                 .collect()
         });
-        fields.ok_or_else(|| wrong_type(name, "an object with texts"))
+        fields.ok_or_else(|| wrong_type(name, "an object with string values"))
     }
 
     pub(super) fn flag(&self, name: &str) -> Result<bool, LoginError> {

@@ -63,7 +63,7 @@ impl ClusterPlace {
             Self::Local => None,
             Self::Peer(peer) => Some(ProxyProblem::new(
                 "proxy.upstream_peer",
-                format!("there is no peering with {peer}: weft peering list shows which there are"),
+                format!("there is no peering with {peer}: weft peering list lists the peerings"),
             )),
             Self::Datacenter(datacenter) => Some(ProxyProblem::new(
                 "proxy.upstream_datacenter",

@@ -196,7 +196,8 @@ pub(crate) fn follow(
     let mut seen: Vec<TargetLocation> = Vec::new();
     loop {
         if seen.len() >= LINKS_MAX || seen.iter().any(|known| known.is_same(&location)) {
-            let why = format!("redirects of service-resolver {named_by} lead to no service");
+            let why =
+                format!("redirects of service-resolver {named_by} do not resolve to a service");
             return wrong("proxy.resolver_redirect", why);
         }
         seen.push(location.clone());

@@ -395,16 +395,16 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         let unknown: Vec<_> = written.flat_map(|value| unknown_variables(value)).collect();
         if !unknown.is_empty() {
             let names = unknown.join(", ");
-            let why = format!(
-                "{place}: these variables are not known, and are sent as they are written: {names}"
-            );
+            let why =
+                format!("{place}: these variables are unknown, and are sent literally: {names}");
             self.report("proxy.headers", why);
         }
         let (changes, refused) = HeaderChanges::new(headers);
         if !refused.is_empty() {
             let names = refused.join(", ");
-            let why =
-                format!("{place}: cannot change these headers, or not to these values: {names}");
+            let why = format!(
+                "{place}: these headers cannot be changed, or their values are invalid: {names}"
+            );
             self.report("proxy.headers", why);
         }
         changes

@@ -550,7 +550,7 @@ pub(crate) fn branch_of(
         let identity = match TargetIdentity::of(target, &known, place) {
             Ok(Some(identity)) if is_server_name(&identity.server_name) => identity,
             Ok(Some(identity)) => {
-                let why = format!("{} is no valid server name", identity.server_name);
+                let why = format!("{} is not a valid server name", identity.server_name);
                 name("proxy.upstream_name", why);
                 continue;
             }

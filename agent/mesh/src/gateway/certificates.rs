@@ -155,7 +155,7 @@ impl GatewayCertificates<'_> {
                 let pair = is_valid.then_some(CertificatePair { chain, key });
                 return Some(pair.ok_or_else(|| "it has no valid certificate".to_owned()));
             }
-            _ => return Some(Err("it has no certificates of an authority".to_owned())),
+            _ => return Some(Err("it has no CA certificates".to_owned())),
         };
         let read = self.files.pair(&CertificatePaths {
             certificate: path,

@@ -148,7 +148,7 @@ fn client_addresses(
         report("gateway.setting", what);
     }
     if is_required && trusted_proxies.is_empty() {
-        let what = "proxy_protocol has no effect without trusted_proxies: only these may send the address of a client";
+        let what = "proxy_protocol has no effect without trusted_proxies: only trusted proxies may send a client's address";
         report("gateway.setting", what.to_owned());
     }
     ClientAddressPlan {

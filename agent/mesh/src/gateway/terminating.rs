@@ -106,7 +106,7 @@ impl TerminatingGatewayCompiler {
         let Some(ConfigEntryBody::TerminatingGateway(entry)) = entry.as_deref().map(|e| &e.body)
         else {
             let what = format!(
-                "there is no {kind} entry with the name {gateway}, so the gateway leads nowhere: write one with weft config write"
+                "there is no {kind} entry with the name {gateway}, so the gateway serves no services: write one with weft config write"
             );
             problems.push(ProxyProblem::new("gateway.entry", what));
             return Some(Vec::new());
@@ -157,7 +157,7 @@ impl TerminatingGatewayCompiler {
         };
         if found.is_in_mesh {
             let what = format!(
-                "{name}: it has sidecars, through which it is called: the gateway does not serve it"
+                "{name}: the gateway does not serve it, because it has sidecars that receive its calls"
             );
             problems.push(ProxyProblem {
                 severity: ProblemSeverity::Warning,

@@ -141,7 +141,7 @@ impl HostnameFollower {
         if !tasks.contains_key(&hostname) {
             if tasks.len() >= NAMES_MAX {
                 return Some(ResolvedHostname {
-                    failure: format!("this agent already follows {NAMES_MAX} names, the maximum"),
+                    failure: format!("this agent already watches {NAMES_MAX} names, the maximum"),
                     ..ResolvedHostname::default()
                 });
             }
@@ -181,7 +181,7 @@ impl HostnameLookupTask {
         loop {
             let looking = self.resolver.resolve(&hostname);
             let found = tokio::time::timeout(LOOKUP_TIMEOUT, looking).await;
-            let found = found.unwrap_or_else(|_| Err("no answer in time".to_owned()));
+            let found = found.unwrap_or_else(|_| Err("no response in time".to_owned()));
             let found = found.and_then(|found| match found.addresses.is_empty() {
                 true => Err("it has no address".to_owned()),
                 false => Ok(found),

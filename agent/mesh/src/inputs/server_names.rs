@@ -171,7 +171,7 @@ impl NamesOfGateway {
                 tracing::warn!(
                     reason = "proxy.limit",
                     proxy.id = gateway,
-                    "too many services are called through a mesh gateway; add another one"
+                    "too many services are called through a mesh gateway; add another gateway"
                 );
             }
             return false;

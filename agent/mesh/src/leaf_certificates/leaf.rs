@@ -30,7 +30,7 @@ pub enum LeafError {
     #[error("no server can be reached to sign a leaf certificate: {0}")]
     Unreachable(String),
     /// Generating the private key failed.
-    #[error("cannot generate a private key: the system has no randomness")]
+    #[error("cannot generate a private key: the system's random number generator failed")]
     Key,
     /// The agent already keeps [`LEAVES_MAX`] certificates.
     #[error("this agent already keeps leaf certificates of {LEAVES_MAX} services, the maximum")]

@@ -70,7 +70,7 @@ impl LeafSigner {
     ) -> Result<v1::CaLeaf, LeafError> {
         let CaAccess::Relay(relay) = &self.ca_access else {
             return Err(LeafError::Unreachable(
-                "a server has a certificate of its own".to_owned(),
+                "a server has its own certificate".to_owned(),
             ));
         };
         let path = format!(

@@ -105,7 +105,7 @@ fn headers(written: &Value) -> Result<BTreeMap<String, String>, String> {
         .filter(|_| written.get(1).is_none())
         .unwrap_or(written);
     let headers: Option<BTreeMap<String, String>> = serde_json::from_value(object.clone())
-        .map_err(|_| "tracing_headers must be an object with a text for each name")?;
+        .map_err(|_| "tracing_headers must be an object with a string value for each name")?;
     let headers = headers.unwrap_or_default();
     for (name, value) in &headers {
         if !may_change(name)

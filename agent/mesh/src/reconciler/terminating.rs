@@ -251,7 +251,7 @@ fn gateway_policy(
             && made.take().is_some()
         {
             let what = format!(
-                "{service}: the request that is given the cookie {name} may reach another instance than those that follow"
+                "{service}: the request that receives the cookie {name} may reach a different instance than later requests"
             );
             problems.push(ProxyProblem {
                 severity: ProblemSeverity::Warning,

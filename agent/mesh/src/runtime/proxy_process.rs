@@ -288,7 +288,7 @@ impl ProxyProcessManager {
             Err(error) if self.config.is_external => {
                 self.wake_in(EXTERNAL_RETRY_INTERVAL);
                 return Err(io::Error::other(format!(
-                    "weft proxy run does not answer at proxy.socket: {error}"
+                    "weft proxy run does not respond at proxy.socket: {error}"
                 )));
             }
             Err(error) if is_not_listening(&error) => self.log_exit(),

@@ -60,7 +60,7 @@ fn visible_service(
         .filter(|name| !(rights.may_write)(name))
     {
         report(format!(
-            "the proxy's token may not have the certificate of {name}, so the proxy does not serve it: add service:write"
+            "the proxy's token may not obtain the certificate of {name}, so the proxy does not serve it: add service:write"
         ));
         (visible.leaf, visible.inbound, visible.upstreams) = (None, None, Vec::new());
     }
@@ -70,7 +70,7 @@ fn visible_service(
         let is_offered = matches!(&upstream.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0 && !at.ip().is_unspecified());
         if !is_visible && !is_offered {
             report(format!(
-                "the proxy's token may not read the upstream {}, or a service that its routes lead to, so the proxy does not get it: add service:read",
+                "the proxy's token may not read the upstream {}, or a service that its routes point to, so the proxy does not get it: add service:read",
                 upstream.service()
             ));
         }

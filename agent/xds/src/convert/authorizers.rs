@@ -38,7 +38,7 @@ impl EnvoyResources {
             .collect();
         if all.is_none() {
             let text =
-                "Envoy refuses all callers, because it cannot ask the service of builtin/ext-authz"
+                "Envoy refuses all callers, because it cannot call the service of builtin/ext-authz"
                     .to_owned();
             self.report("envoy.denied", text, ProblemSeverity::Critical);
         }

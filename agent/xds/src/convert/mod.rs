@@ -101,7 +101,7 @@ impl EnvoyResources {
     ) -> Option<FilterChain> {
         for id in tls.revoked() {
             let text = format!(
-                "{id} has revoked certificates: Envoy refuses also its new ones until the revoked ones have expired"
+                "{id} has revoked certificates: Envoy also refuses its new certificates until the revoked certificates have expired"
             );
             self.report("envoy.denied", text, ProblemSeverity::Warning);
         }

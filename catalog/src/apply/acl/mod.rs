@@ -63,7 +63,7 @@ pub(crate) fn command(
             }
             Ok(crate::refusal::unit())
         }
-        None => Err(invalid("acl.verb", "Nothing to do with access control")),
+        None => Err(invalid("acl.verb", "The command has no ACL operation")),
     }
 }
 
@@ -88,7 +88,7 @@ fn check_room(what: &str, rows: usize, max: usize) -> Result<(), v1::Refusal> {
     }
     Err(conflict(
         "acl.limit",
-        format!("there are {max} {what} already: delete some"),
+        format!("there are already {max} {what}, which is the limit: delete some"),
     ))
 }
 
@@ -99,7 +99,7 @@ fn check_size(row: &impl prost::Message) -> Result<(), v1::Refusal> {
     }
     Err(invalid(
         "acl.limit",
-        format!("{bytes} bytes are above the limit of {ACL_ROW_BYTES_MAX} bytes"),
+        format!("{bytes} bytes exceed the limit of {ACL_ROW_BYTES_MAX} bytes"),
     ))
 }
 

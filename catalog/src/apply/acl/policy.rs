@@ -87,7 +87,7 @@ fn check_form(wanted: &v1::AclPolicy) -> Result<(), v1::Refusal> {
         return Err(invalid(
             "acl.limit",
             format!(
-                "rules of {bytes} bytes are above the limit of {ACL_RULES_BYTES_MAX} bytes: use several policies"
+                "rules of {bytes} bytes exceed the limit of {ACL_RULES_BYTES_MAX} bytes: use several policies"
             ),
         ));
     }

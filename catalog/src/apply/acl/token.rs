@@ -83,7 +83,7 @@ pub(super) fn new_token(
     }
     if let Some(revocation) = change.state.revocation_of_secret(&wanted.secret_hash) {
         let text = format!(
-            "SecretID belongs to the revoked machine {:?}; use another one, or delete the token where it is copied from",
+            "SecretID belongs to the revoked machine {:?}; use another secret, or delete the token in the cluster from which it is copied",
             revocation.node
         );
         return refuse("acl.token.revoked", &text);

@@ -14,7 +14,7 @@ fn defaults_are_judged() {
         ),
         (
             r#"{"Kind":"service-defaults","Name":"x","MaxRequestHeadersKB":8193}"#,
-            "MaxRequestHeadersKB is at most 8192, not 8193",
+            "MaxRequestHeadersKB must be at most 8192, not 8193",
         ),
         (
             r#"{"Kind":"service-defaults","Name":"x","Mode":"sideways"}"#,
@@ -58,7 +58,7 @@ fn defaults_are_judged() {
         ),
         (
             r#"{"Kind":"service-defaults","Name":"x","UpstreamConfig":{"Overrides":[{"Name":"y"},{"Name":"Y"}]}}"#,
-            "is there twice",
+            "is listed twice",
         ),
         (
             r#"{"Kind":"service-defaults","Name":"x","UpstreamConfig":{"Defaults":{"PassiveHealthCheck":{"MaxEjectionPercent":101}}}}"#,
@@ -172,7 +172,7 @@ fn routes_and_splits_are_judged() {
         ),
         (
             r#""Destination":{"RetryOnStatusCodes":[5000]}"#,
-            "is no HTTP status",
+            "is not an HTTP status",
         ),
     ] {
         refused(&[(&route(inside), expected)]);
@@ -208,7 +208,7 @@ fn routes_and_splits_are_judged() {
         ),
         (
             r#"{"Kind":"service-splitter","Name":"web","Splits":[{"Weight":"half"}]}"#,
-            "is not a share",
+            "is not a percentage",
         ),
     ]);
 }
@@ -470,7 +470,7 @@ fn invalid_gateways_and_routes_are_refused() {
         ),
         (
             r#"{"Kind":"api-gateway","Name":"g","Listeners":[{"Name":"a","Port":80,"Protocol":"http"},{"Name":"b","Port":80,"Protocol":"tcp"}]}"#,
-            "listener \"b\": port 80 is also that of listener \"a\", which has protocol \"http\"",
+            "listener \"b\": port 80 is also used by listener \"a\", which has protocol \"http\"",
         ),
         (
             r#"{"Kind":"api-gateway","Name":"g","Listeners":[{"Name":"a","Port":80,"Protocol":"http","Hostname":"a.example.com","TLS":{"Certificates":[{"Name":"c"}]}},{"Name":"b","Port":80,"Protocol":"http"}]}"#,
@@ -617,7 +617,7 @@ fn faults_end_and_do_something() {
         ),
         (
             r#""Delay":{"FixedDelay":"1s"}"#,
-            "Delay.Percentage is a percentage between 0.01 and 100, not 0",
+            "Delay.Percentage must be a percentage between 0.01 and 100, not 0",
         ),
         (
             r#""Delay":{"Percentage":100.01,"FixedDelay":"1s"}"#,
@@ -625,7 +625,7 @@ fn faults_end_and_do_something() {
         ),
         (
             r#""Delay":{"Percentage":1}"#,
-            "Delay.FixedDelay is a duration up to 10m",
+            "Delay.FixedDelay must be a duration of up to 10m",
         ),
         (
             r#""Delay":{"Percentage":1,"FixedDelay":"11m"}"#,
@@ -637,11 +637,11 @@ fn faults_end_and_do_something() {
         ),
         (
             r#""Abort":{"Percentage":1,"HTTPStatus":200}"#,
-            "200 is no error",
+            "200 is not an error status",
         ),
         (
             r#""Abort":{"Percentage":1,"GRPCStatus":"GONE"}"#,
-            "\"GONE\" is no error of gRPC",
+            "\"GONE\" is not a gRPC error status",
         ),
         (
             r#""Abort":{"Percentage":1,"HTTPStatus":500,"GRPCStatus":"INTERNAL"}"#,
@@ -651,7 +651,10 @@ fn faults_end_and_do_something() {
         refused(&[(&with(inside), expected)]);
     }
     let endless = r#"{"Abort":{"Percentage":1,"HTTPStatus":500}}"#;
-    refused(&[(&route(endless), "Until is the time at which the faults end")]);
+    refused(&[(
+        &route(endless),
+        "Until must be the time at which the faults end",
+    )]);
     // Names as in Istio.
     let istio = with(
         r#""abort":{"httpStatus":500,"percentage":0.5},"delay":{"fixedDelay":"7s","percentage":"10"}"#,
@@ -682,7 +685,7 @@ fn a_mirror_is_another_service_or_subset() {
         (r#"{"Percent":5}"#, "Service or ServiceSubset is required"),
         (
             r#"{"Service":"b","Percent":0}"#,
-            "Route[0] Mirror: Percent is a percentage between 0.01 and 100, not 0",
+            "Route[0] Mirror: Percent must be a percentage between 0.01 and 100, not 0",
         ),
     ] {
         let entry = format!(

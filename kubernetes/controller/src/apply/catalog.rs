@@ -125,7 +125,7 @@ impl StoredCatalog {
                         content,
                         namespace,
                         refusal: Some(ServerRefusal(format!(
-                            "the node {} was registered by other means",
+                            "the node {} was registered outside Kubernetes",
                             key.0
                         ))),
                     },

@@ -172,7 +172,7 @@ async fn write(
             .map(|deleted| deleted.unwrap_or(true)),
         Some((planned, _)) if !may_write(planned) => {
             return Ok(Err(ServerRefusal(format!(
-                "{kind}/{name} was written by other means; the annotation consul.hashicorp.com/migrate-entry: \"true\" replaces it"
+                "{kind}/{name} was written outside Kubernetes; the annotation consul.hashicorp.com/migrate-entry: \"true\" replaces it"
             ))));
         }
         Some((planned, hash)) => {

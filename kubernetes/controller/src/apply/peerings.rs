@@ -111,7 +111,7 @@ impl StoredPeerings {
         );
         anyhow::ensure!(
             stored.is_none_or(Option::is_some),
-            "the peering {name} was made by other means"
+            "the peering {name} was created outside Kubernetes"
         );
         let token = kube
             .secret(secret)

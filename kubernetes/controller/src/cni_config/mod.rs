@@ -82,7 +82,7 @@ pub(crate) async fn keep_installed(options: &CniOptions) -> anyhow::Result<()> {
     }
     tracing::error!(
         error = options.status(WITHDRAWN),
-        "took the plugin out of the CNI configuration"
+        "removed the plugin from the CNI configuration"
     );
     std::future::pending().await
 }

@@ -89,7 +89,7 @@ pub(super) fn captured_late(objects: &ClusterObjects, late: &LatePods<'_>) -> Ve
     pods.map(|pod| ObjectWarning {
         object: ObjectReference::new("Pod", &pod.metadata),
         reason: "CapturedLate",
-        message: format!("the CNI plugin on {} did not hold this pod, so it ran outside the mesh at first; restart it to end the connections of that time", pod.spec.node_name),
+        message: format!("the CNI plugin on {} did not hold this pod, so it ran outside the mesh at first; restart it to close the connections that it opened before the capture", pod.spec.node_name),
     })
     .collect()
 }

@@ -122,7 +122,7 @@ impl ClusterPlanner<'_> {
             Err(why) => {
                 let path = service.metadata.path();
                 let why = format!(
-                    "routes cannot lead to port {} of the Service {path}, because it has no name of its own: {why}",
+                    "routes cannot point to port {} of the Service {path}, because it has no name of its own: {why}",
                     port.port
                 );
                 let origin = ObjectReference::new("Service", &service.metadata);
@@ -153,7 +153,7 @@ impl ClusterPlanner<'_> {
             if self.routing.is_on && self.placed(namespace, &name).is_none() {
                 return Err("it gets one when weft-agent is upgraded on all nodes".to_owned());
             }
-            let why = "until this pod is upgraded, the further ports of Services with routes have only their own intentions on its node";
+            let why = "until this pod is upgraded, the additional ports of Services with routes have only their own intentions on its node";
             self.plan.warn(&agent, ("EarlierVersion", why.to_owned()));
         }
         let key = self.claim(namespace, &name).map_err(|(_, why)| why)?;

@@ -99,7 +99,7 @@ impl ClusterPlanner<'_> {
                 return Err((
                     "Duplicate",
                     format!(
-                        "{}/{} has this config entry already",
+                        "{}/{} already defines this config entry",
                         other.origin.namespace, other.origin.name
                     ),
                 ));
@@ -233,7 +233,7 @@ impl ClusterPlanner<'_> {
         let key = (spec.node, key_in(&namespace, &id));
         if let Some(PlannedInstance { origin: other, .. }) = self.plan.instances.get(&key) {
             let why = format!(
-                "the {} {}/{} has this instance already",
+                "the {} {}/{} already defines this instance",
                 other.kind, other.namespace, other.name
             );
             return Err(("Duplicate", why));
@@ -258,7 +258,7 @@ impl ClusterPlanner<'_> {
             origin: origin.clone(),
             node_address: spec.address,
             service,
-            illness: (spec.check.status == "critical").then_some("its Registration says so"),
+            illness: (spec.check.status == "critical").then_some("as set in its Registration"),
         };
         self.plan.instances.insert(key, instance);
         Ok(())

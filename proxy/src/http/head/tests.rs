@@ -269,6 +269,7 @@ fn a_head_comes_in_pieces_and_has_an_end() {
     assert_eq!(head.parse(&sized(HEAD_BYTES_MAX)), Ok(Some(HEAD_BYTES_MAX)));
     let too_large = head.parse(&sized(HEAD_BYTES_MAX + 1)).unwrap_err();
     assert_eq!(too_large.status, 431);
+    assert_eq!(too_large.detail, TOO_LARGE_BY_DEFAULT);
 
     // Another maximum, with room for what the proxies add.
     head.bytes_max = 100_000;

@@ -265,7 +265,7 @@ impl Http2ResponseWriter {
 
     /// Ends a gRPC call. No reset stands for `UNAVAILABLE` once the request may have been processed.
     fn send_status(&mut self, status: GrpcStatus) -> Result<(), h2::Error> {
-        let trailers = grpc_trailers(status, "the response was broken off (proxy.answer_cut)");
+        let trailers = grpc_trailers(status, "the response was interrupted (proxy.answer_cut)");
         if let Some(body) = &mut self.body {
             return body.break_off(trailers);
         }

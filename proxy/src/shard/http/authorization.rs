@@ -334,13 +334,13 @@ fn ask(
             {
                 Ok(_) => Ok(flow.response),
                 Err(ExchangeFailure::Refused(refused, _)) => Err(refused.detail),
-                Err(_) => Err("its response is cut, or too large".to_owned()),
+                Err(_) => Err("its response is truncated or too large".to_owned()),
             }
         };
         let began = shard.context.clock.monotonic();
         let sent = timeout(limit, sending)
             .await
-            .unwrap_or_else(|_| Err(format!("no answer within {limit:?}")));
+            .unwrap_or_else(|_| Err(format!("no response within {limit:?}")));
         if trace.is_some() {
             write_span(
                 &shard,
@@ -397,12 +397,12 @@ async fn ask_service(
         // A refusal of the service's proxy, by an intention for example, is not the service's decision.
         RequestOutcome::Forwarded(_) => match downstream.io.proxy_reason() {
             Some(reason) => Err(format!(
-                "the proxy of {name} has refused the question ({reason})"
+                "the proxy of {name} refused the authorization request ({reason})"
             )),
             None => Ok(call.notes.response.get()),
         },
         RequestOutcome::Refused(refused) => Err(refused.detail),
-        _ => Err("its response is cut, or too large".to_owned()),
+        _ => Err("its response is truncated or too large".to_owned()),
     }
 }
 

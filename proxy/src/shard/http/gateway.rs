@@ -282,7 +282,7 @@ fn check_size(request: &ParsedRequest, port: &GatewayPort) -> Result<(), Message
         true => Err(MessageRefusal {
             status: 431,
             reason: "http.head_too_large",
-            detail: "the head is larger than this gateway allows",
+            detail: "the request headers are larger than MaxRequestHeadersKB of this gateway allows",
         }),
         false => Ok(()),
     }

@@ -160,7 +160,7 @@ pub(super) fn routed_caller(
         return Err(ErrorResponse::new(
             403,
             "proxy.identity",
-            "the mesh gateway has named an invalid caller",
+            "the mesh gateway sent an invalid caller identity",
         ));
     };
     Ok(Some(Rc::new(AuthenticatedCaller {

@@ -108,7 +108,7 @@ impl<'a> RequestPins<'a> {
         };
         match (login, self.pinned.downstream) {
             (ForwardedLogin::OfClient, DownstreamKind::SharedByProxy) => Err(needs_tcp(
-                "the caller's proxy may share this one between clients, as Envoy and weft before 0.3.0 do",
+                "the caller's proxy may share this connection between clients, as Envoy and weft before 0.3.0 do",
             )),
             (ForwardedLogin::OfClient, DownstreamKind::Http2 { .. }) => {
                 Err(needs_tcp("the client uses HTTP/2 instead of HTTP/1.1"))
@@ -205,7 +205,7 @@ fn obstacle(transport: &HttpTransport) -> Option<&'static str> {
         HttpTransport::Http2(_) => return Some("the service is called with HTTP/2"),
     };
     (!peer_pins).then_some(
-        "the service's proxy may share it between clients, as Envoy and weft before 0.3.0 do",
+        "the service's proxy may share the connection between clients, as Envoy and weft before 0.3.0 do",
     )
 }
 

@@ -455,9 +455,9 @@ fn proxy_error(answered: &ReceivedResponse<'_>, reason: &str) -> ErrorResponse {
     let seconds = forward::value(&answered.head.fields, answered.bytes, "retry-after");
     let seconds = seconds.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
     let detail = match reason {
-        LOGIN_NEEDS_TCP => {
-            refusal_detail("a proxy behind this gateway cannot keep it to one client")
-        }
+        LOGIN_NEEDS_TCP => refusal_detail(
+            "a proxy behind this gateway cannot dedicate the connection to one client",
+        ),
         _ => String::new(),
     };
     ErrorResponse {

@@ -42,7 +42,7 @@ impl ErrorResponse {
         let set = "set Protocol of its service-defaults to";
         let what = match found {
             SpokenProtocol::Tls => {
-                "expects TLS: let it accept plain connections, the proxies encrypt them".to_owned()
+                "expects TLS: configure it to accept plain connections, because the proxies encrypt them".to_owned()
             }
             SpokenProtocol::Http1 | SpokenProtocol::Http2 => {
                 format!("does not answer in {expected}: {set} {other}")

@@ -142,7 +142,7 @@ impl ShardRecorder {
         }
         let mut telemetry = self.telemetry.borrow_mut();
         telemetry.handshake_failed(gateway, cause.reason);
-        tracing::debug!(service.name = %gateway, reason = cause.reason, detail = %cause.detail, "client of a gateway turned away");
+        tracing::debug!(service.name = %gateway, reason = cause.reason, detail = %cause.detail, "gateway rejected a client");
     }
     /// Counts and logs a connection that has ended. `began`: start of the connection on the shard's clock.
     pub(super) fn closed(

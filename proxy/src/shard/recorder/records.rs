@@ -346,7 +346,7 @@ fn with_decision(
     observed.audited = is_audited;
     if is_audited && observed.reason.is_empty() {
         AUDITED.clone_into(&mut observed.reason);
-        observed.detail = format!("it passes in audit mode, but {}", denial(decision));
+        observed.detail = format!("allowed in audit mode, but {}", denial(decision));
     }
     if !decision.allowed && !is_audited {
         // The application was not called.
@@ -436,7 +436,8 @@ pub(in crate::shard) fn failure_detail(reason: ResetReason, pair: &ServicePair) 
         ResetReason::Identity => format!("the certificate of {source} is not valid any more"),
         ResetReason::Lost => "the connection between the two proxies was lost".to_owned(),
         ResetReason::Protocol | ResetReason::Unknown => {
-            "the other proxy sent something unknown: compare the versions".to_owned()
+            "the other proxy sent an unknown message: compare the versions of the two proxies"
+                .to_owned()
         }
     })
 }

@@ -62,7 +62,7 @@ impl FullDiskWait {
             }
         };
         if self.state.lock().queued_bytes.take().is_some() && outcome.is_ok() {
-            tracing::info!(path = folder, "raft log has room again");
+            tracing::info!(path = folder, "raft log has disk space again");
         }
         outcome
     }
@@ -75,7 +75,7 @@ impl FullDiskWait {
         }
         if state.queued_bytes.is_none() {
             state.queued_bytes = Some(0);
-            tracing::error!(path = folder, error = %error, "raft log waits for room on the disk; free some space");
+            tracing::error!(path = folder, error = %error, "raft log is waiting for disk space; free some space");
         }
         self.disabled.wait_for(&mut state, RETRY_INTERVAL);
         true

@@ -102,7 +102,7 @@ impl SegmentReader {
         };
         let record = run
             .get(from..to)
-            .ok_or_else(|| self.corrupt(location, "the record is cut off"))?;
+            .ok_or_else(|| self.corrupt(location, "the record is truncated"))?;
         let header = seed
             .decode(record, record_size(location.len))
             .and_then(|header| {
@@ -121,7 +121,7 @@ impl SegmentReader {
             _ => Err(self
                 .corrupt(
                     location,
-                    &format!("another record stands where entry {index} was written"),
+                    &format!("another record is where entry {index} was written"),
                 )
                 .into()),
         }

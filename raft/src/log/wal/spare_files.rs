@@ -156,7 +156,7 @@ fn run_helper_thread(disk: &dyn LogDisk, shared: &SpareFileQueue) {
         match made {
             Ok(spare) => state.ready.extend(spare),
             Err(e) => {
-                tracing::warn!(error = %e, "could not prepare the next raft log segment; it is made when needed")
+                tracing::warn!(error = %e, "could not prepare the next raft log segment; it is created when needed")
             }
         }
         shared.changed.notify_all();

@@ -132,7 +132,7 @@ impl CertificateOrders<'_> {
         let purpose = secret_purpose(Kind::AcmeCertificate, certificate);
         let opened = self.server.open_secret(&purpose, &external.hmac_key);
         let opened = opened.ok_or_else(|| {
-            refuse("EAB.HMACKey is sealed for servers that are gone: write the entry again")
+            refuse("EAB.HMACKey is sealed for servers that no longer exist: write the entry again")
         })?;
         // Some authorities show it in the other alphabet, or with padding.
         let text = opened.reveal().trim_end_matches('=');

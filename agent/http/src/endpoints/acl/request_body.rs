@@ -162,8 +162,7 @@ impl AclRequestBody {
     const fn namespace_advice(self) -> &'static str {
         match self {
             Self::Token | Self::Role | Self::Bootstrap | Self::AgentToken => {
-                "tokens and roles exist only in the namespace default. For rights in another namespace, use a service identity \
-                 such as \"shop/web\", or a policy with a block namespace \"shop\" { … }"
+                "tokens and roles exist only in the namespace default. For permissions in another namespace, use a service identity such as \"shop/web\", or a policy with a block namespace \"shop\" { … }"
             }
             Self::Policy => {
                 "policies exist only in the namespace default. Put the rules for another namespace into a block \
@@ -174,8 +173,7 @@ impl AclRequestBody {
             | Self::Login
             | Self::OidcAuthUrl
             | Self::OidcCallback => {
-                "auth methods, binding rules and the tokens of logins exist only in the namespace default. For rights in another \
-                 namespace, use a binding rule of the type service with a BindName such as \"${value.ns}/${value.service}\""
+                "auth methods, binding rules and the tokens of logins exist only in the namespace default. For permissions in another namespace, use a binding rule of the type service with a BindName such as \"${value.ns}/${value.service}\""
             }
             Self::TemplateVariables => "write the namespace in Name, as in \"shop/web\"",
         }

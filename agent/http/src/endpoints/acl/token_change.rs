@@ -226,7 +226,7 @@ fn check_same_rights(
         ),
     ];
     let advice =
-        "a clone has the rights and the lifetime of the original; create a new token instead";
+        "a clone has the permissions and the lifetime of the original; create a new token instead";
     match fields.into_iter().find(|(_, is_different)| *is_different) {
         Some((field, _)) => Err(unsupported(field, advice)),
         None => Ok(()),

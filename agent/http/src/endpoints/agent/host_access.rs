@@ -92,7 +92,7 @@ pub(crate) fn authorize(
             );
             required.map_err(|refusal| {
                 refusal.with_hint(
-                    "the proxy would connect to the port of another service, past its intentions",
+                    "the proxy would connect to the port of another service, bypassing its intentions",
                 )
             })?;
         }

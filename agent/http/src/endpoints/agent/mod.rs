@@ -397,7 +397,7 @@ pub(crate) async fn force_leave(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 fn no_wan_pool() -> ApiError {
-    let text = "this agent is not in the pool of all datacenters (WAN): only servers are, unless ports.serf_wan is -1";
+    let text = "this agent is not in the WAN gossip pool: only servers join that pool, unless ports.serf_wan is -1";
     ApiError::internal("agent.wan", text)
 }
 

@@ -42,7 +42,7 @@ pub(crate) async fn findings(call: ApiCall) -> Result<ApiReply, ApiError> {
         ApiError::new(
             StatusCode::SERVICE_UNAVAILABLE,
             "check.pending",
-            "the agent's checks have not ended yet; retry",
+            "the agent's checks have not finished yet; retry",
         )
     })?;
     let mut seen = BTreeSet::new();

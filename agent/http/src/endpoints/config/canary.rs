@@ -61,7 +61,7 @@ pub(crate) async fn start(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     }
     let state = fresh_state(&call).await?;
     if state.cluster_version() < CANARY_MIN_VERSION {
-        let text = format!("the cluster is at a version without canaries: {FINALIZE_HINT}");
+        let text = format!("the cluster version does not support canaries: {FINALIZE_HINT}");
         return Err(ApiError::new(
             StatusCode::CONFLICT,
             "canary.servers_outdated",
@@ -229,7 +229,7 @@ fn known_entry(state: &CatalogState, service: &str) -> Result<Arc<ParsedConfigEn
 
 fn unknown(service: &str) -> ApiError {
     let text = format!(
-        "there is no canary of {service:?}: start one with `weft canary start`, or list them with `weft canary list`"
+        "there is no canary for {service:?}: start one with `weft canary start`, or list them with `weft canary list`"
     );
     ApiError::not_found("canary.unknown", text)
 }
@@ -242,7 +242,7 @@ fn canary_of(entry: &ParsedConfigEntry) -> Result<&CanaryEntry, ApiError> {
 }
 
 fn contended(service: &str) -> ApiError {
-    let text = format!("the canary of {service} has just changed: look at it, and repeat this");
+    let text = format!("the canary of {service} has just changed: check its status, then retry");
     ApiError::new(StatusCode::CONFLICT, "canary.changed", text)
 }
 

@@ -125,7 +125,9 @@ pub(crate) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiRep
     });
     let mut warnings = change.warnings;
     if !is_valid {
-        warnings.push("the entry has changed since: with cas, the write would do nothing".into());
+        warnings.push(
+            "the entry has changed since it was read: with cas, the write would do nothing".into(),
+        );
     }
     let valid = |json: &mut JsonWriter| json.key("Valid").boolean(is_valid);
     plan_reply(
@@ -159,7 +161,7 @@ pub(super) async fn plan_reply(
     let plan = tokio::task::spawn_blocking(compare).await;
     let plan = plan.map_err(|error| ApiError::internal("config.plan", error.to_string()))?;
     if plan.is_audited {
-        let text = "calls that this would deny pass, because audit mode is on: `weft intention audit` lists them";
+        let text = "calls that this change would deny are still allowed, because audit mode is on: `weft intention audit` lists them";
         warnings.push(text.into());
     }
     for (service, text) in &plan.too_large {
@@ -264,7 +266,7 @@ fn compare(
             plan.too_large.extend(refusals);
             if !new.fits_beside(old.written_bytes.saturating_add(written_bytes)) {
                 let text = format!(
-                    "the routes of {service} were not compared: with the instances of each share, they are too large for a plan"
+                    "the routes of {service} were not compared: with the instances of each split, they are too large for a plan"
                 );
                 plan.too_large.push((service, text));
             } else if old.routes != new.routes {

@@ -225,7 +225,7 @@ fn operations(
             )));
         }
         if !named.insert((kind, name.to_ascii_lowercase())) {
-            return Err(invalid(format!("{kind}/{name} is named twice")));
+            return Err(invalid(format!("{kind}/{name} is listed twice")));
         }
         operations.push(EntryOperation {
             kind,

@@ -337,7 +337,9 @@ pub(crate) async fn sign(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         .require(AclResource::Service, service.as_bytes(), AclAccess::Write)?;
     check_clock(&call)?;
     let max = weft_identity::ca::CSR_BYTES_MAX as u64;
-    let csr = call.body(max, "the bound on a certificate request").await?;
+    let csr = call
+        .body(max, "the size limit of a certificate request")
+        .await?;
     let caller = call.agent_node().to_owned();
     let leaf = call_ca(
         &call,
@@ -373,7 +375,7 @@ pub(crate) async fn sign_agent(mut call: ApiCall) -> Result<ApiReply, ApiError> 
     let csr = call
         .body(
             weft_identity::ca::CSR_BYTES_MAX as u64,
-            "the bound on a certificate request",
+            "the size limit of a certificate request",
         )
         .await?;
     let CaResult::Leaf(leaf) =
@@ -409,7 +411,9 @@ fn check_clock(call: &ApiCall) -> Result<(), ApiError> {
 pub(crate) async fn sign_intermediate(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let datacenter = call.required_name("Missing datacenter")?;
     let max = weft_identity::ca::CSR_BYTES_MAX as u64;
-    let csr = call.body(max, "the bound on a certificate request").await?;
+    let csr = call
+        .body(max, "the size limit of a certificate request")
+        .await?;
     let op = Op::SignIntermediate(v1::CaSignIntermediate { datacenter, csr });
     let CaResult::Intermediate(signed) = call_ca(&call, op).await? else {
         return Err(ApiError::internal(

@@ -28,7 +28,11 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let by_service = match call.query.get("by") {
         None | Some("" | "edge") => false,
         Some("service") => true,
-        Some(other) => return Err(refused(format!("by {other:?}: there is edge and service"))),
+        Some(other) => {
+            return Err(refused(format!(
+                "invalid value {other:?} for by: use edge or service"
+            )));
+        }
     };
     let deps = &call.api.deps;
     let (covered, edges) = deps.mesh.edges(window, &*deps.clock).await;

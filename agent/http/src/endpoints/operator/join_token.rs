@@ -166,7 +166,7 @@ pub(super) fn requested_services(
     let invalid = |text| Err(ApiError::bad_request("join_token.service", text));
     if name_count(&allowed) > MACHINE_SERVICES_MAX {
         return invalid(format!(
-            "a machine runs at most {MACHINE_SERVICES_MAX} services and gateways, including its further namespaces"
+            "a machine runs at most {MACHINE_SERVICES_MAX} services and gateways, including its additional namespaces"
         ));
     }
     let mut names = allowed.services.iter().chain(&allowed.gateways);
@@ -208,7 +208,7 @@ pub(super) async fn require_namespaces(
     call.barrier(ReadConsistency::Default).await?;
     let state = call.api.deps.backend.state();
     if state.cluster_version() < CREDENTIALS_MIN_VERSION {
-        let text = format!("a machine cannot be given further namespaces yet: {FINALIZE_HINT}");
+        let text = format!("a machine cannot be given additional namespaces yet: {FINALIZE_HINT}");
         return Err(ApiError::internal("join_token.not_ready", text));
     }
     for namespace in namespaces {

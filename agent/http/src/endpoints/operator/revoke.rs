@@ -280,7 +280,7 @@ async fn extend_to_primary(call: &ApiCall, row: &v1::RevokedNode) -> Result<(), 
     };
     let failed = |what: &str, why: String| {
         format!(
-            "other datacenters still accept {what}, because the primary datacenter {} did not take the change ({why})",
+            "other datacenters still accept {what}, because the primary datacenter {} did not accept the change ({why})",
             deps.info.primary_datacenter
         )
     };

@@ -186,7 +186,7 @@ impl TraceCollector {
         let began = Instant::now();
         let mut deadline = began + SEND_TIMEOUT;
         let mut backoff = BACKOFF;
-        let mut last_error = format!("no answer within {SEND_TIMEOUT:?}");
+        let mut last_error = format!("no response within {SEND_TIMEOUT:?}");
         while Instant::now() < deadline {
             let sending = self.client.send(request.clone(), &target.authorities);
             let Ok(response) = timeout_at(deadline, sending).await else {

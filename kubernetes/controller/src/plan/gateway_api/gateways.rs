@@ -26,13 +26,13 @@ impl ClusterPlanner<'_> {
         if spec.infrastructure.parameters_ref.is_some() {
             return Err((
                 "InvalidParameters",
-                "weft has no parameters for a Gateway".to_owned(),
+                "weft does not support parameters for a Gateway".to_owned(),
             ));
         }
         if !spec.addresses.is_empty() {
             return Err((
                 "UnsupportedAddress",
-                "its address is that of its Service; leave addresses out".to_owned(),
+                "its address is that of its Service; omit addresses".to_owned(),
             ));
         }
         self.mesh_name(
@@ -110,7 +110,7 @@ impl ClusterPlanner<'_> {
             let problem = class.spec.parameters_ref.is_some().then(|| {
                 (
                     "InvalidParameters",
-                    "weft has no parameters for a class".to_owned(),
+                    "weft does not support parameters for a GatewayClass".to_owned(),
                 )
             });
             self.plan.set_condition(class, "Accepted", problem.as_ref());

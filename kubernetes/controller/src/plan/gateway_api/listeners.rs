@@ -49,7 +49,7 @@ impl<'a> PlannedGateway<'a> {
             let refusal = match rival {
                 _ if !is_supported => Some((
                     "UnsupportedProtocol",
-                    "weft has listeners for HTTP and HTTPS".to_owned(),
+                    "weft supports only HTTP and HTTPS listeners".to_owned(),
                 )),
                 // Clients would get in without the certificate that it demands.
                 _ if spec.protocol == "HTTPS" && gateway.spec.tls.frontend.is_some() => Some((
@@ -104,7 +104,7 @@ impl<'a> PlannedGateway<'a> {
                 wrong_kind: wrong.map(|(_, kind)| {
                     (
                         "InvalidRouteKinds",
-                        format!("weft has no routes of the kind {kind}"),
+                        format!("weft does not support routes of the kind {kind}"),
                     )
                 }),
                 certificates,

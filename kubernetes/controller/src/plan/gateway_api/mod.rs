@@ -255,7 +255,7 @@ impl<'a> GatewayApi<'a> {
         let name = reference.name.as_str();
         if !reference.group.is_empty() || reference.kind.as_ref().is_some_and(|given| given != kind)
         {
-            return Err((wrong_kind, format!("{name} is no {kind}")));
+            return Err((wrong_kind, format!("{name} is not a {kind}")));
         }
         let permits = |grant: &&WatchedGrant| {
             grant.metadata.namespace == namespace

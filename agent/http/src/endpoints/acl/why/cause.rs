@@ -116,10 +116,10 @@ fn not_the_callers_token(facts: &DecisionFacts<'_>) -> Option<AccessExplanation>
     let cause = match facts.origin {
         TokenOrigin::Accessor | TokenOrigin::Request => return None,
         TokenOrigin::Missing => format!(
-            "The request had no token, so it had the rights of the anonymous token. These do not include {right}."
+            "The request had no token, so it had the permissions of the anonymous token. These do not include {right}."
         ),
         TokenOrigin::AgentDefault => format!(
-            "The request had the `default` token of agent {}, which the agent uses for requests without a token. Its rights do not include {right}.",
+            "The request had the `default` token of agent {}, which the agent uses for requests without a token. Its permissions do not include {right}.",
             facts.agent
         ),
     };
@@ -262,7 +262,7 @@ fn not_covered(facts: &DecisionFacts<'_>) -> AccessExplanation {
         );
     } else if has_identity && !of_identity {
         cause += &format!(
-            " A service identity gives rights on its service, and to read services and nodes, but none on {} resources.",
+            " A service identity grants permissions on its service and read access to services and nodes, but no permissions on {} resources.",
             right.resource.as_str()
         );
     }

@@ -31,7 +31,7 @@ pub(crate) async fn put_exact(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         let written = named(&body, side, ServiceName::parse(key));
         if !written.to_string().eq_ignore_ascii_case(key) {
             let text =
-                format!("{side}Name and {side}NS must be the same as in the URL, or left out");
+                format!("{side}Name and {side}NS must be the same as in the URL, or omitted");
             return Err(ApiError::bad_request("intention.exact", text));
         }
     }

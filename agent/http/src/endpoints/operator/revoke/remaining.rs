@@ -120,7 +120,7 @@ impl<'a> RevokedMachine<'a> {
         if state.migration_phase().is_owned_by_consul() {
             steps.push("Until the migration is finished, hosts that run Consul accept its certificates, and Consul can sign new ones for tokens of its services: deny these services with intentions, or finish the migration.".to_owned());
             if !row.services.is_empty() {
-                steps.push("Instances of the cut-off services that run Consul keep their certificates, which weft's proxies now refuse: move these hosts, or restart their Consul agents.".to_owned());
+                steps.push("Instances of the cut-off services that run Consul keep their certificates, which weft's proxies now refuse: migrate these hosts, or restart their Consul agents.".to_owned());
             }
         }
         if state.cluster_version() < CREDENTIALS_MIN_VERSION {
@@ -135,7 +135,7 @@ impl<'a> RevokedMachine<'a> {
             return None;
         }
         if state.cluster_version() >= CREDENTIALS_MIN_VERSION {
-            return Some("Other datacenters accept its global token until they have copied the deletion, normally within seconds (`/v1/acl/replication`). Then run this command again, to cut off the certificates that were requested meanwhile.".to_owned());
+            return Some("Other datacenters accept its global token until they have replicated the deletion, normally within seconds (`/v1/acl/replication`). Then run this command again, to cut off the certificates that were requested meanwhile.".to_owned());
         }
         let services = self.remote_services.iter();
         let services: BTreeSet<_> = services
@@ -189,7 +189,7 @@ impl<'a> RevokedMachine<'a> {
         }
         let mut tokens = self.tokens.iter();
         if tokens.any(|token| state.writes_unnamed_services(token, self.datacenter)) {
-            steps.push("Its token could request certificates for all services with a prefix. Only those that were signed for this node are cut off: to end the others, run `weft ca rotate`, then `weft ca retire`.".to_owned());
+            steps.push("Its token could request certificates for all services with a prefix. Only the certificates that were signed for this node are cut off: to revoke the others, run `weft ca rotate`, then `weft ca retire`.".to_owned());
         }
         steps
     }

@@ -130,7 +130,7 @@ fn kind(call: &ApiCall) -> Result<Option<ChangedKind>, ApiError> {
         Some(kind) => Ok(Some(kind)),
         None => {
             let known = ChangedKind::ALL.map(ChangedKind::as_str).join(", ");
-            Err(invalid(format!("kind {text:?} is none of: {known}")))
+            Err(invalid(format!("kind {text:?} is not one of: {known}")))
         }
     }
 }

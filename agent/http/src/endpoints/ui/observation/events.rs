@@ -94,7 +94,7 @@ fn parse(call: &ApiCall) -> Result<Vec<(&'static str, EventSubject)>, ApiError> 
     for text in call.query.all("topic") {
         let Some(topic) = TOPICS.iter().find(|(name, _)| *name == text) else {
             let known = TOPICS.map(|(name, _)| name).join(", ");
-            return Err(invalid(format!("topic {text:?} is none of: {known}")));
+            return Err(invalid(format!("topic {text:?} is not one of: {known}")));
         };
         if !topics.contains(topic) {
             topics.push(*topic);

@@ -47,7 +47,7 @@ pub(crate) struct ApiObservations {
 /// Errors: this agent is not a server.
 pub(crate) fn observer(call: &ApiCall) -> Result<&dyn ClusterObserver, ApiError> {
     call.api.deps.observer.as_deref().ok_or_else(|| {
-        let text = "this agent is not a server, and cannot observe the others";
+        let text = "this agent is not a server, and cannot collect observations from other agents";
         let status = StatusCode::SERVICE_UNAVAILABLE;
         ApiError::new(status, "observation.unavailable", text)
     })
