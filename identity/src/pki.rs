@@ -539,7 +539,7 @@ mod tests {
         assert!(
             again
                 .to_string()
-                .contains("consul-agent-ca.pem exists already"),
+                .contains("consul-agent-ca.pem already exists"),
             "{again}"
         );
         for number in 0..2 {

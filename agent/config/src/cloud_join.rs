@@ -417,7 +417,7 @@ mod tests {
         for (text, expected) in [
             (
                 "provider=awz a=b",
-                "unknown provider \"awz\"; known are: aws, azure, digitalocean, gce, k8s, mdns",
+                "unknown provider \"awz\"; supported providers: aws, azure, digitalocean, gce, k8s, mdns",
             ),
             ("tag_key=a", "unknown provider \"\""),
             (

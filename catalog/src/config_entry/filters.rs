@@ -197,7 +197,7 @@ impl RedirectFilter {
         {
             return refuse(
                 place,
-                "it redirects to the request's own URL: set Scheme, Hostname, Port, Path or FullPath",
+                "it redirects to the URL of the request itself: set Scheme, Hostname, Port, Path or FullPath",
             );
         }
         Ok(())
@@ -343,7 +343,7 @@ mod tests {
             ),
             (
                 json!({"RequestRedirect": {"StatusCode": 301}}),
-                "the request's own URL",
+                "the request itself",
             ),
             (
                 json!({"RequestRedirect": {"Port": 1, "StatusCode": 200}}),

@@ -209,7 +209,7 @@ impl RequestHead {
                 ("http.head_too_large", self.size_error())
             }
             () if self.fields.len() > APPLICATION_HEAD_MAX.1 => {
-                ("http.too_many_fields", "more than 100 request headers")
+                ("http.too_many_fields", "request has more than 100 headers")
             }
             () => return Ok(()),
         };

@@ -179,7 +179,7 @@ const INVALID_VALUES: &[(&str, &str)] = &[
     ),
     (
         "ports { sidecar_min_port = 9 sidecar_max_port = 8 }",
-        "ports.sidecar_min_port 9 is above ports.sidecar_max_port 8",
+        "ports.sidecar_min_port 9 is greater than ports.sidecar_max_port 8",
     ),
     (
         "unix_sockets { mode = \"rw\" }",

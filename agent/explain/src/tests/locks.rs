@@ -124,7 +124,7 @@ fn texts(explanation: &Explanation) -> String {
 
 #[test]
 fn a_held_lock_names_its_holder_and_the_command_that_frees_it() {
-    let is_alive = "weft session destroy s-1 # only if its holder does not run any more";
+    let is_alive = "weft session destroy s-1 # only if the lock holder is no longer running";
     let with = |change: fn(&mut LockedKey)| {
         let mut locked = LockedKey::default();
         change(&mut locked);
@@ -133,7 +133,7 @@ fn a_held_lock_names_its_holder_and_the_command_that_frees_it() {
     for (locked, printed, remedy) in [
         (
             with(|_| ()),
-            "has no TTL: it lives until its node fails or somebody destroys it",
+            "has no TTL: it lasts until its node fails or it is destroyed",
             is_alive,
         ),
         (

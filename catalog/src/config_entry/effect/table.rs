@@ -11,7 +11,7 @@ use crate::config_entry::authorization::EXTENSION;
 use crate::config_entry::form::same_name;
 use crate::config_entry::service::PROTOCOLS;
 
-const SDS: &str = "certificates cannot be fetched from a secret discovery service: no client can connect to such a listener";
+const SDS: &str = "certificates cannot be fetched from a secret discovery service: nobody can connect to such a listener";
 const SERVICE_SDS: &str = "certificates cannot be fetched from a secret discovery service: those of the listener are used";
 const OUTGOING_SDS: &str =
     "certificates cannot be fetched from a secret discovery service: set CertFile and KeyFile";
@@ -290,7 +290,7 @@ const RESOLVER: &[SettingRow] = &[
     applied("PrioritizeByLocality.Mode"),
     ignored(
         "LoadBalancer.LeastRequestConfig.ChoiceCount",
-        "the proxy picks the less loaded of two instances",
+        "the less loaded of two instances is called",
     )
     .when("other than 2", |value, _| {
         number(value).is_some_and(|count| ![0, 2].contains(&count))
@@ -434,7 +434,7 @@ pub(super) const REGISTRATION: &[SettingRow] = &[
     applied("Locality.Region Locality.Zone Weights.Passing Weights.Warning Ports.Name Ports.Port Ports.Default"),
     applied("Connect.Native Connect.SidecarService"),
     applied("Kind"),
-    ignored("Partition", "only the default one exists")
+    ignored("Partition", "there is only the default one")
         .when("other than default", |value, _| is_other(value, &["", "default"])),
     applied("Namespace Partition EnterpriseMeta"),
     applied("DestinationServiceName DestinationServiceID LocalServiceAddress LocalServicePort LocalServiceSocketPath Mode MeshGateway.Mode TransparentProxy.OutboundListenerPort")
@@ -461,7 +461,7 @@ PROXY_ENVOY.within("Proxy.Config"),
         .within("Proxy.Upstreams")
         .when("other than service", |value, _| is_other(value, &["", "service"]))
         .found_by_proxy(),
-    ignored("DestinationPartition", "only the default one exists")
+    ignored("DestinationPartition", "there is only the default one")
         .within("Proxy.Upstreams")
         .when("other than default", |value, _| is_other(value, &["", "default"])),
     applied("DestinationType DestinationPeer DestinationName DestinationNamespace DestinationPartition DestinationPort Datacenter LocalBindAddress LocalBindPort LocalBindSocketPath LocalBindSocketMode MeshGateway.Mode CentrallyConfigured")
