@@ -161,7 +161,7 @@ fn validate_refuses_open_ports_unless_a_join_token_brings_the_keys() {
         (
             "client_addr = \"0.0.0.0\"",
             78,
-            "all of this: allow_open_http = true, allow_unencrypted = true",
+            "all of this, add this line: allow_open_http = true, allow_unencrypted = true",
         ),
         ("join_token_file = \"token\"", 78, "cannot read token"),
         (
