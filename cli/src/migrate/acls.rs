@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use http::Method;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
 use weft_catalog::acl::ANONYMOUS_ACCESSOR;
 use weft_config::stderr::note;
 
@@ -15,9 +16,9 @@ use super::api::{is_feature_absent, send};
 use crate::acl::record::{
     AUTH_METHODS, BINDING_RULES, POLICIES, ROLES, RecordTable, TOKENS, is_built_in,
 };
-use crate::client::{AgentHttpClient, ClientArgs};
+use crate::client::{AgentHttpClient, ClientArgs, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::output::{self, OutputFormat, field_text, row};
+use crate::output::{self, OutputFormat, row};
 
 /// Members that mean the same in both clusters. Ids, indexes and hashes are new. Those about namespaces and partitions go
 /// along so that the target refuses the record, which would grant more without them.
@@ -86,13 +87,50 @@ pub(super) fn run(args: &MigrateAclsArgs) -> CliResult {
             );
             return print_copied(target.format(), &[]);
         }
-        let (clusters, mut copied) = ((&source, &target), Vec::new());
+        let mut copied = Vec::new();
         for table in [&POLICIES, &ROLES, &AUTH_METHODS, &BINDING_RULES, &TOKENS] {
-            copy_table(table, clusters, &mut copied).await?;
+            copy_table(table, &source, &target, &mut copied).await?;
         }
-        copy_anonymous_token(clusters, &mut copied).await?;
+        copy_anonymous_token(&source, &target, &mut copied).await?;
         print_copied(target.format(), &copied)
     })
+}
+
+/// The fields that identify an ACL record. Each kind of record has only some of them.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct MigratedAclSummary {
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(rename = "AccessorID")]
+    accessor_id: String,
+    #[serde(rename = "SecretID")]
+    secret_id: String,
+    name: String,
+    description: String,
+    auth_method: String,
+    bind_type: String,
+    bind_name: String,
+    selector: String,
+}
+
+impl MigratedAclSummary {
+    /// Tokens of logins are not copied: their users log in again.
+    fn is_login(&self) -> bool {
+        !self.accessor_id.is_empty() && !self.auth_method.is_empty()
+    }
+
+    /// Equal for the same record in both clusters.
+    fn identity(&self) -> [&str; 6] {
+        [
+            &self.accessor_id,
+            &self.name,
+            &self.auth_method,
+            &self.bind_type,
+            &self.bind_name,
+            &self.selector,
+        ]
+    }
 }
 
 /// What happened to a record.
@@ -106,109 +144,97 @@ struct CopiedRecord {
 /// Copies all records of a kind that the target does not have.
 async fn copy_table(
     table: &RecordTable,
-    (source, target): (&AgentHttpClient, &AgentHttpClient),
+    source: &AgentHttpClient,
+    target: &AgentHttpClient,
     copied: &mut Vec<CopiedRecord>,
 ) -> CliResult {
     let known = table
         .list(target, &[])
         .await
         .map_err(|why| why.context("weft"))?;
-    let known = known.as_array().into_iter().flatten();
-    let known: BTreeSet<String> = known.map(identity).collect();
+    let known: Vec<MigratedAclSummary> = decode(&known)?;
+    let known: BTreeSet<_> = known.iter().map(MigratedAclSummary::identity).collect();
     let rows = table
         .list(source, &[])
         .await
         .map_err(|why| why.context("Consul"))?;
     for row in rows.as_array().into_iter().flatten() {
         let id = table.id_in(row);
-        if is_built_in(&id) || is_login(row) || known.contains(&identity(row)) {
+        let summary: MigratedAclSummary = decode(row)?;
+        if is_built_in(&id) || summary.is_login() || known.contains(&summary.identity()) {
             continue;
         }
         let record = portable(&table.read(source, &id, &[]).await?)?;
         let written = table.create(target, &record).await;
-        copied.push(CopiedRecord::new(table, row, written));
+        copied.push(CopiedRecord::new(table, &summary, written));
     }
     Ok(())
 }
 
 /// Takes over what requests without a token may do, unless that is configured in the target already.
 async fn copy_anonymous_token(
-    (source, target): (&AgentHttpClient, &AgentHttpClient),
+    source: &AgentHttpClient,
+    target: &AgentHttpClient,
     copied: &mut Vec<CopiedRecord>,
 ) -> CliResult {
     let theirs = TOKENS.read(source, ANONYMOUS_ACCESSOR, &[]).await?;
     let ours = TOKENS.read(target, ANONYMOUS_ACCESSOR, &[]).await?;
-    let granted = grants(&theirs);
-    if granted.is_empty() || !grants(&ours).is_empty() {
+    let granted = grants(&theirs)?;
+    if granted.is_empty() || !grants(&ours)?.is_empty() {
         return Ok(());
     }
-    let mut record = json!({"AccessorID": ANONYMOUS_ACCESSOR, "Description": ours["Description"]});
-    for (member, value) in granted {
-        record[member] = value;
-    }
-    let written = TOKENS.update(target, &record).await;
-    copied.push(CopiedRecord::new(&TOKENS, &theirs, written));
+    let description = decode::<MigratedAclSummary>(&ours)?.description;
+    let mut record = granted;
+    record.insert("AccessorID".to_owned(), ANONYMOUS_ACCESSOR.into());
+    record.insert("Description".to_owned(), description.into());
+    let written = TOKENS.update(target, &record.into()).await;
+    copied.push(CopiedRecord::new(&TOKENS, &decode(&theirs)?, written));
     Ok(())
 }
 
 /// The lists of a token that grant something.
-fn grants(token: &Value) -> Vec<(String, Value)> {
-    let is_list = |value: &Value| value.as_array().is_some_and(|list| !list.is_empty());
-    let lists = members(token).filter(|(_, value)| is_list(value));
-    lists.collect()
-}
-
-/// Tokens of logins are not copied: their users log in again.
-fn is_login(row: &Value) -> bool {
-    row.get("AccessorID").is_some() && !field_text(row, "AuthMethod").is_empty()
-}
-
-/// Equal for the same record in both clusters.
-fn identity(record: &Value) -> String {
-    let members = [
-        "AccessorID",
-        "Name",
-        "AuthMethod",
-        "BindType",
-        "BindName",
-        "Selector",
-    ];
-    members.map(|name| field_text(record, name)).join("\n")
+fn grants(token: &Value) -> Result<Map<String, Value>, CliFailure> {
+    let mut lists = members(token)?;
+    lists.retain(|_, value| value.as_array().is_some_and(|list| !list.is_empty()));
+    Ok(lists)
 }
 
 /// The record as the target creates it.
 fn portable(record: &Value) -> Result<Value, CliFailure> {
-    if record["SecretID"] == "<hidden>" {
+    if decode::<MigratedAclSummary>(record)?.secret_id == "<hidden>" {
         let text = "the source does not show the secrets of its tokens";
         return Err(CliFailure::new(CliExit::Denied, text)
             .hint("-from-token-file needs a token with acl = \"write\""));
     }
-    Ok(Value::Object(members(record).collect()))
+    Ok(members(record)?.into())
 }
 
 /// The members that go along. Links name other records, since these have other ids in the target.
-fn members(record: &Value) -> impl Iterator<Item = (String, Value)> {
-    let all = record.as_object().into_iter().flatten();
-    all.filter_map(|(member, value)| {
-        let value: Value = if LINKS.contains(&member.as_str()) {
-            let links = value.as_array().into_iter().flatten();
-            links.map(|link| json!({"Name": link["Name"]})).collect()
+fn members(record: &Value) -> Result<Map<String, Value>, CliFailure> {
+    let mut kept = Map::new();
+    for (member, value) in record.as_object().into_iter().flatten() {
+        if LINKS.contains(&member.as_str()) {
+            let links: Vec<MigratedAclSummary> = decode(value)?;
+            let by_name = links.iter().map(|link| json!({"Name": link.name}));
+            kept.insert(member.clone(), by_name.collect());
         } else if MEMBERS.contains(&member.as_str()) {
-            value.clone()
-        } else {
-            return None;
-        };
-        Some((member.clone(), value))
-    })
+            kept.insert(member.clone(), value.clone());
+        }
+    }
+    Ok(kept)
 }
 
 impl CopiedRecord {
-    fn new(table: &RecordTable, row: &Value, written: Result<Value, CliFailure>) -> Self {
-        let names = ["Name", "Description", "AccessorID", "ID"];
-        let mut names = names.iter().map(|name| field_text(row, name));
+    fn new(
+        table: &RecordTable,
+        row: &MigratedAclSummary,
+        written: Result<Value, CliFailure>,
+    ) -> Self {
+        let names = [&row.name, &row.description, &row.accessor_id, &row.id];
+        let name = names.into_iter().find(|name| !name.is_empty());
         Self {
             kind: table.noun(),
-            name: names.find(|name| !name.is_empty()).unwrap_or_default(),
+            name: name.cloned().unwrap_or_default(),
             refusal: written.err().map(|failure| failure.to_string()),
         }
     }
@@ -246,6 +272,10 @@ fn print_copied(format: OutputFormat, copied: &[CopiedRecord]) -> CliResult {
 mod tests {
     use super::*;
 
+    fn summary(record: &Value) -> MigratedAclSummary {
+        decode(record).unwrap()
+    }
+
     #[test]
     fn a_token_keeps_its_ids_and_names_its_policies() {
         let theirs = json!({
@@ -257,7 +287,10 @@ mod tests {
             "Policies": [{"Name": "kv"}], "ServiceIdentities": [{"ServiceName": "web"}],
         });
         assert_eq!(portable(&theirs).unwrap(), ours);
-        assert_eq!(identity(&theirs), identity(&json!({"AccessorID": "a1"})));
+        assert_eq!(
+            summary(&theirs).identity(),
+            summary(&json!({"AccessorID": "a1"})).identity()
+        );
         let hidden = portable(&json!({"SecretID": "<hidden>"})).unwrap_err();
         assert!(hidden.to_string().contains("does not show"), "{hidden}");
     }
@@ -272,8 +305,8 @@ mod tests {
 
     #[test]
     fn tokens_of_logins_stay_behind() {
-        assert!(is_login(&json!({"AccessorID": "a1", "AuthMethod": "k8s"})));
-        assert!(!is_login(&json!({"AccessorID": "a1"})));
-        assert!(!is_login(&json!({"ID": "b1", "AuthMethod": "k8s"})));
+        assert!(summary(&json!({"AccessorID": "a1", "AuthMethod": "k8s"})).is_login());
+        assert!(!summary(&json!({"AccessorID": "a1"})).is_login());
+        assert!(!summary(&json!({"ID": "b1", "AuthMethod": "k8s"})).is_login());
     }
 }

@@ -153,11 +153,6 @@ pub(super) fn index_of(response: &AgentResponse) -> u64 {
         .unwrap_or_default()
 }
 
-/// The items of a JSON list; none of any other value.
-pub(super) fn items(list: &Value) -> &[Value] {
-    list.as_array().map_or(&[], Vec::as_slice)
-}
-
 /// Whether the cluster has ACLs. Errors: the token is no management token, so that lists could be incomplete.
 pub(super) async fn has_all_rights(
     client: &AgentHttpClient,

@@ -12,10 +12,15 @@ use std::io::{self, Read};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use flate2::read::GzDecoder;
+use serde::Deserialize;
+use serde::de::DeserializeOwned;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
+
+use super::api::refusal;
+use crate::failure::CliFailure;
 
 pub(super) const REGISTRATION: u8 = 0;
 pub(super) const KEY: u8 = 2;
@@ -52,6 +57,12 @@ pub(super) struct ConsulArchive {
     pub(super) last_index: u64,
 }
 
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct ConsulStateHeader {
+    last_index: u64,
+}
+
 impl ConsulArchive {
     /// Errors: why this is not a complete archive of Consul's community edition.
     pub(super) fn read(source: impl Read) -> Result<Self, String> {
@@ -59,7 +70,8 @@ impl ConsulArchive {
             .map_err(|why| format!("it is incomplete, or no snapshot archive ({why})"))?;
         let mut rest = &state[..];
         let last_index = next_value(&mut rest)
-            .and_then(|header| header["LastIndex"].as_u64())
+            .and_then(|header| ConsulStateHeader::deserialize(header).ok())
+            .map(|header| header.last_index)
             .ok_or("it is no archive of Consul; `weft snapshot restore` reads those of weft")?;
         let mut records = BTreeMap::<u8, Vec<Value>>::new();
         while let Some((&kind, after)) = rest.split_first() {
@@ -82,8 +94,13 @@ impl ConsulArchive {
     }
 
     /// Removes and returns the records of a type.
-    pub(super) fn take(&mut self, kind: u8) -> Vec<Value> {
-        self.records.remove(&kind).unwrap_or_default()
+    pub(super) fn take<T: DeserializeOwned>(&mut self, kind: u8) -> Result<Vec<T>, CliFailure> {
+        let records = self.records.remove(&kind).unwrap_or_default();
+        serde_json::from_value(records.into()).map_err(|why| {
+            refusal(format!(
+                "cannot read a record of type {kind} in Consul's snapshot: {why}"
+            ))
+        })
     }
 
     /// The types that were not taken, with their numbers of records.
@@ -271,11 +288,11 @@ mod tests {
         let sources =
             json!([{"Name": "web", "LegacyCreateTime": rfc3339(UnixMillis(1_893_456_000_000))}]);
         assert_eq!(
-            read.take(CONFIG_ENTRY),
+            read.take::<Value>(CONFIG_ENTRY).unwrap(),
             [json!({"Kind": "service-intentions", "Name": "db", "Sources": sources})]
         );
         assert_eq!(read.last_index, 9);
-        assert_eq!(read.take(KEY)[0]["Value"], "/wA=");
+        assert_eq!(read.take::<Value>(KEY).unwrap()[0]["Value"], "/wA=");
         assert_eq!(read.remaining().collect::<Vec<_>>(), [(50, 1)]);
     }
 

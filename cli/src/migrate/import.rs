@@ -8,23 +8,25 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use http::Method;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::Value;
 use weft_proto::clock::{Clock as _, SystemClock, from_rfc3339};
 use weft_proto::v1::migration_command::Step;
 use weft_proto::v1::{MigrationPhase, Unit};
 
-use super::api::{self, change, get, has_all_rights, items, refusal};
+use super::api::{self, get, has_all_rights, refusal};
 use super::archive::{self, ConsulArchive};
+use super::import_ca::ArchivedCa;
 use super::import_report::ImportReport;
+use super::node_records::ArchivedRegistration;
 use super::nodes::{self, CatalogNode, NodesByName};
-use super::portable::{contains, selected};
-use super::records::{RecordKind, RecordsById, intention_entries};
-use super::responses::{AgentDescription, ListedKey, ListedRoots};
+use super::portable::contains;
+use super::records::{MigratedRecord, RecordKind, RecordsById, intention_entries};
+use super::responses::{AgentDescription, ListedKey};
 use super::state::{self, BRIDGE_KEY, take_step};
 use super::{ConsulSourceArgs, gossip_keys};
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliFailure, CliResult};
-use crate::output::field_text;
 
 /// Beginning of the ids of policies and tokens that every cluster has.
 const BUILT_IN_IDS: &str = "00000000-0000-0000-0000-";
@@ -55,8 +57,11 @@ pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
     crate::with_client(&args.client, async |weft: AgentHttpClient| {
         let mut archive = read_archive(args).await?;
         let mut report = ImportReport::default();
-        let registrations = archive.take(archive::REGISTRATION);
-        let records = take_records(&mut archive, &mut report);
+        // All records are read before the first change, so that an unreadable record leaves weft as it is.
+        let registrations = archive.take(archive::REGISTRATION)?;
+        let records = take_records(&mut archive, &mut report)?;
+        let ca = ArchivedCa::take(&mut archive)?;
+        let omitted = take_omitted(&mut archive)?;
         check_target(&weft, &registrations, &records).await?;
         take_step(
             &weft,
@@ -65,7 +70,9 @@ pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
         .await?;
         take_step(&weft, Step::BeginImport(Unit {})).await?;
         // First, because services in the catalog could count as users of weft's own trust domain.
-        report.import_ca(&weft, &mut archive).await?;
+        if let Some(ca) = ca {
+            ca.import(&weft, &mut report).await?;
+        }
         // Without ACLs in Consul, weft may have none either, and would refuse to list them.
         let has_acls = !records[&RecordKind::Token].is_empty();
         for (kind, wanted) in records
@@ -76,12 +83,13 @@ pub(super) fn run(args: &MigrateImportArgs) -> CliResult {
                 .import_records(&weft, &args.client, *kind, wanted)
                 .await?;
         }
-        report.import_nodes(&weft, nodes_of(&registrations)).await?;
+        let nodes = CatalogNode::all_of(ArchivedRegistration::into_nodes(registrations));
+        report.import_nodes(&weft, nodes).await?;
         take_step(&weft, Step::EndImport(Unit {})).await?;
         if let Some(consul) = args.source.client(&args.client)? {
             gossip_keys::copy(&consul, &weft).await?;
         }
-        report.note_rest(archive);
+        report.note_rest(&omitted, &archive);
         report.print(weft.format())
     })
 }
@@ -116,7 +124,7 @@ async fn read_archive(args: &MigrateImportArgs) -> Result<ConsulArchive, CliFail
 fn take_records(
     archive: &mut ConsulArchive,
     report: &mut ImportReport,
-) -> BTreeMap<RecordKind, RecordsById> {
+) -> Result<BTreeMap<RecordKind, RecordsById>, CliFailure> {
     let types = [
         archive::POLICY,
         archive::ROLE,
@@ -127,46 +135,33 @@ fn take_records(
         archive::QUERY,
         archive::KEY,
     ];
-    let mut all: BTreeMap<_, _> = RecordKind::ALL
-        .into_iter()
-        .zip(types.map(|kind| archive.take(kind)))
-        .collect();
+    let mut all = BTreeMap::<_, Vec<MigratedRecord>>::new();
+    for (kind, number) in RecordKind::ALL.into_iter().zip(types) {
+        all.insert(kind, archive.take(number)?);
+    }
     all.entry(RecordKind::ConfigEntry)
         .or_default()
-        .extend(intention_entries(&archive.take(archive::INTENTION)));
+        .extend(intention_entries(&archive.take(archive::INTENTION)?));
     let linked = [RecordKind::Policy, RecordKind::Role].map(|kind| &all[&kind]);
     let ids: BTreeSet<_> = linked
         .into_iter()
         .flatten()
-        .map(|row| field_text(row, "ID"))
+        .map(|row| row.summary.id.clone())
         .collect();
     let now = SystemClock::new().wall();
     let mut records = BTreeMap::new();
     for (kind, mut rows) in all {
         rows.retain(|row| {
-            row["ExpirationTime"]
-                .as_str()
-                .and_then(from_rfc3339)
-                .is_none_or(|at| at > now)
+            let expiration = row.summary.expiration_time.as_deref();
+            expiration.and_then(from_rfc3339).is_none_or(|at| at > now)
         });
-        for row in rows.iter_mut().filter_map(Value::as_object_mut) {
-            // Consul keeps links to deleted policies and roles, and hides them when it answers.
-            for (_, links) in row
-                .iter_mut()
-                .filter(|(name, _)| kind.is_acl() && ["Policies", "Roles"].contains(&name.as_str()))
-            {
-                *links = items(links)
-                    .iter()
-                    .filter(|link| ids.contains(&field_text(link, "ID")))
-                    .cloned()
-                    .collect();
-            }
+        // Consul keeps links to deleted policies and roles, and hides them in its responses.
+        for row in &mut rows {
+            row.summary.policies.retain(|link| ids.contains(&link.id));
+            row.summary.roles.retain(|link| ids.contains(&link.id));
         }
         let mut by_id = kind.by_id(&rows);
-        for (id, _) in by_id
-            .iter()
-            .filter(|(_, row)| !field_text(row, "Session").is_empty())
-        {
+        for (id, _) in by_id.iter().filter(|(_, row)| row.has_session()) {
             match kind {
                 RecordKind::Key => report.leave_out(
                     "lock",
@@ -176,7 +171,7 @@ fn take_records(
                 _ => report.leave_out(kind.plural(), id, "it belongs to a session"),
             }
         }
-        by_id.retain(|_, row| kind == RecordKind::Key || field_text(row, "Session").is_empty());
+        by_id.retain(|_, row| kind == RecordKind::Key || !row.has_session());
         records.insert(
             kind,
             by_id
@@ -185,36 +180,69 @@ fn take_records(
                 .collect(),
         );
     }
-    records
+    Ok(records)
 }
 
-/// A snapshot has a registration for each node, service and check.
-fn nodes_of(registrations: &[Value]) -> NodesByName {
-    let mut nodes = BTreeMap::<(String, String), Value>::new();
-    for one in registrations.iter().filter(|one| one.is_object()) {
-        let node = nodes
-            .entry((field_text(one, "PeerName"), field_text(one, "Node")))
-            .or_insert_with(|| {
-                let mut node = one.clone();
-                (node["Meta"], node["Services"], node["Checks"]) =
-                    (one["NodeMeta"].clone(), json!([]), json!([]));
-                node
-            });
-        for (single, list) in [("Service", "Services"), ("Check", "Checks")] {
-            if let Some(list) = node[list]
-                .as_array_mut()
-                .filter(|_| one[single].is_object())
-            {
-                list.push(one[single].clone());
-            }
+/// A record that an import does not copy.
+struct OmittedRecord {
+    kind: &'static str,
+    name: String,
+    why: &'static str,
+}
+
+/// The fields that identify such records.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct OmittedRecordNames {
+    #[serde(rename = "ID")]
+    id: Option<String>,
+    name: Option<String>,
+    datacenter: Option<String>,
+}
+
+fn take_omitted(archive: &mut ConsulArchive) -> Result<Vec<OmittedRecord>, CliFailure> {
+    let mut omitted = Vec::new();
+    for (number, kind, why) in [
+        (
+            archive::SESSION,
+            "session",
+            "it stays in Consul until `weft migrate bridge -finish`",
+        ),
+        (
+            archive::PEERING,
+            "peering",
+            "establish it again once the peer runs weft",
+        ),
+        (
+            archive::FEDERATION_STATE,
+            "federation state",
+            "weft's servers of all datacenters join each other directly",
+        ),
+        (
+            archive::AUTOPILOT,
+            "autopilot settings",
+            "they belong to Consul's servers; see `weft operator autopilot`",
+        ),
+    ] {
+        // Only a name is needed, so a record in an unexpected encoding must not stop the import.
+        for record in archive.take::<Value>(number)? {
+            let names: OmittedRecordNames = weft_api::decode(&record).unwrap_or_default();
+            let name = match number {
+                archive::SESSION => names.id,
+                archive::PEERING => names.name,
+                archive::FEDERATION_STATE => names.datacenter,
+                _ => None,
+            };
+            let name = name.unwrap_or_default();
+            omitted.push(OmittedRecord { kind, name, why });
         }
     }
-    CatalogNode::all_of(&nodes.into_values().collect())
+    Ok(omitted)
 }
 
 async fn check_target(
     weft: &AgentHttpClient,
-    registrations: &[Value],
+    registrations: &[ArchivedRegistration],
     records: &BTreeMap<RecordKind, RecordsById>,
 ) -> CliResult {
     let refuse = |why: String| Err(refusal(why));
@@ -225,10 +253,10 @@ async fn check_target(
     let here = agent.config.datacenter;
     let server = registrations
         .iter()
-        .find(|one| one["Service"]["Service"] == "consul");
+        .find(|registration| registration.is_of_server());
     if let Some(there) = server
-        .map(|one| field_text(one, "Datacenter"))
-        .filter(|there| !there.is_empty() && *there != here)
+        .map(|registration| &registration.datacenter)
+        .filter(|there| !there.is_empty() && **there != here)
     {
         return refuse(format!(
             "Consul's datacenter is {there:?} and weft's is {here:?}: start weft's servers with the same name"
@@ -262,7 +290,9 @@ async fn tokens_in_use(
     stored: &RecordsById,
 ) -> Result<BTreeSet<String>, CliFailure> {
     let renamed = wanted.iter().filter(|(id, _)| !stored.contains_key(*id));
-    let secrets = renamed.filter_map(|(_, token)| token["SecretID"].as_str());
+    let secrets = renamed
+        .map(|(_, token)| &token.summary.secret_id)
+        .filter(|secret| !secret.is_empty());
     let mut ids = BTreeSet::new();
     ids.extend(api::own_token(weft).await?.map(|token| token.accessor_id));
     for secret in secrets {
@@ -305,13 +335,13 @@ impl ImportReport {
                 stored = kind.read(weft, id).await?;
             }
             // weft does not show these secrets.
-            let mut record = record.clone();
-            record.as_object_mut().into_iter().for_each(|members| {
+            let mut visible = record.json.clone();
+            visible.as_object_mut().into_iter().for_each(|members| {
                 members.retain(|name, _| name != "Token" && name != "PrivateKey")
             });
             let why = match (refusals.remove(id), stored) {
                 (Some(why), _) => why,
-                (None, Some(stored)) if !contains(&stored, &record) => {
+                (None, Some(stored)) if !contains(&stored.json, &visible) => {
                     "weft has stored it differently".to_owned()
                 }
                 (None, None) if kind != RecordKind::Token => "weft does not have it".to_owned(),
@@ -327,9 +357,11 @@ impl ImportReport {
                     continue;
                 }
             };
-            let name = record["Name"]
-                .as_str()
-                .filter(|_| kind != RecordKind::ConfigEntry)
+            let name = record
+                .summary
+                .name
+                .as_deref()
+                .filter(|name| !name.is_empty() && kind != RecordKind::ConfigEntry)
                 .unwrap_or(id);
             self.add_missing(kind.plural(), name, &why);
         }
@@ -337,10 +369,13 @@ impl ImportReport {
             .iter()
             .filter(|(id, _)| !id.starts_with(BUILT_IN_IDS) && !needed.contains(*id))
         {
-            let name = ["Description", "Name"]
-                .map(|field| field_text(record, field))
-                .into_iter()
-                .find(|text| !text.is_empty());
+            let summary = &record.summary;
+            let name = [
+                &summary.description,
+                summary.name.as_deref().unwrap_or_default(),
+            ]
+            .into_iter()
+            .find(|text| !text.is_empty());
             let name = name.map_or_else(String::new, |name| format!("({name})"));
             let why = format!("made in weft, or deleted in Consul after an earlier import {name}");
             self.add_only_in_weft(kind.plural(), id, why.trim_end());
@@ -395,114 +430,9 @@ impl ImportReport {
         Ok(())
     }
 
-    async fn import_ca(
-        &mut self,
-        weft: &AgentHttpClient,
-        archive: &mut ConsulArchive,
-    ) -> CliResult {
-        let (roots, keys) = (
-            archive.take(archive::CA_ROOT),
-            archive.take(archive::CA_PROVIDER),
-        );
-        let (Some(config), Some(active)) = (
-            archive.take(archive::CA_CONFIG).pop(),
-            roots.iter().find(|root| root["Active"] == true),
-        ) else {
-            return Ok(());
-        };
-        let certificate = field_text(active, "RootCert");
-        let own = keys.iter().find(|state| {
-            field_text(state, "RootCert").trim() == certificate.trim()
-                && field_text(state, "IntermediateCert").is_empty()
-        });
-        let refusal = match own.filter(|_| config["Provider"] == "consul") {
-            Some(own) => {
-                let mut settings = selected(
-                    &config["Config"],
-                    &[
-                        "LeafCertTTL",
-                        "IntermediateCertTTL",
-                        "RootCertTTL",
-                        "CSRMaxPerSecond",
-                        "CSRMaxConcurrent",
-                    ],
-                );
-                (
-                    settings["ClusterID"],
-                    settings["RootCert"],
-                    settings["PrivateKey"],
-                ) = (
-                    config["ClusterID"].clone(),
-                    certificate.into(),
-                    own["PrivateKey"].clone(),
-                );
-                let older: Vec<_> = roots
-                    .iter()
-                    .filter(|root| root["Active"] != true)
-                    .map(|root| &root["RootCert"])
-                    .collect();
-                let body = json!({"Config": settings, "IntermediateCerts": active["IntermediateCerts"], "OlderRoots": older});
-                change(weft, Method::PUT, "/v1/operator/ca/import", &[], &body).await?
-            }
-            None if config["Provider"] == "consul" => {
-                self.leave_out(
-                    "mesh CA",
-                    "",
-                    "this is a secondary datacenter, which gets its CA from weft's primary one",
-                );
-                return Ok(());
-            }
-            None if config["Provider"] == "vault" => {
-                let ours: ListedRoots = get(weft, ListedRoots::PATH, &[]).await?;
-                let id = field_text(&config, "ClusterID");
-                (!ours.trusts(&format!("{id}.consul"), &certificate)).then(|| {
-                    format!("weft's servers must first start with Consul's root_pki_path, another intermediate_pki_path and cluster_id = {id:?} in connect.ca_config")
-                })
-            }
-            None => Some(format!("its key is in the provider {}", config["Provider"])),
-        };
-        self.count("mesh CA", 1, usize::from(refusal.is_none()));
-        let domain = format!("{}.consul", field_text(&config, "ClusterID"));
-        if let Some(why) = refusal {
-            self.add_missing(
-                "mesh CA",
-                &domain,
-                &format!("{why}; the proxies of both clusters cannot call each other"),
-            );
-        }
-        Ok(())
-    }
-
-    fn note_rest(&mut self, mut archive: ConsulArchive) {
-        for (number, kind, name, why) in [
-            (
-                archive::SESSION,
-                "session",
-                "ID",
-                "it stays in Consul until `weft migrate bridge -finish`",
-            ),
-            (
-                archive::PEERING,
-                "peering",
-                "Name",
-                "establish it again once the peer runs weft",
-            ),
-            (
-                archive::FEDERATION_STATE,
-                "federation state",
-                "Datacenter",
-                "weft's servers of all datacenters join each other directly",
-            ),
-            (
-                archive::AUTOPILOT,
-                "autopilot settings",
-                "",
-                "they belong to Consul's servers; see `weft operator autopilot`",
-            ),
-        ] {
-            for record in archive.take(number) {
-                self.leave_out(kind, &field_text(&record, name), why);
-            }
+    fn note_rest(&mut self, omitted: &[OmittedRecord], archive: &ConsulArchive) {
+        for record in omitted {
+            self.leave_out(record.kind, &record.name, record.why);
         }
         for (number, count) in archive.remaining() {
             self.add_missing(

@@ -3,14 +3,34 @@
 //! Both clusters may list a service with `Ports` and with its default port in `Port`, but Consul documents the two fields as
 //! mutually exclusive in a registration.
 
-use serde_json::Value;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value};
 
-use super::api::items;
 use super::responses::ListedMember;
-use crate::output::field_text;
 
 /// First version of Consul with named ports.
 const CONSUL_VERSION_MIN: (u32, u32) = (1, 22);
+
+/// The fields `Port` and `Ports` of a service.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct CopiedPorts {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    port: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ports: Option<Vec<CopiedNamedPort>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct CopiedNamedPort {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    port: Option<i64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    default: Option<bool>,
+    #[serde(flatten)]
+    other_fields: Map<String, Value>,
+}
 
 /// The services for which a cluster accepts named ports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,52 +54,46 @@ impl NamedPortSupport {
     }
 
     /// Replaces the named ports of a [normalized](normalize) service by its default port, unless the cluster accepts them.
-    pub(super) fn adapt(self, service: &mut Value) {
-        let is_in_mesh =
-            !field_text(service, "Kind").is_empty() || service["Connect"]["Native"] == true;
+    pub(super) fn adapt(self, service: &mut CopiedPorts, is_in_mesh: bool) {
         let is_accepted = match self {
             Self::AllServices => true,
             Self::OutsideMesh => !is_in_mesh,
             Self::NoServices => false,
         };
-        let Some(default) = default_port(service).cloned() else {
+        let Some(default) = default_port(service) else {
             return;
         };
         // `Port` is left only if it is not the default port. Callers use it, so it has priority.
-        if let Some(fields) = service.as_object_mut()
-            && (!is_accepted || fields.contains_key("Port"))
-        {
-            fields.remove("Ports");
-            fields.entry("Port").or_insert(default);
+        if !is_accepted || service.port.is_some() {
+            service.ports = None;
+            service.port.get_or_insert(default);
         }
     }
 }
 
 /// Gives a listed service the form in which both clusters accept it: one of its `Ports` is the default, and `Port` does not
 /// repeat that port. A copy then compares equal to its original, however its cluster lists it.
-pub(super) fn normalize(service: &mut Value) {
-    let Some(ports) = service.get_mut("Ports").and_then(Value::as_array_mut) else {
+pub(super) fn normalize(service: &mut CopiedPorts) {
+    let Some(ports) = &mut service.ports else {
         return;
     };
     if !ports.iter().any(is_default)
-        && let Some(Value::Object(first)) = ports.first_mut()
+        && let Some(first) = ports.first_mut()
     {
-        first.insert("Default".to_owned(), true.into());
+        first.default = Some(true);
     }
-    if default_port(service) == service.get("Port")
-        && let Some(fields) = service.as_object_mut()
-    {
-        fields.remove("Port");
+    if default_port(service) == service.port {
+        service.port = None;
     }
 }
 
-fn default_port(service: &Value) -> Option<&Value> {
-    let mut ports = items(&service["Ports"]).iter();
-    ports.find(|port| is_default(port))?.get("Port")
+fn default_port(service: &CopiedPorts) -> Option<i64> {
+    let mut ports = service.ports.iter().flatten();
+    ports.find(|port| is_default(port))?.port
 }
 
-fn is_default(port: &Value) -> bool {
-    port["Default"] == true
+fn is_default(port: &CopiedNamedPort) -> bool {
+    port.default == Some(true)
 }
 
 #[cfg(test)]
@@ -88,13 +102,14 @@ mod tests {
 
     use super::NamedPortSupport::{AllServices, NoServices, OutsideMesh};
     use super::*;
+    use crate::migrate::node_records::{CopiedService, DumpedService};
 
     #[test]
     fn a_copy_has_either_named_ports_or_the_default_port() {
         let ports =
             json!([{"Name": "admin", "Port": 81}, {"Name": "http", "Port": 80, "Default": true}]);
         let native = json!({"Native": true});
-        for (support, mut service, expected) in [
+        for (support, service, mut expected) in [
             (
                 AllServices,
                 json!({"Ports": ports}),
@@ -127,9 +142,13 @@ mod tests {
                 json!({"Ports": [{"Name": "admin", "Port": 81, "Default": true}]}),
             ),
         ] {
-            normalize(&mut service);
-            support.adapt(&mut service);
-            assert_eq!(service, expected, "{support:?}");
+            let listed: DumpedService = serde_json::from_value(service).unwrap();
+            let copy = json!(CopiedService::from(listed).for_callers(support));
+            let fields = expected.as_object_mut().unwrap();
+            for always_present in ["Connect", "Meta", "Proxy", "TaggedAddresses"] {
+                fields.entry(always_present).or_insert(json!({}));
+            }
+            assert_eq!(copy, expected, "{support:?}");
         }
     }
 

@@ -7,43 +7,23 @@
 use std::collections::BTreeMap;
 
 use http::Method;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use weft_proto::migration::{AGENT_CHECK, MIRRORED_AGENT_CHECK};
 
-use super::api::{change, get, items};
-use super::named_ports::{self, NamedPortSupport};
-use super::portable::{contains, selected};
+use super::api::{change, get};
+use super::named_ports::NamedPortSupport;
+use super::node_records::{CopiedCheck, CopiedNode, CopiedService, DumpedNode};
+use super::portable::contains;
 use super::responses::ListedMember;
 use crate::client::AgentHttpClient;
 use crate::failure::CliFailure;
-use crate::output::field_text;
 
 /// The list of all nodes with their services and checks.
 pub(super) const NODES_PATH: &str = "/v1/internal/ui/nodes";
 /// Key in the metadata of a mirror; its value is `server` or `host`.
 const MIRROR_MARK: &str = "weft-migrate-mirror";
 const DEAD_AGENT_OUTPUT: &str = "Agent not live or unreachable";
-
-/// What callers need of a service. Consul 1.8 refuses the fields of later versions.
-const CALLER_FIELDS: [&str; 9] = [
-    "ID",
-    "Service",
-    "Kind",
-    "Tags",
-    "Address",
-    "Port",
-    "Meta",
-    "Weights",
-    "TaggedAddresses",
-];
-const PROXY_FIELDS: [&str; 4] = [
-    "DestinationServiceName",
-    "DestinationServiceID",
-    "LocalServiceAddress",
-    "LocalServicePort",
-];
-const CHECK_FIELDS: [&str; 5] = ["CheckID", "Name", "Output", "Notes", "ServiceID"];
 
 /// Nodes by their names in lower case.
 pub(super) type NodesByName = BTreeMap<String, CatalogNode>;
@@ -73,75 +53,70 @@ impl NodeRequest {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct CatalogNode {
     /// The node's own fields, as a registration has them.
-    record: Value,
+    record: CopiedNode,
     /// By their ids.
-    pub(super) services: BTreeMap<String, Value>,
-    pub(super) checks: BTreeMap<String, Value>,
+    pub(super) services: BTreeMap<String, CopiedService>,
+    pub(super) checks: BTreeMap<String, CopiedCheck>,
     pub(super) is_server: bool,
+}
+
+/// The body of `/v1/catalog/register`.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct CopiedRegistration<'a> {
+    #[serde(flatten)]
+    node: &'a CopiedNode,
+    service: Option<&'a CopiedService>,
+    checks: Vec<&'a CopiedCheck>,
 }
 
 impl CatalogNode {
     pub(super) async fn list(cluster: &AgentHttpClient) -> Result<NodesByName, CliFailure> {
-        Ok(Self::all_of(&get(cluster, NODES_PATH, &[]).await?))
+        Ok(Self::all_of(get(cluster, NODES_PATH, &[]).await?))
     }
 
     /// The nodes in a response of [`NODES_PATH`], without those that are imported from peers.
-    pub(super) fn all_of(dump: &Value) -> NodesByName {
-        let own = items(dump)
-            .iter()
-            .filter(|node| field_text(node, "PeerName").is_empty());
-        own.map(|node| (field_text(node, "Node").to_lowercase(), Self::of(node)))
+    pub(super) fn all_of(dump: Vec<DumpedNode>) -> NodesByName {
+        dump.into_iter()
+            .filter(|node| node.peer_name.is_empty())
+            .map(|node| (node.record.node.to_lowercase(), Self::of(node)))
             .collect()
     }
 
-    fn of(node: &Value) -> Self {
-        let mut record = selected(node, &["ID", "Node", "Address", "TaggedAddresses"]);
-        record["NodeMeta"] = without_reserved(&node["Meta"]);
-        let services = items(&node["Services"]).iter().map(|given| {
-            let mut service = selected(
-                given,
-                &[
-                    &CALLER_FIELDS[..],
-                    &[
-                        "Proxy",
-                        "EnableTagOverride",
-                        "SocketPath",
-                        "Ports",
-                        "Locality",
-                    ],
-                ]
-                .concat(),
-            );
-            service["Connect"] = selected(&given["Connect"], &["Native"]);
-            for map in ["Meta", "TaggedAddresses"] {
-                service[map] = without_reserved(&given[map]);
-            }
-            named_ports::normalize(&mut service);
-            (field_text(given, "ID"), service)
-        });
-        let checks = items(&node["Checks"]).iter().map(|given| {
-            let mut check = selected(given, &[&CHECK_FIELDS[..], &["Definition"]].concat());
-            check["Status"] = given["Status"].clone();
-            (field_text(given, "CheckID"), check)
-        });
-        let mut services: BTreeMap<_, _> = services.collect();
-        let is_server =
-            services.remove("consul").is_some() || record["NodeMeta"][MIRROR_MARK] == "server";
+    fn of(node: DumpedNode) -> Self {
+        let record = node.record.without_reserved_keys();
+        let mut services: BTreeMap<_, _> = node
+            .services
+            .into_iter()
+            .map(CopiedService::from)
+            .map(|service| (service.id.clone(), service))
+            .collect();
+        let checks = node
+            .checks
+            .into_iter()
+            .map(CopiedCheck::from)
+            .map(|check| (check.id.clone(), check))
+            .collect();
+        let mirrors_server = record
+            .node_meta
+            .get(MIRROR_MARK)
+            .is_some_and(|role| role == "server");
+        let is_server = services.remove("consul").is_some() || mirrors_server;
         Self {
             record,
             services,
-            checks: checks.collect(),
+            checks,
             is_server,
         }
     }
 
     pub(super) fn name(&self) -> String {
-        field_text(&self.record, "Node")
+        self.record.node.clone()
     }
 
     /// Whether both are the same machine.
     pub(super) fn has_id_of(&self, other: &Self) -> bool {
-        self.record["ID"].is_string() && self.record["ID"] == other.record["ID"]
+        self.record.id.is_some() && self.record.id == other.record.id
     }
 
     pub(super) fn has_agent(&self) -> bool {
@@ -152,48 +127,42 @@ impl CatalogNode {
         [AGENT_CHECK, MIRRORED_AGENT_CHECK]
             .iter()
             .find_map(|id| self.checks.get(*id))
-            .is_some_and(|check| check["Status"] == "passing")
+            .is_some_and(|check| check.status == "passing")
     }
 
     /// An agent that takes over a mirror may not have replaced its metadata yet.
     pub(super) fn is_mirror(&self) -> bool {
-        self.record["NodeMeta"].get(MIRROR_MARK).is_some() && !self.has_agent()
+        self.record.node_meta.contains_key(MIRROR_MARK) && !self.has_agent()
     }
 
     /// The mirror of this node for a cluster with this support for named ports.
     pub(super) fn mirror(&self, support: NamedPortSupport) -> Self {
+        let mut record = self.record.clone();
         // Without the id, an agent can take over the name.
-        let mut record = selected(
-            &self.record,
-            &["Node", "Address", "TaggedAddresses", "NodeMeta"],
-        );
-        record["NodeMeta"][MIRROR_MARK] = (if self.is_server { "server" } else { "host" }).into();
-        let services = self.services.iter().map(|(id, given)| {
-            let mut service =
-                selected(given, &[&CALLER_FIELDS[..], &["Connect", "Ports"]].concat());
-            support.adapt(&mut service);
-            service["Proxy"] = selected(&given["Proxy"], &PROXY_FIELDS);
-            (id.clone(), service)
-        });
+        record.id = None;
+        let role = if self.is_server { "server" } else { "host" };
+        record.node_meta.insert(MIRROR_MARK.into(), role.into());
+        let services = self
+            .services
+            .iter()
+            .map(|(id, service)| (id.clone(), service.for_callers(support)));
         let is_dead = self.has_agent() && !self.is_alive();
         let checks = self
             .checks
-            .iter()
-            .filter(|(id, _)| *id != MIRRORED_AGENT_CHECK)
-            .map(|(id, given)| {
-                let id = if id == AGENT_CHECK {
-                    MIRRORED_AGENT_CHECK
-                } else {
-                    id
-                };
-                let mut check = selected(given, &CHECK_FIELDS);
-                (check["CheckID"], check["Status"]) = (id.into(), given["Status"].clone());
-                // Some clients, such as Fabio, look at no check of a node but `serfHealth`, which a mirror cannot have.
-                if is_dead && check.get("ServiceID").is_some() {
-                    check["Status"] = "critical".into();
-                    check["Output"] = DEAD_AGENT_OUTPUT.into();
+            .values()
+            .filter(|check| check.id != MIRRORED_AGENT_CHECK)
+            .map(|original| {
+                let mut check = original.clone();
+                check.definition = None;
+                if check.id == AGENT_CHECK {
+                    check.id = MIRRORED_AGENT_CHECK.into();
                 }
-                (id.to_owned(), check)
+                // Some clients, such as Fabio, look at no check of a node but `serfHealth`, which a mirror cannot have.
+                if is_dead && !check.service_id.is_empty() {
+                    check.status = "critical".into();
+                    check.output = Some(DEAD_AGENT_OUTPUT.into());
+                }
+                (check.id.clone(), check)
             });
         Self {
             record,
@@ -208,22 +177,22 @@ impl CatalogNode {
     pub(super) fn requests(&self, known: Option<&Self>) -> Vec<NodeRequest> {
         let nothing = Self::default();
         let known = known.unwrap_or(&nothing);
-        let differs = |known: Option<&Value>, wanted: &Value| {
-            known.is_none_or(|known| !contains(known, wanted) || !contains(wanted, known))
+        let changed_checks = |service_id: &str| -> Vec<&CopiedCheck> {
+            self.checks
+                .values()
+                .filter(|check| check.service_id == service_id)
+                .filter(|check| differs(known.checks.get(&check.id), check))
+                .collect()
         };
-        let changed_checks = |service: &str| -> Vec<Value> {
-            let changed = self.checks.iter().filter(|(id, check)| {
-                field_text(check, "ServiceID") == service && differs(known.checks.get(*id), check)
-            });
-            changed.map(|(_, check)| check.clone()).collect()
-        };
-        let register = |service: Option<&Value>, checks: Vec<Value>| {
-            let mut body = self.record.clone();
-            (body["Service"], body["Checks"]) = (service.cloned().into(), checks.into());
-            NodeRequest::Register(body)
+        let register = |service, checks| {
+            NodeRequest::Register(json!(CopiedRegistration {
+                node: &self.record,
+                service,
+                checks,
+            }))
         };
         let deregister = |field: &str, id: &String| {
-            NodeRequest::Deregister(json!({"Node": self.record["Node"], field: id}))
+            NodeRequest::Deregister(json!({"Node": self.record.node, field: id}))
         };
         let mut requests = Vec::new();
         let of_node = changed_checks("");
@@ -255,22 +224,36 @@ impl CatalogNode {
 
     /// Whether this node has everything of `wanted`.
     pub(super) fn contains(&self, wanted: &Self) -> bool {
-        let has_all = |own: &BTreeMap<String, Value>, wanted: &BTreeMap<String, Value>| {
-            wanted
-                .iter()
-                .all(|(id, wanted)| own.get(id).is_some_and(|own| contains(own, wanted)))
-        };
-        contains(&self.record, &wanted.record)
+        has_fields_of(&self.record, &wanted.record)
             && has_all(&self.services, &wanted.services)
             && has_all(&self.checks, &wanted.checks)
     }
 
     pub(super) fn removal(&self) -> NodeRequest {
-        if self.is_mirror() && self.record.get("ID").is_none() {
+        if self.is_mirror() && self.record.id.is_none() {
             return NodeRequest::RemoveMirror(self.name());
         }
-        NodeRequest::Deregister(json!({"Node": self.record["Node"]}))
+        NodeRequest::Deregister(json!({"Node": self.record.node}))
     }
+}
+
+fn has_fields_of<T: Serialize + PartialEq>(stored: &T, wanted: &T) -> bool {
+    stored == wanted || contains(&json!(stored), &json!(wanted))
+}
+
+fn has_all<T: Serialize + PartialEq>(
+    stored: &BTreeMap<String, T>,
+    wanted: &BTreeMap<String, T>,
+) -> bool {
+    wanted.iter().all(|(id, wanted)| {
+        stored
+            .get(id)
+            .is_some_and(|stored| has_fields_of(stored, wanted))
+    })
+}
+
+fn differs<T: Serialize + PartialEq>(known: Option<&T>, wanted: &T) -> bool {
+    known.is_none_or(|known| !has_fields_of(known, wanted) || !has_fields_of(wanted, known))
 }
 
 /// Sends the requests for one node, and returns the first refusal. A refused service does not keep the others from being copied.
@@ -332,32 +315,76 @@ async fn remove_mirror(client: &AgentHttpClient, name: &str) -> Result<Option<St
     Ok(refusal.filter(|why| !why.contains("index is stale")))
 }
 
-/// Each cluster sets these keys itself, and refuses them in requests.
-fn without_reserved(map: &Value) -> Value {
-    let members = map
-        .as_object()
-        .into_iter()
-        .flatten()
-        .filter(|(name, _)| !name.starts_with("consul-"));
-    Value::Object(
-        members
-            .map(|(name, value)| (name.clone(), value.clone()))
-            .collect(),
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    fn node_of(listed: &Value) -> CatalogNode {
+        CatalogNode::of(DumpedNode::deserialize(listed).unwrap())
+    }
+
+    fn registrations(node: &CatalogNode) -> Vec<Value> {
+        let body = |request| match request {
+            NodeRequest::Register(body) => body,
+            other => panic!("{other:?}"),
+        };
+        node.requests(None).into_iter().map(body).collect()
+    }
+
+    #[test]
+    fn a_copy_keeps_nested_settings_and_a_mirror_only_what_callers_need() {
+        let config = json!({"unset": null, "ratio": 1.0, "limit": u64::MAX, "empty": ""});
+        let node = node_of(&json!({
+            "ID": "n1", "Node": "db", "Address": "10.0.0.1", "TaggedAddresses": null, "Meta": {"consul-version": "1", "rack": ""},
+            "Services": [{
+                "ID": "p", "Service": "db-proxy", "Kind": "connect-proxy", "Tags": null, "Address": "", "Port": 21000, "Meta": null,
+                "TaggedAddresses": {"consul-virtual": {"Port": 1}, "wan": {"Address": "a", "Port": 0}},
+                "Weights": {"Passing": 1, "Warning": 0}, "EnableTagOverride": true, "SocketPath": "/s", "Locality": {"Zone": "z"},
+                "Proxy": {"DestinationServiceName": "db", "Config": config, "Newer": 1, "Mode": ""},
+                "Connect": {"SidecarService": null}, "CreateIndex": 4,
+            }],
+            "Checks": [{
+                "CheckID": "c", "Name": "n", "Status": "warning", "Output": "o", "Notes": "t", "ServiceID": "p", "ServiceTags": null,
+                "Definition": {"TCP": "a:1", "Timeout": "0s"},
+            }],
+        }));
+        let mut expected = json!({
+            "ID": "n1", "Node": "db", "Address": "10.0.0.1", "NodeMeta": {"rack": ""},
+            "Service": {
+                "ID": "p", "Service": "db-proxy", "Kind": "connect-proxy", "Port": 21000, "Meta": {}, "Connect": {},
+                "TaggedAddresses": {"wan": {"Address": "a", "Port": 0}},
+                "Weights": {"Passing": 1}, "EnableTagOverride": true, "SocketPath": "/s", "Locality": {"Zone": "z"},
+                "Proxy": {"DestinationServiceName": "db", "Config": config, "Newer": 1},
+            },
+            "Checks": [{
+                "CheckID": "c", "Name": "n", "Status": "warning", "Output": "o", "Notes": "t", "ServiceID": "p",
+                "Definition": {"TCP": "a:1"},
+            }],
+        });
+        assert_eq!(registrations(&node)[1], expected);
+
+        expected.as_object_mut().unwrap().remove("ID");
+        expected["NodeMeta"][MIRROR_MARK] = "host".into();
+        expected["Checks"][0]
+            .as_object_mut()
+            .unwrap()
+            .remove("Definition");
+        expected["Service"] = json!({
+            "ID": "p", "Service": "db-proxy", "Kind": "connect-proxy", "Port": 21000, "Meta": {}, "Connect": {},
+            "TaggedAddresses": {"wan": {"Address": "a"}}, "Weights": {"Passing": 1}, "Proxy": {"DestinationServiceName": "db"},
+        });
+        let mirror = node.mirror(NamedPortSupport::NoServices);
+        assert_eq!(registrations(&mirror)[1], expected);
+    }
 
     #[test]
     fn the_instances_of_a_dead_host_are_critical_on_its_mirror() {
         for status in ["passing", "critical"] {
             let checks = json!([{"CheckID": AGENT_CHECK, "Status": status}, {"CheckID": "http", "ServiceID": "web", "Status": "passing"}]);
-            let mirror = CatalogNode::of(&json!({"Node": "a", "Checks": checks}))
+            let mirror = node_of(&json!({"Node": "a", "Checks": checks}))
                 .mirror(NamedPortSupport::AllServices);
-            assert_eq!(mirror.checks["http"]["Status"], status);
-            assert_eq!(mirror.checks[MIRRORED_AGENT_CHECK]["Status"], status);
+            assert_eq!(mirror.checks["http"].status, status);
+            assert_eq!(mirror.checks[MIRRORED_AGENT_CHECK].status, status);
             assert!(mirror.is_mirror());
         }
     }
@@ -367,11 +394,11 @@ mod tests {
         let ports =
             json!([{"Name": "http", "Port": 80, "Default": true}, {"Name": "admin", "Port": 81}]);
         let original = json!({"Node": "a", "Services": [{"ID": "web", "Ports": ports}]});
-        let mirror = CatalogNode::of(&original).mirror(NamedPortSupport::AllServices);
-        assert_eq!(mirror.services["web"]["Ports"], ports);
+        let mirror = node_of(&original).mirror(NamedPortSupport::AllServices);
+        assert_eq!(json!(mirror.services["web"])["Ports"], ports);
         // The other cluster lists the default port, too.
         let listed = json!({"Node": "a", "Meta": {MIRROR_MARK: "host"}, "Services": [{"ID": "web", "Port": 80, "Ports": ports}]});
-        let requests = mirror.requests(Some(&CatalogNode::of(&listed)));
+        let requests = mirror.requests(Some(&node_of(&listed)));
         assert!(requests.is_empty(), "{requests:?}");
     }
 }

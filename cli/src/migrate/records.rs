@@ -5,17 +5,18 @@
 use std::collections::BTreeMap;
 
 use http::Method;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use weft_catalog::acl::ANONYMOUS_ACCESSOR;
 use weft_proto::migration::CONSUL_ENTRY_KINDS;
 
-use super::api::{change, get, items, send};
+use super::api::{change, get, parse, send};
 use super::portable::{pruned, selected};
+use super::responses::or_default;
 use super::state::OWN_KEYS;
 use crate::acl::record::is_built_in;
 use crate::client::AgentHttpClient;
-use crate::failure::CliFailure;
-use crate::output::field_text;
+use crate::failure::{CliExit, CliFailure};
 
 /// Limits of a transaction that writes keys.
 const BATCH_KEYS_MAX: usize = 64;
@@ -34,8 +35,105 @@ pub(super) enum RecordKind {
     Key,
 }
 
+/// A record of any kind. The JSON is copied, so that fields unknown to this program survive.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(try_from = "Value")]
+pub(super) struct MigratedRecord {
+    pub(super) summary: RecordSummary,
+    pub(super) json: Value,
+}
+
+/// The fields that the migration evaluates. Each kind of record has only some of them.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct RecordSummary {
+    #[serde(rename = "ID", deserialize_with = "or_default")]
+    pub(super) id: String,
+    #[serde(rename = "AccessorID", deserialize_with = "or_default")]
+    accessor_id: String,
+    #[serde(rename = "SecretID", deserialize_with = "or_default")]
+    pub(super) secret_id: String,
+    #[serde(deserialize_with = "or_default")]
+    kind: String,
+    pub(super) name: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) description: String,
+    #[serde(deserialize_with = "or_default")]
+    key: String,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) session: String,
+    #[serde(deserialize_with = "or_default")]
+    rules: String,
+    pub(super) expiration_time: Option<String>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) policies: Vec<MigratedLink>,
+    #[serde(deserialize_with = "or_default")]
+    pub(super) roles: Vec<MigratedLink>,
+    create_index: Option<u64>,
+    modify_index: Option<u64>,
+    /// Prepared queries have their indexes here.
+    #[serde(deserialize_with = "or_default")]
+    raft_index: QueryRecordIndexes,
+}
+
+/// A link to a policy or role. The name is omitted, because it may be outdated.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+pub(super) struct MigratedLink {
+    #[serde(rename = "ID", default)]
+    pub(super) id: String,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct QueryRecordIndexes {
+    create_index: u64,
+    modify_index: u64,
+}
+
+impl TryFrom<Value> for MigratedRecord {
+    type Error = serde_json::Error;
+
+    fn try_from(json: Value) -> Result<Self, Self::Error> {
+        // A snapshot may have a record in an unknown encoding. weft refuses that record, and the others are still copied.
+        let summary = if json.is_object() {
+            RecordSummary::deserialize(&json)?
+        } else {
+            RecordSummary::default()
+        };
+        Ok(Self { summary, json })
+    }
+}
+
+impl MigratedRecord {
+    pub(super) fn create_index(&self) -> u64 {
+        let summary = &self.summary;
+        summary
+            .create_index
+            .unwrap_or(summary.raft_index.create_index)
+    }
+
+    pub(super) fn modify_index(&self) -> u64 {
+        let summary = &self.summary;
+        summary
+            .modify_index
+            .unwrap_or(summary.raft_index.modify_index)
+    }
+
+    pub(super) fn has_session(&self) -> bool {
+        !self.summary.session.is_empty()
+    }
+
+    pub(super) fn without_session(mut self) -> Self {
+        self.summary.session.clear();
+        if let Some(members) = self.json.as_object_mut() {
+            members.remove("Session");
+        }
+        self
+    }
+}
+
 /// Records by their ids.
-pub(super) type RecordsById = BTreeMap<String, Value>;
+pub(super) type RecordsById = BTreeMap<String, MigratedRecord>;
 /// Why records were refused, by their ids.
 pub(super) type RecordRefusals = BTreeMap<String, String>;
 
@@ -101,20 +199,21 @@ impl RecordKind {
     /// The records that can be copied, by their ids.
     pub(super) fn by_id<'r>(
         self,
-        rows: impl IntoIterator<Item = &'r Value>,
-    ) -> BTreeMap<String, &'r Value> {
+        rows: impl IntoIterator<Item = &'r MigratedRecord>,
+    ) -> BTreeMap<String, &'r MigratedRecord> {
         let with_id = rows.into_iter().map(|row| {
+            let summary = &row.summary;
             let id = match self {
-                Self::AuthMethod => field_text(row, "Name"),
-                Self::Token => field_text(row, "AccessorID"),
+                Self::AuthMethod => summary.name.clone().unwrap_or_default(),
+                Self::Token => summary.accessor_id.clone(),
                 // The entry `mesh` has no name.
                 Self::ConfigEntry => format!(
                     "{}/{}",
-                    field_text(row, "Kind"),
-                    row["Name"].as_str().unwrap_or("mesh")
+                    summary.kind,
+                    summary.name.as_deref().unwrap_or("mesh")
                 ),
-                Self::Key => field_text(row, "Key"),
-                _ => field_text(row, "ID"),
+                Self::Key => summary.key.clone(),
+                _ => summary.id.clone(),
             };
             (id, row)
         });
@@ -127,10 +226,17 @@ impl RecordKind {
     }
 
     /// The record as weft accepts it.
-    pub(super) fn portable(self, record: &Value) -> Value {
+    pub(super) fn portable(self, record: &MigratedRecord) -> MigratedRecord {
+        MigratedRecord {
+            summary: record.summary.clone(),
+            json: self.portable_json(&record.json, &record.summary),
+        }
+    }
+
+    fn portable_json(self, record: &Value, summary: &RecordSummary) -> Value {
         let mut record = match self {
             Self::Key => return selected(record, &["Key", "Flags", "Value"]),
-            Self::Token if record["AccessorID"] == ANONYMOUS_ACCESSOR => selected(
+            Self::Token if summary.accessor_id == ANONYMOUS_ACCESSOR => selected(
                 record,
                 &[
                     "AccessorID",
@@ -144,7 +250,7 @@ impl RecordKind {
             _ => pruned(record),
         };
         // A snapshot also has this field, which Consul derives from `Config` and hides in its API.
-        if record["Kind"] == "proxy-defaults"
+        if summary.kind == "proxy-defaults"
             && let Some(members) = record.as_object_mut()
         {
             members.remove("Protocol");
@@ -155,14 +261,12 @@ impl RecordKind {
                     && name != "ExpirationTTL"
                     && (self != Self::Token || name != "Type")
             });
-            for (_, links) in members
-                .iter_mut()
-                .filter(|(name, _)| ["Policies", "Roles"].contains(&name.as_str()))
-            {
-                *links = items(links)
-                    .iter()
-                    .map(|link| json!({"ID": link["ID"]}))
-                    .collect();
+            for (name, links) in [("Policies", &summary.policies), ("Roles", &summary.roles)] {
+                if links.is_empty() {
+                    members.remove(name);
+                } else {
+                    members.insert(name.to_owned(), json!(links));
+                }
             }
         }
         record
@@ -178,7 +282,7 @@ impl RecordKind {
         self,
         client: &AgentHttpClient,
         id: &str,
-    ) -> Result<Option<Value>, CliFailure> {
+    ) -> Result<Option<MigratedRecord>, CliFailure> {
         let response = send(
             client,
             Method::GET,
@@ -188,7 +292,7 @@ impl RecordKind {
         )
         .await?;
         match response.status.as_u16() {
-            200 => Ok(Some(self.portable(&response.json()?))),
+            200 => Ok(Some(self.portable(&parse(&response)?))),
             403 | 404 if response.text().is_empty() || response.text().contains("not found") => {
                 Ok(None)
             }
@@ -207,10 +311,13 @@ impl RecordKind {
     }
 
     /// As [`Self::list`], with their indexes.
-    pub(super) async fn rows(self, weft: &AgentHttpClient) -> Result<Vec<Value>, CliFailure> {
+    pub(super) async fn rows(
+        self,
+        weft: &AgentHttpClient,
+    ) -> Result<Vec<MigratedRecord>, CliFailure> {
         let mut rows = Vec::new();
         for path in self.list_paths() {
-            rows.extend(get::<Vec<Value>>(weft, &path, self.list_query()).await?);
+            rows.extend(get::<Vec<MigratedRecord>>(weft, &path, self.list_query()).await?);
         }
         Ok(rows)
     }
@@ -224,7 +331,7 @@ impl RecordKind {
     ) -> Result<RecordRefusals, CliFailure> {
         let mut pending: Vec<_> = wanted
             .iter()
-            .filter(|(id, record)| known.get(*id) != Some(record))
+            .filter(|(id, record)| known.get(*id).is_none_or(|known| known.json != record.json))
             .collect();
         if self == Self::Key {
             pending = write_keys_in_batches(weft, pending).await?;
@@ -232,7 +339,7 @@ impl RecordKind {
         pending.sort_by_key(|(_, record)| {
             CONSUL_ENTRY_KINDS
                 .iter()
-                .position(|kind| record["Kind"] == *kind)
+                .position(|kind| record.summary.kind == *kind)
         });
         loop {
             let (count, mut refusals) = (pending.len(), RecordRefusals::new());
@@ -255,23 +362,33 @@ impl RecordKind {
         self,
         weft: &AgentHttpClient,
         id: &str,
-        record: &Value,
+        record: &MigratedRecord,
         exists: bool,
     ) -> Result<Option<String>, CliFailure> {
-        let (path, import) = (format!("{}{id}", self.names().2), [("import", "")]);
+        const LEGACY_TOKEN: &str = "it is a legacy token with rules of its own: upgrade it in Consul (consul acl token update -upgrade-legacy)";
+        const SESSION_QUERY: &str = "it belongs to a session, and ends with it";
+        let path = format!("{}{id}", self.names().2);
+        let import = [("import", "")];
+        let body = &record.json;
         match self {
-            Self::Token if record.get("Rules").is_some() => Ok(Some("it is a legacy token with rules of its own: upgrade it in Consul (consul acl token update -upgrade-legacy)".into())),
-            Self::Query if record.get("Session").is_some() => Ok(Some("it belongs to a session, and ends with it".into())),
+            Self::Token if !record.summary.rules.is_empty() => Ok(Some(LEGACY_TOKEN.into())),
+            Self::Query if record.has_session() => Ok(Some(SESSION_QUERY.into())),
             Self::Token if !exists => {
-                let refusal = change(weft, Method::PUT, "/v1/acl/token", &import, record).await?;
+                let refusal = change(weft, Method::PUT, "/v1/acl/token", &import, body).await?;
                 // The management token in the configuration of both clusters has an accessor id of its own in each.
                 Ok(refusal.filter(|why| !why.contains("SecretID is already in use")))
             }
-            Self::AuthMethod if !exists => change(weft, Method::PUT, "/v1/acl/auth-method", &[], record).await,
-            Self::Query if !exists => change(weft, Method::POST, "/v1/query", &import, record).await,
-            Self::Policy | Self::Role | Self::BindingRule => change(weft, Method::PUT, &path, &import, record).await,
-            Self::Token | Self::AuthMethod | Self::Query => change(weft, Method::PUT, &path, &[], record).await,
-            Self::ConfigEntry => change(weft, Method::PUT, "/v1/config", &[], record).await,
+            Self::AuthMethod if !exists => {
+                change(weft, Method::PUT, "/v1/acl/auth-method", &[], body).await
+            }
+            Self::Query if !exists => change(weft, Method::POST, "/v1/query", &import, body).await,
+            Self::Policy | Self::Role | Self::BindingRule => {
+                change(weft, Method::PUT, &path, &import, body).await
+            }
+            Self::Token | Self::AuthMethod | Self::Query => {
+                change(weft, Method::PUT, &path, &[], body).await
+            }
+            Self::ConfigEntry => change(weft, Method::PUT, "/v1/config", &[], body).await,
             Self::Key => write_key(weft, &path, record).await,
         }
     }
@@ -297,25 +414,47 @@ impl RecordKind {
     }
 }
 
+/// The content of a key. Both fields are absent if they are empty.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct MigratedKeyContent<'r> {
+    flags: Option<u64>,
+    /// In base64.
+    value: Option<&'r str>,
+}
+
+impl<'r> MigratedKeyContent<'r> {
+    fn of(record: &'r MigratedRecord) -> Result<Self, CliFailure> {
+        Self::deserialize(&record.json).map_err(|why| {
+            let message = format!("cannot read the key {}: {why}", record.summary.key);
+            CliFailure::new(CliExit::Negative, message)
+        })
+    }
+}
+
 /// Returns the keys that have to be written one by one: large ones, and those of a refused batch.
 async fn write_keys_in_batches<'r>(
     weft: &AgentHttpClient,
-    keys: Vec<(&'r String, &'r Value)>,
-) -> Result<Vec<(&'r String, &'r Value)>, CliFailure> {
-    let (mut single, mut rest) = (Vec::new(), &keys[..]);
+    keys: Vec<(&'r String, &'r MigratedRecord)>,
+) -> Result<Vec<(&'r String, &'r MigratedRecord)>, CliFailure> {
+    let mut single = Vec::new();
+    let mut rest = &keys[..];
     let mut progress = crate::progress::TransferProgress::new("keys", None);
     while !rest.is_empty() {
         let mut bytes = 0;
-        let fitting = rest
-            .iter()
-            .take(BATCH_KEYS_MAX)
-            .take_while(|(key, record)| {
-                bytes += key.len() + record["Value"].as_str().map_or(0, str::len);
-                bytes <= BATCH_BYTES_MAX
-            });
-        let (batch, after) = rest.split_at(fitting.count().max(1));
-        let operations = batch.iter().map(|(key, record)| json!({"KV": {"Verb": "set", "Key": key, "Flags": record["Flags"], "Value": record["Value"]}}));
-        if change(weft, Method::PUT, "/v1/txn", &[], &operations.collect())
+        let mut operations = Vec::new();
+        for (key, record) in rest.iter().take(BATCH_KEYS_MAX) {
+            let MigratedKeyContent { flags, value } = MigratedKeyContent::of(record)?;
+            let size = key.len() + value.map_or(0, str::len);
+            if !operations.is_empty() && bytes + size > BATCH_BYTES_MAX {
+                break;
+            }
+            bytes += size;
+            operations
+                .push(json!({"KV": {"Verb": "set", "Key": key, "Flags": flags, "Value": value}}));
+        }
+        let (batch, after) = rest.split_at(operations.len());
+        if change(weft, Method::PUT, "/v1/txn", &[], &operations.into())
             .await?
             .is_some()
         {
@@ -331,38 +470,67 @@ async fn write_keys_in_batches<'r>(
 async fn write_key(
     weft: &AgentHttpClient,
     path: &str,
-    record: &Value,
+    record: &MigratedRecord,
 ) -> Result<Option<String>, CliFailure> {
     use base64::Engine as _;
+    let content = MigratedKeyContent::of(record)?;
     let value = base64::engine::general_purpose::STANDARD
-        .decode(field_text(record, "Value"))
+        .decode(content.value.unwrap_or_default())
         .unwrap_or_default();
-    let flags = record["Flags"].as_u64().unwrap_or_default().to_string();
+    let flags = content.flags.unwrap_or_default().to_string();
     let response = weft
         .send(Method::PUT, path, &[("flags", &flags)], value.into())
         .await?;
     Ok((!response.status.is_success()).then(|| response.text()))
 }
 
+/// An intention of Consul before 1.9.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub(super) struct ConsulLegacyIntention {
+    #[serde(rename = "ID")]
+    id: Option<String>,
+    source_name: Option<String>,
+    destination_name: String,
+    action: Option<String>,
+    description: Option<String>,
+    meta: Option<BTreeMap<String, String>>,
+    created_at: Option<String>,
+    updated_at: Option<String>,
+    modify_index: u64,
+}
+
 /// The intentions of Consul before 1.9, as the config entries that they are in weft.
-pub(super) fn intention_entries(intentions: &[Value]) -> Vec<Value> {
-    let mut by_destination = BTreeMap::<String, Vec<&Value>>::new();
+pub(super) fn intention_entries(intentions: &[ConsulLegacyIntention]) -> Vec<MigratedRecord> {
+    let mut by_destination = BTreeMap::<&str, Vec<_>>::new();
     for intention in intentions {
         by_destination
-            .entry(field_text(intention, "DestinationName"))
+            .entry(&intention.destination_name)
             .or_default()
             .push(intention);
     }
+    let source = |intention: &&ConsulLegacyIntention| {
+        json!({
+            "Name": intention.source_name, "Action": intention.action, "Description": intention.description,
+            "LegacyID": intention.id, "LegacyMeta": intention.meta,
+            "LegacyCreateTime": intention.created_at, "LegacyUpdateTime": intention.updated_at,
+        })
+    };
     let entries = by_destination.into_iter().map(|(name, intentions)| {
-        let sources = intentions.iter().map(|one| {
-            json!({
-                "Name": one["SourceName"], "Action": one["Action"], "Description": one["Description"], "LegacyID": one["ID"],
-                "LegacyMeta": one["Meta"], "LegacyCreateTime": one["CreatedAt"], "LegacyUpdateTime": one["UpdatedAt"],
-            })
+        let sources: Vec<_> = intentions.iter().map(source).collect();
+        // The version changes when any of the intentions is changed or deleted.
+        let version = intentions.iter().fold(0_u64, |sum, intention| {
+            sum.wrapping_mul(1_000_003)
+                .wrapping_add(intention.modify_index)
         });
-        // Changes with each of them, and when one is deleted.
-        let version = intentions.iter().fold(0_u64, |sum, one| sum.wrapping_mul(1_000_003).wrapping_add(one["ModifyIndex"].as_u64().unwrap_or_default()));
-        json!({"Kind": "service-intentions", "Name": name, "Sources": sources.collect::<Vec<_>>(), "ModifyIndex": version})
+        let summary = RecordSummary {
+            kind: "service-intentions".to_owned(),
+            name: Some(name.to_owned()),
+            modify_index: Some(version),
+            ..RecordSummary::default()
+        };
+        let json = json!({"Kind": summary.kind, "Name": name, "Sources": sources});
+        MigratedRecord { summary, json }
     });
     entries.collect()
 }
@@ -373,18 +541,66 @@ mod tests {
 
     use super::*;
 
+    fn portable(kind: RecordKind, record: &Value) -> Value {
+        kind.portable(&record.clone().try_into().unwrap()).json
+    }
+
+    #[test]
+    fn a_record_keeps_unknown_fields_and_links_by_id() {
+        let config = json!({"unset": null, "ratio": 1.0});
+        let token = json!({
+            "AccessorID": "a", "Policies": [{"ID": "p", "Name": "old"}], "Roles": null, "Rules": "", "ExpirationTime": null,
+            "CreateTime": "2030-01-01T00:00:00Z", "Newer": {"Config": config}, "ModifyIndex": 7,
+        });
+        assert_eq!(
+            portable(RecordKind::Token, &token),
+            json!({"AccessorID": "a", "Policies": [{"ID": "p"}], "Newer": {"Config": config}})
+        );
+    }
+
+    #[test]
+    fn the_indexes_of_queries_and_of_other_records_are_read() {
+        let indexes = json!({"CreateIndex": 3, "ModifyIndex": 5});
+        for row in [json!({"RaftIndex": indexes}), indexes] {
+            let record = MigratedRecord::try_from(row).unwrap();
+            assert_eq!((record.create_index(), record.modify_index()), (3, 5));
+        }
+    }
+
+    #[test]
+    fn old_intentions_become_one_entry_for_each_destination() {
+        let time = "2030-01-01T00:00:00Z";
+        let listed = json!([
+            {"ID": "i1", "SourceName": "web", "DestinationName": "db", "Action": "allow", "Description": "d", "Meta": {"a": ""},
+             "CreatedAt": time, "UpdatedAt": time, "ModifyIndex": 1},
+            {"ID": "i2", "SourceName": "*", "DestinationName": "db", "Action": "deny", "Meta": null, "ModifyIndex": 2},
+        ]);
+        let entries = intention_entries(&Vec::deserialize(listed).unwrap());
+        let entry = RecordKind::ConfigEntry.by_id(&entries)["service-intentions/db"];
+        assert_eq!(entry.modify_index(), 1_000_005);
+        let sources = json!([
+            {"Name": "web", "Action": "allow", "Description": "d", "LegacyID": "i1", "LegacyMeta": {"a": ""},
+             "LegacyCreateTime": time, "LegacyUpdateTime": time},
+            {"Name": "*", "Action": "deny", "LegacyID": "i2"},
+        ]);
+        assert_eq!(
+            RecordKind::ConfigEntry.portable(entry).json,
+            json!({"Kind": "service-intentions", "Name": "db", "Sources": sources})
+        );
+    }
+
     #[test]
     fn the_hidden_fields_of_a_snapshot_are_left_out() {
         let saved = json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}, "Protocol": "http", "Hash": 7});
-        let entry = RecordKind::ConfigEntry.portable(&saved);
+        let entry = portable(RecordKind::ConfigEntry, &saved);
         assert!(ParsedConfigEntry::parse(&entry).is_ok(), "{entry}");
         assert_eq!(entry["Config"]["protocol"], "http");
         let of_service = json!({"Kind": "service-defaults", "Name": "web", "Protocol": "http"});
-        assert_eq!(RecordKind::ConfigEntry.portable(&of_service), of_service);
+        assert_eq!(portable(RecordKind::ConfigEntry, &of_service), of_service);
         let token =
             json!({"TemplatedPolicies": [{"TemplateName": "builtin/dns", "TemplateID": "5"}]});
         assert_eq!(
-            RecordKind::Token.portable(&token),
+            portable(RecordKind::Token, &token),
             json!({"TemplatedPolicies": [{"TemplateName": "builtin/dns"}]})
         );
     }

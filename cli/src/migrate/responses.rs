@@ -28,12 +28,14 @@ pub(super) struct DescribedNode {
     pub(super) datacenter: String,
     pub(super) node_name: String,
     pub(super) server: bool,
+    pub(super) version: String,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub(super) struct DescribedSettings {
     pub(super) data_dir: String,
+    version_metadata: String,
     #[serde(rename = "HTTPMaxConnsPerClient")]
     pub(super) connections_max: i64,
     #[serde(rename = "ACLDefaultPolicy")]
@@ -54,6 +56,12 @@ impl AgentDescription {
 
     pub(super) fn is_weft(&self) -> bool {
         self.member.tags.build.contains("weft")
+    }
+
+    pub(super) fn is_enterprise(&self) -> bool {
+        self.debug_config.version_metadata.starts_with("ent")
+            || self.config.version.contains("+ent")
+            || self.member.tags.build.contains("+ent")
     }
 
     pub(super) fn denies_by_default(&self) -> bool {

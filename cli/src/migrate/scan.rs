@@ -8,13 +8,17 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
+use serde::Deserialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
+use weft_api::catalog::CatalogNodeEntry;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 
 use super::api::is_feature_absent;
-use crate::client::{AgentHttpClient, ClientArgs};
+use super::responses::{AgentDescription, or_default};
+use crate::client::{AgentHttpClient, ClientArgs, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::output::{self, OutputFormat, field_text, row};
+use crate::output::{self, OutputFormat, row};
 
 /// Check a running Consul cluster for features that weft lacks or handles differently
 ///
@@ -29,7 +33,65 @@ pub(super) struct ScanArgs {
 }
 
 /// Consul's responses by path, without those of features that are disabled or that its version lacks.
-type ConsulResponses = BTreeMap<String, Value>;
+struct ConsulResponses(BTreeMap<String, Value>);
+
+impl ConsulResponses {
+    /// The default of `T` if there is no response.
+    fn read<T: DeserializeOwned + Default>(&self, path: &str) -> Result<T, CliFailure> {
+        decode(self.json(path)).map_err(|why| why.context(path))
+    }
+
+    fn json(&self, path: &str) -> &Value {
+        self.0.get(path).unwrap_or(&Value::Null)
+    }
+
+    /// The number of items of a list or map.
+    fn count(&self, path: &str) -> usize {
+        match self.json(path) {
+            Value::Array(items) => items.len(),
+            Value::Object(members) => members.len(),
+            _ => 0,
+        }
+    }
+}
+
+/// A service, an auth method, a namespace or a partition.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ScannedObject {
+    name: String,
+    /// Only a service has a kind.
+    kind: String,
+    /// Only an auth method has a type.
+    r#type: String,
+}
+
+/// `/v1/connect/ca/configuration`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ScannedCaConfiguration {
+    provider: String,
+    /// As the user wrote it; see [`setting`].
+    config: Value,
+}
+
+/// The name of a config entry, and the fields that may have settings for Envoy.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ScannedConfigEntry {
+    name: String,
+    #[serde(deserialize_with = "or_default")]
+    config: BTreeMap<String, IgnoredAny>,
+    #[serde(deserialize_with = "or_default")]
+    envoy_extensions: Vec<IgnoredAny>,
+}
+
+impl ScannedConfigEntry {
+    fn has_envoy_settings(&self) -> bool {
+        self.config.keys().any(|name| name.starts_with("envoy_"))
+            || !self.envoy_extensions.is_empty()
+    }
+}
 
 const PATHS: [&str; 17] = [
     "/v1/agent/self",
@@ -60,38 +122,41 @@ pub(super) fn run(args: &ScanArgs) -> CliResult {
 }
 
 async fn scan(client: AgentHttpClient) -> CliResult {
-    let mut answers = ConsulResponses::new();
+    let mut responses = BTreeMap::new();
     let kinds = Kind::ALL
         .iter()
         .map(|kind| format!("/v1/config/{}", kind.as_str()));
     let paths = PATHS.iter().chain([&KEYS]).map(|path| (*path).to_owned());
     for path in paths.chain(kinds) {
         let query: &[(&str, &str)] = if path == KEYS { &[("keys", "")] } else { &[] };
-        let answer = client.send(Method::GET, &path, query, Bytes::new()).await?;
-        // The first response shows whether Consul answers, and whether the token is valid.
-        if path == PATHS[0] && !answer.status.is_success() {
-            return Err(answer.failure_of_status());
+        let response = client.send(Method::GET, &path, query, Bytes::new()).await?;
+        // The first response shows whether Consul responds, and whether the token is valid.
+        if path == PATHS[0] && !response.status.is_success() {
+            return Err(response.failure_of_status());
         }
-        // Older versions of Consul do not have all paths. Without ACLs, their paths answer 401.
+        // Older versions of Consul do not have all paths. Without ACLs, their paths return 401.
         let unknown = [
             StatusCode::BAD_REQUEST,
             StatusCode::NOT_FOUND,
             StatusCode::UNAUTHORIZED,
         ];
-        let is_unknown = unknown.contains(&answer.status) || is_feature_absent(&answer);
-        if answer.status.is_success() {
-            answers.extend(answer.json().ok().map(|value| (path, value)));
-        } else if answer.status == StatusCode::FORBIDDEN {
+        let is_unknown = unknown.contains(&response.status) || is_feature_absent(&response);
+        if response.status.is_success() {
+            responses.extend(response.json().ok().map(|value| (path, value)));
+        } else if response.status == StatusCode::FORBIDDEN {
             let hint =
                 format!("{path} was refused: the scan needs a token that may read everything");
-            return Err(answer.failure_of_status().hint(hint));
+            return Err(response.failure_of_status().hint(hint));
         } else if !is_unknown {
-            return Err(answer
+            return Err(response
                 .failure_of_status()
                 .context(&format!("cannot read {path}")));
         }
     }
-    print_findings(client.format(), &evaluate_responses(&answers))
+    print_findings(
+        client.format(),
+        &evaluate_responses(&ConsulResponses(responses))?,
+    )
 }
 
 /// What happens to a feature in a migration.
@@ -157,95 +222,86 @@ fn print_findings(format: OutputFormat, findings: &[MigrationFinding]) -> CliRes
 }
 
 /// Evaluates the responses, most severe findings first.
-fn evaluate_responses(answers: &ConsulResponses) -> Vec<MigrationFinding> {
+fn evaluate_responses(responses: &ConsulResponses) -> Result<Vec<MigrationFinding>, CliFailure> {
     let mut found = Vec::new();
-    let mut say = |fate, what: String, how: &str| {
+    let mut report = |fate, what: String, how: &str| {
         found.push(MigrationFinding {
             effect: fate,
             what,
             how: how.to_owned(),
         });
     };
-    let answer = |path: &str| answers.get(path).unwrap_or(&Value::Null);
-    let list = |path: &str| {
-        answer(path)
-            .as_array()
-            .map(Vec::as_slice)
-            .unwrap_or_default()
-    };
-    let count = |path: &str| {
-        let answer = answer(path);
-        let members = answer.as_object().map(serde_json::Map::len);
-        members.unwrap_or_else(|| list(path).len())
-    };
-    let about = answer("/v1/agent/self");
-    say(
+    let count = |path: &str| responses.count(path);
+    let about: AgentDescription = responses.read(AgentDescription::PATH)?;
+    report(
         MigrationEffect::Same,
-        format!("Consul {}", field_text(&about["Config"], "Version")),
+        format!("Consul {}", about.config.version),
         "clients, flags, configuration files and DNS names stay as they are",
     );
     if count("/v1/catalog/datacenters") > 1 {
-        say(
+        report(
             MigrationEffect::Differs,
             format!("datacenters: {}", count("/v1/catalog/datacenters")),
             "one weft cluster for each, joined by retry_join_wan; Consul's servers cannot join them",
         );
     }
-    let unsupported = list("/v1/acl/auth-methods")
-        .iter()
-        .filter(|method| method["Type"] == "aws-iam");
-    for method in unsupported {
-        say(
+    let methods: Vec<ScannedObject> = responses.read("/v1/acl/auth-methods")?;
+    for method in methods.iter().filter(|method| method.r#type == "aws-iam") {
+        report(
             MigrationEffect::Missing,
-            format!("auth method {}", field_text(method, "Name")),
+            format!("auth method {}", method.name),
             "logins with AWS identities are not supported; use the types jwt, oidc or kubernetes",
         );
     }
-    for (path, what, own) in [
-        ("/v1/namespaces", "namespaces", "default"),
-        ("/v1/partitions", "admin partitions", "default"),
+    for (path, what) in [
+        ("/v1/namespaces", "namespaces"),
+        ("/v1/partitions", "admin partitions"),
     ] {
-        let others = list(path).iter().filter(|one| one["Name"] != own);
-        let others = others.count();
+        let scopes: Vec<ScannedObject> = responses.read(path)?;
+        let others = scopes
+            .iter()
+            .filter(|scope| scope.name != "default")
+            .count();
         if others > 0 {
-            say(
+            report(
                 MigrationEffect::Missing,
                 format!("{what}: {others}"),
                 "weft migrate moves only the one named default",
             );
         }
     }
-    let peerings = list("/v1/peerings").len();
+    let peerings = count("/v1/peerings");
     if peerings > 0 {
-        say(
+        report(
             MigrationEffect::Differs,
             format!("cluster peerings: {peerings}"),
             "weft peers with weft clusters only: migrate the other clusters too, then establish the peerings again",
         );
     }
-    let gateways = list("/v1/internal/ui/services").iter();
-    let gateways = gateways.filter(|service| field_text(service, "Kind").ends_with("-gateway"));
-    for service in gateways {
-        say(
+    let services: Vec<ScannedObject> = responses.read("/v1/internal/ui/services")?;
+    for service in services
+        .iter()
+        .filter(|service| service.kind.ends_with("-gateway"))
+    {
+        report(
             MigrationEffect::Same,
-            format!(
-                "{} {}",
-                field_text(service, "Kind"),
-                field_text(service, "Name")
-            ),
+            format!("{} {}", service.kind, service.name),
             "register it, and the agent runs it without Envoy",
         );
     }
-    entries(answers, &mut say);
-    certificate_authority(answer("/v1/connect/ca/configuration"), &mut say);
-    other_editions(about, list("/v1/catalog/nodes"), &mut say);
-    let proxies = answer("/v1/agent/services")
-        .as_object()
-        .into_iter()
-        .flatten();
-    let proxies = proxies.filter(|(_, service)| service["Kind"] == "connect-proxy");
-    if proxies.count() > 0 {
-        say(
+    entries(responses, &mut report);
+    certificate_authority(
+        &responses.read("/v1/connect/ca/configuration")?,
+        &mut report,
+    );
+    let nodes: Vec<CatalogNodeEntry> = responses.read("/v1/catalog/nodes")?;
+    other_editions(&about, &nodes, &mut report);
+    let local: BTreeMap<String, ScannedObject> = responses.read("/v1/agent/services")?;
+    if local
+        .values()
+        .any(|service| service.kind == "connect-proxy")
+    {
+        report(
             MigrationEffect::Differs,
             "sidecar proxies on this agent".to_owned(),
             "weft runs them itself: remove `consul connect envoy`, keep the registrations",
@@ -253,7 +309,7 @@ fn evaluate_responses(answers: &ConsulResponses) -> Vec<MigrationFinding> {
     }
     for (path, what, how) in MOVED_DATA {
         if count(path) > 0 {
-            say(
+            report(
                 MigrationEffect::Same,
                 format!("{what}: {}", count(path)),
                 how,
@@ -261,7 +317,7 @@ fn evaluate_responses(answers: &ConsulResponses) -> Vec<MigrationFinding> {
         }
     }
     found.sort_by_key(|one| one.effect);
-    found
+    Ok(found)
 }
 
 /// The member of the CA's settings with this name. Consul returns the spelling and the lists of blocks that it was given.
@@ -277,18 +333,21 @@ fn setting<'v>(block: &'v Value, name: &str) -> &'v Value {
         .map_or(&Value::Null, |(_, value)| value)
 }
 
-fn certificate_authority(config: &Value, say: &mut impl FnMut(MigrationEffect, String, &str)) {
-    match field_text(config, "Provider").as_str() {
+fn certificate_authority(
+    ca: &ScannedCaConfiguration,
+    report: &mut impl FnMut(MigrationEffect, String, &str),
+) {
+    match ca.provider.as_str() {
         "" | "consul" => {}
         "vault" => {
-            say(
+            report(
                 MigrationEffect::Differs,
                 "certificates signed by vault".to_owned(),
                 "before weft's servers first start, give their connect.ca_config another intermediate_pki_path, and cluster_id: Consul's trust domain without .consul",
             );
-            let login = setting(setting(&config["Config"], "AuthMethod"), "Type").as_str();
+            let login = setting(setting(&ca.config, "AuthMethod"), "Type").as_str();
             if let Some(login) = login.filter(|login| !VAULT_LOGINS.contains(login)) {
-                say(
+                report(
                     MigrationEffect::Missing,
                     format!("login to Vault by {login}"),
                     &format!(
@@ -298,7 +357,7 @@ fn certificate_authority(config: &Value, say: &mut impl FnMut(MigrationEffect, S
                 );
             }
         }
-        provider => say(
+        provider => report(
             MigrationEffect::Missing,
             format!("certificates signed by {provider}"),
             "weft has its own CA, which can use your root certificate, and Vault (connect.ca_config)",
@@ -308,23 +367,12 @@ fn certificate_authority(config: &Value, say: &mut impl FnMut(MigrationEffect, S
 
 /// Finds Consul Enterprise, and the workloads of consul-dataplane.
 fn other_editions(
-    agent: &Value,
-    nodes: &[Value],
-    say: &mut impl FnMut(MigrationEffect, String, &str),
+    agent: &AgentDescription,
+    nodes: &[CatalogNodeEntry],
+    report: &mut impl FnMut(MigrationEffect, String, &str),
 ) {
-    let versions = [
-        &agent["Config"]["Version"],
-        &agent["Member"]["Tags"]["build"],
-    ];
-    if agent["DebugConfig"]["VersionMetadata"]
-        .as_str()
-        .is_some_and(|edition| edition.starts_with("ent"))
-        || versions
-            .iter()
-            .filter_map(|text| text.as_str())
-            .any(|text| text.contains("+ent"))
-    {
-        say(
+    if agent.is_enterprise() {
+        report(
             MigrationEffect::Missing,
             "Consul Enterprise".to_owned(),
             "its snapshots cannot be imported: change to the community edition first",
@@ -333,10 +381,14 @@ fn other_editions(
     // Consul on Kubernetes and on ECS marks the nodes that it registers for them.
     let count = nodes
         .iter()
-        .filter(|node| node["Meta"]["synthetic-node"] == "true")
+        .filter(|node| {
+            node.meta
+                .get("synthetic-node")
+                .is_some_and(|mark| mark == "true")
+        })
         .count();
     if count > 0 {
-        say(
+        report(
             MigrationEffect::Missing,
             format!("nodes of consul-dataplane: {count}"),
             "it cannot connect to weft: install weft's chart, and move the pods before the finish",
@@ -383,15 +435,17 @@ const MOVED_DATA: [(&str, &str, &str); 10] = [
 ];
 
 /// Checks the config entries with the code that would import them.
-fn entries(answers: &ConsulResponses, say: &mut impl FnMut(MigrationEffect, String, &str)) {
+fn entries(responses: &ConsulResponses, report: &mut impl FnMut(MigrationEffect, String, &str)) {
     let mut taken = 0_usize;
     for kind in Kind::ALL {
-        let of_kind = answers.get(&format!("/v1/config/{}", kind.as_str()));
-        for entry in of_kind.and_then(Value::as_array).into_iter().flatten() {
-            let name = format!("{}/{}", kind.as_str(), field_text(entry, "Name"));
+        let of_kind = responses.json(&format!("/v1/config/{}", kind.as_str()));
+        for entry in of_kind.as_array().into_iter().flatten() {
+            // The parser below reports a malformed entry as a finding.
+            let scanned = ScannedConfigEntry::deserialize(entry).unwrap_or_default();
+            let name = format!("{}/{}", kind.as_str(), scanned.name);
             match ParsedConfigEntry::parse(entry) {
-                Err(why) => say(MigrationEffect::Missing, name, &format!("refused: {why}")),
-                Ok(_) if has_envoy_settings(entry) => say(
+                Err(why) => report(MigrationEffect::Missing, name, &format!("refused: {why}")),
+                Ok(_) if scanned.has_envoy_settings() => report(
                     MigrationEffect::Differs,
                     name,
                     "settings for Envoy (envoy_…, EnvoyExtensions) are stored without effect",
@@ -401,7 +455,7 @@ fn entries(answers: &ConsulResponses, say: &mut impl FnMut(MigrationEffect, Stri
         }
     }
     if taken > 0 {
-        say(
+        report(
             MigrationEffect::Same,
             format!("config entries: {taken}"),
             "weft migrate import",
@@ -409,23 +463,18 @@ fn entries(answers: &ConsulResponses, say: &mut impl FnMut(MigrationEffect, Stri
     }
 }
 
-fn has_envoy_settings(entry: &Value) -> bool {
-    let config = entry["Config"].as_object().into_iter().flatten();
-    let mut names = config.map(|(name, _)| name);
-    let extensions = entry["EnvoyExtensions"].as_array();
-    names.any(|name| name.starts_with("envoy_")) || extensions.is_some_and(|all| !all.is_empty())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn found(answers: &[(&str, Value)]) -> Vec<(MigrationEffect, String)> {
-        let answers = answers.iter().cloned();
-        let answers = answers
-            .map(|(path, answer)| (path.to_owned(), answer))
+    fn found(responses: &[(&str, Value)]) -> Vec<(MigrationEffect, String)> {
+        let responses = responses.iter().cloned();
+        let responses = responses
+            .map(|(path, response)| (path.to_owned(), response))
             .collect();
-        let found = evaluate_responses(&answers).into_iter();
+        let found = evaluate_responses(&ConsulResponses(responses))
+            .unwrap()
+            .into_iter();
         found.map(|one| (one.effect, one.what)).collect()
     }
 
@@ -437,7 +486,7 @@ mod tests {
                 json!({"Provider": "vault", "Config": config}),
             )
         };
-        for (answer, expected) in [
+        for (response, expected) in [
             (
                 vault(json!({"AuthMethod": {"Type": "aws"}})),
                 Some("login to Vault by aws"),
@@ -462,7 +511,7 @@ mod tests {
                 Some("nodes of consul-dataplane: 1"),
             ),
         ] {
-            let missing = found(&[answer])
+            let missing = found(&[response])
                 .into_iter()
                 .find(|(effect, _)| *effect == MigrationEffect::Missing);
             assert_eq!(missing.map(|(_, what)| what).as_deref(), expected);

@@ -10,6 +10,7 @@ fn consul(query_error: Option<(u16, &'static str)>) -> FakeAgent {
     FakeAgent::start(move |request| {
         let (status, body) = match request.trim_start_matches("GET /v1/") {
             "agent/self" => (200, r#"{"Config": {"Version": "1.13.9"}}"#),
+            "agent/services" => (200, "{}"),
             "peerings" => (
                 500,
                 "rpc error: code = FailedPrecondition desc = peering must be enabled to use this endpoint",

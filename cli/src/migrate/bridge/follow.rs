@@ -16,9 +16,8 @@ use super::{ClusterBridge, WATCH_WAIT};
 use crate::client::AgentHttpClient;
 use crate::failure::{CliExit, CliFailure};
 use crate::migrate::api::{self, index_of, parse, send, shortened};
-use crate::migrate::records::{RecordKind, RecordsById, intention_entries};
+use crate::migrate::records::{MigratedRecord, RecordKind, RecordsById, intention_entries};
 use crate::migrate::state;
-use crate::output::field_text;
 
 const INTENTION_ENTRIES: &str = "/v1/config/service-intentions";
 /// Where Consul before 1.9 has them.
@@ -42,12 +41,13 @@ impl WatchedList {
     async fn next(
         mut self,
         consul: &AgentHttpClient,
-    ) -> Result<(Self, Option<Vec<Value>>), CliFailure> {
+    ) -> Result<(Self, Option<Vec<MigratedRecord>>), CliFailure> {
         tokio::time::sleep(self.pause).await;
         let index = self.index.to_string();
         let query = [("index", &*index), ("wait", WATCH_WAIT), ("consistent", "")];
         let response = send(consul, Method::GET, &self.path, &query, &Value::Null).await?;
-        let rows: Vec<Value> = match response.status.as_u16() {
+        let rows = match response.status.as_u16() {
+            200 if self.path == OLD_INTENTIONS => intention_entries(&parse::<Vec<_>>(&response)?),
             200 => parse(&response)?,
             401 if self.kind.is_acl() => return Ok((self, None)),
             _ if api::is_feature_absent(&response) => return Ok((self, None)),
@@ -57,12 +57,6 @@ impl WatchedList {
         // A list without an index cannot block.
         self.pause = WATCH_PAUSE * if self.index == 0 { 5 } else { 1 }
             + Duration::from_millis((response.body.len() / WATCH_BYTES_PER_MILLI) as u64);
-
-        let rows = if self.path == OLD_INTENTIONS {
-            intention_entries(&rows)
-        } else {
-            rows
-        };
         Ok((self, Some(rows)))
     }
 }
@@ -70,7 +64,7 @@ impl WatchedList {
 /// What is known of one kind of records.
 struct FollowedKind {
     /// Consul's rows, by the path of their list.
-    lists: BTreeMap<String, Vec<Value>>,
+    lists: BTreeMap<String, Vec<MigratedRecord>>,
     ledger: CopyLedger,
     problems: Vec<String>,
 }
@@ -142,7 +136,7 @@ impl<'b> RecordFollower<'b> {
             let stored = kind.by_id(&rows);
             // Consul may have deleted these between the import and the start of the bridge.
             for (id, row) in &stored {
-                if migration.is_imported(index_of_row(row, "CreateIndex")) && *id != own_token {
+                if migration.is_imported(row.create_index()) && *id != own_token {
                     ledger.add_imported(id);
                 }
             }
@@ -189,11 +183,11 @@ impl<'b> RecordFollower<'b> {
             .get(&RecordKind::Query)
             .into_iter()
             .flat_map(|followed| followed.lists.values().flatten());
-        let bound = queries.filter(|query| !field_text(query, "Session").is_empty());
+        let bound = queries.filter(|query| query.has_session());
         bound.map(|query| {
             format!(
                 "prepared queries: {} belongs to a session",
-                field_text(query, "ID")
+                query.summary.id
             )
         })
     }
@@ -222,7 +216,7 @@ async fn read_lists(
     consul: &AgentHttpClient,
     kind: RecordKind,
     watched: &mut Vec<WatchedList>,
-) -> Result<BTreeMap<String, Vec<Value>>, CliFailure> {
+) -> Result<BTreeMap<String, Vec<MigratedRecord>>, CliFailure> {
     let mut lists = BTreeMap::new();
     let mut paths = kind.list_paths();
     while let Some(path) = paths.pop() {
@@ -244,14 +238,6 @@ async fn read_lists(
     Ok(lists)
 }
 
-/// Prepared queries have their indexes in a member of their own.
-fn index_of_row(row: &Value, name: &str) -> u64 {
-    row[name]
-        .as_u64()
-        .or_else(|| row["RaftIndex"][name].as_u64())
-        .unwrap_or_default()
-}
-
 impl FollowedKind {
     async fn copy_changes(
         &mut self,
@@ -259,19 +245,14 @@ impl FollowedKind {
         kind: RecordKind,
     ) -> Result<(), CliFailure> {
         let rows = kind.by_id(self.lists.values().flatten());
-        let version = |row: &Value| index_of_row(row, "ModifyIndex");
         let mut wanted = RecordsById::new();
         for (id, row) in rows
             .iter()
-            .filter(|(id, row)| self.ledger.version(id) != Some(version(row)))
+            .filter(|(id, row)| self.ledger.version(id) != Some(row.modify_index()))
         {
             let record = match kind {
                 // weft does not have the session of a query. The copy ends when Consul deletes the query with its session.
-                RecordKind::Query => {
-                    let mut query = Value::clone(row);
-                    query["Session"] = Value::Null;
-                    Some(kind.portable(&query))
-                }
+                RecordKind::Query => Some(kind.portable(row).without_session()),
                 _ if kind.is_listed_in_part() => kind.read(&bridge.consul, id).await?,
                 _ => Some(kind.portable(row)),
             };
@@ -301,7 +282,7 @@ impl FollowedKind {
         }
         refusals.extend(kind.write_all(&bridge.weft, &wanted, &known).await?);
         for id in wanted.keys().filter(|id| !refusals.contains_key(*id)) {
-            self.ledger.set(id, Some(version(rows[id])));
+            self.ledger.set(id, Some(rows[id].modify_index()));
         }
         self.problems = refusals
             .iter()

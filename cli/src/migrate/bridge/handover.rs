@@ -429,10 +429,11 @@ mod tests {
             member("failed", "node", 4),
         ];
         let checks = json!([{"CheckID": AGENT_CHECK, "Status": "passing"}]);
-        let nodes = CatalogNode::all_of(&json!([
+        let dump = json!([
             {"Node": "c1", "Services": [{"ID": "consul"}], "Checks": checks},
             {"Node": "c2", "Services": [{"ID": "consul"}, {"ID": "vault"}], "Checks": checks},
-        ]));
+        ]);
+        let nodes = CatalogNode::all_of(from_value(dump).unwrap());
         let critical: Vec<_> =
             from_value(json!([{"Node": "back", "Notes": UNDO_REASON}, {"Node": "moved"}])).unwrap();
         let lines = remaining_hosts(&members, &nodes, &critical);

@@ -222,7 +222,7 @@ async fn catalog(
     let (dump, index) = get_with_index(client, NODES_PATH, &query)
         .await
         .map_err(|why| why.context(cluster))?;
-    Ok((CatalogNode::all_of(&dump), index))
+    Ok((CatalogNode::all_of(dump), index))
 }
 
 /// What has to be done about one name. `is_copy`: weft's node was copied from one of Consul without an agent.
@@ -286,7 +286,9 @@ mod tests {
             .map(|status| json!({"CheckID": "serfHealth", "Status": status}))
             .collect();
         let dump = json!([{"ID": "1", "Node": "a", "Address": "10.0.0.1", "Services": [{"ID": "web", "Service": "web"}], "Checks": checks}]);
-        CatalogNode::all_of(&dump).remove("a").unwrap()
+        CatalogNode::all_of(serde_json::from_value(dump).unwrap())
+            .remove("a")
+            .unwrap()
     }
 
     fn verbs(requests: &[NodeRequest]) -> String {

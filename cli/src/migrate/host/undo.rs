@@ -6,7 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use http::Method;
-use serde_json::{Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
 use weft_base::platform::Signal;
 use weft_config::stderr::note;
 use weft_proto::v1::MigrationPhase;
@@ -20,7 +21,7 @@ use crate::child::ForwardedSignals;
 use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::migrate::api::{get, refusal, write};
-use crate::migrate::named_ports;
+use crate::migrate::named_ports::{self, CopiedPorts};
 use crate::migrate::responses::ServicesOfNode;
 use crate::migrate::state::{self, PhaseNotice, UNDO_REASON};
 use crate::output;
@@ -180,23 +181,34 @@ fn require_consul_owns(phase: Option<&str>) -> CliResult {
         .hint("-force goes back all the same; what was written in weft then stays behind"))
 }
 
+/// A service in Consul's catalog, which is registered again with other tags.
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct RetaggedService {
+    tags: Option<Vec<String>>,
+    #[serde(flatten)]
+    ports: CopiedPorts,
+    #[serde(flatten)]
+    other_fields: Map<String, Value>,
+}
+
 async fn restore_tags(
     agent: &AgentHttpClient,
     node: &str,
     tags: BTreeMap<String, Vec<String>>,
 ) -> CliResult {
-    let mut listed: ServicesOfNode<Value> =
+    let mut listed: ServicesOfNode<RetaggedService> =
         get(agent, &format!("/v1/catalog/node/{node}"), &[]).await?;
     for (id, tags) in tags {
         let Some(mut service) = listed
             .services
             .remove(&id)
-            .filter(|service| service["Tags"] != json!(tags))
+            .filter(|service| service.tags.as_ref() != Some(&tags))
         else {
             continue;
         };
-        service["Tags"] = json!(tags);
-        named_ports::normalize(&mut service);
+        service.tags = Some(tags.clone());
+        named_ports::normalize(&mut service.ports);
         let body = json!({"Node": node, "SkipNodeUpdate": true, "Service": service});
         write(agent, Method::PUT, "/v1/catalog/register", &[], &body)
             .await
@@ -262,6 +274,19 @@ pub(super) async fn go_back(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_retagged_service_keeps_all_other_fields() {
+        let mut listed = json!({
+            "ID": "web", "Tags": ["a"], "Meta": null, "Newer": {"Ratio": 1.0}, "Port": 80,
+            "Ports": [{"Name": "http", "Port": 80, "Default": true}, {"Name": "admin", "Port": 81, "Default": false}],
+        });
+        let mut service = RetaggedService::deserialize(&listed).unwrap();
+        assert_eq!(json!(service), listed);
+        named_ports::normalize(&mut service.ports);
+        listed.as_object_mut().unwrap().remove("Port");
+        assert_eq!(json!(service), listed);
+    }
 
     #[test]
     fn a_host_goes_back_only_while_consul_is_known_to_own_the_data() {
