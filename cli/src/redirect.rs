@@ -7,16 +7,17 @@
 
 mod egress;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::io::Write as _;
 use std::net::{IpAddr, SocketAddr};
 use std::process::{Command, Stdio};
 
-use serde_json::Value;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use super::child::ForwardedSignals;
-use super::client::{AgentHttpClient, ClientArgs};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output;
 use egress::{EgressMode, OutsideTargets};
@@ -95,12 +96,12 @@ fn cidr(text: &str) -> Result<String, String> {
         .map_err(|_| format!("{text:?} is not an IP network"))?;
     let most = if address.is_ipv4() { 32 } else { 128 };
     let is_length = bits.is_empty() || bits.parse::<u8>().is_ok_and(|bits| bits <= most);
-    match is_length {
-        true => Ok(text.to_owned()),
-        false => Err(format!(
+    if !is_length {
+        return Err(format!(
             "{text:?} is not an IP network: /{bits} is too long"
-        )),
+        ));
     }
+    Ok(text.to_owned())
 }
 
 pub fn run(args: RedirectArgs) -> CliResult {
@@ -123,7 +124,13 @@ async fn redirect(client: AgentHttpClient, args: &RedirectArgs) -> CliResult {
             .iter()
             .map(|id| delete_table_rule(&table_name(id)))
             .collect();
+        let tables = list_tables(args.netns.as_deref());
         apply_rules(args.netns.as_deref(), &all)?;
+        if tables.is_some_and(|tables| !ids.iter().any(|id| has_table(&tables, id))) {
+            return output::line(format!(
+                "Rules for proxy {id} do not exist; nothing was deleted."
+            ));
+        }
         return output::line("The rules of this proxy were removed.");
     }
     let (id, ports) = read_redirect_ports(&client, id, args).await?;
@@ -167,6 +174,65 @@ struct RedirectPorts {
     services: BTreeSet<u16>,
 }
 
+/// The response of `/v1/agent/connect/proxies/config/ID`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct RedirectProxyResponse {
+    config: RedirectProxyPlan,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct RedirectProxyPlan {
+    /// The listener for outgoing calls; absent unless the proxy is transparent.
+    captured: Option<String>,
+    observed: Option<String>,
+    /// The network namespace of a container.
+    namespace: Option<IgnoredAny>,
+    inbound: RedirectInboundPlan,
+}
+
+/// The addresses of the proxy's public listener and of the application. An application may listen on a Unix socket.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct RedirectInboundPlan {
+    listen: String,
+    application: String,
+    ports: BTreeMap<String, String>,
+}
+
+/// A row of `/v1/agent/connect/proxies`.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct RedirectProxyEntry {
+    #[serde(rename = "ID")]
+    id: String,
+}
+
+async fn read_proxy_ids(client: &AgentHttpClient) -> Result<Vec<String>, CliFailure> {
+    let proxies = client
+        .get_in_all_namespaces("/v1/agent/connect/proxies", &[])
+        .await?;
+    let proxies: Vec<RedirectProxyEntry> = decode(&proxies)?;
+    Ok(proxies.into_iter().map(|proxy| proxy.id).collect())
+}
+
+/// Adds the most similar id of a proxy, or of its service, to the error about an unknown proxy.
+async fn with_nearest_id(client: &AgentHttpClient, id: &str, failure: CliFailure) -> CliFailure {
+    if !failure.has_exit(CliExit::NotFound) {
+        return failure;
+    }
+    let ids = read_proxy_ids(client).await.unwrap_or_default();
+    let known = ids
+        .iter()
+        .flat_map(|id| [id, id.trim_end_matches("-sidecar-proxy")])
+        .map(|id| (id, id));
+    match weft_base::nearest_name(id, known, weft_base::likely_edits(id)) {
+        Some(nearest) if nearest != id => failure.hint(format!("did you mean {nearest}?")),
+        _ => failure,
+    }
+}
+
 /// Reads the proxy's ports from the agent. Returns them with the proxy's id.
 async fn read_redirect_ports(
     client: &AgentHttpClient,
@@ -175,15 +241,15 @@ async fn read_redirect_ports(
 ) -> Result<(String, RedirectPorts), CliFailure> {
     let path = |id: &str| format!("/v1/agent/connect/proxies/config/{id}");
     let sidecar = format!("{id}-sidecar-proxy");
-    let (id, answer) = match client.get(&path(&id), &[]).await {
-        Ok(answer) => (id, answer),
+    let (id, response) = match client.get(&path(&id), &[]).await {
+        Ok(response) => (id, response),
         Err(failure) => match client.get(&path(&sidecar), &[]).await {
-            Ok(answer) => (sidecar, answer),
-            Err(_) => return Err(failure),
+            Ok(response) => (sidecar, response),
+            Err(_) => return Err(with_nearest_id(client, &id, failure).await),
         },
     };
-    let plan = &answer["Config"];
-    let Some(outbound) = port(&plan["Captured"]) else {
+    let plan = decode::<RedirectProxyResponse>(&response)?.config;
+    let Some(outbound) = plan.captured.as_deref().and_then(port) else {
         let what = format!(
             "{id} is not a transparent proxy: it only accepts calls at the ports of its upstreams"
         );
@@ -193,15 +259,14 @@ async fn read_redirect_ports(
     if args.proxy_outbound_port.is_none() {
         check_port_is_unique(client, &id, outbound).await?;
     }
-    let inbound = &plan["Inbound"];
-    let mut services = application_ports(inbound);
+    let mut services = application_ports(&plan.inbound);
     services.retain(|port| !args.exclude_inbound_port.contains(port));
     let ports = RedirectPorts {
         outbound: args.proxy_outbound_port.unwrap_or(outbound),
-        observed: port(&plan["Observed"]).unwrap_or_default(),
+        observed: plan.observed.as_deref().and_then(port).unwrap_or_default(),
         inbound: args
             .proxy_inbound_port
-            .or_else(|| port(&inbound["Listen"]))
+            .or_else(|| port(&plan.inbound.listen))
             .unwrap_or_default(),
         services,
     };
@@ -210,21 +275,16 @@ async fn read_redirect_ports(
 
 /// Checks that no other proxy uses the port: calls would get that proxy's identity.
 async fn check_port_is_unique(client: &AgentHttpClient, id: &str, port: u16) -> CliResult {
-    let proxies = client
-        .get_in_all_namespaces("/v1/agent/connect/proxies", &[])
-        .await?;
-    let ids = proxies.as_array().into_iter().flatten();
-    let ids = ids.filter_map(|proxy| proxy["ID"].as_str());
-    for other in ids.filter(|other| *other != id) {
+    let ids = read_proxy_ids(client).await?;
+    for other in ids.iter().filter(|other| *other != id) {
         let path = format!("/v1/agent/connect/proxies/config/{other}");
         // Proxies that run in another process have no configuration here.
-        let Ok(answer) = client.get(&path, &[]).await else {
+        let Ok(response) = client.get(&path, &[]).await else {
             continue;
         };
+        let plan = decode::<RedirectProxyResponse>(&response)?.config;
         // A container has ports of its own.
-        let taken = answer["Config"]["Captured"]
-            .as_str()
-            .filter(|_| answer["Config"]["Namespace"].is_null());
+        let taken = plan.captured.filter(|_| plan.namespace.is_none());
         if taken.is_some_and(|taken| taken.ends_with(&format!(":{port}"))) {
             let what =
                 format!("{other} uses port {port}, too: calls of {id} would get its identity");
@@ -254,20 +314,14 @@ fn delete_table_rule(table: &str) -> String {
     format!("table inet {table}\ndelete table inet {table}\n")
 }
 
-fn port(address: &Value) -> Option<u16> {
-    Some(address.as_str()?.parse::<SocketAddr>().ok()?.port())
+fn port(address: &str) -> Option<u16> {
+    Some(address.parse::<SocketAddr>().ok()?.port())
 }
 
 /// All ports of the application behind a proxy.
-fn application_ports(inbound: &Value) -> BTreeSet<u16> {
-    let named = inbound["Ports"]
-        .as_object()
-        .into_iter()
-        .flat_map(|ports| ports.values());
-    named
-        .chain([&inbound["Application"]])
-        .filter_map(port)
-        .collect()
+fn application_ports(inbound: &RedirectInboundPlan) -> BTreeSet<u16> {
+    let addresses = inbound.ports.values().chain([&inbound.application]);
+    addresses.filter_map(|address| port(address)).collect()
 }
 
 /// A machine that did not track connections before these rules sees the next packet of an open one as its first. To
@@ -320,9 +374,10 @@ fn rules(id: &str, args: &RedirectArgs, ports: &RedirectPorts, outside: &Outside
         format!("  chain {name} {{\n    type {hook}; policy accept;\n{rules}  }}\n")
     };
     let datagrams = outside.datagram_rules(args);
-    let datagrams = match datagrams.is_empty() {
-        true => String::new(),
-        false => chain("datagrams", "filter hook output priority 0", &datagrams),
+    let datagrams = if datagrams.is_empty() {
+        String::new()
+    } else {
+        chain("datagrams", "filter hook output priority 0", &datagrams)
     };
     format!(
         "{}table inet {table} {{\n{}{}{datagrams}}}\n",
@@ -337,6 +392,33 @@ fn comma_separated<T: ToString>(items: impl IntoIterator<Item = T>) -> String {
     items.collect::<Vec<_>>().join(", ")
 }
 
+/// The command that runs `nft`, and the name of its program.
+fn nft_command(netns: Option<&str>) -> (&'static str, Command) {
+    let program = if netns.is_some() { "nsenter" } else { "nft" };
+    let mut command = Command::new(program);
+    if let Some(path) = netns {
+        command.arg(format!("--net={path}")).arg("nft");
+    }
+    // `nft` is in a directory that many users' PATH lacks.
+    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
+    command.env("PATH", path);
+    (program, command)
+}
+
+/// The output of `nft list tables`, or `None` if the command fails.
+fn list_tables(netns: Option<&str>) -> Option<String> {
+    let (_, mut command) = nft_command(netns);
+    let listed = command.args(["list", "tables"]).output().ok()?;
+    String::from_utf8(listed.stdout)
+        .ok()
+        .filter(|_| listed.status.success())
+}
+
+fn has_table(listed_tables: &str, id: &str) -> bool {
+    let wanted = format!("table inet {}", table_name(id));
+    listed_tables.lines().any(|line| line == wanted)
+}
+
 /// Applies the rules atomically with `nft`.
 fn apply_rules(netns: Option<&str>, rules: &str) -> CliResult {
     let missing = |program: &str| {
@@ -344,15 +426,8 @@ fn apply_rules(netns: Option<&str>, rules: &str) -> CliResult {
         let hint = "install the package nftables, and run this as root";
         move |error| CliFailure::new(CliExit::Negative, format!("{what}: {error}")).hint(hint)
     };
-    let program = if netns.is_some() { "nsenter" } else { "nft" };
-    let mut command = Command::new(program);
-    if let Some(path) = netns {
-        command.arg(format!("--net={path}")).arg("nft");
-    }
+    let (program, mut command) = nft_command(netns);
     command.args(["-f", "-"]);
-    // `nft` is in a directory that many users' PATH lacks.
-    let path = std::env::var("PATH").unwrap_or_default() + ":/usr/sbin:/sbin";
-    command.env("PATH", path);
     command.stdin(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().map_err(missing(program))?;
     if let Some(mut stdin) = child.stdin.take() {
@@ -394,7 +469,17 @@ mod tests {
     #[test]
     fn all_ports_of_the_application_are_captured() {
         let inbound = serde_json::json!({"Application": "127.0.0.1:8080", "Ports": {"admin": "127.0.0.1:9090"}});
-        assert_eq!(application_ports(&inbound), [8_080, 9_090].into());
+        assert_eq!(
+            application_ports(&decode(&inbound).unwrap()),
+            [8_080, 9_090].into()
+        );
+    }
+
+    #[test]
+    fn a_table_is_recognized_by_its_whole_name() {
+        let listed = "table ip nat\ntable inet weft_web_sidecar_proxy\n";
+        assert!(has_table(listed, "web-sidecar-proxy"));
+        assert!(!has_table(listed, "web"));
     }
 
     #[test]

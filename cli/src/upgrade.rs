@@ -2,12 +2,12 @@
 
 use bytes::Bytes;
 use http::Method;
-use serde_json::Value;
+use serde::Deserialize;
 use weft_base::terminal::printable_line;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::CliResult;
-use super::output::{self, OutputFormat, field_text, row};
+use super::output::{self, OutputFormat, row};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum UpgradeSubcommand {
@@ -21,6 +21,30 @@ pub(crate) enum UpgradeSubcommand {
         after_help = "Examples:\n  weft operator upgrade finalize\n  weft operator upgrade finalize -o json"
     )]
     Finalize(ClientArgs),
+}
+
+/// The response of `/v1/operator/upgrade`, and of its `finalize`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct UpgradeStatusResponse {
+    cluster_version: u64,
+    target_version: u64,
+    finalized: bool,
+    /// The time of the automatic finalization, if one is scheduled.
+    finalize_at: Option<String>,
+    waiting_for: Vec<String>,
+    members: Vec<UpgradeMemberEntry>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct UpgradeMemberEntry {
+    node: String,
+    server: bool,
+    alive: bool,
+    build: String,
+    version: u64,
+    ignores_protections: bool,
 }
 
 pub(crate) fn run(command: &UpgradeSubcommand) -> CliResult {
@@ -40,7 +64,7 @@ async fn finalize(client: AgentHttpClient) -> CliResult {
     let status = response.await?.json()?;
     let text = format!(
         "The upgrade is final: the cluster is at version {}.",
-        status["ClusterVersion"]
+        decode::<UpgradeStatusResponse>(&status)?.cluster_version
     );
     output::print_result(client.format(), text, status)
 }
@@ -50,37 +74,90 @@ async fn status(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&status);
     }
+    let status: UpgradeStatusResponse = decode(&status)?;
     let mut rows = vec![row(["Node", "Type", "Status", "Build", "Version"])];
-    for member in status["Members"].as_array().into_iter().flatten() {
-        let either = |flag: &str, yes, no| if member[flag] == true { yes } else { no };
-        let version = member["Version"].to_string()
-            + either("IgnoresProtections", " (ignores protections)", "");
-        let (node, build) = (field_text(member, "Node"), field_text(member, "Build"));
-        rows.push(row([
-            &node,
-            either("Server", "server", "client"),
-            either("Alive", "alive", "failed"),
-            &build,
-            &version,
-        ]));
-    }
+    rows.extend(status.members.iter().map(member_row));
     output::text(summary(&status) + "\n")?;
     output::table(&rows)
 }
 
-fn summary(status: &Value) -> String {
-    let (version, target) = (&status["ClusterVersion"], &status["TargetVersion"]);
-    if status["Finalized"] == true {
+fn member_row(member: &UpgradeMemberEntry) -> Vec<String> {
+    let mut version = member.version.to_string();
+    if member.ignores_protections {
+        version.push_str(" (ignores protections)");
+    }
+    row([
+        &member.node,
+        if member.server { "server" } else { "client" },
+        if member.alive { "alive" } else { "failed" },
+        &member.build,
+        &version,
+    ])
+}
+
+fn summary(status: &UpgradeStatusResponse) -> String {
+    let version = status.cluster_version;
+    if status.finalized {
         return format!("The cluster is at version {version}. No upgrade waits to be finalized.");
     }
-    let obstacles = status["WaitingFor"].as_array().into_iter().flatten();
-    let obstacles: Vec<_> = obstacles.filter_map(Value::as_str).collect();
-    let next = match status["FinalizeAt"].as_str() {
+    let next = match &status.finalize_at {
         Some(at) => format!("begins at {at}, or with `weft operator upgrade finalize`"),
-        None if obstacles.is_empty() => "begins with `weft operator upgrade finalize`".to_owned(),
-        None => format!("has to wait: {}", printable_line(&obstacles.join(", "))),
+        None if status.waiting_for.is_empty() => {
+            "begins with `weft operator upgrade finalize`".to_owned()
+        }
+        None => format!(
+            "has to wait: {}",
+            printable_line(&status.waiting_for.join(", "))
+        ),
     };
     format!(
-        "The cluster is at version {version}, and every machine can still go back.\nVersion {target} {next}."
+        "The cluster is at version {version}, and every machine can still go back.\nVersion {} {next}.",
+        status.target_version
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn the_summary_shows_when_the_next_version_begins() {
+        let pending =
+            |name: &str, value| json!({"ClusterVersion": 2, "TargetVersion": 3, name: value});
+        for (response, expected) in [
+            (
+                json!({"ClusterVersion": 3, "Finalized": true}),
+                "at version 3. No upgrade",
+            ),
+            (
+                pending("FinalizeAt", json!("2030-01-01T00:00:00Z")),
+                "Version 3 begins at 2030",
+            ),
+            (pending("WaitingFor", json!([])), "Version 3 begins with"),
+            (
+                pending("WaitingFor", json!(["s1", "s2"])),
+                "Version 3 has to wait: s1, s2.",
+            ),
+        ] {
+            let text = summary(&decode(&response).unwrap());
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_row_shows_role_status_and_versions() {
+        let member = json!({"Node": "s1", "Server": true, "Alive": true, "Build": "weft-0.2.0", "Version": 2, "IgnoresProtections": true});
+        assert_eq!(
+            member_row(&decode(&member).unwrap()),
+            [
+                "s1",
+                "server",
+                "alive",
+                "weft-0.2.0",
+                "2 (ignores protections)"
+            ]
+        );
+    }
 }

@@ -5,14 +5,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 use weft_proto::clock::{Clock as _, SystemClock};
 use weft_proto::service_name::WILDCARD;
 
+use super::ContainersResponse;
 use super::override_file::{ComposeProject, ObservedCall};
 use crate::child::ForwardedSignals;
-use crate::client::{AgentHttpClient, ClientArgs};
+use crate::client::{AgentHttpClient, ClientArgs, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::note;
 use crate::progress::TimedProgress;
@@ -36,17 +37,24 @@ pub(super) struct ContainerLabelsArgs {
     pub(super) client: ClientArgs,
 }
 
+/// The response of `/v1/internal/ui/calls`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ContainerCallsResponse {
+    calls: Vec<ObservedCall>,
+}
+
 pub(super) async fn print(client: AgentHttpClient, args: &ContainerLabelsArgs) -> CliResult {
-    let report = super::read_report(&client).await?;
-    super::require_enabled(&report)?;
-    if report["Projects"].is_null() {
+    let report: ContainersResponse = decode(&super::read_report(&client).await?)?;
+    super::require_enabled(&report, &client)?;
+    let Some(containers) = report.projects else {
         return Err(CliFailure::new(
             CliExit::Negative,
             "the agent does not show its Compose projects",
         )
         .hint("that needs an agent of this version on a Docker host"));
-    }
-    let project = ComposeProject::new(&args.project, parse(&report["Projects"])?, &args.services)?;
+    };
+    let project = ComposeProject::new(&args.project, containers, &args.services)?;
     let file = if args.audit || !project.is_in_mesh() {
         note!(
             "note: start {} with this file, use it, and run this command again",
@@ -73,12 +81,14 @@ async fn watch(
     project: &ComposeProject,
     duration: Duration,
 ) -> Result<Vec<ObservedCall>, CliFailure> {
-    let (clock, mut signals) = (SystemClock::new(), ForwardedSignals::listen());
+    let clock = SystemClock::new();
+    let mut signals = ForwardedSignals::listen();
     let mut progress = TimedProgress::new("watching", duration);
-    let (mut calls, mut is_stopped) = (BTreeMap::new(), false);
+    let mut calls = BTreeMap::new();
+    let mut is_stopped = false;
     loop {
         let seen = observation::read(client, "/v1/internal/ui/calls", &[]).await?;
-        for call in parse::<Vec<ObservedCall>>(&seen["Calls"])? {
+        for call in decode::<ContainerCallsResponse>(&seen)?.calls {
             if project.has_key(&call.destination) {
                 calls.insert((call.source.clone(), call.destination.clone()), call);
             }
@@ -95,13 +105,4 @@ async fn watch(
             .await
             .is_ok();
     }
-}
-
-fn parse<T: DeserializeOwned>(value: &Value) -> Result<T, CliFailure> {
-    T::deserialize(value).map_err(|why| {
-        CliFailure::new(
-            CliExit::Internal,
-            format!("cannot read the agent's response: {why}"),
-        )
-    })
 }

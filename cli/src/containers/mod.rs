@@ -4,12 +4,13 @@ mod labels;
 mod override_file;
 
 use http::{Method, StatusCode};
-use serde::Deserialize as _;
+use serde::Deserialize;
 use serde_json::Value;
+use weft_base::platform::PlatformFeature;
 
-use super::client::{AgentHttpClient, ClientArgs};
+use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, row};
+use super::output::{self, OutputFormat, note, row};
 use override_file::ComposeContainer;
 
 /// List the containers that are registered as services, and their problems
@@ -37,6 +38,27 @@ enum ContainersCommand {
     Labels(labels::ContainerLabelsArgs),
 }
 
+/// The response of `/v1/agent/containers`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ContainersResponse {
+    enabled: Option<bool>,
+    containers: Vec<ListedContainer>,
+    /// Problems that concern all containers.
+    problems: Vec<String>,
+    /// Older agents omit this field.
+    projects: Option<Vec<ComposeContainer>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct ListedContainer {
+    name: String,
+    services: Vec<String>,
+    state: String,
+    problems: Vec<String>,
+}
+
 pub fn run(args: ContainersArgs) -> CliResult {
     match &args.command {
         None => super::with_client(&args.client, |client| list(client.without_namespace())),
@@ -51,44 +73,47 @@ async fn list(client: AgentHttpClient) -> CliResult {
     if client.format() == OutputFormat::Json {
         return output::json(&report);
     }
-    require_enabled(&report)?;
-    let mut rows = vec![row(["Container", "Service", "State"])];
-    let mut problems: Vec<String> = texts(&report["Problems"])
+    let report: ContainersResponse = decode(&report)?;
+    require_enabled(&report, &client)?;
+    output::table(&container_rows(&report))?;
+    problem_lines(&report)
         .into_iter()
-        .map(str::to_owned)
-        .collect();
-    for container in report["Containers"].as_array().into_iter().flatten() {
-        let (name, services) = (
-            field_text(container, "Name"),
-            texts(&container["Services"]).join(","),
-        );
-        rows.push(row([
-            &name,
-            if services.is_empty() { "-" } else { &services },
-            &field_text(container, "State"),
-        ]));
-        problems.extend(
-            texts(&container["Problems"])
-                .iter()
-                .map(|problem| format!("{name}: {problem}")),
-        );
+        .try_for_each(output::line)?;
+    note!(
+        "note: only the containers of this agent's host are shown; use -http-addr for another host"
+    );
+    Ok(())
+}
+
+fn container_rows(report: &ContainersResponse) -> Vec<Vec<String>> {
+    let mut rows = vec![row(["Container", "Service", "State"])];
+    for container in &report.containers {
+        let services = container.services.join(",");
+        let services = if services.is_empty() { "-" } else { &services };
+        rows.push(row([&container.name, services, &container.state]));
     }
-    // Older agents show no projects.
-    let of_projects = Vec::<ComposeContainer>::deserialize(&report["Projects"]).unwrap_or_default();
-    let audited = of_projects.iter().filter(|one| one.is_audited());
-    problems.extend(audited.map(|one| {
-        format!(
-            "{}: weft.audit lets every service of the mesh call it",
-            one.name
-        )
-    }));
     rows[1..].sort();
-    output::table(&rows)?;
-    problems.into_iter().try_for_each(output::line)
+    rows
+}
+
+fn problem_lines(report: &ContainersResponse) -> Vec<String> {
+    let mut lines = report.problems.clone();
+    for ListedContainer { name, problems, .. } in &report.containers {
+        lines.extend(problems.iter().map(|problem| format!("{name}: {problem}")));
+    }
+    for container in report.projects.iter().flatten() {
+        if container.is_audited() {
+            let name = &container.name;
+            lines.push(format!(
+                "{name}: weft.audit lets every service of the mesh call it"
+            ));
+        }
+    }
+    lines
 }
 
 async fn read_report(client: &AgentHttpClient) -> Result<Value, CliFailure> {
-    let answer = client
+    let response = client
         .send(
             Method::GET,
             "/v1/agent/containers",
@@ -96,28 +121,60 @@ async fn read_report(client: &AgentHttpClient) -> Result<Value, CliFailure> {
             bytes::Bytes::new(),
         )
         .await?;
-    match answer.status {
-        StatusCode::OK => answer.json(),
-        StatusCode::FORBIDDEN if client.token().is_none() => Err(answer.failure_of_status().hint(
+    match response.status {
+        StatusCode::OK => response.json(),
+        StatusCode::FORBIDDEN if client.token().is_none() => Err(response.failure_of_status().hint(
             "set CONSUL_HTTP_TOKEN or -token-file to a token with operator:read; without one, the agent's log has each container's state and problems")),
-        _ => Err(answer.failure_of_status()),
+        _ => Err(response.failure_of_status()),
     }
 }
 
-fn require_enabled(report: &Value) -> CliResult {
-    if report["Enabled"] == false {
-        return Err(
-            CliFailure::new(CliExit::Negative, "this agent does not follow containers")
-                .hint("set docker { enabled = true } in its configuration"),
+fn require_enabled(report: &ContainersResponse, client: &AgentHttpClient) -> CliResult {
+    if report.enabled != Some(false) {
+        return Ok(());
+    }
+    let hint = match PlatformFeature::Containers.require() {
+        // An agent on this machine would refuse the setting.
+        Err(unsupported) if client.is_on_this_machine() => {
+            format!("{unsupported}: {}", unsupported.hint())
+        }
+        _ => "set docker { enabled = true } in the agent's configuration".to_owned(),
+    };
+    Err(CliFailure::new(CliExit::Negative, "this agent does not watch containers").hint(hint))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn containers_are_sorted_and_followed_by_their_problems() {
+        let response = json!({
+            "Enabled": true,
+            "Containers": [
+                {"ID": "2", "Name": "web-1", "Services": ["web", "admin"], "State": "captured", "Problems": []},
+                {"ID": "1", "Name": "job-1", "Services": [], "State": "refused", "Problems": ["no port"]},
+            ],
+            "Problems": ["Docker is slow"],
+            "Projects": [{"Name": "web-1", "Project": "shop", "Labels": {"weft.audit": "true"}}],
+        });
+        let report: ContainersResponse = decode(&response).unwrap();
+        assert_eq!(
+            container_rows(&report)[1..],
+            [
+                ["job-1", "-", "refused"],
+                ["web-1", "web,admin", "captured"]
+            ]
+        );
+        assert_eq!(
+            problem_lines(&report),
+            [
+                "Docker is slow",
+                "job-1: no port",
+                "web-1: weft.audit lets every service of the mesh call it"
+            ]
         );
     }
-    Ok(())
-}
-
-fn texts(list: &Value) -> Vec<&str> {
-    list.as_array()
-        .into_iter()
-        .flatten()
-        .filter_map(Value::as_str)
-        .collect()
 }

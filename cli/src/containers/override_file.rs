@@ -86,12 +86,15 @@ impl ComposeProject {
         if !projects.iter().any(|project| *project == name) {
             let text =
                 format!("no container of a Compose project {name:?} runs on the agent's host");
-            return Err(
-                CliFailure::new(CliExit::NotFound, text).hint(match projects.is_empty() {
-                    true => "start it with docker compose up -d".to_owned(),
-                    false => format!("these run: {}", with_commas(projects)),
-                }),
-            );
+            let known = projects.iter().map(|project| (project, project));
+            let hint = match weft_base::nearest_name(name, known, weft_base::likely_edits(name)) {
+                Some(nearest) => format!("did you mean {nearest}?"),
+                None if projects.is_empty() => {
+                    "start the project with docker compose up -d".to_owned()
+                }
+                None => format!("running projects: {}", with_commas(projects)),
+            };
+            return Err(CliFailure::new(CliExit::NotFound, text).hint(hint));
         }
         let mut own: Vec<_> = containers
             .into_iter()

@@ -16,6 +16,7 @@ use futures::future::{Fuse, FusedFuture};
 use http::Method;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior};
 use weft_proto::clock::{Clock, SystemClock, rfc3339};
@@ -24,7 +25,7 @@ use weft_proto::duration;
 use super::child::ForwardedSignals;
 use super::client::{self, AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::output::{self, OutputFormat, field_text, note};
+use super::output::{self, OutputFormat, note};
 use super::progress::TimedProgress;
 use bundle::DebugBundle;
 use redact::SecretRedactor;
@@ -213,6 +214,8 @@ async fn debug(client: AgentHttpClient, args: &DebugArgs) -> CliResult {
         }
     };
     let mut capture = DebugCapture {
+        // A bundle is most useful when an agent misbehaves, so an unexpected response does not stop the recording.
+        agent: client::decode(&about).unwrap_or_default(),
         bundle: DebugBundle::create(&recording.directory)?,
         redactor: SecretRedactor::new(client.token().map(str::to_owned)),
         client: &client,
@@ -220,13 +223,13 @@ async fn debug(client: AgentHttpClient, args: &DebugArgs) -> CliResult {
         missing: Vec::new(),
         failed: FailedSamples::default(),
     };
-    capture.announce(&about)?;
+    capture.announce()?;
     let started = rfc3339(clock.wall());
     let interrupted = capture.capture_documents(&about, &mut signals).await?
         || capture
             .record_metrics_and_logs(&clock, &mut signals)
             .await?;
-    capture.finish(&about, &started, interrupted, args.archive)
+    capture.finish(&started, interrupted, args.archive)
 }
 
 /// A running recording.
@@ -235,8 +238,59 @@ struct DebugCapture<'a> {
     recording: RecordingSettings,
     bundle: DebugBundle,
     redactor: SecretRedactor,
-    missing: Vec<Value>,
+    agent: DebuggedAgent,
+    missing: Vec<MissingCaptureTarget>,
     failed: FailedSamples,
+}
+
+/// The fields of `/v1/agent/self` that identify the agent.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct DebuggedAgent {
+    config: DebuggedAgentConfig,
+    member: DebuggedMember,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct DebuggedAgentConfig {
+    node_name: Option<String>,
+    /// A weft agent reports the version of Consul's API that it implements.
+    version: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct DebuggedMember {
+    tags: DebuggedMemberTags,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct DebuggedMemberTags {
+    /// For example `1.22.0:weft-0.2.0`.
+    build: String,
+}
+
+impl DebuggedAgent {
+    /// The program that the agent runs, and its version.
+    fn version(&self) -> String {
+        let Some(reported) = &self.config.version else {
+            return "unknown".to_owned();
+        };
+        match self.member.tags.build.split_once(":weft-") {
+            Some((_, weft)) => format!("weft {weft} (Consul API {reported})"),
+            None => format!("Consul {reported}"),
+        }
+    }
+}
+
+/// A target that the bundle lacks.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct MissingCaptureTarget {
+    target: &'static str,
+    reason: String,
 }
 
 /// Samples of the metrics that failed.
@@ -247,15 +301,18 @@ struct FailedSamples {
 }
 
 impl DebugCapture<'_> {
-    fn announce(&self, about: &Value) -> CliResult {
+    fn announce(&self) -> CliResult {
         if self.client.format() == OutputFormat::Json {
             return Ok(());
         }
         let recording = &self.recording;
         output::line("==> Capturing what there is now, then metrics and logs")?;
         for (name, value) in [
-            ("Agent", field_text(&about["Config"], "NodeName")),
-            ("Version", field_text(&about["Config"], "Version")),
+            (
+                "Agent",
+                self.agent.config.node_name.clone().unwrap_or_default(),
+            ),
+            ("Version", self.agent.version()),
             ("Duration", duration::format(recording.duration)),
             ("Interval", duration::format(recording.interval)),
             ("Output", recording.directory.display().to_string()),
@@ -290,14 +347,8 @@ impl DebugCapture<'_> {
     /// Captures the data of a target that is read only once.
     async fn capture_document(&mut self, target: CaptureTarget, about: &Value) -> CliResult {
         match target {
-            CaptureTarget::Agent => {
-                let mut shown = about.clone();
-                if let Value::Object(members) = &mut shown {
-                    members.remove("DebugConfig");
-                }
-                self.document("agent.json", shown)
-            }
-            CaptureTarget::Config => self.document("config.json", about["DebugConfig"].clone()),
+            CaptureTarget::Agent => self.document("agent.json", split_configuration(about).0),
+            CaptureTarget::Config => self.document("config.json", split_configuration(about).1),
             CaptureTarget::Host => self.fetch(target, "/v1/agent/host", "host.json").await,
             CaptureTarget::Members => {
                 self.fetch(target, "/v1/agent/members", "members.json")
@@ -329,13 +380,15 @@ impl DebugCapture<'_> {
         if self
             .missing
             .iter()
-            .any(|one| one["Target"] == target.name())
+            .any(|missing| missing.target == target.name())
         {
             return;
         }
         note!("{} is left out: {reason}", target.name());
-        self.missing
-            .push(json!({"Target": target.name(), "Reason": reason}));
+        self.missing.push(MissingCaptureTarget {
+            target: target.name(),
+            reason,
+        });
     }
 
     async fn fetch(&mut self, target: CaptureTarget, path: &str, name: &'static str) -> CliResult {
@@ -476,13 +529,7 @@ impl DebugCapture<'_> {
         Ok(())
     }
 
-    fn finish(
-        mut self,
-        about: &Value,
-        started: &str,
-        interrupted: bool,
-        archive: bool,
-    ) -> CliResult {
+    fn finish(mut self, started: &str, interrupted: bool, archive: bool) -> CliResult {
         if self.recording.wants(CaptureTarget::Metrics) && self.bundle.size(METRICS) == 0 {
             let reason = self.failed.last_reason.clone();
             let reason = reason.unwrap_or_else(|| "the recording was ended before".to_owned());
@@ -491,8 +538,8 @@ impl DebugCapture<'_> {
         let recording = &self.recording;
         self.bundle.index(json!({
             "WeftVersion": super::WEFT_VERSION,
-            "AgentVersion": about["Config"]["Version"],
-            "Node": about["Config"]["NodeName"],
+            "AgentVersion": self.agent.config.version,
+            "Node": self.agent.config.node_name,
             "Started": started,
             "Duration": duration::format(recording.duration),
             "Interval": duration::format(recording.interval),
@@ -521,6 +568,15 @@ impl DebugCapture<'_> {
             None => format!("Saved {shown}"),
         })
     }
+}
+
+/// Splits the response of `/v1/agent/self` into the agent's description and its configuration.
+fn split_configuration(about: &Value) -> (Value, Value) {
+    let mut description = about.clone();
+    let configuration = description
+        .as_object_mut()
+        .and_then(|members| members.remove("DebugConfig"));
+    (description, configuration.unwrap_or_default())
 }
 
 /// Waits for a response with a timeout; errors include the path.
@@ -568,6 +624,24 @@ fn with_timestamp(mut sample: Value, at: String) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_version_names_the_program_of_the_agent() {
+        for (version, build, expected) in [
+            (
+                "1.22.0",
+                "1.22.0:weft-0.2.0",
+                "weft 0.2.0 (Consul API 1.22.0)",
+            ),
+            ("1.8.7", "1.8.7:", "Consul 1.8.7"),
+        ] {
+            let about =
+                json!({"Config": {"Version": version}, "Member": {"Tags": {"build": build}}});
+            let agent: DebuggedAgent = client::decode(&about).unwrap();
+            assert_eq!(agent.version(), expected);
+        }
+        assert_eq!(DebuggedAgent::default().version(), "unknown");
+    }
 
     #[test]
     fn a_sample_of_any_form_has_its_time() {

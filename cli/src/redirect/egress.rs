@@ -7,15 +7,14 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use serde_json::Value;
+use serde::Deserialize;
 use weft_base::platform::{self, TcpListenerInfo};
 use weft_proto::service_name::ServiceName;
 
 use super::{RedirectArgs, RedirectPorts, comma_separated};
-use crate::client::AgentHttpClient;
+use crate::client::{AgentHttpClient, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
-use crate::output::{field_text, note};
-use crate::service_names::{key_of, referenced_key};
+use crate::output::note;
 
 const RESOLVER_FILE: &str = "/etc/resolv.conf";
 const DNS_PORT: u16 = 53;
@@ -190,11 +189,58 @@ fn daddr(ip: IpAddr) -> String {
     }
 }
 
+/// The config entry `mesh`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct EgressMeshEntry {
+    transparent_proxy: EgressProxySettings,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct EgressProxySettings {
+    mesh_destinations_only: bool,
+}
+
+/// A config entry of the kind `terminating-gateway`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct EgressGatewayEntry {
+    namespace: String,
+    services: Vec<EgressLinkedService>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct EgressLinkedService {
+    name: String,
+    /// Empty for the namespace of the gateway.
+    namespace: String,
+}
+
+/// A config entry of the kind `service-defaults`.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct EgressServiceDefaults {
+    name: String,
+    namespace: String,
+    destination: EgressDestinationSettings,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+struct EgressDestinationSettings {
+    /// Host names and IP addresses.
+    addresses: Vec<String>,
+    port: u16,
+}
+
 /// Checks that the mesh denies such calls at all.
 async fn require_policy(client: &AgentHttpClient) -> CliResult {
-    let mesh = client.get("/v1/config/mesh/mesh", &[]).await;
-    let denies = |mesh: &Value| mesh["TransparentProxy"]["MeshDestinationsOnly"] == true;
-    if mesh.is_ok_and(|mesh| denies(&mesh)) {
+    let mesh = client
+        .get_as::<EgressMeshEntry>("/v1/config/mesh/mesh", &[])
+        .await;
+    if mesh.is_ok_and(|mesh| mesh.transparent_proxy.mesh_destinations_only) {
         return Ok(());
     }
     let what = "no call would be denied: the config entry mesh does not have MeshDestinationsOnly";
@@ -207,41 +253,44 @@ async fn read_destinations(client: &AgentHttpClient) -> Result<BTreeSet<SocketAd
     let gateways = client
         .get_in_all_namespaces("/v1/config/terminating-gateway", &[])
         .await?;
-    if gateways.as_array().is_none_or(Vec::is_empty) {
+    let gateways: Vec<EgressGatewayEntry> = decode(&gateways)?;
+    if gateways.is_empty() {
         return Ok(BTreeSet::new());
     }
     let services = client
         .get_in_all_namespaces("/v1/config/service-defaults", &[])
         .await?;
-    Ok(ip_destinations(&gateways, &services))
+    Ok(ip_destinations(&gateways, &decode::<Vec<_>>(&services)?))
 }
 
-fn ip_destinations(gateways: &Value, services: &Value) -> BTreeSet<SocketAddr> {
-    let items = |value: &Value| value.as_array().cloned().unwrap_or_default();
-    let linked = items(gateways).into_iter().flat_map(|gateway| {
-        let own = field_text(&gateway, "Namespace");
-        let services = items(&gateway["Services"]).into_iter();
-        services.map(move |service| referenced_key(&own, &service))
-    });
-    let linked: BTreeSet<String> = linked.collect();
-    let services = items(services).into_iter().filter(|service| {
-        let key = key_of(service, "Name");
-        linked
+fn ip_destinations(
+    gateways: &[EgressGatewayEntry],
+    services: &[EgressServiceDefaults],
+) -> BTreeSet<SocketAddr> {
+    let mut linked = BTreeSet::new();
+    for gateway in gateways {
+        for link in &gateway.services {
+            let namespace = if link.namespace.is_empty() {
+                &gateway.namespace
+            } else {
+                &link.namespace
+            };
+            linked.insert(ServiceName::parse_in(namespace, &link.name).key());
+        }
+    }
+    let mut destinations = BTreeSet::new();
+    for service in services {
+        let key = ServiceName::new(&service.namespace, &service.name).key();
+        if linked
             .iter()
             .any(|link| ServiceName::parse(link).covers(ServiceName::parse(&key)))
-    });
-    let found = services.flat_map(|service| {
-        let destination = &service["Destination"];
-        let port = destination["Port"].as_u64();
-        let port = port
-            .and_then(|port| u16::try_from(port).ok())
-            .unwrap_or_default();
-        let hosts = items(&destination["Addresses"]).into_iter();
-        let addresses = hosts.filter_map(|host| host.as_str()?.parse::<IpAddr>().ok());
-        let addresses = addresses.map(|ip| SocketAddr::new(ip, port));
-        addresses.collect::<Vec<_>>()
-    });
-    found.collect()
+        {
+            let EgressDestinationSettings { addresses, port } = &service.destination;
+            let ips = addresses.iter().filter_map(|host| host.parse().ok());
+            destinations.extend(ips.map(|ip| SocketAddr::new(ip, *port)));
+        }
+    }
+    destinations
 }
 
 /// The user whose program listens at `port`, according to `/proc/net/tcp`.
@@ -309,7 +358,11 @@ mod tests {
             ("web", &[]),
         ] {
             let gateways = json!([{"Name": "out", "Services": [{"Name": linked}]}]);
-            let found = ip_destinations(&gateways, &services).into_iter();
+            let found = ip_destinations(
+                &decode::<Vec<_>>(&gateways).unwrap(),
+                &decode::<Vec<_>>(&services).unwrap(),
+            )
+            .into_iter();
             let found: Vec<String> = found.map(|to| to.to_string()).collect();
             assert_eq!(found, expected, "{linked}");
         }

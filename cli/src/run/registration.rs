@@ -3,13 +3,14 @@
 //! Owns: its content, and all requests to the agent about it. A worker is registered as a proxy without a port and without a service
 //! instance, so that it has an identity and is never called.
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::Duration;
 
 use bytes::Bytes;
 use http::{Method, StatusCode};
-use serde::Deserialize;
-use serde_json::{Map, Value, json};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep, timeout};
 use weft_base::ShellCommand;
@@ -36,9 +37,45 @@ pub(super) struct ServiceRegistration<'a> {
     pub(super) args: &'a RunArgs,
     upstreams: &'a [LocalUpstream],
     pub(super) id: String,
-    /// The body of the registration, without upstreams.
-    definition: Value,
+    definition: RunServiceDefinition,
     _id_lock: Option<NameLock>,
+}
+
+/// The fields of the registration that do not depend on the upstreams.
+#[derive(Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct RunServiceDefinition {
+    #[serde(rename = "ID")]
+    id: String,
+    name: String,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kind: Option<&'static str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    port: Option<u16>,
+    tags: Vec<String>,
+    meta: BTreeMap<String, String>,
+    check: Value,
+}
+
+/// The body of `/v1/agent/service/register`.
+#[derive(Serialize)]
+struct RunRegistrationRequest<'a> {
+    #[serde(flatten)]
+    definition: &'a RunServiceDefinition,
+    #[serde(flatten)]
+    proxy: RunProxyDefinition<'a>,
+}
+
+/// A service has a sidecar, whereas a worker is registered as the proxy itself.
+#[derive(Serialize)]
+enum RunProxyDefinition<'a> {
+    #[serde(rename = "Connect", rename_all = "PascalCase")]
+    Sidecar { sidecar_service: Value },
+    #[serde(rename = "Proxy", rename_all = "PascalCase")]
+    Worker {
+        destination_service_name: &'a str,
+        upstreams: &'a [LocalUpstream],
+    },
 }
 
 /// A check of the service or of its node.
@@ -101,21 +138,22 @@ impl<'a> ServiceRegistration<'a> {
         }
         loop {
             match self.register().await {
-                Ok(answer) if answer.status.is_success() => break,
-                Ok(answer) if answer.status == StatusCode::FORBIDDEN => {
-                    return Err(answer.failure_of_status().hint("name the service in the machine's join token, allow it with weft machine services -add, or pass a token with -token-file"));
+                Ok(response) if response.status.is_success() => break,
+                Ok(response) if response.status == StatusCode::FORBIDDEN => {
+                    return Err(response.failure_of_status().hint("name the service in the machine's join token, allow it with weft machine services -add, or pass a token with -token-file"));
                 }
-                Ok(answer)
-                    if self.args.port.is_none() && answer.text().contains("Port or SocketPath") =>
+                Ok(response)
+                    if self.args.port.is_none()
+                        && response.text().contains("Port or SocketPath") =>
                 {
-                    return Err(answer.failure_of_status().hint(
+                    return Err(response.failure_of_status().hint(
                         "this agent is too old for a service without -port; upgrade and restart it",
                     ));
                 }
-                Ok(answer) if answer.status.is_client_error() => {
-                    return Err(answer.failure_of_status());
+                Ok(response) if response.status.is_client_error() => {
+                    return Err(response.failure_of_status());
                 }
-                Ok(answer) => wait(answer.failure_of_status().to_string()).await,
+                Ok(response) => wait(response.failure_of_status().to_string()).await,
                 Err(failure) => wait(failure.to_string()).await,
             }
         }
@@ -132,9 +170,9 @@ impl<'a> ServiceRegistration<'a> {
             true => self.proxy_id(),
             false => self.id.clone(),
         };
-        let answer = self.change("deregister", &id, &[]).await?;
-        match answer.status.is_server_error() {
-            true => Err(answer.failure_of_status()),
+        let response = self.change("deregister", &id, &[]).await?;
+        match response.status.is_server_error() {
+            true => Err(response.failure_of_status()),
             false => Ok(()),
         }
     }
@@ -276,12 +314,19 @@ impl<'a> ServiceRegistration<'a> {
         &self,
         upstreams: &[LocalUpstream],
     ) -> Result<AgentResponse, CliFailure> {
-        let mut body = self.definition.clone();
         let proxy = match self.args.port {
-            Some(_) => &mut body["Connect"]["SidecarService"],
-            None => &mut body,
+            Some(_) => RunProxyDefinition::Sidecar {
+                sidecar_service: json!({"Proxy": {"Upstreams": upstreams}}),
+            },
+            None => RunProxyDefinition::Worker {
+                destination_service_name: ServiceName::parse(&self.args.service).name(),
+                upstreams,
+            },
         };
-        proxy["Proxy"]["Upstreams"] = json!(upstreams);
+        let body = json!(RunRegistrationRequest {
+            definition: &self.definition,
+            proxy
+        });
         self.send(
             Method::PUT,
             "/v1/agent/service/register",
@@ -299,28 +344,28 @@ impl<'a> ServiceRegistration<'a> {
             checks: Vec<CheckState>,
         }
         let path = format!("/v1/agent/health/service/id/{id}");
-        let answer = self.send(Method::GET, &path, &[], Bytes::new()).await?;
+        let response = self.send(Method::GET, &path, &[], Bytes::new()).await?;
         // The status is also an error if a check fails.
-        match serde_json::from_slice::<HealthByIdResponse>(&answer.body) {
+        match serde_json::from_slice::<HealthByIdResponse>(&response.body) {
             Ok(health) => Ok(health.checks),
             Err(_)
-                if answer.status.is_client_error()
-                    && answer.status != StatusCode::TOO_MANY_REQUESTS =>
+                if response.status.is_client_error()
+                    && response.status != StatusCode::TOO_MANY_REQUESTS =>
             {
                 Ok(Vec::new())
             }
-            Err(_) => Err(answer.failure_of_status()),
+            Err(_) => Err(response.failure_of_status()),
         }
     }
 
     /// `None`: the agent is unreachable, or too old for heartbeats.
     pub(super) async fn heartbeat(&self, query: QueryParameters<'_>) -> Option<HeartbeatResponse> {
-        let answer = self
+        let response = self
             .change("heartbeat", &self.id, query)
             .await
             .ok()
-            .filter(|answer| answer.status.is_success())?;
-        serde_json::from_slice(&answer.body).ok()
+            .filter(|response| response.status.is_success())?;
+        serde_json::from_slice(&response.body).ok()
     }
 
     async fn change(
@@ -345,24 +390,24 @@ impl<'a> ServiceRegistration<'a> {
         query: QueryParameters<'_>,
         body: Bytes,
     ) -> Result<AgentResponse, CliFailure> {
-        let answer = timeout(REQUEST_TIMEOUT, self.client.send(method, path, query, body)).await;
-        answer.map_err(|_| CliFailure::new(CliExit::Timeout, "the agent does not respond"))?
+        let response = timeout(REQUEST_TIMEOUT, self.client.send(method, path, query, body)).await;
+        response.map_err(|_| CliFailure::new(CliExit::Timeout, "the agent does not respond"))?
     }
 }
 
-pub(super) fn require_success(answer: AgentResponse) -> CliResult {
-    match answer.status.is_success() {
+pub(super) fn require_success(response: AgentResponse) -> CliResult {
+    match response.status.is_success() {
         true => Ok(()),
-        false => Err(answer.failure_of_status()),
+        false => Err(response.failure_of_status()),
     }
 }
 
-fn definition(args: &RunArgs, name: &str, id: &str) -> Result<Value, CliFailure> {
+fn definition(args: &RunArgs, name: &str, id: &str) -> Result<RunServiceDefinition, CliFailure> {
     let meta = args.meta.iter().map(|pair| {
         pair.split_once('=')
-            .map(|(key, value)| (key.to_owned(), Value::from(value)))
+            .map(|(key, value)| (key.to_owned(), value.to_owned()))
     });
-    let mut meta: Map<_, _> = meta
+    let mut meta: BTreeMap<_, _> = meta
         .collect::<Option<_>>()
         .ok_or_else(|| CliFailure::usage("-meta needs the form key=value"))?;
     // Heartbeats postpone `DeregisterCriticalServiceAfter`, so it only takes effect if this process is killed.
@@ -373,20 +418,29 @@ fn definition(args: &RunArgs, name: &str, id: &str) -> Result<Value, CliFailure>
             ));
         }
         meta.insert(WORKER_META.to_owned(), "true".into());
-        return Ok(json!({
-            "ID": id, "Name": format!("{name}-sidecar-proxy"), "Kind": "connect-proxy", "Tags": args.tag, "Meta": meta,
-            "Proxy": {"DestinationServiceName": name},
-            "Check": {"Name": RUN_CHECK, "TTL": "30s", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"},
-        }));
+        return Ok(RunServiceDefinition {
+            id: id.to_owned(),
+            name: format!("{name}-sidecar-proxy"),
+            kind: Some("connect-proxy"),
+            port: None,
+            tags: args.tag.clone(),
+            meta,
+            check: json!({"Name": RUN_CHECK, "TTL": "30s", "Status": "passing", "DeregisterCriticalServiceAfter": "1m"}),
+        });
     };
     let (kind, target) = match &args.check {
         Some(check) => ("HTTP", check_url(check, port)?),
         None => ("TCP", format!("127.0.0.1:{port}")),
     };
-    Ok(json!({
-        "ID": id, "Name": name, "Port": port, "Tags": args.tag, "Meta": meta,
-        "Check": {"Name": RUN_CHECK, kind: target, "Interval": "1s", "Timeout": "5s", "DeregisterCriticalServiceAfter": "1m"},
-    }))
+    Ok(RunServiceDefinition {
+        id: id.to_owned(),
+        name: name.to_owned(),
+        kind: None,
+        port: Some(port),
+        tags: args.tag.clone(),
+        meta,
+        check: json!({"Name": RUN_CHECK, kind: target, "Interval": "1s", "Timeout": "5s", "DeregisterCriticalServiceAfter": "1m"}),
+    })
 }
 
 fn check_url(check: &str, port: u16) -> Result<String, CliFailure> {

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, TcpListener};
 use std::str::FromStr;
 use std::time::Duration;
 
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{POLL_INTERVAL, listeners};
 use crate::client::AgentHttpClient;
@@ -185,13 +185,24 @@ pub(super) async fn assign_ports(
     Ok(upstreams)
 }
 
+/// A row of `/v1/catalog/service/NAME`.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct UpstreamCatalogInstance {
+    service_port: u16,
+}
+
 async fn port_in_catalog(client: &AgentHttpClient, flag: &RequestedUpstream) -> Option<u16> {
     let path = format!("/v1/catalog/service/{}", client.key(&flag.destination_name));
     let peer = flag.destination_peer.as_deref().map(|name| ("peer", name));
     let query = peer.or(flag.datacenter.as_deref().map(|name| ("dc", name)));
     let client = client.without_namespace();
-    let instances = tokio::time::timeout(PORT_TIMEOUT, client.get(&path, query.as_slice())).await;
-    u16::try_from(instances.ok()?.ok()?[0]["ServicePort"].as_u64()?).ok()
+    let request = client.get_as::<Vec<UpstreamCatalogInstance>>(&path, query.as_slice());
+    let instances = tokio::time::timeout(PORT_TIMEOUT, request)
+        .await
+        .ok()?
+        .ok()?;
+    Some(instances.first()?.service_port)
 }
 
 #[cfg(test)]
