@@ -1,7 +1,7 @@
 //! Reads an agent's configuration on this machine, without starting the agent.
 //!
-//! Owns: the values of `-config-format`, and the facts about this machine that a configuration may refer to.
-//! Never: checks a value; `weft_config` does.
+//! Defines the values of `-config-format`, and collects the facts about this machine that a configuration may refer to.
+//! `weft_config` validates the values.
 
 use std::net::ToSocketAddrs as _;
 

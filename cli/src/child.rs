@@ -1,7 +1,6 @@
 //! Child processes of `weft lock` (while it has the lock) and `weft watch` (for each change).
 //!
-//! Owns: starting a child, forwarding signals to it, and stopping it.
-//! Never: interprets its exit code.
+//! This module starts a child, forwards signals to the child, and stops the child. The caller interprets the exit code.
 
 use std::io::IsTerminal;
 use std::process::Stdio;
@@ -243,7 +242,7 @@ impl ForwardedSignals {
         self.deferred = Some(signal);
         let result = tokio::time::timeout(SETUP_GRACE_PERIOD, setup).await;
         result.unwrap_or_else(|_| {
-            let message = format!("Shutdown triggered by {name} before the agent answered");
+            let message = format!("Shutdown triggered by {name} before the agent responded");
             Err(CliFailure::new(CliExit::Negative, message))
         })
     }

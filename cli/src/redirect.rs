@@ -1,8 +1,8 @@
 //! `weft connect redirect-traffic`: packet filter rules that redirect an application's connections to its proxy, so
 //! that the application needs no changes.
 //!
-//! Owns: the rules, as one nftables table per proxy, replaced and removed as a whole. Never: touches another table, or
-//! other connections than calls to virtual addresses and to the service's own port, unless `-egress` says so.
+//! Each proxy has one nftables table, which is replaced and removed as a whole. Without `-egress`, the rules affect only calls
+//! to virtual addresses and to the service's own port.
 //! Source: Consul docs, "Commands: Connect Redirect Traffic"; nft(8).
 
 mod egress;
@@ -38,7 +38,7 @@ const VIRTUAL_NETWORK: &str = "240.0.0.0/4";
                   weft connect redirect-traffic -proxy-id web-sidecar-proxy -cleanup"
 )]
 pub struct RedirectArgs {
-    /// Id of the proxy's registration, or of the service it belongs to
+    /// ID of the proxy, or of the service instance that the proxy belongs to
     #[arg(long, value_name = "ID")]
     proxy_id: String,
     /// Remove the rules of this proxy
@@ -50,10 +50,10 @@ pub struct RedirectArgs {
     /// Print the rules without applying them
     #[arg(long, conflicts_with = "cleanup")]
     print: bool,
-    /// Only redirect calls of the user with this id; needed if a machine runs several services
+    /// Only redirect calls of the user with this ID; needed if a machine runs several services
     #[arg(long, value_name = "UID")]
     only_uid: Option<u32>,
-    /// Do not redirect calls of the user with this id; may be repeated
+    /// Do not redirect calls of the user with this ID; may be repeated
     #[arg(long, value_name = "UID")]
     exclude_uid: Vec<u32>,
     /// Do not redirect calls to this port; may be repeated
@@ -65,7 +65,7 @@ pub struct RedirectArgs {
     /// Do not redirect connections to this port of the service; may be repeated
     #[arg(long, value_name = "PORT")]
     exclude_inbound_port: Vec<u16>,
-    /// Send calls to hosts outside the mesh to the proxy, too: observe lists them, block denies those to hosts that no service
+    /// Send calls to hosts outside the mesh to the proxy, too: observe records these calls, and block denies calls to hosts that no service
     /// has as Destination
     #[arg(long, value_name = "MODE", conflicts_with = "cleanup")]
     egress: Option<EgressMode>,
@@ -75,7 +75,7 @@ pub struct RedirectArgs {
     /// Port for incoming connections; default: the proxy's setting
     #[arg(long, value_name = "PORT")]
     proxy_inbound_port: Option<u16>,
-    /// Id of the user that runs the agent and its proxies; its own DNS queries and connections are not redirected
+    /// ID of the user that runs the agent and its proxies; this user's DNS queries and connections are not redirected
     #[arg(long, value_name = "UID")]
     proxy_uid: Option<u32>,
     /// Redirect all DNS queries of this machine to this port of the agent
@@ -288,7 +288,7 @@ async fn check_port_is_unique(client: &AgentHttpClient, id: &str, port: u16) -> 
         if taken.is_some_and(|taken| taken.ends_with(&format!(":{port}"))) {
             let what =
                 format!("{other} uses port {port}, too: calls of {id} would get its identity");
-            let hint = "give one of them another TransparentProxy.OutboundListenerPort";
+            let hint = "give one of the proxies a different TransparentProxy.OutboundListenerPort";
             return Err(CliFailure::new(CliExit::Conflict, what).hint(hint));
         }
     }

@@ -11,7 +11,7 @@ use super::output::{self, OutputFormat, row};
 
 #[derive(clap::Subcommand)]
 pub(crate) enum UpgradeSubcommand {
-    /// Show the version of the cluster, and what each machine runs
+    /// Show the cluster version and the weft version of each machine
     #[command(
         after_help = "Examples:\n  weft operator upgrade status\n  weft operator upgrade status -o json"
     )]
@@ -98,7 +98,9 @@ fn member_row(member: &UpgradeMemberEntry) -> Vec<String> {
 fn summary(status: &UpgradeStatusResponse) -> String {
     let version = status.cluster_version;
     if status.finalized {
-        return format!("The cluster is at version {version}. No upgrade waits to be finalized.");
+        return format!(
+            "The cluster is at version {version}. No upgrade is waiting to be finalized."
+        );
     }
     let next = match &status.finalize_at {
         Some(at) => format!("begins at {at}, or with `weft operator upgrade finalize`"),
@@ -111,7 +113,7 @@ fn summary(status: &UpgradeStatusResponse) -> String {
         ),
     };
     format!(
-        "The cluster is at version {version}, and every machine can still go back.\nVersion {} {next}.",
+        "The cluster is at version {version}, and every machine can still be rolled back.\nVersion {} {next}.",
         status.target_version
     )
 }

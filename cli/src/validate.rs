@@ -12,7 +12,7 @@ use super::output::{self, FormatArgs, OutputFormat};
 
 /// Check configuration files and directories
 ///
-/// Checks either the configuration of an agent, or config entries and intentions for weft apply. It needs no cluster.
+/// Checks either the configuration of an agent, or config entries and intentions for weft apply. No running cluster is required.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft validate /etc/weft.d\n  weft validate -quiet server.hcl services.json && weft reload\n  weft validate shop.hcl"
@@ -26,7 +26,7 @@ pub struct ValidateArgs {
     quiet: bool,
     #[command(flatten)]
     format: FormatArgs,
-    /// Files and directories, read together as by an agent
+    /// Files and directories, which are merged as an agent would merge them
     #[arg(required = true, value_name = "PATH")]
     paths: Vec<PathBuf>,
 }

@@ -32,8 +32,8 @@ const VALUES: &[FlagDefinition] = &[
         "http_config.allow_write_http_from",
         "Network that may write over HTTP; may be repeated",
     ),
-    ("alt-domain", "alt_domain", "Second DNS domain"),
-    ("bind", "bind_addr", "Address of RPC and gossip"),
+    ("alt-domain", "alt_domain", "Alternative DNS domain"),
+    ("bind", "bind_addr", "Address to bind for RPC and gossip"),
     (
         "bootstrap-expect",
         "bootstrap_expect",
@@ -44,7 +44,11 @@ const VALUES: &[FlagDefinition] = &[
         "check_output_max_size",
         "Maximum length of stored check output in bytes",
     ),
-    ("client", "client_addr", "Addresses of HTTP, DNS and gRPC"),
+    (
+        "client",
+        "client_addr",
+        "Addresses to bind for HTTP, DNS and gRPC",
+    ),
     ("data-dir", "data_dir", "Directory of the agent's state"),
     ("datacenter", "datacenter", "Name of the datacenter"),
     (
@@ -52,27 +56,39 @@ const VALUES: &[FlagDefinition] = &[
         "default_query_time",
         "Default wait time of blocking queries",
     ),
-    ("dns-port", "ports.dns", "Port of DNS; -1 turns it off"),
+    (
+        "dns-port",
+        "ports.dns",
+        "DNS port; -1 disables the listener",
+    ),
     ("domain", "domain", "DNS domain"),
     ("encrypt", "encrypt", "Gossip key in base64"),
-    ("grpc-port", "ports.grpc", "Port of gRPC; -1 turns it off"),
+    (
+        "grpc-port",
+        "ports.grpc",
+        "gRPC port; -1 disables the listener",
+    ),
     (
         "grpc-tls-port",
         "ports.grpc_tls",
-        "Port of gRPC over TLS; -1 turns it off",
+        "Port for gRPC over TLS; -1 disables the listener",
     ),
-    ("http-port", "ports.http", "Port of HTTP; -1 turns it off"),
+    (
+        "http-port",
+        "ports.http",
+        "HTTP port; -1 disables the listener",
+    ),
     (
         "https-port",
         "ports.https",
-        "Port of HTTPS; -1 turns it off",
+        "HTTPS port; -1 disables the listener",
     ),
     ("join", "start_join", "Same as -retry-join"),
     ("join-wan", "start_join_wan", "Same as -retry-join-wan"),
     (
         "join-token",
         "join_token",
-        "Token of `weft join-token create`, exchanged for a certificate at the first start",
+        "Token from `weft join-token create`, exchanged for a certificate at the first start",
     ),
     (
         "join-token-file",
@@ -124,27 +140,27 @@ const VALUES: &[FlagDefinition] = &[
     (
         "recursor",
         "recursors",
-        "DNS server for other names; may be repeated",
+        "Upstream DNS server for names outside the agent's domain; may be repeated",
     ),
     (
         "retry-interval",
         "retry_interval",
-        "Pause between attempts to join",
+        "Interval between attempts to join",
     ),
     (
         "retry-interval-wan",
         "retry_interval_wan",
-        "Pause between attempts to join other datacenters",
+        "Interval between attempts to join other datacenters",
     ),
     (
         "retry-join",
         "retry_join",
-        "Address to join, retried until it answers; may be repeated",
+        "Address to join, retried until the join succeeds; may be repeated",
     ),
     (
         "retry-join-wan",
         "retry_join_wan",
-        "Address of a server of another datacenter to join, retried until it answers; may be repeated",
+        "Address of a server of another datacenter to join, retried until the join succeeds; may be repeated",
     ),
     (
         "retry-max",
@@ -162,8 +178,8 @@ const VALUES: &[FlagDefinition] = &[
         "serf_lan_allowed_cidrs",
         "Network from which gossip is accepted; may be repeated",
     ),
-    ("serf-lan-bind", "serf_lan", "Address of gossip"),
-    ("serf-lan-port", "ports.serf_lan", "Port of gossip"),
+    ("serf-lan-bind", "serf_lan", "Address to bind for gossip"),
+    ("serf-lan-port", "ports.serf_lan", "Port for gossip"),
     (
         "serf-wan-allowed-cidrs",
         "serf_wan_allowed_cidrs",
@@ -172,14 +188,14 @@ const VALUES: &[FlagDefinition] = &[
     (
         "serf-wan-bind",
         "serf_wan",
-        "Address of gossip between datacenters",
+        "Address to bind for gossip between datacenters",
     ),
     (
         "serf-wan-port",
         "ports.serf_wan",
-        "Port of gossip between datacenters; -1 turns it off",
+        "Port for gossip between datacenters; -1 disables the listener",
     ),
-    ("server-port", "ports.server", "Port of server RPC"),
+    ("server-port", "ports.server", "Port for server RPC"),
     (
         "ui-content-path",
         "ui_config.content_path",
@@ -205,7 +221,7 @@ const SWITCHES: &[FlagDefinition] = &[
     (
         "bootstrap",
         "bootstrap",
-        "Form a cluster of this server alone",
+        "Bootstrap a cluster with only this server",
     ),
     ("disable-host-node-id", "disable_host_node_id", NO_EFFECT),
     (
@@ -227,19 +243,19 @@ const SWITCHES: &[FlagDefinition] = &[
     (
         "non-voting-server",
         "non_voting_server",
-        "Old name of -read-replica",
+        "Former name of -read-replica",
     ),
     (
         "read-replica",
         "read_replica",
-        "Answer reads as a server without a vote",
+        "Run as a non-voting server that serves reads",
     ),
     (
         "rejoin",
         "rejoin_after_leave",
         "Join again after a restart, even if the node had left",
     ),
-    ("server", "server", "Run the server role"),
+    ("server", "server", "Run as a server"),
     ("syslog", "enable_syslog", "Log to syslog as well"),
     ("ui", "ui_config.enabled", "Serve the web UI"),
 ];

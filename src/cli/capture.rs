@@ -10,15 +10,16 @@ use weft_config::stderr::note;
 
 /// Run the helper that redirects the traffic of containers to the mesh
 ///
-/// It opens sockets for the proxy in the containers, and writes their packet filter rules. It needs the host's network, the capabilities
-/// SYS_ADMIN, NET_ADMIN and NET_RAW, and nft. An agent that has these starts it itself. It ends when its socket is removed; the rules stay.
+/// The helper opens the proxy's sockets in containers, and writes their packet filter rules. It requires nft, the host's network, and the
+/// capabilities SYS_ADMIN, NET_ADMIN and NET_RAW. An agent that meets these requirements starts the helper automatically. The helper
+/// exits when its socket is removed, and leaves the rules in place.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft capture\n  weft capture -data-dir /var/lib/weft-capture")]
 pub(crate) struct CaptureArgs {
     /// Socket for the agent and the proxy; only the helper's user and root can connect
     #[arg(long, value_name = "PATH", default_value = weft_capture::HELPER_SOCKET)]
     socket: PathBuf,
-    /// A directory with the network namespaces that it may enter; may be repeated
+    /// Directory with the network namespaces that the helper may enter; may be repeated
     #[arg(long, value_name = "PATH", default_values = ["/run/docker/netns", "/run/netns"])]
     namespaces: Vec<PathBuf>,
     /// Directory for the list of mesh networks, so that their containers are protected right after a reboot

@@ -8,7 +8,7 @@ use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, FormatArgs, OutputFormat};
 use weft_config::cloud_join::CloudJoinQuery;
 
-/// Find machines in a cloud, as retry_join does
+/// List the addresses that cloud auto-join finds for a retry_join entry
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft discover 'provider=aws tag_key=consul tag_value=server'\n  weft discover 'provider=k8s label_selector=\"app=weft\"' -o json"

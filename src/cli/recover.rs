@@ -16,7 +16,7 @@ use weft_server::recover::{self, MemberPresence, SurvivingServer};
 
 /// Recover a cluster from its last surviving server
 ///
-/// Run it on the surviving server while weft is stopped there. Without -yes it changes nothing: it shows the server's
+/// Run the command on the surviving server while weft is stopped. Without -yes, the command only shows the server's
 /// data, the other members, and what would be lost.
 #[derive(clap::Args)]
 #[command(
@@ -41,10 +41,10 @@ pub(crate) struct RecoverArgs {
     /// Perform the recovery
     #[arg(long)]
     yes: bool,
-    /// Report (-o json) of another surviving server, to find the one with the newest log; may be repeated
+    /// Report (-o json) of another surviving server, to find the server with the newest log; may be repeated
     #[arg(long, value_name = "FILE")]
     compare: Vec<PathBuf>,
-    /// Name of a member that is lost although a server answers at its address; may be repeated
+    /// Name of a member to treat as lost even though a server responds at its address; may be repeated
     #[arg(long, value_name = "NAME")]
     lost: Vec<String>,
     #[command(flatten)]
@@ -166,9 +166,18 @@ fn identify_recovery_members(
         .iter()
         .find(|name| members.iter().all(|m| m.peer.name != **name))
     {
-        return Err(CliFailure::usage(format!(
+        let failure = CliFailure::usage(format!(
             "-lost={unknown}: there is no member with that name"
-        )));
+        ));
+        let names = members
+            .iter()
+            .map(|member| (&member.peer.name, &member.peer.name));
+        return Err(
+            match weft_base::nearest_name(unknown, names, weft_base::likely_edits(unknown)) {
+                Some(nearest) => failure.hint(format!("did you mean {nearest}?")),
+                None => failure,
+            },
+        );
     }
     let others: Vec<_> = members
         .iter()
@@ -451,11 +460,11 @@ impl RecoveryReport {
             .join(", ");
         match done {
             None => format!(
-                "\nNothing was changed. With -yes, {name} continues alone with all of this data, under a new Raft id; indexes keep increasing.\nLost: what {others} acknowledged and {name} never got, after entry {}. They must not come back with their old data.\nIf another of them survived, compare first: weft recover -o json there, then -compare=FILE here.",
+                "\nNothing was changed. With -yes, {name} continues alone with all of this data, under a new Raft id; indexes keep increasing.\nLost: writes after entry {} that {others} acknowledged and {name} never received. These servers must not be restarted with their old data.\nIf another server survived, compare the logs first: run weft recover -o json on that server, and pass its output here with -compare=FILE.",
                 self.place.survey.last_index
             ),
             Some(id) => format!(
-                "\nRecovered: {name} is now the only member of its cluster, with Raft id {id}.\nNext: start it, then start further servers with an empty data_dir and this server in retry_join; each joins, and votes when it has everything.\nDo not start {others} with their old data: move their raft folder away first."
+                "\nRecovered: {name} is now the only member of its cluster, with Raft id {id}.\nNext: start this server. Then start further servers with an empty data_dir and this server in retry_join; each becomes a voter once it has caught up.\nDo not start {others} with their old data: move their raft folder away first."
             ),
         }
     }

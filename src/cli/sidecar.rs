@@ -118,7 +118,12 @@ fn parse(
         }
     }
     let bootstrap = bootstrap.ok_or_else(|| {
-        CliFailure::usage("called envoy, weft is a sidecar task, which needs a bootstrap file").hint("weft connect envoy -sidecar-for SERVICE -bootstrap > envoy.json; envoy -c envoy.json")
+        CliFailure::usage(
+            "when invoked as envoy, weft runs as a sidecar task and requires a bootstrap file",
+        )
+        .hint(
+            "weft connect envoy -sidecar-for SERVICE -bootstrap > envoy.json; envoy -c envoy.json",
+        )
     })?;
     let task_dir = variable("NOMAD_ALLOC_DIR").map(|shared| shared.join(".."));
     Ok(SidecarCommand {
@@ -177,7 +182,7 @@ mod tests {
             Path::new("NOMAD_SECRETS_DIR/envoy_bootstrap.json")
         );
         for (line, expected) in [
-            ("", "needs a bootstrap file"),
+            ("", "requires a bootstrap file"),
             ("-c", "needs a file"),
             ("-c a -l loud", "\"loud\""),
             ("-c a --mode validate", "needs serve"),

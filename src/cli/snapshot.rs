@@ -12,6 +12,7 @@ use indicatif::HumanBytes;
 use serde_json::{Value, json};
 use tokio::io::AsyncReadExt;
 use weft_base::platform;
+use weft_catalog::snapshot::SnapshotError;
 use weft_cli::client::{self, AgentHttpClient, ClientArgs, RequestBody};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
 use weft_cli::output::{self, FormatArgs, OutputFormat, note, row};
@@ -48,7 +49,7 @@ enum SnapshotSubcommand {
         after_help = "Examples:\n  weft snapshot inspect backup.snap\n  weft snapshot inspect -kvdetails -kvdepth=1 backup.snap"
     )]
     Inspect(SnapshotInspectArgs),
-    /// Replace the state of the servers by an archive
+    /// Replace the state of the servers with a snapshot archive
     #[command(
         after_help = "Examples:\n  weft snapshot restore backup.snap\n  weft snapshot restore -http-addr=10.0.0.1:8500 backup.snap"
     )]
@@ -67,7 +68,7 @@ enum SnapshotSubcommand {
 
 #[derive(clap::Args)]
 struct SnapshotSaveArgs {
-    /// Path of the archive, or - for standard output; in an existing directory its name contains the time
+    /// Path of the archive, or - for standard output; if the path is a directory, the file name contains a timestamp
     file: PathBuf,
     /// Also test that the archive can be restored
     #[arg(long)]
@@ -89,7 +90,7 @@ struct SnapshotVerifyArgs {
 
 #[derive(clap::Args)]
 struct SnapshotRestoreArgs {
-    /// Restore although the servers lack the recovery key; the mesh then gets a new root
+    /// Restore even if the servers lack the recovery key; the mesh then gets a new root CA
     #[arg(long)]
     without_keys: bool,
     /// Path of the archive, or - for standard input
@@ -129,10 +130,23 @@ pub(crate) fn run(args: SnapshotArgs) -> CliResult {
 }
 
 fn failed(what: &str, path: &Path, error: &dyn std::fmt::Display) -> CliFailure {
-    CliFailure::new(
+    with_import_hint(CliFailure::new(
         CliExit::Negative,
         format!("Error {what} {}: {error}", path.display()),
-    )
+    ))
+}
+
+/// Points to `weft migrate import` if the archive is intact, but weft did not write the state in it. The text is compared
+/// because the error of a restore comes from the server.
+fn with_import_hint(failure: CliFailure) -> CliFailure {
+    if failure
+        .to_string()
+        .contains(&SnapshotError::Magic.to_string())
+    {
+        return failure
+            .hint("if this is a snapshot of Consul, `weft migrate import FILE` reads it");
+    }
+    failure
 }
 
 /// An archive that can be read several times, unlike a pipe.
@@ -191,7 +205,7 @@ impl ArchiveFile {
                 "standard input is empty; kubectl exec and docker exec need -i",
             )),
             INPUT_BYTES_MAX => Err(CliFailure::usage(format!(
-                "standard input has {} or more: name a file instead",
+                "standard input has {} or more: specify a file instead",
                 HumanBytes(INPUT_BYTES_MAX)
             ))),
             _ => Ok(Self::temporary(copy, shown)),
@@ -419,7 +433,8 @@ async fn restore(client: AgentHttpClient, file: &Path, without_keys: bool) -> Cl
         .collect();
     let answer = client
         .open(Method::PUT, "/v1/snapshot", &query, body)
-        .await?;
+        .await
+        .map_err(with_import_hint)?;
     // The response has no body unless something could not be restored.
     let answer = answer
         .collect()

@@ -102,7 +102,7 @@ expect "a host does not move without a bridge" 1 'no bridge runs' move h1
 step "bridge"
 start_bridge
 soon "the bridge runs" 0 'Hosts left in Consul: 3' admin w1 weft migrate status
-expect "a second bridge is refused" 6 'runs already' admin w1 weft migrate bridge $from
+expect "a second bridge is refused" 6 'already running' admin w1 weft migrate bridge $from
 admin c1 consul kv put app/color green >/dev/null
 expect "weft has the keys of Consul" 0 green admin w1 weft kv get app/color
 machine c1 sh -c "CONSUL_HTTP_TOKEN=$MASTER setsid consul lock app/leader sleep 1000 </dev/null >lock.log 2>&1 &"
@@ -116,7 +116,7 @@ machine w1 ip route delete unreachable 10.77.0.11/32
 wait_for 60 start_bridge
 soon "a killed bridge can be started again" 0 'The bridge runs' admin w1 weft migrate status
 machine w1 ip route add unreachable 10.77.0.11/32
-soon "a bridge reports that it has lost Consul" 1 'what was copied stays' admin w1 weft migrate status
+soon "a bridge reports that it has lost Consul" 1 'the existing copies are kept' admin w1 weft migrate status
 expect "and the copies stay" 0 '^2$' eval "api w1 GET '/health/connect/api?passing' | jq length"
 machine w1 ip route delete unreachable 10.77.0.11/32
 soon "and it recovers" 0 'The bridge runs' admin w1 weft migrate status
@@ -147,12 +147,12 @@ interrupt_and_repeat() {
   expect "an interrupted switch is repeated" 0 'h1 runs weft' move h1
 }
 switch h1 "to weft, interrupted" interrupt_and_repeat
-switch h2 "to weft, without systemd" expect "h2 moves" 0 'what starts it at boot' move h2
+switch h2 "to weft, without systemd" expect "h2 moves" 0 'starts Consul at boot' move h2
 
 step "the end"
 expect "the move does not end while the bridge runs" 6 'still runs' admin w1 weft migrate bridge -finish
 machine w1 systemctl stop bridge
-expect "the move ends" 0 'The move is finished' admin w1 weft migrate bridge -finish
+expect "the move ends" 0 'The migration is finished' admin w1 weft migrate bridge -finish
 expect "Consul's server moves" 0 'c1 runs weft' admin c1 weft migrate host -join=10.77.0.12
 soon "and is a server of weft" 0 '^c1 ' admin w1 weft operator raft list-peers
 calls_cross "calls work without Consul"

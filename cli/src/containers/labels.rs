@@ -1,6 +1,6 @@
 //! `weft containers labels`: watches a Compose project, and prints its labels.
 //!
-//! Never: changes anything. Audit mode is a label in the printed file, so the end of this command cannot leave it behind.
+//! The command changes nothing. Audit mode is a label in the printed file, so an interrupted command cannot leave it enabled.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,7 +27,7 @@ pub(super) struct ContainerLabelsArgs {
     project: String,
     /// Compose services to include even if they are not running, such as jobs
     services: Vec<String>,
-    /// How long to watch; Ctrl-C ends it earlier. Earlier calls count too
+    /// How long to observe traffic; press Ctrl-C to stop earlier. Calls made before the command started are included
     #[arg(long, value_name = "DURATION", default_value = "1m", value_parser = weft_proto::duration::parse)]
     duration: Duration,
     /// Print the file for audit mode, also for services that are in the mesh already
@@ -52,12 +52,12 @@ pub(super) async fn print(client: AgentHttpClient, args: &ContainerLabelsArgs) -
             CliExit::Negative,
             "the agent does not show its Compose projects",
         )
-        .hint("that needs an agent of this version on a Docker host"));
+        .hint("this command requires an agent of this version on a Docker host"));
     };
     let project = ComposeProject::new(&args.project, containers, &args.services)?;
     let file = if args.audit || !project.is_in_mesh() {
         note!(
-            "note: start {} with this file, use it, and run this command again",
+            "note: start {} with this file, send it typical traffic, and run this command again",
             args.project
         );
         project.audit_file(args.audit)

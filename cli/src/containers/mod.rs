@@ -30,8 +30,8 @@ pub struct ContainersArgs {
 enum ContainersCommand {
     /// Print a Compose override file with the labels for a running project
     ///
-    /// For a project outside the mesh, the file puts it there in audit mode. For one in the mesh, the command watches the calls, and the
-    /// file allows these callers and ends audit mode. The command itself changes nothing.
+    /// For a project outside the mesh, the file adds the project to the mesh in audit mode. For a project in the mesh, the command observes
+    /// its traffic, and the file allows the observed callers and ends audit mode. The command itself changes nothing.
     #[command(
         after_help = "Examples:\n  weft containers labels shop\n  weft containers labels -duration=10m shop migrate"
     )]

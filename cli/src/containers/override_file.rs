@@ -1,6 +1,6 @@
 //! The Compose override file with weft's labels for a project.
 //!
-//! Owns: which labels a service gets; those that it has are kept or extended. Never: sends a request.
+//! Existing labels of a service are kept or extended. This module sends no requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 

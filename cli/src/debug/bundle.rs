@@ -1,7 +1,6 @@
 //! The files of a debug bundle, and their archive.
 //!
-//! Owns: the directory, the size limit of each file, and `index.json`.
-//! Never: leaves an incomplete archive behind.
+//! Each file has a size limit, and `index.json` lists the files. An incomplete archive is removed.
 
 use std::fs::File;
 use std::io::Write;
@@ -49,7 +48,7 @@ impl DebugBundle {
             } else {
                 directory
             };
-            let message = format!("{} exists already", taken.display());
+            let message = format!("{} already exists", taken.display());
             return Err(CliFailure::new(CliExit::Negative, message)
                 .hint("choose another name with -output"));
         }

@@ -1,7 +1,6 @@
 //! `weft debug`: records information about an agent for troubleshooting.
 //!
-//! Owns: what is recorded, for how long, and the progress output.
-//! Never: stores a secret; all data passes through `redact`.
+//! All data passes through `redact`, so that a bundle contains no secrets.
 //! Source: Consul docs, "Commands: Debug".
 
 mod bundle;
@@ -58,10 +57,10 @@ pub struct DebugArgs {
     /// Data to capture: agent, host, config, members, raft, metrics or logs; may be repeated. Default: all
     #[arg(long, value_name = "TARGET", value_delimiter = ',')]
     capture: Vec<String>,
-    /// Recording time of metrics and logs
+    /// How long to record metrics and logs
     #[arg(long, value_name = "DURATION", default_value = "2m")]
     duration: String,
-    /// Pause between two samples of the metrics
+    /// Interval between metrics samples
     #[arg(long, value_name = "DURATION", default_value = "30s")]
     interval: String,
     /// Minimum level of recorded log lines
@@ -306,7 +305,7 @@ impl DebugCapture<'_> {
             return Ok(());
         }
         let recording = &self.recording;
-        output::line("==> Capturing what there is now, then metrics and logs")?;
+        output::line("==> Capturing the current state, then metrics and logs")?;
         for (name, value) in [
             (
                 "Agent",
@@ -384,7 +383,7 @@ impl DebugCapture<'_> {
         {
             return;
         }
-        note!("{} is left out: {reason}", target.name());
+        note!("{} is omitted: {reason}", target.name());
         self.missing.push(MissingCaptureTarget {
             target: target.name(),
             reason,
@@ -588,7 +587,7 @@ async fn request_with_timeout<T>(
         Ok(answer) => answer.map_err(|failure| failure.context(path)),
         Err(_) => {
             let limit = duration::format(REQUEST_LIMIT);
-            let message = format!("{path}: no answer within {limit}");
+            let message = format!("{path}: no response within {limit}");
             Err(CliFailure::new(CliExit::Timeout, message).hint("the agent may be hanging"))
         }
     }

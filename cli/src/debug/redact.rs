@@ -1,7 +1,6 @@
 //! Removes secrets from captured data.
 //!
-//! Owns: recognizing secrets in JSON and in log lines.
-//! Never: relies on the agent having masked its own secrets.
+//! Secrets are recognized in JSON and in log lines, even if the agent has not masked its own.
 
 use std::ops::Range;
 

@@ -1,7 +1,6 @@
 //! `weft migrate acls`: copies policies, roles, auth methods, binding rules and tokens from a Consul cluster.
 //!
-//! Owns: their order, because later ones name earlier ones, and which of their members go along.
-//! Never: changes the source, or what the target has already.
+//! The kinds are copied in that order, because later records refer to earlier ones. Existing records are not changed.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -52,7 +51,7 @@ const MEMBERS: &[&str] = &[
 /// Links to other records, which have other ids in the target.
 const LINKS: [&str; 2] = ["Policies", "Roles"];
 
-/// Copy access control from a Consul cluster: policies, roles, tokens, auth methods and binding rules
+/// Copy ACLs from a Consul cluster: policies, roles, tokens, auth methods and binding rules
 ///
 /// Tokens keep their secrets, so that clients need no change. Existing records are not touched: the command can be
 /// repeated.
@@ -64,7 +63,7 @@ pub(super) struct MigrateAclsArgs {
     /// Address of a Consul agent
     #[arg(long, value_name = "ADDRESS")]
     from: String,
-    /// File with a token of that cluster that has acl = "write"
+    /// File with a Consul token that has the permission acl = "write"
     #[arg(long, value_name = "FILE")]
     from_token_file: PathBuf,
     #[command(flatten)]
@@ -202,7 +201,7 @@ fn grants(token: &Value) -> Result<Map<String, Value>, CliFailure> {
 /// The record as the target creates it.
 fn portable(record: &Value) -> Result<Value, CliFailure> {
     if decode::<MigratedAclSummary>(record)?.secret_id == "<hidden>" {
-        let text = "the source does not show the secrets of its tokens";
+        let text = "Consul does not show the secrets of its tokens";
         return Err(CliFailure::new(CliExit::Denied, text)
             .hint("-from-token-file needs a token with acl = \"write\""));
     }

@@ -53,7 +53,7 @@ pub(super) async fn send_bytes(
     response.map_err(|_| {
         CliFailure::new(
             CliExit::Timeout,
-            format!("{host} has not answered {path} within {RESPONSE_TIMEOUT:?}"),
+            format!("{host} did not respond to {path} within {RESPONSE_TIMEOUT:?}"),
         )
     })?
 }
@@ -153,7 +153,7 @@ pub(super) fn index_of(response: &AgentResponse) -> u64 {
         .unwrap_or_default()
 }
 
-/// Whether the cluster has ACLs. Errors: the token is no management token, so that lists could be incomplete.
+/// Whether the cluster has ACLs. Errors: the token is not a management token, so that lists could be incomplete.
 pub(super) async fn has_all_rights(
     client: &AgentHttpClient,
     cluster: &str,
@@ -175,7 +175,7 @@ pub(super) async fn has_all_rights(
         {
             Ok(true)
         }
-        StatusCode::OK => Err(denied("the token is no management token".into())),
+        StatusCode::OK => Err(denied("the token is not a management token".into())),
         StatusCode::FORBIDDEN => Err(denied(response.failure_of_status().to_string())),
         _ => Err(response.failure_of_status().context(cluster)),
     }

@@ -3,7 +3,7 @@
 //! It is a compressed tar file. Its `state.bin` has a header and then the records, each a type byte and a MessagePack value
 //! with the fields of the Go type.
 //!
-//! Owns: that format. Never: decides what is imported.
+//! This module only decodes the format; `import` selects the records.
 //! Source: Consul's `snapshot/archive.go`, `agent/consul/fsm/snapshot_ce.go`, and `MessageType` in `agent/structs`.
 
 use std::collections::BTreeMap;
@@ -66,19 +66,20 @@ struct ConsulStateHeader {
 impl ConsulArchive {
     /// Errors: why this is not a complete archive of Consul's community edition.
     pub(super) fn read(source: impl Read) -> Result<Self, String> {
-        let state = verified_state(source)
-            .map_err(|why| format!("it is incomplete, or no snapshot archive ({why})"))?;
+        let state = verified_state(source).map_err(|why| {
+            format!("the file is incomplete, or is not a snapshot archive ({why})")
+        })?;
         let mut rest = &state[..];
         let last_index = next_value(&mut rest)
             .and_then(|header| ConsulStateHeader::deserialize(header).ok())
             .map(|header| header.last_index)
-            .ok_or("it is no archive of Consul; `weft snapshot restore` reads those of weft")?;
+            .ok_or("the file is not a Consul snapshot; use `weft snapshot restore` for snapshots of weft")?;
         let mut records = BTreeMap::<u8, Vec<Value>>::new();
         while let Some((&kind, after)) = rest.split_first() {
             rest = after;
             if (ENTERPRISE_MIN..128).contains(&kind) {
                 return Err(format!(
-                    "it comes from Consul Enterprise (records of type {kind}), and weft reads only those of the community edition"
+                    "the snapshot comes from Consul Enterprise (records of type {kind}), and weft reads only snapshots of the community edition"
                 ));
             }
             let record = next_value(&mut rest)

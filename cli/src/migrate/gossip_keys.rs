@@ -81,7 +81,7 @@ pub(super) async fn copy(consul: &AgentHttpClient, weft: &AgentHttpClient) -> Cl
             .map_err(|why| why.context("cannot give weft the gossip keys of Consul"))?;
     }
     note!(
-        "weft now has the present gossip keys of Consul; `encrypt` of new machines must be one of `weft keyring -list`"
+        "weft now has the current gossip keys of Consul; `encrypt` of new machines must be one of `weft keyring -list`"
     );
     Ok(())
 }

@@ -2,7 +2,7 @@
 //!
 //! A running cluster is read through its snapshot, too: nothing else has the private key of the mesh's CA.
 //!
-//! Owns: what is copied, and the list of what is not. Never: changes Consul, or deletes anything in weft.
+//! The import reports the records that it omits. It does not change Consul, and deletes nothing in weft.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -31,16 +31,16 @@ use crate::failure::{CliFailure, CliResult};
 /// Beginning of the ids of policies and tokens that every cluster has.
 const BUILT_IN_IDS: &str = "00000000-0000-0000-0000-";
 
-/// Copy the data of a Consul cluster: keys, ACLs, config entries, intentions, queries, services without an agent, and the mesh's CA
+/// Import the data of a Consul cluster: keys, ACLs, config entries, intentions, queries, external services and the mesh CA
 ///
-/// Ids and secrets stay the same. It ends with a comparison; the exit code is 1 if weft lacks something that can be copied.
-/// The command can be repeated.
+/// IDs and secrets are preserved. The import ends with a comparison of both clusters, and exits with 1 if a record is missing in weft.
+/// You can safely run the command again.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft migrate import -from=10.0.0.1:8500 -from-token-file=consul.token\n  weft migrate import backup.snap"
 )]
 pub(super) struct MigrateImportArgs {
-    /// An archive of `consul snapshot save`
+    /// Snapshot file created by `consul snapshot save`
     #[arg(
         value_name = "FILE",
         required_unless_present = "from",
@@ -248,7 +248,9 @@ async fn check_target(
     let refuse = |why: String| Err(refusal(why));
     let agent: AgentDescription = get(weft, AgentDescription::PATH, &[]).await?;
     if !agent.is_weft() {
-        return refuse("-http-addr must be an agent of weft, but it is one of Consul".into());
+        return refuse(
+            "-http-addr must be the address of a weft agent, not of a Consul agent".into(),
+        );
     }
     let here = agent.config.datacenter;
     let server = registrations
@@ -263,12 +265,13 @@ async fn check_target(
         ));
     }
     if !has_all_rights(weft, "weft").await? && !records[&RecordKind::Token].is_empty() {
-        return refuse("Consul has ACLs and weft has none, so all data would be open: enable them in weft first".into());
+        return refuse("Consul has ACLs and weft has none, so all data would be unprotected: enable ACLs in weft first".into());
     }
     let phase = state::read(weft).await?.phase();
     if phase == MigrationPhase::Finished {
         return refuse(
-            "the move is finished, and the import would undo what was written in weft since".into(),
+            "the migration is finished, and the import would undo what was written in weft since"
+                .into(),
         );
     }
     // The bridge of an earlier version has left only its key.

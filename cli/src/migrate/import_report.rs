@@ -79,12 +79,12 @@ impl ImportReport {
                 CliExit::Negative,
                 format!("{count} records are missing in weft; all others are copied"),
             )
-            .hint("correct what the rows name, and run the command again")),
+            .hint("fix the listed problems, and run the command again")),
         }
     }
 
     fn print_tables(&self) -> CliResult {
-        let mut rows = vec![row(["Kind", "In Consul", "The same in weft"])];
+        let mut rows = vec![row(["Kind", "In Consul", "Identical in weft"])];
         rows.extend(self.compared.iter().map(|one| {
             row([
                 one.kind,
@@ -94,12 +94,12 @@ impl ImportReport {
         }));
         output::table(&rows)?;
         let lists = [
-            ("Left out", &self.left_out),
+            ("Omitted", &self.left_out),
             ("Only in weft", &self.only_in_weft),
             ("Missing", &self.missing),
         ];
         for (title, remarks) in lists.into_iter().filter(|(_, remarks)| !remarks.is_empty()) {
-            let mut rows = vec![row([title, "Name", "Why"])];
+            let mut rows = vec![row([title, "Name", "Reason"])];
             rows.extend(
                 remarks
                     .iter()

@@ -1,7 +1,6 @@
-//! `weft migrate`: moves a running Consul cluster to weft (ADR 63).
+//! `weft migrate`: migrates a running Consul cluster to weft (ADR 63).
 //!
-//! Owns: the subcommands, and how they reach Consul.
-//! Never: uses anything but the HTTP APIs of both clusters, Consul's snapshot archive, and the processes of this machine.
+//! The subcommands use only the HTTP APIs of both clusters, Consul's snapshot archive, and the processes of this machine.
 
 mod acls;
 mod api;
@@ -63,10 +62,10 @@ pub fn run(args: MigrateArgs) -> CliResult {
 
 #[derive(clap::Args)]
 struct ConsulSourceArgs {
-    /// Address of a Consul server; the TLS flags apply to it too
+    /// Address of a Consul server; the TLS flags also apply to this connection
     #[arg(long, value_name = "ADDRESS")]
     from: Option<String>,
-    /// File with a management token of Consul; default: the token for weft
+    /// File with a Consul management token; default: the token used for weft
     #[arg(long, value_name = "FILE")]
     from_token_file: Option<PathBuf>,
 }

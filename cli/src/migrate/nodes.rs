@@ -2,7 +2,7 @@
 //!
 //! A *mirror* stands for a node of the other cluster, with its health. It has no agent, and a mark in its metadata.
 //!
-//! Owns: what a copy contains, and the requests that make a node equal to one. Never: decides which nodes are copied.
+//! This module computes the requests that make a node equal to its original. The callers select the nodes.
 
 use std::collections::BTreeMap;
 

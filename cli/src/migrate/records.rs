@@ -1,6 +1,6 @@
 //! The kinds of records that are copied from Consul, besides nodes: how each is listed, written and deleted.
 //!
-//! Never: decides which records are written; the import and the bridge do.
+//! The import and the bridge select the records to write.
 
 use std::collections::BTreeMap;
 

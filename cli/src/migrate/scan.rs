@@ -1,8 +1,6 @@
 //! `weft migrate scan`: compares a running Consul cluster with what weft supports.
 //!
-//! Owns: the requests to Consul, and the evaluation of the responses.
-//! Never: changes anything in either cluster, or guesses: config entries are checked by the code that would import
-//! them.
+//! The scan changes nothing. Config entries are checked by the same code that would import them.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +20,7 @@ use crate::output::{self, OutputFormat, row};
 
 /// Check a running Consul cluster for features that weft lacks or handles differently
 ///
-/// Only reads. The exit code is 1 if the cluster uses a feature that weft does not have yet.
+/// The scan is read-only. The exit code is 1 if the cluster uses a feature that weft does not support.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft migrate scan -http-addr=10.0.0.1:8500\n  weft migrate scan -o json"
@@ -144,8 +142,9 @@ async fn scan(client: AgentHttpClient) -> CliResult {
         if response.status.is_success() {
             responses.extend(response.json().ok().map(|value| (path, value)));
         } else if response.status == StatusCode::FORBIDDEN {
-            let hint =
-                format!("{path} was refused: the scan needs a token that may read everything");
+            let hint = format!(
+                "{path} was refused: the scan needs a token with read permission on all resources"
+            );
             return Err(response.failure_of_status().hint(hint));
         } else if !is_unknown {
             return Err(response
@@ -204,7 +203,7 @@ fn print_findings(format: OutputFormat, findings: &[MigrationFinding]) -> CliRes
             _ => Err(CliFailure::exit_with(CliExit::Negative as u8)),
         };
     }
-    let mut rows = vec![row(["Fate", "In use there", "With weft"])];
+    let mut rows = vec![row(["Support", "Used in Consul", "In weft"])];
     rows.extend(
         findings
             .iter()
@@ -217,7 +216,7 @@ fn print_findings(format: OutputFormat, findings: &[MigrationFinding]) -> CliRes
             CliExit::Negative,
             format!("{count} features in use are missing in weft"),
         )
-        .hint("see \"Move from Consul\" in the guide for alternatives")),
+        .hint("see the guide's page on migrating from Consul for alternatives")),
     }
 }
 

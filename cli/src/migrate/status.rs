@@ -11,9 +11,9 @@ use crate::client::{AgentHttpClient, ClientArgs};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat, row};
 
-/// Show which hosts still run Consul, and whether the bridge works
+/// Show which hosts still run Consul, and whether the bridge is healthy
 ///
-/// It needs a management token. The exit code is 1 if the bridge does not run or has a problem.
+/// Requires a management token. The exit code is 1 if the bridge is not running or has a problem.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft migrate status\n  weft migrate status -o json")]
 pub(super) struct MigrateStatusArgs {
@@ -23,21 +23,22 @@ pub(super) struct MigrateStatusArgs {
 
 pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
     crate::with_client(&args.client, async |weft: AgentHttpClient| {
-        // A list without the rows that the token may not read would look like a finished move.
+        // A list without the rows that the token may not read would look like a finished migration.
         api::has_all_rights(&weft, "weft").await?;
         let weft = weft.for_cluster(WEFT);
         let phase = state::read(&weft).await?.phase();
         if phase == MigrationPhase::Finished {
             return Err(CliFailure::new(
                 CliExit::Negative,
-                "the move is finished, and weft owns the data",
+                "the migration is finished, and weft owns the data",
             ));
         }
         let Some(seen) = lease::observe(&weft).await? else {
-            return Err(
-                CliFailure::new(CliExit::Negative, "no move is under way in this cluster")
-                    .hint("start it with weft migrate bridge -from=ADDRESS"),
-            );
+            return Err(CliFailure::new(
+                CliExit::Negative,
+                "no migration is in progress in this cluster",
+            )
+            .hint("start a migration with weft migrate bridge -from=ADDRESS"));
         };
         let report = seen.report;
         let nodes = CatalogNode::list(&weft).await?;
@@ -108,7 +109,7 @@ pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
             )),
             (false, _) => Err(CliFailure::new(
                 CliExit::Negative,
-                "the bridge does not run: each cluster shows the other's hosts as they last were",
+                "the bridge does not run: each cluster shows the last known state of the other cluster's hosts",
             )),
         }
     })

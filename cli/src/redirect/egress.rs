@@ -1,7 +1,7 @@
 //! Rules for calls to hosts outside the mesh.
 //!
-//! Owns: which of these calls reach the proxy, and what is exempt: the machine itself, the proxy's user, and the
-//! configured resolvers. Never: decides whether a call is denied; the proxy does.
+//! The machine itself, the proxy's user and the configured resolvers are exempt from these rules. The proxy decides whether
+//! a redirected call is denied.
 //! Source: nft(8); proc_pid_net(5); resolv.conf(5).
 
 use std::collections::BTreeSet;
@@ -85,7 +85,7 @@ impl OutsideTargets {
         let what = format!(
             "the user {proxy_uid} runs the proxy, too: its own connections must not be redirected"
         );
-        let hint = "run the application as a user of its own";
+        let hint = "run the application as a separate user";
         Err(CliFailure::new(CliExit::Conflict, what).hint(hint))
     }
 
@@ -169,7 +169,7 @@ impl OutsideTargets {
         let mode = args.egress?;
         let whose = match args.only_uid {
             Some(uid) => format!("of user {uid}"),
-            None => "of all users but the proxy's".to_owned(),
+            None => "of all users except the proxy's user".to_owned(),
         };
         Some(match mode {
             EgressMode::Observe => {

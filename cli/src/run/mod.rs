@@ -1,6 +1,6 @@
 //! `weft run`: a program as a service of the mesh, for as long as it runs.
 //!
-//! Owns: the order of registration, start, drain and deregistration. Never: runs a proxy; the agent does.
+//! The command registers the service, starts the program, drains the service and deregisters it. The agent runs the proxy.
 
 mod listeners;
 mod process_tree;
@@ -51,7 +51,7 @@ pub struct RunArgs {
     /// Path or URL of an HTTP health check; default: a TCP check of the port
     #[arg(long, value_name = "PATH")]
     check: Option<String>,
-    /// Id of the instance; default: NAME-PORT
+    /// ID of the instance; default: NAME-PORT
     #[arg(long)]
     id: Option<String>,
     /// Tag of the instance; may be repeated

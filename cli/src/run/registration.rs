@@ -1,7 +1,7 @@
 //! The registration of a program under `weft run`.
 //!
-//! Owns: its content, and all requests to the agent about it. A worker is registered as a proxy without a port and without a service
-//! instance, so that it has an identity and is never called.
+//! A worker is registered as a proxy without a port and without a service instance, so that the worker has an identity and
+//! is never called.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

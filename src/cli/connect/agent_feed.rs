@@ -237,7 +237,7 @@ async fn send(
 ) -> Result<AgentResponse, CliFailure> {
     let asking = client.call(Method::GET, path, query, Bytes::new());
     let answered = tokio::time::timeout(QUERY_TIMEOUT, asking).await;
-    answered.unwrap_or_else(|_| Err(CliFailure::new(CliExit::Timeout, "no answer in time")))
+    answered.unwrap_or_else(|_| Err(CliFailure::new(CliExit::Timeout, "the request timed out")))
 }
 
 fn header<'a>(answer: &'a AgentResponse, name: &str) -> Option<&'a str> {

@@ -24,7 +24,7 @@ use super::envoy_bootstrap::{EnvoyBootstrap, GrpcTarget, GrpcTrust};
 use super::envoy_settings;
 use super::proxy::{self, ConnectProxyArgs};
 
-/// Address of Envoy's own API by default, as in Consul.
+/// Address of Envoy's admin API by default, as in Consul.
 const ADMIN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 19_000);
 /// The agent's gRPC ports by convention, with their names in `/v1/agent/self`.
 const USUAL_PORT: (&str, u16) = ("Plaintext", 8502);
@@ -41,34 +41,34 @@ const HOT_RESTART: [&str; 4] = [
 #[derive(clap::Args)]
 #[command(next_help_heading = "Envoy")]
 pub(super) struct EnvoySidecarArgs {
-    /// Id of the service instance whose registered sidecar proxy runs [env: CONNECT_SIDECAR_FOR]
+    /// ID of the service instance to run the registered sidecar proxy for [env: CONNECT_SIDECAR_FOR]
     #[arg(long, value_name = "ID", conflicts_with = "gateway")]
     sidecar_for: Option<String>,
-    /// Print the configuration for Envoy, and run nothing
+    /// Print Envoy's bootstrap configuration and exit
     #[arg(long)]
     pub(super) bootstrap: bool,
     /// Run this Envoy instead of weft's proxy
     #[arg(long, value_name = "PATH")]
     envoy_binary: Option<PathBuf>,
-    /// Address of Envoy's own API; default: localhost:19000
+    /// Address of Envoy's admin API; default: localhost:19000
     #[arg(long, value_name = "ADDRESS:PORT")]
     admin_bind: Option<String>,
-    /// File for the access log of Envoy's own API
+    /// File for the access log of Envoy's admin API
     #[arg(long, value_name = "FILE")]
     admin_access_log_path: Option<String>,
     /// Address at which Envoy reaches the agent; default: the agent's gRPC port [env: CONSUL_GRPC_ADDR]
     #[arg(long, value_name = "ADDRESS:PORT")]
     grpc_addr: Option<String>,
-    /// PEM file of the CAs that verify the agent's gRPC certificate, or envoy-ca.json in the agent's data_dir, which follows a new CA [env: CONSUL_GRPC_CACERT]
+    /// PEM file of the CAs that verify the agent's gRPC certificate, or envoy-ca.json in the agent's data_dir, which is updated when the CA changes [env: CONSUL_GRPC_CACERT]
     #[arg(long, value_name = "FILE")]
     grpc_ca_file: Option<PathBuf>,
-    /// Directory with such files [env: CONSUL_GRPC_CAPATH]
+    /// Directory of PEM files with the CAs that verify the agent's gRPC certificate [env: CONSUL_GRPC_CAPATH]
     #[arg(long, value_name = "DIRECTORY")]
     grpc_ca_path: Option<PathBuf>,
-    /// Port at which Envoy answers /ready
+    /// Port on which Envoy serves /ready
     #[arg(long, value_name = "PORT")]
     envoy_ready_bind_port: Option<u16>,
-    /// Address of that port; default: 127.0.0.1
+    /// Address on which Envoy serves /ready; default: 127.0.0.1
     #[arg(long, value_name = "ADDRESS")]
     envoy_ready_bind_address: Option<IpAddr>,
 }
@@ -159,7 +159,7 @@ async fn configuration(
         }
         _ => {
             let text = format!(
-                "{id:?} is not the sidecar proxy of a service, and no ingress, terminating or mesh gateway"
+                "{id:?} is not the sidecar proxy of a service, nor an ingress, terminating or mesh gateway"
             );
             return Err(CliFailure::usage(text));
         }
@@ -323,7 +323,7 @@ async fn grpc_ports(client: &AgentHttpClient, has_tls: bool) -> Result<Value, Cl
     if about.status == StatusCode::FORBIDDEN {
         let (kind, port) = if has_tls { USUAL_TLS_PORT } else { USUAL_PORT };
         note!(
-            "note: the token may not read the agent's gRPC port, so Envoy will use {port}; set -grpc-addr for another"
+            "note: the token lacks the permission to read the agent's gRPC port, so Envoy will use {port}; set -grpc-addr to use a different port"
         );
         return Ok(json!({kind: port}));
     }

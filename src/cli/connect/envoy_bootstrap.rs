@@ -23,7 +23,7 @@ pub(super) struct EnvoyBootstrap<'a> {
     pub(super) agent: &'a GrpcTarget,
     /// Secret of the ACL token; empty: none.
     pub(super) token: &'a str,
-    /// Address of Envoy's own API.
+    /// Address of Envoy's admin API.
     pub(super) admin: SocketAddr,
     /// Log of Envoy's own API; `None`: no log.
     pub(super) admin_log: Option<&'a str>,

@@ -79,7 +79,7 @@ impl DescribedProxy<'_> {
                 registration["Port"] = json!(port);
             }
             _ => {
-                let text = "-listen and -service-addr need each other: the proxy's address and the service's address";
+                let text = "-listen and -service-addr must be used together: the proxy's address and the service's address";
                 return Err(CliFailure::usage(text));
             }
         }

@@ -31,8 +31,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Run the sidecar of a service or a gateway, until Ctrl-C
 ///
-/// weft has a proxy of its own. -bootstrap prints the configuration of an Envoy instead, and -envoy-binary runs one, except
-/// for API gateways. The ports of API and ingress gateways come from their config entries, and that of a terminating or mesh
+/// By default, the command runs weft's built-in proxy. -bootstrap prints an Envoy configuration instead, and -envoy-binary runs Envoy, except
+/// for API gateways. The ports of API and ingress gateways come from their config entries, and the port of a terminating or mesh
 /// gateway from -address.
 #[derive(clap::Args)]
 #[command(
@@ -52,7 +52,7 @@ pub(crate) struct ConnectEnvoyArgs {
     /// Name of the gateway's service and of its config entry; default: its kind, such as api-gateway
     #[arg(long, value_name = "NAME")]
     service: Option<String>,
-    /// Address of the gateway for other machines; it listens there, too
+    /// Address that the gateway listens on and advertises to other machines
     #[arg(long, value_name = "ADDRESS:PORT")]
     address: Option<String>,
     /// Address of the gateway for other networks
@@ -67,7 +67,7 @@ pub(crate) struct ConnectEnvoyArgs {
     /// Deregister the gateway if the command was killed and has not run for this long
     #[arg(long, value_name = "DURATION", default_value = "6h")]
     deregister_after_critical: String,
-    /// Id of a registered gateway or sidecar proxy [env: CONNECT_PROXY_ID]
+    /// ID of a registered gateway or sidecar proxy [env: CONNECT_PROXY_ID]
     #[arg(long, value_name = "ID")]
     proxy_id: Option<String>,
     #[command(flatten)]
@@ -303,7 +303,7 @@ impl ConnectEnvoyArgs {
             Some("terminating") => Ok("terminating-gateway"),
             Some("mesh") => Ok("mesh-gateway"),
             Some(other) => {
-                let text = format!("-gateway {other:?} is none of api, ingress, terminating, mesh");
+                let text = format!("-gateway {other:?} must be api, ingress, terminating or mesh");
                 Err(CliFailure::usage(text))
             }
             None => Err(CliFailure::usage("-gateway is missing")),
@@ -364,22 +364,42 @@ impl ConnectEnvoyArgs {
         let client = client.in_namespace(own.namespace());
         let services = client.get("/v1/agent/services", &[]).await?;
         let services = services.as_object().into_iter().flatten();
+        let gateways = services
+            .map(|(_, service)| service)
+            .filter(|service| service["Kind"] == kind);
         let has = |service: &Value, field: &str, wanted: &Option<String>| {
             wanted
                 .iter()
                 .all(|wanted| key_of(service, field) == client.key(wanted))
         };
-        let found = services.map(|(_, service)| service).filter(|service| {
-            service["Kind"] == kind
-                && has(service, "ID", &self.proxy_id)
-                && has(service, "Service", &self.service)
+        let found = gateways.clone().filter(|service| {
+            has(service, "ID", &self.proxy_id) && has(service, "Service", &self.service)
         });
         let found: Vec<String> = found.map(|service| key_of(service, "ID")).collect();
         match &found[..] {
             [one] => Ok(one.clone()),
             [] => {
                 let text = format!("no such {kind} is registered with this agent");
-                let hint = "add -register to register one while the command runs";
+                let advice = "add -register to register the gateway while the command runs";
+                let field = if self.service.is_some() {
+                    "Service"
+                } else {
+                    "ID"
+                };
+                let written = client.key(named.unwrap_or_default());
+                let known = gateways
+                    .map(|gateway| key_of(gateway, field))
+                    .map(|key| (key.clone(), key));
+                let hint = match weft_base::nearest_name(
+                    &written,
+                    known,
+                    weft_base::likely_edits(&written),
+                ) {
+                    Some(nearest) if nearest != written => {
+                        format!("did you mean {nearest}? Otherwise, {advice}")
+                    }
+                    _ => advice.to_owned(),
+                };
                 Err(CliFailure::new(CliExit::NotFound, text).hint(hint))
             }
             _ => {
@@ -497,7 +517,10 @@ mod tests {
                 "--gateway api --register --expose-servers",
                 "needs -gateway=mesh",
             ),
-            ("--gateway other", "none of api, ingress, terminating, mesh"),
+            (
+                "--gateway other",
+                "must be api, ingress, terminating or mesh",
+            ),
         ] {
             let failure = parse(line).kind().unwrap_err().to_string();
             assert!(failure.contains(expected), "{line}: {failure}");

@@ -41,17 +41,17 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Run a service's proxy in its own process, until Ctrl-C
 #[derive(clap::Args)]
 #[command(
-    after_help = "Use -sidecar-for or -proxy-id for a registered proxy; describe an unregistered one with\n\
+    after_help = "Use -sidecar-for or -proxy-id for a registered proxy; describe an unregistered proxy with\n\
                   -service and its related flags. Works with agents of weft and of Consul.\n\n\
                   Examples:\n  weft connect proxy -sidecar-for web\n  \
                   weft connect proxy -service web -upstream db:8181\n  \
                   weft connect proxy -service web -service-addr 127.0.0.1:8080 -listen :8443 -register"
 )]
 pub(crate) struct ConnectProxyArgs {
-    /// Id of the service instance of a registered sidecar proxy [env: CONNECT_SIDECAR_FOR]
+    /// ID of the service instance of a registered sidecar proxy [env: CONNECT_SIDECAR_FOR]
     #[arg(long, value_name = "ID")]
     sidecar_for: Option<String>,
-    /// Id of a registered proxy [env: CONNECT_PROXY_ID]
+    /// ID of a registered proxy [env: CONNECT_PROXY_ID]
     #[arg(long, value_name = "ID")]
     proxy_id: Option<String>,
     /// Name of the service, for a proxy without a registration
@@ -69,7 +69,7 @@ pub(crate) struct ConnectProxyArgs {
     /// Register the proxy with the agent while it runs
     #[arg(long, requires = "listen")]
     register: bool,
-    /// Suffix of the proxy's id, to distinguish several proxies of one service
+    /// Suffix of the proxy's ID, to distinguish several proxies of one service
     #[arg(
         long,
         value_name = "SUFFIX",
@@ -95,7 +95,7 @@ fn level(text: &str) -> Result<MinimumLogLevel, String> {
         "info" => MinimumLogLevel::Info,
         "warn" => MinimumLogLevel::Warn,
         "err" | "error" => MinimumLogLevel::Error,
-        _ => return Err("is none of trace, debug, info, warn, err".to_owned()),
+        _ => return Err("must be trace, debug, info, warn or err".to_owned()),
     })
 }
 
@@ -490,10 +490,10 @@ pub(super) async fn registered_proxy(
         (Some(id), None) => Ok(client.key(&id)),
         (None, Some(id)) => sidecar_of(client, &client.key(&id)).await,
         (Some(_), Some(_)) => Err(CliFailure::usage(
-            "-proxy-id and -sidecar-for exclude each other: use one of them",
+            "-proxy-id and -sidecar-for are mutually exclusive",
         )),
         (None, None) => Err(CliFailure::usage(
-            "no proxy is selected: use -sidecar-for or -proxy-id for a registered one, or -service",
+            "no proxy is selected: use -sidecar-for or -proxy-id for a registered proxy, or -service",
         )),
     }
 }
@@ -504,23 +504,35 @@ async fn sidecar_of(client: &AgentHttpClient, id: &str) -> Result<String, CliFai
         .get_in_all_namespaces("/v1/agent/services", &[])
         .await?;
     let services = services.as_object().into_iter().flatten();
-    let is_its = |service: &Value| {
-        let namespace = service["Namespace"].as_str().unwrap_or_default();
-        let destination = service["Proxy"]["DestinationServiceID"]
-            .as_str()
-            .unwrap_or_default();
-        service["Kind"] == "connect-proxy" && ServiceName::new(namespace, destination).key() == id
-    };
-    let found: Vec<String> = services
-        .filter(|(_, service)| is_its(service))
-        .map(|(_, service)| key_of(service, "ID"))
+    let sidecars: Vec<_> = services
+        .filter(|(_, service)| service["Kind"] == "connect-proxy")
+        .map(|(_, service)| {
+            let namespace = service["Namespace"].as_str().unwrap_or_default();
+            let destination = service["Proxy"]["DestinationServiceID"]
+                .as_str()
+                .unwrap_or_default();
+            (
+                ServiceName::new(namespace, destination).key(),
+                key_of(service, "ID"),
+            )
+        })
+        .collect();
+    let found: Vec<String> = sidecars
+        .iter()
+        .filter(|(instance, _)| instance == id)
+        .map(|(_, proxy)| proxy.clone())
         .collect();
     match &found[..] {
         [one] => Ok(one.clone()),
         [] => {
             let text =
                 format!("no proxy is registered with this agent for the service instance {id:?}");
-            let hint = "add connect { sidecar_service {} } to its registration";
+            let instances = sidecars.iter().map(|(instance, _)| (instance, instance));
+            let advice = "add connect { sidecar_service {} } to the instance's registration";
+            let hint = match weft_base::nearest_name(id, instances, weft_base::likely_edits(id)) {
+                Some(nearest) => format!("did you mean {nearest}? Otherwise, {advice}"),
+                None => advice.to_owned(),
+            };
             Err(CliFailure::new(CliExit::NotFound, text).hint(hint))
         }
         _ => {

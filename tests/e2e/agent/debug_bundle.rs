@@ -226,7 +226,7 @@ fn an_agent_that_hangs_is_not_waited_for_without_end() {
     assert_eq!(output.status.code(), Some(7), "{}", output_text(&output));
     let printed = output_text(&output);
     assert!(
-        printed.contains("/v1/agent/self: no answer within 10s"),
+        printed.contains("/v1/agent/self: no response within 10s"),
         "{printed}"
     );
     assert!(!w.path("out").exists());
@@ -245,7 +245,7 @@ fn an_agent_that_hangs_is_not_waited_for_without_end() {
     let reasons = index["Missing"].to_string();
     for path in ["/v1/agent/monitor", "/v1/agent/metrics"] {
         assert!(
-            reasons.contains(&format!("{path}: no answer within 10s")),
+            reasons.contains(&format!("{path}: no response within 10s")),
             "{reasons}"
         );
     }
@@ -282,4 +282,17 @@ fn metrics_are_missing_only_if_no_sample_was_answered() {
         assert_eq!(index["Missing"] != json!([]), missing, "{index}");
         assert_eq!(!out.join("metrics.ndjson").exists(), missing);
     }
+}
+
+#[test]
+fn debug_shows_the_version_of_weft() {
+    let w = World::plain(1).start();
+    let output = format!("-output={}", w.path("bundle").display());
+    let text = output_text(&w.cli(1, &["debug", "-capture=agent", &output]));
+    let expected = concat!(
+        "Version: weft ",
+        env!("CARGO_PKG_VERSION"),
+        " (Consul API 1."
+    );
+    assert!(text.contains(expected), "{text}");
 }

@@ -98,7 +98,7 @@ fn a_command_stops_although_the_agent_never_answers() {
     let (code, stderr) = end(&w, child);
     assert_eq!(code, Some(1), "{stderr}");
     assert!(
-        stderr.contains("SIGTERM before the agent answered"),
+        stderr.contains("SIGTERM before the agent responded"),
         "{stderr}"
     );
 }

@@ -126,7 +126,7 @@ fn an_upgraded_cluster_keeps_its_version_until_it_is_finalized() {
     );
     let shown = output_text(&w.cli(1, &["operator", "upgrade", "status"]));
     assert!(
-        shown.contains("can still go back") && shown.contains("s1"),
+        shown.contains("can still be rolled back") && shown.contains("s1"),
         "{shown}"
     );
 

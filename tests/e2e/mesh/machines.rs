@@ -304,8 +304,14 @@ impl Mesh {
             let deleted = self.at(11).delete(&format!("/v1/config/{entry}"));
             deleted.unwrap().ok();
         }
-        let cleaned = redirect(&["-cleanup"]);
-        assert!(cleaned.status.success(), "{}", output_text(&cleaned));
+        for expected in ["were removed", "do not exist; nothing was deleted"] {
+            let cleaned = redirect(&["-cleanup"]);
+            let text = output_text(&cleaned);
+            assert!(
+                cleaned.status.success() && text.contains(expected),
+                "{text}"
+            );
+        }
         self.on(14, move || drop(outside));
         println!("calls to the outside were listed, denied, excluded and allowed");
     }

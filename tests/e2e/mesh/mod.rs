@@ -11,6 +11,7 @@ mod envoy;
 mod intentions;
 mod jwt;
 mod machines;
+mod name_suggestions;
 mod named_ports;
 mod proxy_process;
 mod requests;

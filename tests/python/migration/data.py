@@ -28,6 +28,10 @@ def run(site):
     vault = VaultUser(h1, new_token(c1, "vault", f"{VAULT_RULES} {SESSIONS}"))
     w1, w2, _ = site.servers(site.weft, ["w1", "w2", "w3"])
     try:
+        snapshot = site.folder / "consul.snap"
+        c1.run(site.consul, "snapshot", "save", snapshot).check_returncode()
+        for command in "inspect", "verify", "restore":
+            site.expect(f"snapshot {command} refers to the import", w1.run(site.weft, "snapshot", command, snapshot), 1, "weft migrate import")
         site.expect("the import", w1.migrate("import", f"-from={c1.address}:8500"))
         c1.api.send("DELETE", "/kv/stock/1?recurse")
         stock = c1.api.get("/kv/stock/?recurse")
@@ -101,7 +105,7 @@ def finish(site, machines, clients):
     watch = ThreadPoolExecutor().submit(request, host.address, ROOT, "GET", f"/kv/held?index={index}&wait=10m")
     for client in clients.values():
         client.failures.clear()
-    print(site.expect("the finish", w1.migrate("bridge", "-finish"), 0, "The move is finished"))
+    print(site.expect("the finish", w1.migrate("bridge", "-finish"), 0, "The migration is finished"))
     wait_for_writes(*clients.values())
     site.check("no request fails during it", [failure for client in clients.values() for failure in client.failures], [])
     site.check("a blocking query leaves Consul with a higher index", watch.result().index > index, True)
@@ -109,7 +113,7 @@ def finish(site, machines, clients):
         "locks and lock-delays continue", [host.api.put(f"/kv/{key}?acquire={other}") for key in ("held", "delayed")], [False, False]
     )
     site.check("Vault keeps its lock", host.api.get("/kv/vault/core/lock"), vault_lock)
-    site.expect("the finish can be repeated", w1.migrate("bridge", "-finish"), 0, "The move is finished")
+    site.expect("the finish can be repeated", w1.migrate("bridge", "-finish"), 0, "The migration is finished")
     site.expect("no host goes back after it", host.move("-undo"), 1, "weft owns the keys")
     for command in "import", "bridge":
-        site.expect(f"no {command} runs after it", w1.migrate(command, f"-from={c1.address}:8500"), 1, "the move is finished")
+        site.expect(f"no {command} runs after it", w1.migrate(command, f"-from={c1.address}:8500"), 1, "the migration is finished")

@@ -1,6 +1,6 @@
-//! `weft migrate bridge -finish` and `-abort`: the two ends of a move. Both can be repeated after any interruption.
+//! `weft migrate bridge -finish` and `-abort`: the two ways to end a migration. Both can be repeated after any interruption.
 //!
-//! Owns: what runs in which phase, and the removal of what the bridge has left in both clusters.
+//! Both commands also remove the bridge's mirrors and keys.
 
 use http::Method;
 use serde_json::{Value, json};
@@ -38,7 +38,7 @@ pub(super) async fn run(args: &MigrateBridgeArgs, agent: &AgentHttpClient) -> Cl
     let mut bridge = connect(args, weft, &migration).await;
     if args.abort {
         if migration.phase() == MigrationPhase::Finished {
-            return Err(refusal("the move is finished, and weft owns the data"));
+            return Err(refusal("the migration is finished, and weft owns the data"));
         }
         return abort(weft, bridge, args.force).await;
     }
@@ -52,7 +52,9 @@ pub(super) async fn run(args: &MigrateBridgeArgs, agent: &AgentHttpClient) -> Cl
         bridge = Ok(connected);
     } else if migration.phase() == MigrationPhase::None {
         if seen.is_none() {
-            return Err(refusal("no bridge has run, so there is no move to finish"));
+            return Err(refusal(
+                "no bridge has run, so there is no migration to finish",
+            ));
         }
         // The bridge of an earlier version has copied the keys, and weft has owned its copy all along.
         let nodes = CatalogNode::list(weft).await?.into_values();
@@ -61,7 +63,7 @@ pub(super) async fn run(args: &MigrateBridgeArgs, agent: &AgentHttpClient) -> Cl
         require_none(
             "these hosts have services and still run Consul",
             serving.map(|node| node.name()),
-            "run the bridge until all hosts have moved",
+            "run the bridge until all hosts have been migrated",
         )?;
     }
     let removed = clean_up(agent, bridge, args.source.from.is_some()).await;
@@ -76,7 +78,7 @@ pub(super) async fn run(args: &MigrateBridgeArgs, agent: &AgentHttpClient) -> Cl
         )
     });
     let text = format!(
-        "{}The move is finished; {removed} copies of nodes were removed. Stop or move Consul's servers now: their data is no longer used.",
+        "{}The migration is finished; {removed} copies of nodes were removed. Stop or migrate Consul's servers now: their data is no longer used.",
         taken.unwrap_or_default()
     );
     output::print_report(
@@ -132,9 +134,9 @@ async fn take_over(
         .await
         .is_ok_and(|now| now.phase() == MigrationPhase::Bridged);
     Err(failure.context(if is_unchanged {
-        "the move is not finished, and Consul still owns the data"
+        "the migration is not finished, and Consul still owns the data"
     } else {
-        "the move may not be finished, so run the command again"
+        "the migration may not be finished, so run the command again"
     }))
 }
 
@@ -185,7 +187,7 @@ async fn abort(
         remove_own_keys(cluster).await?;
     }
     let text = format!(
-        "The move is given up; {removed} copies of nodes were removed. weft's keys are an outdated copy of Consul's."
+        "The migration is aborted; {removed} copies of nodes were removed. weft's keys are an outdated copy of Consul's."
     );
     output::print_result(weft.format(), text, json!({"Removed": removed}))
 }

@@ -1,6 +1,6 @@
 //! Copies each change of Consul's config entries, intentions, queries and ACLs to weft, whose agents and proxies enforce them.
 //!
-//! Owns: the blocking queries to Consul. Never: writes to Consul.
+//! Changes are detected with blocking queries. This module does not write to Consul.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;

@@ -25,7 +25,7 @@ pub(super) async fn begin(bridge: &ClusterBridge) -> CliResult {
     let migration = state::read(&bridge.weft).await?;
     match migration.phase() {
         MigrationPhase::Finished => {
-            return Err(refusal("the move is finished, and weft owns the data"));
+            return Err(refusal("the migration is finished, and weft owns the data"));
         }
         MigrationPhase::None if migration.has_open_import() => {
             return Err(
@@ -57,7 +57,7 @@ pub(super) async fn begin(bridge: &ClusterBridge) -> CliResult {
 pub(super) async fn update(bridge: &ClusterBridge) -> CliResult {
     let migration = state::read(&bridge.weft).await?;
     if !migration.phase().is_owned_by_consul() {
-        return Err(refusal("the move has ended"));
+        return Err(refusal("the migration has ended"));
     }
     let description = get(&bridge.consul, AgentDescription::PATH, &[]).await?;
     let servers = consul_servers(bridge, &description).await?;

@@ -3,7 +3,7 @@
 //! The keys are copied and compared while clients work. Then weft pauses writes, and the rest is copied. At last it pauses all
 //! requests; if Consul has not changed since the copy, one log entry adds the sessions and locks, and ends the forwarding.
 //!
-//! Owns: this order, and what prevents the handover. Never: changes a key or a session of a client in Consul.
+//! The handover does not change the keys or sessions of Consul's clients.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -179,7 +179,7 @@ impl DataHandover<'_> {
         require_none(
             "these keys still change in Consul while weft pauses its writes",
             changed,
-            "a program writes to Consul's servers directly: stop it, or give it the address of an agent of weft",
+            "a program writes to Consul's servers directly: stop that program, or point it at a weft agent",
         )
     }
 
@@ -200,7 +200,7 @@ impl DataHandover<'_> {
                 .iter()
                 .filter(stays)
                 .map(|session| session.describe(self.copied.keys.values())),
-            "stop their programs, or give them the address of an agent of weft; `weft session destroy ID` ends a forgotten session",
+            "stop their programs, or point the programs at a weft agent; `weft session destroy ID` ends a forgotten session",
         )?;
         Ok((sessions, index))
     }
@@ -213,9 +213,9 @@ async fn check_hosts(bridge: &ClusterBridge) -> CliResult {
     let members: Vec<ListedMember> = get(&bridge.consul, ListedMember::PATH, &[]).await?;
     let nodes = CatalogNode::list(&bridge.consul).await?;
     require_none(
-        "not all hosts have moved",
+        "not all hosts have been migrated",
         remaining_hosts(&members, &nodes, &critical),
-        "start the bridge and move them; remove one that is gone for good with `consul force-leave NAME`; deregister the services of Consul's last server",
+        "start the bridge and migrate these hosts; remove a permanently lost host with `consul force-leave NAME`; deregister the services of Consul's last server",
     )
 }
 
@@ -245,7 +245,7 @@ fn remaining_hosts(
         .filter(|check| check.notes == UNDO_REASON);
     clients
         .chain(servers)
-        .chain(returning.map(|check| format!("{} is going back to Consul", check.node)))
+        .chain(returning.map(|check| format!("{} is rolling back to Consul", check.node)))
         .collect()
 }
 

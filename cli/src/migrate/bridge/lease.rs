@@ -118,7 +118,7 @@ impl<'a> BridgeLease<'a> {
         other.map_or(Ok(lease), |host| {
             Err(CliFailure::new(
                 CliExit::Conflict,
-                format!("a bridge runs already, on {host}; nothing was changed"),
+                format!("a bridge is already running on {host}; nothing was changed"),
             ))
         })
     }

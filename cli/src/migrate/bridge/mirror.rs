@@ -1,8 +1,8 @@
 //! Shows the nodes of each cluster in the other one.
 //!
-//! Nodes with an agent get a mirror. Consul's nodes without one are copied as they are, because they stay after the move.
+//! Nodes with an agent get a mirror. Consul's nodes without one are copied as they are, because they stay after the migration.
 //!
-//! Owns: which node is written or removed where. Never: changes a node that has a live agent.
+//! A node that has a live agent is never changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;

@@ -1,7 +1,7 @@
 //! `weft migrate bridge`: connects a Consul cluster and a weft cluster while hosts move.
 //!
-//! Owns: that both ends are the right ones, and the restart of each part after an error.
-//! Never: carries a request of a client, or deletes a copy because a cluster does not answer or a token hides rows.
+//! The bridge verifies both clusters, and restarts each of its parts after an error. Client requests do not pass through the
+//! bridge. An unreachable cluster, or a token that hides rows, never causes the deletion of a copy.
 
 mod announce;
 mod finish;
@@ -37,22 +37,22 @@ const WATCH_WAIT: &str = "20s";
 /// Time for the last requests of a command that stops.
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Connect Consul and weft while hosts move; runs until it is stopped
+/// Connect Consul and weft during a migration; runs until it is stopped
 ///
-/// Each cluster sees the other's instances and their health. From the first start until -finish, Consul owns keys, sessions,
+/// Each cluster sees the service instances of the other cluster, and their health. From the first start until -finish, Consul owns keys, sessions,
 /// ACLs and config entries, and weft's servers forward requests for them. Both tokens must be management tokens.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft migrate bridge -from=10.0.0.1:8500 -from-token-file=consul.token\n  weft migrate bridge -finish"
 )]
 pub(super) struct MigrateBridgeArgs {
-    /// Finish the migration: weft takes over keys, sessions and locks. Consul's servers must still run
+    /// Finish the migration: weft takes over keys, sessions and locks. Consul's servers must still be running
     #[arg(long, required_unless_present_any = ["from", "abort"])]
     finish: bool,
     /// Abort the migration after all hosts are back on Consul: weft stops forwarding and imports nothing
     #[arg(long, conflicts_with = "finish")]
     abort: bool,
-    /// With -abort: continue even if hosts run weft or Consul is lost. These hosts keep the data of the last import
+    /// With -abort: continue even if hosts still run weft, or Consul is unavailable. Such hosts keep the data of the last import
     #[arg(long, requires = "abort", conflicts_with = "finish")]
     force: bool,
     #[command(flatten)]
@@ -112,7 +112,7 @@ impl ClusterBridge {
         }
         // Otherwise its session ends by its TTL.
         let _ = tokio::time::timeout(STOP_TIMEOUT, announce::withdraw(&self.consul)).await;
-        let text = "The bridge has stopped. Keys and locks keep working. Each cluster shows the other's hosts as they are now, until it runs again.";
+        let text = "The bridge has stopped. Keys and locks keep working. Until the bridge runs again, each cluster shows the last known state of the other cluster's hosts.";
         output::print_result(self.weft.format(), text, json!({"Stopped": true}))
     }
 
@@ -124,7 +124,7 @@ impl ClusterBridge {
         let theirs: AgentDescription = get(&self.consul, AgentDescription::PATH, &[]).await?;
         let ours: AgentDescription = get(&self.weft, AgentDescription::PATH, &[]).await?;
         if theirs.is_weft() || !theirs.config.server || !ours.is_weft() {
-            return refuse("-from must be a server of Consul, and -http-addr an agent of weft");
+            return refuse("-from must be a Consul server, and -http-addr must be a weft agent");
         }
         if theirs.config.datacenter != ours.config.datacenter {
             return refuse(
@@ -157,7 +157,7 @@ impl ClusterBridge {
             };
             self.set_problems(
                 name,
-                vec![format!("{name}: {failure}; what was copied stays as it is")],
+                vec![format!("{name}: {failure}; the existing copies are kept")],
             );
             tokio::time::sleep(RETRY_PAUSE).await;
         }
@@ -174,7 +174,7 @@ impl ClusterBridge {
             .for_each(|line| note!("error: {line}"));
         match (lines.is_empty(), before.is_empty()) {
             (false, _) => drop(problems.insert(part.to_owned(), lines)),
-            (true, false) => note!("{part}: in step again"),
+            (true, false) => note!("{part}: in sync again"),
             (true, true) => {}
         }
     }

@@ -1,4 +1,4 @@
-//! What was changed at weft's agent. Consul's agent does not know of it: it restarts as it was before the move.
+//! What was changed at weft's agent. Consul's agent does not know of it: it restarts as it was before the migration.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -2,7 +2,7 @@
 //!
 //! Every step looks at what runs instead of remembering what was done, so the command can be repeated after any interruption.
 //!
-//! Owns: the order of the steps. Never: stops an agent before its instances have left the catalog.
+//! An agent is stopped only after its instances have left the catalog.
 
 mod local_changes;
 mod plan;
@@ -38,28 +38,28 @@ use weft_base::platform::{self, PlatformFeature};
 /// Default of `-dir`.
 const DEFAULT_DIRECTORY: &str = "/var/lib/weft-host";
 
-/// Replace Consul's agent on this machine by weft's, with the same flags and configuration files
+/// Replace the Consul agent on this machine with a weft agent that uses the same flags and configuration files
 ///
-/// Run it as root, with a token that has agent:write and node:write for this node and may read services and sessions. Consul's data
-/// directory stays untouched. If weft's agent does not come up, Consul's is started again.
+/// Run the command as root, with a token that has agent:write and node:write for this node and can read services and sessions. Consul's
+/// data directory is not modified. If the weft agent fails to start, the host is rolled back to Consul.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft migrate host -dry-run\n  weft migrate host\n  weft migrate host -undo"
 )]
 pub(super) struct MigrateHostArgs {
-    /// Go back to Consul
+    /// Roll back to Consul
     #[arg(long, conflicts_with_all = ["join", "hcl", "dry_run"])]
     undo: bool,
-    /// Check everything and show the command of weft's agent, but change nothing
+    /// Run all checks and print the command line of the weft agent, without changing anything
     #[arg(long)]
     dry_run: bool,
-    /// Continue although this host holds locks whose lock-delay is below 10 s
+    /// Continue even if this host holds locks whose lock-delay is below 10 s
     #[arg(long)]
     release_locks: bool,
     /// With -undo or -join: continue even if this host will see different key/value data
     #[arg(long)]
     force: bool,
-    /// Directory for weft's data and for the way back
+    /// Directory for weft's data and the state needed for a rollback
     #[arg(long, value_name = "DIR", default_value = DEFAULT_DIRECTORY)]
     dir: PathBuf,
     /// Address of a weft server, to migrate without a bridge; may be repeated
@@ -68,7 +68,7 @@ pub(super) struct MigrateHostArgs {
     /// Additional configuration for weft's agent; may be repeated
     #[arg(long, value_name = "TEXT")]
     hcl: Vec<String>,
-    /// How long the new agent may take until its services are registered and healthy
+    /// Maximum time to wait until the services of the new agent are registered and healthy
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = weft_proto::duration::parse)]
     timeout: Duration,
     #[command(flatten)]
@@ -110,7 +110,7 @@ pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
             .map_err(|why| CliFailure::from(why).context(&directory.display().to_string()))?;
         let plan = match (&consul_processes(&["agent"])[..], saved) {
             (_, Some(plan)) if args.undo => return undo::run(&agent, &plan, args).await,
-            (_, None) if args.undo => return Err(CliFailure::new(CliExit::NotFound, format!("{} has no switch to undo", directory.display()))),
+            (_, None) if args.undo => return Err(CliFailure::new(CliExit::NotFound, format!("{} has no migration to roll back", directory.display()))),
             ([_], Some(saved)) if !saved.weft.running().is_empty() => return Err(refusal("the agents of both Consul and weft run on this machine").hint("stop one of them")),
             ([pid], saved) => {
                 let mut plan = SwitchPlan::make(&agent, args, &directory, *pid).await?;
@@ -125,7 +125,7 @@ pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
         if args.dry_run {
             let command = command_line(&plan.weft.program, &plan.weft.arguments);
             let text = format!(
-                "{} can move, with {} services. Its agent would be:\n{command}",
+                "{} can be migrated, with {} services. The agent's command line would be:\n{command}",
                 plan.node,
                 plan.services.len()
             );
@@ -224,12 +224,12 @@ async fn switch(agent: &AgentHttpClient, plan: &SwitchPlan, timeout: Duration) -
         // An earlier command has made the switch, and the host may have run weft for long.
         if running.is_empty() {
             let undo = undo_command(&plan.directory);
-            return Err(failure.hint(format!("see {log}; `{undo}` goes back")));
+            return Err(failure.hint(format!("see {log}; to roll back, run `{undo}`")));
         }
-        note!("weft's agent does not come up; going back to Consul");
+        note!("the weft agent failed to start; rolling back to Consul");
         undo::go_back(agent, plan, timeout)
             .await
-            .map_err(|second| second.context(&format!("{failure}; and on the way back")))?;
+            .map_err(|second| second.context(&format!("{failure}; the rollback also failed")))?;
         return Err(CliFailure::new(
             CliExit::Negative,
             format!("{failure}; this host runs Consul again"),
@@ -241,7 +241,7 @@ async fn switch(agent: &AgentHttpClient, plan: &SwitchPlan, timeout: Duration) -
     if is_bridged && plan.is_mirrored {
         expected.is_mirror = true;
         expected.wait(&agent.for_cluster(CONSUL), None, timeout).await.map_err(|why| {
-why.context(&format!("{} runs weft, but Consul's hosts do not see it", plan.node)).hint("see `weft migrate status`, and repeat this command before you move another host") })?;
+why.context(&format!("{} runs weft, but Consul's hosts do not see it", plan.node)).hint("see `weft migrate status`, and repeat this command before you migrate another host") })?;
     }
     let mut text = format!(
         "{} runs weft; its {} services were in the catalog after {seconds:.1} s.",
@@ -249,12 +249,15 @@ why.context(&format!("{} runs weft, but Consul's hosts do not see it", plan.node
         plan.services.len()
     );
     if is_bridged {
-        text.push_str(&format!(" `{}` goes back.", undo_command(&plan.directory)));
+        text.push_str(&format!(
+            " To roll back, run `{}`.",
+            undo_command(&plan.directory)
+        ));
     }
     let command = command_line(&plan.weft.program, &plan.weft.arguments);
     if plan.weft.unit.is_none() {
         text.push_str(&format!(
-            "\nConsul did not run as a systemd service: what starts it at boot must now run\n{command}"
+            "\nConsul did not run as a systemd service: change the script that starts Consul at boot to run\n{command}"
         ));
     }
     output::print_report(

@@ -1,8 +1,7 @@
 //! What the switch of a host consists of. It is saved before anything is stopped, so that an interrupted switch can continue,
 //! and be undone.
 //!
-//! Owns: the command of the new agent, and weft's directory on the host.
-//! Never: writes into Consul's data directory.
+//! The plan includes the command of the new agent and weft's directory on the host. Consul's data directory is only read.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -114,7 +113,7 @@ impl SwitchPlan {
         let about: AgentDescription = get(agent, AgentDescription::PATH, &[]).await?;
         if about.is_weft() {
             return Err(refusal(
-                "the agent at -http-addr is one of weft; name the address of this host's Consul agent",
+                "the agent at -http-addr is a weft agent; specify the address of this host's Consul agent",
             ));
         }
         let data = about.debug_config.data_dir;

@@ -1,6 +1,6 @@
 //! The checks before a host's agent is stopped.
 //!
-//! Never: changes anything.
+//! The checks change nothing.
 
 use std::time::Duration;
 
@@ -78,17 +78,17 @@ pub(super) async fn target(
         });
     }
     if notice.is_some_and(PhaseNotice::is_finished) {
-        return Err(refusal("the move is finished, and no bridge runs")
-            .hint("name weft's servers with -join"));
+        return Err(refusal("the migration is finished, and no bridge runs")
+            .hint("specify weft's servers with -join"));
     }
     let announced = json_key::<BridgeAnnouncement>(agent, BRIDGE_KEY)
         .await?
         .filter(|(key, _)| !key.session.is_empty());
     let Some((_, announced)) = announced else {
-        return Err(
-            refusal("no bridge runs, so this host would not see those that stay")
-                .hint("start `weft migrate bridge`"),
-        );
+        return Err(refusal(
+            "no bridge runs, so this host would not see the hosts that still run Consul",
+        )
+        .hint("start `weft migrate bridge`"));
     };
     if notice.is_none() {
         return Err(
@@ -137,7 +137,7 @@ pub(super) async fn check_server_may_go(
     let is_last = ListedMember::server_addresses(&members).len() <= 1;
     if notice.is_some_and(|notice| !notice.is_finished() && (is_last || notice.source == node)) {
         return Err(refusal(
-            "Consul still owns the keys and locks, and the move needs this server",
+            "Consul still owns the keys and locks, and the migration needs this server",
         )
         .hint("run `weft migrate bridge -finish` first"));
     }
@@ -163,7 +163,7 @@ pub(super) fn validate(weft: &ProcessLaunch) -> CliResult {
             why.trim()
         ),
     )
-    .hint("add settings that only weft gets with -hcl='KEY = VALUE'"))
+    .hint("add weft-specific settings with -hcl='KEY = VALUE'"))
 }
 
 #[derive(Deserialize)]
@@ -192,7 +192,7 @@ pub(super) async fn check_sessions(
     );
     if rights.is_ok_and(|rights| rights.iter().any(|right| !right.allow)) {
         note!(
-            "warning: the sessions of {node} end with the switch, and the token may not read whether there are any"
+            "warning: replacing the agent ends the sessions of {node}, and the token lacks the permission to list these sessions"
         );
         return Ok(());
     }
@@ -215,12 +215,12 @@ pub(super) async fn check_sessions(
     );
     sessions.retain(|session| !is_accepted && may_overlap(session, sees_all_keys.then_some(&keys)));
     require_none(
-        "nothing was changed, because the switch ends these sessions, and their lock-delay is too short to prevent a second holder",
+        "nothing was changed, because replacing the agent ends these sessions, and their lock-delay is too short to prevent a second holder",
         sessions.iter().map(|session| session.describe(&keys)),
         "hand the locks to another host or stop their programs; -release-locks continues anyway",
     )?;
     note!(
-        "the switch ends these sessions, as a restart of Consul's agent does:\n  {}",
+        "replacing the agent ends these sessions, as a restart of Consul's agent does:\n  {}",
         lines.join("\n  ")
     );
     Ok(())

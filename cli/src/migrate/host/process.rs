@@ -1,6 +1,6 @@
 //! Processes of this machine: finding them, and starting them again in the same way.
 //!
-//! Never: looks into other network or mount namespaces; a container moves by its image.
+//! Other network and mount namespaces are ignored, because a container is migrated by replacing its image.
 
 use std::io;
 use std::path::{Path, PathBuf};

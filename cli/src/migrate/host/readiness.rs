@@ -42,7 +42,7 @@ impl ExpectedNode {
         mut started: Option<Child>,
         timeout: Duration,
     ) -> CliResult {
-        let mut lacking = "it does not answer".to_owned();
+        let mut lacking = "the agent does not respond".to_owned();
         let waiting = async {
             loop {
                 match self.read_difference(agent).await {
@@ -72,7 +72,7 @@ impl ExpectedNode {
         let description: AgentDescription = get(agent, AgentDescription::PATH, &[]).await?;
         if description.is_weft() != self.runs_weft {
             return Ok(Some(
-                "the other program answers; something has started it again".to_owned(),
+                "the previous agent still responds; something has restarted that agent".to_owned(),
             ));
         }
         let checks: Vec<ListedCheck> =
@@ -104,7 +104,7 @@ impl ExpectedNode {
             AGENT_CHECK
         };
         if find(agent_check).is_none_or(ListedCheck::is_critical) {
-            return Some("it is no live node of the catalog".to_owned());
+            return Some("the catalog has no live node with this name".to_owned());
         }
         let missing_service = self.services.iter().find(|id| !services.contains_key(*id));
         if let Some(id) = missing_service.or_else(|| {

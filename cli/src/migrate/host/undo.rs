@@ -1,6 +1,6 @@
-//! The way back to Consul.
+//! Rolls a host back to Consul.
 //!
-//! Owns: the proof that Consul still has the data. Never: deletes the data directory of the agent that it stops.
+//! A rollback first verifies that Consul still owns the data. The data directory of the stopped agent is kept.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -51,7 +51,7 @@ pub(super) async fn run(
     };
     let mut tags = BTreeMap::new();
     if let Some(before) = &before {
-        // The way back must be open while weft's servers are down.
+        // A rollback must be possible while weft's servers are down.
         if let Ok(overridden) = overridden_tags(agent, &plan.node).await {
             tags = overridden;
             preflight::check_sessions(agent, &plan.node, args.release_locks).await?;
@@ -99,7 +99,7 @@ pub(super) async fn run(
         let restored = restore_in_catalog(agent, &plan.node, &before, tags, args.timeout).await;
         warnings.extend(restored.err().map(|why| why.to_string()));
     } else {
-        warnings.push("weft's agent did not answer, so services and maintenance modes are as they were before the move".to_owned());
+        warnings.push("weft's agent did not respond, so services and maintenance modes are as they were before the migration".to_owned());
     }
     let mut text = format!("{} runs Consul again.", plan.node);
     if !lost.is_empty() {
@@ -172,13 +172,14 @@ fn require_consul_owns(phase: Option<&str>) -> CliResult {
         Some(phase) if phase == MigrationPhase::WritesPaused.name() => {
             "`weft migrate bridge -finish` has begun to take the keys over"
         }
-        Some(_) => "weft owns the keys and locks, and this host would get Consul's outdated ones",
+        Some(_) => "weft owns the keys and locks, and this host would get Consul's outdated data",
         None => {
-            "neither cluster answers, so it is not known whether Consul still owns the keys and locks"
+            "neither cluster responds, so it is not known whether Consul still owns the keys and locks"
         }
     };
-    Err(refusal(why)
-        .hint("-force goes back all the same; what was written in weft then stays behind"))
+    Err(refusal(why).hint(
+        "use -force to roll back anyway; data that was written in weft is not copied to Consul",
+    ))
 }
 
 /// A service in Consul's catalog, which is registered again with other tags.

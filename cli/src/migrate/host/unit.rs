@@ -1,6 +1,6 @@
 //! systemd services. weft runs in Consul's own unit, so that its user, its limits and the units that depend on it stay.
 //!
-//! Owns: the drop-in file that replaces the unit's program.
+//! A drop-in file replaces the unit's program.
 //! Source: systemd.service(5), "Command lines"; systemd.unit(5), on drop-in directories.
 
 use std::io;
