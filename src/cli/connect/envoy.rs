@@ -17,7 +17,7 @@ use weft_agent::ENVOY_CA_SECRET;
 use weft_base::platform;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
-use weft_cli::output::{self, field_text, note};
+use weft_cli::output::{self, note};
 use weft_proto::service_name::{DEFAULT_NAMESPACE, ServiceName};
 
 use super::envoy_bootstrap::{EnvoyBootstrap, GrpcTarget, GrpcTrust};
@@ -153,10 +153,8 @@ async fn configuration(
     let path = format!("/v1/agent/service/{id}");
     let registration = client.get(&path, &[]).await?;
     let service = match registration["Kind"].as_str().unwrap_or_default() {
-        "connect-proxy" => field_text(&registration["Proxy"], "DestinationServiceName"),
-        "ingress-gateway" | "terminating-gateway" | "mesh-gateway" => {
-            field_text(&registration, "Service")
-        }
+        "connect-proxy" => &registration["Proxy"]["DestinationServiceName"],
+        "ingress-gateway" | "terminating-gateway" | "mesh-gateway" => &registration["Service"],
         _ => {
             let text = format!(
                 "{id:?} is not the sidecar proxy of a service, nor an ingress, terminating or mesh gateway"
@@ -164,6 +162,7 @@ async fn configuration(
             return Err(CliFailure::usage(text));
         }
     };
+    let service = service.as_str().unwrap_or_default().to_owned();
     let agent = agent_address(client, args).await?;
     let admin = args
         .admin_bind

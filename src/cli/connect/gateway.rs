@@ -16,7 +16,7 @@ use weft_base::platform;
 use weft_cli::child::ForwardedSignals;
 use weft_cli::client::{AgentHttpClient, ClientArgs};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
-use weft_cli::output::{self, field_text, note};
+use weft_cli::output::{self, note};
 use weft_cli::service_names::key_of;
 use weft_config::address_template;
 use weft_proto::service_name::ServiceName;
@@ -204,7 +204,7 @@ async fn run_with_envoy(client: AgentHttpClient, args: &ConnectEnvoyArgs, kind: 
         registration["Proxy"]["Config"]["builtin_proxy"] = false.into();
         // An ingress gateway listens only at the ports of its config entry.
         if kind != "ingress-gateway" {
-            let host = field_text(&registration, "Address");
+            let host = registration["Address"].as_str().unwrap_or_default();
             let ip = host.parse().unwrap_or(IpAddr::from([127, 0, 0, 1]));
             let port = registration["Port"]
                 .as_u64()
@@ -274,8 +274,8 @@ async fn report_state(client: &AgentHttpClient, id: &str) -> CliResult {
                 })?;
                 last = addresses;
             }
-            let problems = items("Problems").map(|problem| field_text(problem, "Detail"));
-            let problems: BTreeSet<String> = problems.collect();
+            let problems = items("Problems").filter_map(|problem| problem["Detail"].as_str());
+            let problems: BTreeSet<String> = problems.map(str::to_owned).collect();
             for problem in problems.difference(&known) {
                 note!("{id}: {problem}");
             }
