@@ -1,6 +1,11 @@
-//! `weft proxy status -cluster`: the proxies of all agents.
+//! The tables of `weft proxy status`: the proxies of one agent, or of all agents.
 
-use weft_api::proxies::{ClusterProxiesResponse, ClusterProxyEntry};
+use std::time::Duration;
+
+use weft_api::proxies::{
+    AgentProxyEntry, ClusterProxiesResponse, ClusterProxyEntry, ProxyProblemEntry,
+    ProxyUpstreamEntry,
+};
 
 use super::client::{AgentHttpClient, decode};
 use super::failure::CliResult;
@@ -19,7 +24,7 @@ pub async fn list_cluster_proxies(client: AgentHttpClient) -> CliResult {
         return output::json(&response);
     }
     let proxies = decode::<ClusterProxiesResponse>(&response)?.proxies;
-    output::table(&rows(&proxies))?;
+    output::table(&cluster_rows(&proxies))?;
     if proxies.is_empty()
         && let Some(notice) = ClusterInventory::hidden_services_notice(&client).await
     {
@@ -29,7 +34,19 @@ pub async fn list_cluster_proxies(client: AgentHttpClient) -> CliResult {
     Ok(())
 }
 
-fn rows(proxies: &[ClusterProxyEntry]) -> Vec<Vec<String>> {
+/// Prints the proxies of the queried agent, and the callers that they have rejected.
+pub fn print_agent_proxies(client: &AgentHttpClient, proxies: &[AgentProxyEntry]) -> CliResult {
+    output::table(&agent_rows(proxies))?;
+    let rejected = rejected_caller_rows(proxies);
+    if rejected.len() > 1 {
+        output::line("")?;
+        output::table(&rejected)?;
+    }
+    note!("note: {}", client.single_agent_notice("proxies"));
+    Ok(())
+}
+
+fn cluster_rows(proxies: &[ClusterProxyEntry]) -> Vec<Vec<String>> {
     let mut rows = vec![row([
         "Node",
         "Proxy",
@@ -41,34 +58,104 @@ fn rows(proxies: &[ClusterProxyEntry]) -> Vec<Vec<String>> {
         "Problems",
     ])];
     for proxy in proxies {
-        let index = if proxy.applied_index == proxy.wanted_index {
-            proxy.applied_index.to_string()
-        } else {
-            format!("{} (of {})", proxy.applied_index, proxy.wanted_index)
-        };
-        let upstreams: Vec<String> = proxy
-            .upstreams
-            .iter()
-            .map(|upstream| format!("{}={}", upstream.name, upstream.endpoints.len()))
-            .collect();
-        let problems: Vec<String> = proxy
-            .problems
-            .iter()
-            .map(|problem| format!("{}: {}", problem.reason, problem.detail))
-            .collect();
-        let cells = [
+        let mut cells = [
             &proxy.node,
             &proxy.id,
             &proxy.service,
             &proxy.version,
             &proxy.listen,
-            &index,
-            &upstreams.join(" "),
-            &problems.join("; "),
-        ];
-        rows.push(cells.map(cell).to_vec());
+        ]
+        .map(cell)
+        .to_vec();
+        cells.push(index_cell(proxy.applied_index, proxy.wanted_index));
+        cells.extend([
+            upstreams_cell(&proxy.upstreams),
+            problems_cell(&proxy.problems),
+        ]);
+        rows.push(cells);
     }
     rows
+}
+
+fn agent_rows(proxies: &[AgentProxyEntry]) -> Vec<Vec<String>> {
+    let mut rows = vec![row([
+        "Proxy",
+        "Service",
+        "Runs in",
+        "Listen",
+        "Index",
+        "Leaf expires",
+        "Upstreams",
+        "Problems",
+    ])];
+    for proxy in proxies {
+        let addresses = if proxy.gateway_addresses.is_empty() {
+            proxy.listen.clone()
+        } else {
+            proxy.gateway_addresses.join(" ")
+        };
+        rows.push(vec![
+            cell(&proxy.id),
+            cell(&proxy.service),
+            location(proxy),
+            cell(addresses),
+            index_cell(proxy.applied_index.unwrap_or(proxy.index), proxy.index),
+            cell(&proxy.leaf_expires),
+            upstreams_cell(&proxy.upstreams),
+            problems_cell(&proxy.problems),
+        ]);
+    }
+    rows
+}
+
+fn rejected_caller_rows(proxies: &[AgentProxyEntry]) -> Vec<Vec<String>> {
+    let mut rows = vec![row(["Proxy", "Rejected callers", "Reason"])];
+    for proxy in proxies {
+        for callers in &proxy.turned_away {
+            rows.push(row([
+                &proxy.id,
+                &callers.count.to_string(),
+                &callers.reason,
+            ]));
+        }
+    }
+    rows
+}
+
+/// Where the proxy runs: in a separate process, in another program, or in the agent.
+fn location(proxy: &AgentProxyEntry) -> String {
+    match &proxy.process {
+        Some(process) => {
+            let uptime = weft_proto::duration::format(Duration::from_secs(process.uptime_seconds));
+            format!("process {} v{} up {uptime}", process.pid, process.version)
+        }
+        None if proxy.carried_by.is_empty() => "agent".to_owned(),
+        None => proxy.carried_by.clone(),
+    }
+}
+
+/// The index of the applied configuration, and of the newest configuration if the proxy lags behind.
+fn index_cell(applied: u64, newest: u64) -> String {
+    if applied == newest {
+        applied.to_string()
+    } else {
+        format!("{applied} (of {newest})")
+    }
+}
+
+/// Each upstream with its number of endpoints.
+fn upstreams_cell(upstreams: &[ProxyUpstreamEntry]) -> String {
+    let counts = upstreams
+        .iter()
+        .map(|upstream| format!("{}={}", upstream.name, upstream.endpoints.len()));
+    cell(counts.collect::<Vec<_>>().join(" "))
+}
+
+fn problems_cell(problems: &[ProxyProblemEntry]) -> String {
+    let texts = problems
+        .iter()
+        .map(|problem| format!("{}: {}", problem.reason, problem.detail));
+    cell(texts.collect::<Vec<_>>().join("; "))
 }
 
 #[cfg(test)]
@@ -78,12 +165,46 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_proxy_of_the_agent_is_shown_with_where_it_runs() {
+        let proxies = json!([
+            {"ID": "web-sidecar-proxy", "Service": "web", "Listen": "10.0.0.1:21000", "Index": 31,
+             "AppliedIndex": 30, "Process": {"PID": 71, "Version": "0.1.0", "UptimeSeconds": 3661},
+             "LeafExpires": "2026-01-01T00:00:00Z", "Problems": [], "TurnedAway": [{"Reason": "identity.expired", "Count": 2}],
+             "Upstreams": [{"Name": "db", "Endpoints": ["10.0.0.2:21000", "10.0.0.3:21000"]}]},
+            {"ID": "x-sidecar-proxy", "Service": "x", "Listen": "", "Index": 0, "LeafExpires": "", "Upstreams": [],
+             "Problems": [{"Reason": "proxy.leaf_unknown", "Detail": "no server"}]},
+            {"ID": "y-sidecar-proxy", "Service": "y", "CarriedBy": "envoy", "Listen": "", "Index": 0, "LeafExpires": "",
+             "Upstreams": [], "Problems": []},
+            {"ID": "edge", "Service": "edge", "Listen": "10.0.0.1:80", "GatewayAddresses": ["10.0.0.1:80", "10.0.0.1:443"],
+             "Index": 1, "LeafExpires": "", "Upstreams": [], "Problems": []},
+        ]);
+        let proxies: Vec<AgentProxyEntry> = weft_api::decode(&proxies).unwrap();
+        let rows: Vec<String> = agent_rows(&proxies)
+            .iter()
+            .map(|row| row.join(" "))
+            .collect();
+        assert_eq!(
+            rows[1..],
+            [
+                "web-sidecar-proxy web process 71 v0.1.0 up 1h1m1s 10.0.0.1:21000 30 (of 31) 2026-01-01T00:00:00Z db=2 -",
+                "x-sidecar-proxy x agent - 0 - - proxy.leaf_unknown: no server",
+                "y-sidecar-proxy y envoy - 0 - - -",
+                "edge edge agent 10.0.0.1:80 10.0.0.1:443 1 - - -",
+            ]
+        );
+        assert_eq!(
+            rejected_caller_rows(&proxies)[1..],
+            [["web-sidecar-proxy", "2", "identity.expired"]]
+        );
+    }
+
+    #[test]
     fn a_proxy_is_shown_with_its_node_and_its_lag() {
         let proxies = json!([{"Node": "vm1", "ID": "web-sidecar-proxy", "Service": "web", "Version": "0.3.0", "Listen": "",
             "WantedIndex": 31, "AppliedIndex": 30, "Upstreams": [{"Name": "db", "Endpoints": ["10.0.0.2:21000"]}],
             "Problems": [{"Reason": "proxy.leaf_unknown", "Detail": "no server"}]}]);
         assert_eq!(
-            rows(&weft_api::decode::<Vec<_>>(&proxies).unwrap())[1].join(" "),
+            cluster_rows(&weft_api::decode::<Vec<_>>(&proxies).unwrap())[1].join(" "),
             "vm1 web-sidecar-proxy web 0.3.0 - 30 (of 31) db=1 proxy.leaf_unknown: no server"
         );
     }

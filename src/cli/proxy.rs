@@ -1,14 +1,15 @@
 //! `weft proxy status` and `weft proxy config`; and `weft proxy run`, with which agents start the proxy process.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use serde_json::Value;
+use weft_api::agent_self::AgentSelfResponse;
+use weft_api::proxies::AgentProxyEntry;
 use weft_base::platform::PlatformFeature;
-use weft_cli::client::{AgentHttpClient, ClientArgs};
+use weft_cli::client::{AgentHttpClient, ClientArgs, decode};
 use weft_cli::failure::{CliExit, CliFailure, CliResult};
-use weft_cli::output::{self, OutputFormat, field_text, note, row};
-use weft_cli::proxy_list::list_cluster_proxies;
+use weft_cli::output::{self, OutputFormat};
+use weft_cli::proxy_list::{list_cluster_proxies, print_agent_proxies};
 
 use super::settings_without_effect::settings_without_effect;
 
@@ -174,28 +175,25 @@ pub(super) fn run_proxy_process(args: &ProxyRunArgs) -> CliResult {
 }
 
 async fn status(client: AgentHttpClient) -> CliResult {
-    let proxies = client.get("/v1/agent/connect/proxies", &[]).await?;
+    let response = client.get("/v1/agent/connect/proxies", &[]).await?;
     if client.format() == OutputFormat::Json {
-        return output::json(&proxies);
+        return output::json(&response);
     }
-    output::table(&rows(&proxies))?;
-    note!("note: {}", client.single_agent_notice("proxies"));
-    let turned_away = refused_caller_rows(&proxies);
-    if turned_away.len() > 1 {
-        output::line("")?;
-        output::table(&turned_away)?;
-    }
+    let proxies: Vec<AgentProxyEntry> = decode(&response)?;
+    print_agent_proxies(&client, &proxies)?;
     // Config entries that concern no proxy of this agent. Skip them without a server, because the proxies are known
     // anyway.
     let Ok(entries) = client.get_in_all_namespaces("/v1/config/", &[]).await else {
         return Ok(());
     };
-    let about = client
+    let agent: AgentSelfResponse = client
         .without_namespace()
-        .get("/v1/agent/self", &[])
+        .get_as("/v1/agent/self", &[])
         .await?;
-    let datacenter = field_text(&about["Config"], "Datacenter");
-    let ignored = warnings_without_proxy(&proxies, settings_without_effect(&entries, &datacenter));
+    let ignored = warnings_without_proxy(
+        &proxies,
+        settings_without_effect(&entries, &agent.config.datacenter),
+    );
     if !ignored.is_empty() {
         output::lines([
             "",
@@ -206,121 +204,16 @@ async fn status(client: AgentHttpClient) -> CliResult {
 }
 
 /// Warnings that do not appear among the proxies' problems.
-fn warnings_without_proxy(proxies: &Value, warnings: BTreeSet<String>) -> Vec<String> {
-    let proxies = proxies.as_array().into_iter().flatten();
-    let problems = proxies.flat_map(|proxy| proxy["Problems"].as_array().into_iter().flatten());
-    let known: Vec<String> = problems
-        .map(|problem| field_text(problem, "Detail"))
-        .collect();
+fn warnings_without_proxy(proxies: &[AgentProxyEntry], warnings: BTreeSet<String>) -> Vec<String> {
     // A proxy's problem may contain more details, such as the upstream.
-    let is_known = |warning: &String| known.iter().any(|known| known.contains(warning));
-    let warnings = warnings.into_iter();
-    warnings.filter(|warning| !is_known(warning)).collect()
-}
-
-/// Callers without a valid certificate; the first row is the header.
-fn refused_caller_rows(proxies: &Value) -> Vec<Vec<String>> {
-    let mut rows = vec![row(["Proxy", "Callers turned away", "Reason"])];
-    for proxy in proxies.as_array().into_iter().flatten() {
-        for reason in proxy["TurnedAway"].as_array().into_iter().flatten() {
-            let count = field_text(reason, "Count");
-            rows.push(vec![
-                field_text(proxy, "ID"),
-                count,
-                field_text(reason, "Reason"),
-            ]);
-        }
-    }
-    rows
-}
-
-fn rows(proxies: &Value) -> Vec<Vec<String>> {
-    let mut rows = vec![row([
-        "Proxy",
-        "Service",
-        "Carried by",
-        "Listen",
-        "Index",
-        "Leaf expires",
-        "Upstreams",
-        "Problems",
-    ])];
-    for proxy in proxies.as_array().into_iter().flatten() {
-        let items = |name: &str| proxy[name].as_array().into_iter().flatten();
-        let upstreams = items("Upstreams").map(|upstream| {
-            let endpoints = upstream["Endpoints"].as_array().map_or(0, Vec::len);
-            format!("{}={endpoints}", field_text(upstream, "Name"))
-        });
-        let upstreams: Vec<String> = upstreams.collect();
-        let problems = items("Problems").map(|problem| {
-            format!(
-                "{}: {}",
-                field_text(problem, "Reason"),
-                field_text(problem, "Detail")
-            )
-        });
-        let problems: Vec<String> = problems.collect();
-        let cells = [
-            field_text(proxy, "ID"),
-            field_text(proxy, "Service"),
-            proxy_location(proxy),
-            listen_addresses(proxy),
-            index(proxy),
-            field_text(proxy, "LeafExpires"),
-            upstreams.join(" "),
-            problems.join("; "),
-        ];
-        let cells = cells.map(|cell| {
-            if cell.is_empty() {
-                "-".to_owned()
-            } else {
-                cell
-            }
-        });
-        rows.push(cells.to_vec());
-    }
-    rows
-}
-
-/// The address of the proxy's listener, or those of all ports of a gateway.
-fn listen_addresses(proxy: &Value) -> String {
-    let ports = proxy["GatewayAddresses"].as_array().into_iter().flatten();
-    let ports: Vec<&str> = ports.filter_map(Value::as_str).collect();
-    match ports.is_empty() {
-        true => field_text(proxy, "Listen"),
-        false => ports.join(" "),
-    }
-}
-
-/// The index of the current configuration, and of the newest one if the proxy lags behind.
-fn index(proxy: &Value) -> String {
-    let (wanted, applied) = (
-        field_text(proxy, "Index"),
-        field_text(proxy, "AppliedIndex"),
-    );
-    if applied.is_empty() || applied == wanted {
-        return wanted;
-    }
-    format!("{applied} (of {wanted})")
-}
-
-/// Where the proxy runs: in another program, in a separate process, or in the agent.
-fn proxy_location(proxy: &Value) -> String {
-    let other = field_text(proxy, "CarriedBy");
-    let process = &proxy["Process"];
-    let Some(seconds) = process["UptimeSeconds"].as_u64() else {
-        return if other.is_empty() {
-            "agent".to_owned()
-        } else {
-            other
-        };
+    let is_shown = |warning: &String| {
+        let mut problems = proxies.iter().flat_map(|proxy| &proxy.problems);
+        problems.any(|problem| problem.detail.contains(warning))
     };
-    let up = weft_proto::duration::format(Duration::from_secs(seconds));
-    format!(
-        "process {} v{} up {up}",
-        field_text(process, "PID"),
-        field_text(process, "Version")
-    )
+    warnings
+        .into_iter()
+        .filter(|warning| !is_shown(warning))
+        .collect()
 }
 
 #[cfg(test)]
@@ -338,38 +231,13 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_is_a_line() {
-        let proxies = serde_json::json!([
-            {"ID": "web-sidecar-proxy", "Service": "web", "Listen": "10.0.0.1:21000", "Index": 31,
-             "AppliedIndex": 30, "Process": {"PID": 71, "Version": "0.1.0", "UptimeSeconds": 3661},
-             "LeafExpires": "2026-01-01T00:00:00Z", "Problems": [], "TurnedAway": [{"Reason": "identity.expired", "Count": 2}],
-             "Upstreams": [{"Name": "db", "Endpoints": ["10.0.0.2:21000", "10.0.0.3:21000"]}]},
-            {"ID": "x-sidecar-proxy", "Service": "x", "Listen": "", "Index": 0, "LeafExpires": "", "Upstreams": [],
-             "Problems": [{"Reason": "proxy.leaf_unknown", "Detail": "no server"}]},
-            {"ID": "y-sidecar-proxy", "Service": "y", "CarriedBy": "envoy", "Listen": "", "Index": 0, "LeafExpires": "",
-             "Upstreams": [], "Problems": []},
-            {"ID": "edge", "Service": "edge", "Listen": "10.0.0.1:80", "GatewayAddresses": ["10.0.0.1:80", "10.0.0.1:443"],
-             "Index": 1, "LeafExpires": "", "Upstreams": [], "Problems": []},
-        ]);
-        let rows: Vec<String> = rows(&proxies).iter().map(|row| row.join(" ")).collect();
-        assert_eq!(
-            rows[1..],
-            [
-                "web-sidecar-proxy web process 71 v0.1.0 up 1h1m1s 10.0.0.1:21000 30 (of 31) 2026-01-01T00:00:00Z db=2 -",
-                "x-sidecar-proxy x agent - 0 - - proxy.leaf_unknown: no server",
-                "y-sidecar-proxy y envoy - 0 - - -",
-                "edge edge agent 10.0.0.1:80 10.0.0.1:443 1 - - -",
-            ]
-        );
+    fn a_warning_that_a_proxy_reports_is_not_repeated() {
+        let proxies = serde_json::json!([{"Problems": [{"Reason": "proxy.leaf_unknown", "Detail": "no server"}]}]);
+        let proxies: Vec<AgentProxyEntry> = decode(&proxies).unwrap();
         let entries = ["tcp-route r has no effect: x", "no server"].map(str::to_owned);
         assert_eq!(
             warnings_without_proxy(&proxies, entries.into()),
             ["tcp-route r has no effect: x"]
-        );
-        let turned_away = refused_caller_rows(&proxies);
-        assert_eq!(
-            turned_away[1..],
-            [["web-sidecar-proxy", "2", "identity.expired"]]
         );
     }
 }

@@ -80,7 +80,7 @@ async fn list(client: AgentHttpClient) -> CliResult {
         .into_iter()
         .try_for_each(output::line)?;
     note!(
-        "note: only the containers of this agent's host are shown; use -http-addr for another host"
+        "note: only the containers of this agent's host are shown; `weft services list` and `weft check` cover all hosts"
     );
     Ok(())
 }

@@ -186,7 +186,7 @@ async fn copy_anonymous_token(
     let mut record = granted;
     record.insert("AccessorID".to_owned(), ANONYMOUS_ACCESSOR.into());
     record.insert("Description".to_owned(), description.into());
-    let written = TOKENS.update(target, &record.into()).await;
+    let written = TOKENS.update(target, &record).await;
     copied.push(CopiedRecord::new(&TOKENS, &decode(&theirs)?, written));
     Ok(())
 }

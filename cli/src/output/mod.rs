@@ -160,15 +160,6 @@ pub(crate) fn aligned(rows: &[Vec<String>], gap: usize) -> String {
     out
 }
 
-/// The text of a field: strings without quotes, other values as JSON, and nothing if absent or null.
-pub fn field_text(value: &Value, name: &str) -> String {
-    match value.get(name) {
-        Some(Value::String(text)) => text.clone(),
-        None | Some(Value::Null) => String::new(),
-        Some(other) => other.to_string(),
-    }
-}
-
 /// The text of a field, with its name in any case.
 pub(crate) fn field_in_any_case(entry: &Value, name: &str) -> String {
     let members = entry.as_object().into_iter().flatten();
@@ -273,15 +264,6 @@ mod tests {
         assert_eq!(
             [1.25, 40.0, 2_500.0].map(short_millis),
             ["1.2ms", "40ms", "2.5s"]
-        );
-    }
-
-    #[test]
-    fn fields_read_as_people_expect() {
-        let value = serde_json::json!({"a": "x", "b": 3, "c": null});
-        assert_eq!(
-            ["a", "b", "c", "d"].map(|name| field_text(&value, name)),
-            ["x", "3", "", ""]
         );
     }
 }
