@@ -16,15 +16,17 @@ use super::output::{self, FormatArgs, OutputFormat};
 ///
 /// Requests to the cluster need an ACL token. The output contains the initial management token. The servers store only its hash, so it
 /// cannot be shown again.
+///
+/// The command creates a directory for each server. Copy that directory to the server, and pass it to `weft setup` there.
 #[derive(clap::Args)]
 #[command(
     after_help = "Examples:\n  weft init\n  weft init -directory=out -server=s1=10.0.0.11 -server=s2=10.0.0.12 -server=s3=10.0.0.13"
 )]
 pub struct InitArgs {
-    /// Directory to write to
+    /// Output directory
     #[arg(long, default_value = "weft.d")]
     directory: PathBuf,
-    /// Directory of the files on the servers; default: the directory written to
+    /// Directory from which `weft agent` reads the files on the servers; default: -directory. `weft setup` does not need this
     #[arg(long, value_name = "DIR")]
     install_directory: Option<PathBuf>,
     /// Data directory of the servers
@@ -36,19 +38,19 @@ pub struct InitArgs {
     /// DNS domain
     #[arg(long, default_value = "consul")]
     domain: String,
-    /// A server, as name or name=address; the local one first; may be repeated. Default: this host
+    /// A server, as NAME or NAME=ADDRESS; may be repeated, with the local server first. Default: this host
     #[arg(long, value_name = "NAME=ADDRESS")]
     server: Vec<String>,
     /// Validity of the server certificates in days
     #[arg(long, default_value_t = 365)]
     days: u32,
-    /// Port of HTTPS; -1 turns it off
+    /// Port of the HTTPS API; -1 disables HTTPS
     #[arg(long, default_value_t = 8501, allow_hyphen_values = true)]
     https_port: i32,
     /// Require a token for every request; =false disables ACLs
     #[arg(long, default_value = "true")]
     acl: bool,
-    /// Write the first token to this file instead of showing it
+    /// Write the initial management token to this file instead of printing it
     #[arg(long, value_name = "FILE")]
     token_sink_file: Option<PathBuf>,
     /// Overwrite the files of an earlier run
@@ -186,7 +188,20 @@ fn print_summary(request: &InitRequest, summary: &InitSummary, sink: Option<&Pat
     }
     let start =
         ShellCommand::new("weft agent").flag("config-dir", request.install_directory.display());
-    output::line(format!("Next: {start}"))
+    output::line(format!("Next: {start}"))?;
+    output::line(setup_alternative(request, summary))
+}
+
+/// How to continue with `weft setup`, which accepts a server's directory at any path.
+fn setup_alternative(request: &InitRequest, summary: &InitSummary) -> String {
+    match &summary.servers[..] {
+        [server] if server.directory == request.directory => {
+            let setup = ShellCommand::new("weft setup").arg(server.directory.display());
+            format!("Or, to run the server as a systemd service: {setup}")
+        }
+        _ => "Or, to run systemd services: copy each directory to any path on its server, and run `weft setup DIRECTORY` there."
+            .to_owned(),
+    }
 }
 
 /// A path as users paste it into a shell.

@@ -85,6 +85,7 @@ pub mod services;
 pub mod session;
 pub mod status;
 mod stored_record;
+pub mod setup;
 pub mod tap;
 pub mod tls;
 mod tls_ca;

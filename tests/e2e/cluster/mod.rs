@@ -24,6 +24,7 @@ mod outages;
 mod recover;
 mod replication;
 mod sessions;
+mod setup;
 mod snapshots;
 mod tls;
 mod wrong_clocks;

@@ -1,0 +1,291 @@
+//! Inspects the machine for `weft setup`, without changing it.
+
+use std::collections::BTreeMap;
+use std::io::ErrorKind;
+use std::net::{IpAddr, TcpListener};
+use std::path::{Path, PathBuf};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use rand::TryRng as _;
+use rand::rngs::SysRng;
+use weft_base::{ShellCommand, platform};
+use weft_config::runtime::ListenAddr;
+use weft_config::{ConfigSources, RuntimeConfig};
+use weft_proto::clock::{Clock as _, SystemClock};
+use weft_proto::ids::UnixMillis;
+
+use super::layout::{self, DATA_DIRECTORY};
+use super::refusal;
+use super::source::{SetupSource, unreadable};
+use super::systemd::{self, UnitStatus};
+use crate::agent_config::{load_agent_config, local_machine};
+use crate::failure::{CliExit, CliFailure, CliResult};
+
+const SYSTEMD_VERSION_MIN: u32 = 239;
+/// The units hide these directories from the service, or their content is lost at a reboot.
+const UNSUITABLE_DIRECTORIES: [&str; 7] = [
+    "/home",
+    "/root",
+    "/run",
+    "/tmp",
+    "/var/tmp",
+    "/dev",
+    "/var/home",
+];
+
+/// Facts about the machine other than its files.
+pub(super) struct SetupHost {
+    /// The program that the units run.
+    pub(super) program: String,
+    /// A package has installed the units.
+    pub(super) has_package: bool,
+    pub(super) systemd_version: u32,
+    pub(super) service: UnitStatus,
+    /// systemd-resolved is active, and the user has not declined DNS forwarding.
+    pub(super) configures_resolver: bool,
+    pub(super) addresses: Vec<IpAddr>,
+    pub(super) now: UnixMillis,
+    /// A random key, for a machine that needs a sealing key.
+    pub(super) new_key: String,
+}
+
+/// Errors: this machine, user or program cannot run the service.
+pub(super) fn inspect_host(source: &SetupSource, dns: bool) -> Result<SetupHost, CliFailure> {
+    let Some(systemd_version) = systemd::running_version() else {
+        return Err(
+            refusal("weft setup requires systemd, which is not running on this machine")
+                .hint(source.foreground_hint()),
+        );
+    };
+    if systemd_version < SYSTEMD_VERSION_MIN {
+        return Err(refusal(format!(
+            "weft setup requires systemd {SYSTEMD_VERSION_MIN} or later, but this machine has {systemd_version}"
+        ))
+        .hint(source.foreground_hint()));
+    }
+    if platform::effective_user() != 0 {
+        return Err(
+            CliFailure::new(CliExit::Denied, "weft setup requires root").hint(format!(
+                "repeat the command with sudo; {}",
+                source.foreground_hint()
+            )),
+        );
+    }
+    let has_package = Path::new(layout::PACKAGED_UNIT).exists();
+    let program = if has_package {
+        layout::PACKAGED_PROGRAM.to_owned()
+    } else {
+        own_program()?
+    };
+    let interfaces = local_machine().interfaces;
+    Ok(SetupHost {
+        program,
+        has_package,
+        systemd_version,
+        service: UnitStatus::read(layout::SERVICE).map_err(|error| refusal(error.to_string()))?,
+        configures_resolver: dns && systemd::is_active("systemd-resolved"),
+        addresses: interfaces
+            .iter()
+            .map(|interface| interface.address)
+            .collect(),
+        now: SystemClock::new().wall(),
+        new_key: random_key()?,
+    })
+}
+
+fn own_program() -> Result<String, CliFailure> {
+    let path = std::env::current_exe()
+        .and_then(std::fs::canonicalize)
+        .map_err(|error| refusal(format!("cannot find the path of this program: {error}")))?;
+    let mode = |path: &Path| Some(platform::file_mode(&std::fs::metadata(path).ok()?));
+    match program_problem(&path, mode) {
+        None => Ok(path.to_string_lossy().into_owned()),
+        Some(problem) => {
+            let install = ShellCommand::new("install -m 755")
+                .arg(path.display())
+                .arg("/usr/local/bin/weft");
+            Err(refusal(format!(
+                "the service cannot run {}: {problem}",
+                path.display()
+            ))
+            .hint(format!(
+                "run `{install}`, and repeat the command with /usr/local/bin/weft"
+            )))
+        }
+    }
+}
+
+/// Why the sandboxed service, which runs as the user weft, cannot execute the program at this path.
+pub(super) fn program_problem(path: &Path, mode: impl Fn(&Path) -> Option<u32>) -> Option<String> {
+    if let Some(directory) = UNSUITABLE_DIRECTORIES
+        .iter()
+        .find(|directory| path.starts_with(directory))
+    {
+        return Some(format!(
+            "its sandbox does not permit programs in {directory}"
+        ));
+    }
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "/._+-@".contains(character);
+    if !path.to_string_lossy().chars().all(is_plain) {
+        return Some("the path contains spaces or special characters".to_owned());
+    }
+    let closed = path
+        .ancestors()
+        .find(|ancestor| mode(ancestor).is_none_or(|mode| mode & 0o001 == 0))?;
+    Some(format!(
+        "the user weft has no execute permission for {}",
+        closed.display()
+    ))
+}
+
+fn random_key() -> Result<String, CliFailure> {
+    let mut key = [0_u8; 32];
+    SysRng.try_fill_bytes(&mut key).map_err(|error| {
+        refusal(format!(
+            "cannot read random numbers from the system: {error}"
+        ))
+    })?;
+    Ok(STANDARD.encode(key))
+}
+
+/// The content of the existing files that the plan depends on, by their absolute paths.
+#[derive(Default)]
+pub(super) struct InstalledFiles(pub(super) BTreeMap<PathBuf, Vec<u8>>);
+
+impl InstalledFiles {
+    pub(super) fn read(root: &Path) -> Result<Self, CliFailure> {
+        let single_files = [
+            layout::RESOLVER_FILE,
+            layout::NODE_ID_FILE,
+            layout::RAFT_ID_FILE,
+            layout::AGENT_CERTIFICATE_FILE,
+            layout::AGENT_CA_FILE,
+        ];
+        let systemd_files = layout::SYSTEMD_FILES.map(|(path, _)| path);
+        let mut paths: Vec<_> = single_files
+            .into_iter()
+            .chain(systemd_files)
+            .map(PathBuf::from)
+            .collect();
+        for directory in [layout::CONFIG_DIRECTORY, layout::DROP_IN_DIRECTORY] {
+            let path = layout::below(root, directory);
+            let entries = match std::fs::read_dir(&path) {
+                Err(error) if error.kind() == ErrorKind::NotFound => continue,
+                entries => entries.map_err(|error| unreadable(&path, &error))?,
+            };
+            for entry in entries {
+                let entry = entry.map_err(|error| unreadable(&path, &error))?;
+                paths.push(Path::new(directory).join(entry.file_name()));
+            }
+        }
+
+        let mut files = BTreeMap::new();
+        for path in paths {
+            let actual = layout::below(root, &path);
+            if actual.is_file() {
+                let content =
+                    std::fs::read(&actual).map_err(|error| unreadable(&actual, &error))?;
+                files.insert(path, content);
+            } else if actual.is_symlink() {
+                // A masked unit, or a link to a file that is not mounted yet. The plan keeps it like an edited file.
+                files.insert(path, Vec::new());
+            }
+        }
+        Ok(Self(files))
+    }
+
+    pub(super) fn get(&self, path: impl AsRef<Path>) -> Option<&[u8]> {
+        self.0.get(path.as_ref()).map(Vec::as_slice)
+    }
+
+    pub(super) fn has(&self, path: impl AsRef<Path>) -> bool {
+        self.get(path).is_some()
+    }
+
+    /// The files that the agent reads as its configuration.
+    pub(super) fn config_files(&self) -> impl Iterator<Item = &PathBuf> {
+        self.0.keys().filter(|path| {
+            path.starts_with(layout::CONFIG_DIRECTORY) && layout::is_config_file(path)
+        })
+    }
+
+    /// The variables of the unit's `EnvironmentFile=`.
+    fn environment(&self) -> Vec<(String, String)> {
+        let text = String::from_utf8_lossy(self.get(layout::ENVIRONMENT_FILE).unwrap_or_default());
+        text.lines()
+            .filter_map(|line| line.split_once('='))
+            .map(|(name, value)| {
+                let value = value.trim().trim_matches(['"', '\'']);
+                (name.trim().to_owned(), value.to_owned())
+            })
+            .collect()
+    }
+}
+
+/// The configuration that the service will have: the installed files, and the new files of a server's directory.
+pub(super) fn future_config(
+    root: &Path,
+    installed: &InstalledFiles,
+    source: &SetupSource,
+) -> Result<RuntimeConfig, CliFailure> {
+    let has_own_settings = installed
+        .config_files()
+        .any(|path| path != Path::new(layout::DEFAULTS_FILE));
+    if matches!(source, SetupSource::Installed) && !has_own_settings {
+        return Err(CliFailure::usage(format!(
+            "weft setup requires a server's directory or a join token, because {} has no configuration",
+            layout::CONFIG_DIRECTORY
+        ))
+        .hint("for a server, run `weft setup DIRECTORY` with its directory from `weft init`; for a client agent, run `weft setup -join-token-file=FILE`"));
+    }
+    let mut files: BTreeMap<_, _> = installed
+        .config_files()
+        .map(|path| (path, layout::below(root, path)))
+        .collect();
+    if let SetupSource::Server(server) = source {
+        for path in server
+            .files
+            .keys()
+            .filter(|path| layout::is_config_file(path))
+        {
+            let original = server.path.join(path.file_name().unwrap_or_default());
+            files.entry(path).or_insert(original);
+        }
+    }
+    let sources = ConfigSources {
+        // This source has the lowest precedence, so that the plan notices another `data_dir` in the files.
+        enrolled: Some(format!(r#"{{"data_dir": "{DATA_DIRECTORY}"}}"#).into()),
+        paths: files.into_values().collect(),
+        env: installed.environment(),
+        ..ConfigSources::default()
+    };
+    load_agent_config(&sources).map_err(|problems| {
+        refusal(problems.to_string()).hint(format!(
+            "correct or add the settings in a file in {}, and repeat the command",
+            layout::CONFIG_DIRECTORY
+        ))
+    })
+}
+
+/// Detects another agent on this machine, which would also respond in place of the service.
+pub(super) fn require_free_ports(config: &RuntimeConfig) -> CliResult {
+    let mut addresses = vec![config.network.serf_lan];
+    if !systemd::is_active("weft-http.socket") {
+        for address in &config.network.http {
+            if let ListenAddr::Ip(address) = address {
+                addresses.push(*address);
+            }
+        }
+    }
+    for address in addresses {
+        if TcpListener::bind(address).is_err_and(|error| error.kind() == ErrorKind::AddrInUse) {
+            return Err(refusal(format!(
+                "another program, probably an agent, is listening on {address}"
+            ))
+            .hint("stop that program first; to replace a Consul agent, use `weft migrate host`"));
+        }
+    }
+    Ok(())
+}

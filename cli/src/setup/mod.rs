@@ -1,0 +1,165 @@
+//! `weft setup`: runs the installed program as a systemd service, as a server or as a client agent.
+//!
+//! The command reads its input (`source`) and the machine's files (`machine`), and decides what to do without further
+//! I/O (`plan`). It changes the machine only after all checks have passed, and can be repeated after an interruption.
+
+mod layout;
+mod machine;
+mod plan;
+mod readiness;
+mod report;
+mod source;
+mod systemd;
+#[cfg(test)]
+mod tests;
+
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::Duration;
+
+use weft_base::{durable_file, platform};
+use weft_proto::clock::{Clock as _, SystemClock};
+
+use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::output::FormatArgs;
+use machine::InstalledFiles;
+use plan::{PlannedFile, ServiceAction, SetupPlan};
+use source::SetupSource;
+
+/// Run weft on this machine as a systemd service
+///
+/// Sets up a server from its directory of `weft init`, or a client agent from a join token. The command creates the user weft,
+/// the configuration in /etc/weft.d, a key that encrypts the secrets in /var/lib/weft, and the systemd units. It then starts the
+/// agent, enables it at boot, and waits until it is ready. It requires root.
+///
+/// Without a directory or a token, it uses the configuration that is already in /etc/weft.d, and updates the units after an
+/// upgrade. You can repeat the command: it never overwrites keys, data, or files that you have edited.
+#[derive(clap::Args)]
+#[command(
+    after_help = "Examples:\n  weft setup cluster/s1\n  weft setup -join-token-file=web-1.token\n  weft setup -dry-run -join-token-file=- <web-1.token"
+)]
+pub struct SetupArgs {
+    /// Directory that `weft init` created for this server
+    #[arg(conflicts_with = "join_token_file")]
+    directory: Option<PathBuf>,
+    /// File with a token from `weft join-token create`, for a client agent; - reads standard input
+    #[arg(long, value_name = "FILE")]
+    join_token_file: Option<PathBuf>,
+    /// Configure systemd-resolved, if it is active, to forward the cluster's DNS names to the agent; =false disables this
+    #[arg(long, default_value = "true")]
+    dns: bool,
+    /// Run the checks and list the changes, without changing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Maximum time to wait until the agent is ready
+    #[arg(long, value_name = "DURATION", default_value = "2m", value_parser = weft_proto::duration::parse)]
+    timeout: Duration,
+    #[command(flatten)]
+    format: FormatArgs,
+}
+
+pub fn run(args: SetupArgs) -> CliResult {
+    let root = Path::new("/");
+    let source = SetupSource::read(args.directory.as_deref(), args.join_token_file.as_deref())?;
+    let host = machine::inspect_host(&source, args.dns)?;
+    let installed = InstalledFiles::read(root)?;
+    let config = machine::future_config(root, &installed, &source)?;
+    let plan = SetupPlan::new(&source, &config, &installed, &host)?;
+    if host.service.is_stopped() {
+        machine::require_free_ports(&config)?;
+    }
+    let format = args.format.output;
+    if args.dry_run {
+        return report::print_dry_run(&plan, format);
+    }
+
+    let started = SystemClock::new().wall();
+    write_files(root, &plan.files)?;
+    activate(&plan)?;
+    report::print_changes(&plan, format)?;
+    crate::block_on(pin!(async {
+        match readiness::wait(&config, args.timeout).await {
+            Ok(outcome) => report::print_outcome(&plan, &outcome, format),
+            Err(failure) => Err(with_journal(&failure, started.get())),
+        }
+    }))
+}
+
+fn write_files(root: &Path, files: &[PlannedFile]) -> CliResult {
+    for file in files.iter().filter(|file| file.action.writes()) {
+        let path = layout::below(root, &file.path);
+        let write = || {
+            create_directories(path.parent().unwrap_or(root))?;
+            durable_file::write_with_mode(&path, &file.content, file.mode())
+        };
+        write().map_err(|error| incomplete(format!("cannot write {}: {error}", path.display())))?;
+    }
+    Ok(())
+}
+
+/// Creates missing directories regardless of the umask, because systemd-resolved reads its files as another user.
+/// systemd-tmpfiles restricts the configuration directory afterwards.
+fn create_directories(directory: &Path) -> std::io::Result<()> {
+    let missing: Vec<_> = directory
+        .ancestors()
+        .take_while(|ancestor| !ancestor.exists())
+        .collect();
+    for ancestor in missing.into_iter().rev() {
+        std::fs::create_dir(ancestor)?;
+        platform::set_mode(ancestor, 0o755)?;
+    }
+    Ok(())
+}
+
+/// Applies the files. Each command can be repeated, so that a second run completes an interrupted one.
+fn activate(plan: &SetupPlan) -> CliResult {
+    let mut commands: Vec<&[&str]> = vec![
+        &["systemd-sysusers", "weft.conf"],
+        &["systemd-tmpfiles", "--create", "weft.conf"],
+        &["systemctl", "daemon-reload"],
+        &["systemctl", "enable", "--quiet", layout::SERVICE],
+    ];
+    if plan.writes(layout::RESOLVER_FILE) {
+        commands.push(&["systemctl", "restart", "systemd-resolved"]);
+    }
+    if plan.service == ServiceAction::Restart {
+        commands.push(&["systemctl", "stop", layout::SERVICE]);
+    }
+    // The start job of the first server lasts until a second server exists.
+    commands.push(&["systemctl", "start", "--no-block", layout::SERVICE]);
+    for command in commands {
+        systemd::run(command).map_err(|error| incomplete(error.to_string()))?;
+    }
+    Ok(())
+}
+
+fn incomplete(message: String) -> CliFailure {
+    CliFailure::new(CliExit::Negative, message)
+        .hint("the setup is incomplete: correct the cause, and run the same command again")
+}
+
+/// Adds the agent's log since the start of this command, which has the cause of a failed start.
+fn with_journal(failure: &CliFailure, since_millis: u64) -> CliFailure {
+    let exit = if failure.has_exit(CliExit::Timeout) {
+        CliExit::Timeout
+    } else {
+        CliExit::Negative
+    };
+    let lines: Vec<_> = systemd::journal_since(since_millis / 1_000)
+        .lines()
+        .map(|line| format!("\n  {}", weft_base::terminal::printable_line(line)))
+        .collect();
+    let message = if lines.is_empty() {
+        failure.to_string()
+    } else {
+        format!("{failure}. The end of its log:{}", lines.concat())
+    };
+    CliFailure::new(exit, message).hint(
+        "correct the cause, and run `weft setup` again. The service keeps retrying until `systemctl disable --now weft`; `journalctl -u weft` shows the whole log",
+    )
+}
+
+/// The error of a check that runs before the first change.
+fn refusal(message: impl Into<String>) -> CliFailure {
+    CliFailure::new(CliExit::Config, message)
+}

@@ -1,0 +1,176 @@
+//! Waits until the new agent is ready, which normally means that its cluster has a leader.
+//!
+//! A new cluster elects its first leader only when all servers are running. A server therefore waits for the leader
+//! only if enough other servers accept connections, so that the servers can be set up in sequence.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::time::Duration;
+
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use weft_config::RuntimeConfig;
+use weft_config::runtime::{BootstrapSetting, ListenAddr};
+use weft_proto::clock::{Clock as _, SystemClock};
+
+use super::layout::SERVICE;
+use super::systemd::UnitStatus;
+use crate::client::{AgentHttpClient, ClientArgs};
+use crate::failure::{CliExit, CliFailure};
+use crate::progress::TimedProgress;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Shorter than `RestartSec=` of the unit, so that a failure is noticed before systemd restarts the agent.
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum SetupOutcome {
+    /// The cluster has a leader.
+    Ready,
+    /// The agent is running, but has no HTTP API through which to query the leader.
+    Running,
+    /// The server is running, and its cluster needs more servers.
+    WaitingForServers {
+        running: usize,
+        expected: usize,
+        unreachable: Vec<String>,
+    },
+}
+
+/// Errors: the agent has stopped, or is not ready within `limit`.
+pub(super) async fn wait(
+    config: &RuntimeConfig,
+    limit: Duration,
+) -> Result<SetupOutcome, CliFailure> {
+    let client = local_client(config)?;
+    let clock = SystemClock::new();
+    let mut progress = TimedProgress::new("Waiting for the agent", limit);
+    let result = loop {
+        let status = match UnitStatus::read(SERVICE) {
+            Ok(status) if !status.is_stopped() => status,
+            Ok(_) => {
+                break Err(CliFailure::new(
+                    CliExit::Negative,
+                    "the agent failed to start",
+                ));
+            }
+            Err(error) => break Err(CliFailure::new(CliExit::Negative, error.to_string())),
+        };
+        let state = match &client {
+            Some(client) => probe(client, config).await,
+            None if status == UnitStatus::Running => Ok(SetupOutcome::Running),
+            None => Err("the agent is starting".to_owned()),
+        };
+        let pending = match state {
+            Ok(outcome) => break Ok(outcome),
+            Err(pending) => pending,
+        };
+        if clock.monotonic() >= limit {
+            let message = format!("the agent is not ready after {limit:?}: {pending}");
+            break Err(CliFailure::new(CliExit::Timeout, message));
+        }
+        progress.at(clock.monotonic(), || pending);
+        sleep(POLL_INTERVAL).await;
+    };
+    progress.finish();
+    result
+}
+
+/// A client of the service's API, regardless of the address and the token in the user's environment.
+fn local_client(config: &RuntimeConfig) -> Result<Option<AgentHttpClient>, CliFailure> {
+    let address = match config.network.http.first() {
+        None => return Ok(None),
+        Some(ListenAddr::Ip(address)) => format!("http://{}", connectable(*address)),
+        Some(socket) => socket.to_string(),
+    };
+    let token = config
+        .acl
+        .tokens
+        .agent
+        .as_ref()
+        .filter(|_| config.acl.enabled);
+    let args = ClientArgs {
+        http_addr: Some(address),
+        token: token.map(|token| token.reveal().clone()),
+        without_token: token.is_none(),
+        ..ClientArgs::default()
+    };
+    AgentHttpClient::new(&args).map(Some)
+}
+
+/// The address at which a local client reaches a listener.
+pub(super) fn connectable(listener: SocketAddr) -> SocketAddr {
+    match listener.ip() {
+        IpAddr::V4(Ipv4Addr::UNSPECIFIED) => (Ipv4Addr::LOCALHOST, listener.port()).into(),
+        IpAddr::V6(Ipv6Addr::UNSPECIFIED) => (Ipv6Addr::LOCALHOST, listener.port()).into(),
+        _ => listener,
+    }
+}
+
+/// The error describes what is still pending.
+async fn probe(client: &AgentHttpClient, config: &RuntimeConfig) -> Result<SetupOutcome, String> {
+    let leader = timeout(
+        REQUEST_TIMEOUT,
+        client.get_as::<String>("/v1/status/leader", &[]),
+    )
+    .await;
+    let leader = match leader {
+        Ok(Ok(leader)) => leader,
+        _ if config.server => return Err("the agent is starting".to_owned()),
+        _ => return Err("the agent is joining the cluster".to_owned()),
+    };
+    if leader.is_empty() {
+        let waiting = missing_servers(config).await;
+        return waiting.ok_or_else(|| "the servers have not elected a leader".to_owned());
+    }
+    // The first leader creates the initial ACL tokens, which the user's next command needs.
+    if config.server && client.token().is_some() {
+        let response = timeout(REQUEST_TIMEOUT, client.get("/v1/acl/token/self", &[])).await;
+        if !matches!(response, Ok(Ok(_))) {
+            return Err("the cluster does not accept the agent's ACL token".to_owned());
+        }
+    }
+    Ok(SetupOutcome::Ready)
+}
+
+/// `None` if enough servers are running to elect a leader.
+async fn missing_servers(config: &RuntimeConfig) -> Option<SetupOutcome> {
+    let BootstrapSetting::Expect(expected) = config.bootstrap else {
+        return None;
+    };
+    let port = config.network.serf_lan.port();
+    let others: Vec<_> = config
+        .join
+        .retry_join
+        .iter()
+        .filter(|address| address.parse() != Ok(config.network.advertise))
+        .collect();
+    let probes = others
+        .iter()
+        .map(|address| accepts_connections(address, port));
+    let results = futures::future::join_all(probes).await;
+    let unreachable: Vec<_> = others
+        .iter()
+        .zip(results)
+        .filter(|(_, is_reachable)| !is_reachable)
+        .map(|(address, _)| (*address).clone())
+        .collect();
+    let running = 1 + others.len() - unreachable.len();
+    let expected = expected as usize;
+    (running < expected).then_some(SetupOutcome::WaitingForServers {
+        running,
+        expected,
+        unreachable,
+    })
+}
+
+/// `address` is an entry of `retry_join`: an IP address or a name, with or without a port.
+async fn accepts_connections(address: &str, default_port: u16) -> bool {
+    let connect = async {
+        if address.contains(':') && address.parse::<IpAddr>().is_err() {
+            TcpStream::connect(address).await
+        } else {
+            TcpStream::connect((address, default_port)).await
+        }
+    };
+    matches!(timeout(REQUEST_TIMEOUT, connect).await, Ok(Ok(_)))
+}
