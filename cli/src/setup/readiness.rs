@@ -137,12 +137,13 @@ async fn missing_servers(config: &RuntimeConfig) -> Option<SetupOutcome> {
     let BootstrapSetting::Expect(expected) = config.bootstrap else {
         return None;
     };
-    let port = config.network.serf_lan.port();
+    // At the gossip port, a connection without data would cause a warning about a wrong key in the other server's log.
+    let port = config.network.rpc.port();
     let others: Vec<_> = config
         .join
         .retry_join
         .iter()
-        .filter(|address| address.parse() != Ok(config.network.advertise))
+        .filter(|address| host_of(address).parse() != Ok(config.network.advertise))
         .collect();
     let probes = others
         .iter()
@@ -163,14 +164,16 @@ async fn missing_servers(config: &RuntimeConfig) -> Option<SetupOutcome> {
     })
 }
 
-/// `address` is an entry of `retry_join`: an IP address or a name, with or without a port.
-async fn accepts_connections(address: &str, default_port: u16) -> bool {
-    let connect = async {
-        if address.contains(':') && address.parse::<IpAddr>().is_err() {
-            TcpStream::connect(address).await
-        } else {
-            TcpStream::connect((address, default_port)).await
-        }
-    };
+async fn accepts_connections(join_address: &str, port: u16) -> bool {
+    let connect = TcpStream::connect((host_of(join_address), port));
     matches!(timeout(REQUEST_TIMEOUT, connect).await, Ok(Ok(_)))
+}
+
+/// The IP address or the name in an entry of `retry_join`, which may have a port.
+pub(super) fn host_of(join_address: &str) -> &str {
+    let host = match join_address.rsplit_once(':') {
+        Some((host, _)) if !host.contains(':') || host.ends_with(']') => host,
+        _ => join_address,
+    };
+    host.trim_matches(['[', ']'])
 }

@@ -15,7 +15,7 @@ use weft_proto::v1;
 use super::layout::{self, RESOLVER_FILE, SEALING_KEY_FILE, SEALING_SETTING_FILE, TOKEN_FILE};
 use super::machine::{InstalledFiles, SetupHost, future_config, program_problem};
 use super::plan::{FileAction, ServiceAction, SetupPlan};
-use super::readiness::SetupOutcome;
+use super::readiness::{SetupOutcome, host_of};
 use super::source::SetupSource;
 use super::systemd::{UnitStatus, parse_version};
 use super::{report, write_files};
@@ -441,6 +441,20 @@ fn waiting_server_names_the_missing_servers() {
         state.contains("2 of 3") && next.contains("on 10.0.0.13."),
         "{state} {next}"
     );
+}
+
+#[test]
+fn join_addresses_may_have_a_port() {
+    let cases = [
+        ("10.0.0.1", "10.0.0.1"),
+        ("s1.example:8301", "s1.example"),
+        ("fd00::1", "fd00::1"),
+        ("[fd00::1]", "fd00::1"),
+        ("[fd00::1]:8301", "fd00::1"),
+    ];
+    for (address, host) in cases {
+        assert_eq!(host_of(address), host);
+    }
 }
 
 #[test]
