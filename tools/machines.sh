@@ -3,8 +3,9 @@
 # that the host does not see. Needs root. Sourced after lib.sh:
 #   machine_up s1 10.77.0.11     boots one; further arguments are options of systemd-nspawn
 #   machine s1 COMMAND...        runs a command on it, as root; its address does for its name
+#   machines_workstation         writes $MACHINES/workstation, which runs a command with `ssh` and `scp` for the machines
 #   machines_down                ends them all; for a trap
-# They run Debian 12. With MACHINES_SUITE=bullseye they run a minimal Debian 11.
+# They run Debian 12. With MACHINES_SUITE=bullseye they run a minimal Debian 11. With MACHINES_REBOOT=yes they can reboot.
 MACHINES=$(mktemp -d)
 MACHINES_PREFIX=wpk$$   # of network namespaces, and nothing else on the host
 
@@ -63,29 +64,107 @@ machine_up() {
   fi
   ip netns add "$netns"
   ip -n "$netns" link add eth0 type veth peer name "$name" netns "$MACHINES_PREFIX"
-  ip -n "$MACHINES_PREFIX" link set "$name" master bridge up
+  ip -n "$MACHINES_PREFIX" link set dev "$name" master bridge up
   ip -n "$netns" address add "$address/24" dev eth0
   ip -n "$netns" link set eth0 up
   ip -n "$netns" link set lo up
+  local options=(--quiet --register=no --keep-unit --machine="$name" --network-namespace-path="/run/netns/$netns" --boot --console=pipe "${@:3}")
   # What it writes lies in memory, over the one root.
-  systemd-nspawn --quiet --register=no --keep-unit --directory="$MACHINES/debian" --volatile=overlay --machine="$name" \
-    --network-namespace-path="/run/netns/$netns" --boot --console=pipe "${@:3}" </dev/null >"$MACHINES/$name.log" 2>&1 &
-  echo $! >"$MACHINES/$name.pid"
+  if [ -n "${MACHINES_REBOOT:-}" ]; then
+    machine_boot_repeatedly "$name" "${options[@]}" </dev/null >"$MACHINES/$name.log" 2>&1 &
+    echo $! >"$MACHINES/$name.supervisor"
+  else
+    systemd-nspawn --directory="$MACHINES/debian" --volatile=overlay "${options[@]}" </dev/null >"$MACHINES/$name.log" 2>&1 &
+    echo $! >"$MACHINES/$name.pid"
+  fi
   ln -s "$name.pid" "$MACHINES/$address.pid"
   # "degraded": some unit of Debian's that has no use here failed.
   wait_for 60 eval "machine $name systemctl is-system-running | grep -qE 'running|degraded'" ||
     die "$name does not boot: $(tail -5 "$MACHINES/$name.log")"
 }
 
+# machine_boot_repeatedly NAME OPTION... runs systemd-nspawn again after each reboot, with the same files.
+machine_boot_repeatedly() {
+  local disk=$MACHINES/$1.disk cgroup status=133
+  # Machines that share a control group would stop each other's services at a shutdown.
+  for cgroup in $(machines_cgroups); do
+    mkdir -p "$cgroup/$1"
+    echo $BASHPID >"$cgroup/$1/cgroup.procs"
+  done
+  mkdir "$disk"
+  mount -t tmpfs -o mode=755 tmpfs "$disk"
+  mkdir -m 755 "$disk"/{upper,work,root}
+  mount -t overlay -o "lowerdir=$MACHINES/debian,upperdir=$disk/upper,workdir=$disk/work" overlay "$disk/root"
+  # systemd-nspawn reports a reboot with this exit code.
+  while [ $status = 133 ]; do
+    systemd-nspawn --directory="$disk/root" "${@:2}" &
+    echo $! >"$MACHINES/$1.pid"
+    wait $! && status=0 || status=$?
+    rm "$MACHINES/$1.pid"
+  done
+}
+
+# The parents of the machines' control groups: below this shell's group, in each hierarchy that systemd uses.
+machines_cgroups() {
+  local mount
+  for mount in $(findmnt -nfo TARGET -t cgroup2); do
+    echo "$mount$(sed -n 's/^0:://p' /proc/$$/cgroup)/$MACHINES_PREFIX"
+  done
+  for mount in $(findmnt -nfo TARGET -t cgroup -O name=systemd); do
+    echo "$mount$(sed -n 's/^[0-9]*:name=systemd://p' /proc/$$/cgroup)/$MACHINES_PREFIX"
+  done
+}
+
+# machines_workstation ADDRESS [FOLDER]: the commands have this address in the machines' network, and FOLDER on their PATH.
+machines_workstation() {
+  ip -n "$MACHINES_PREFIX" address add "$1/24" dev bridge
+  ip -n "$MACHINES_PREFIX" link set lo up
+  mkdir -p "$MACHINES/bin"
+  machines_script bin/ssh <<'END'
+while [[ $1 = -* ]]; do
+  [[ $1 != -[oi] ]] || shift
+  shift
+done
+address=${1#root@}; shift
+machine "$address" bash -c "${*:-exec bash -l}"
+END
+  machines_script bin/scp <<'END'
+while [[ $1 = -* ]]; do shift; done
+sources=("${@:1:$#-1}") target=${!#}
+if [[ $target = *:* ]]; then
+  address=${target%%:*} path=${target#*:} members=()
+  for source in "${sources[@]}"; do members+=(-C "$(realpath "$(dirname "$source")")" "$(basename "$source")"); done
+  tar -c "${members[@]}" | machine "${address#root@}" bash -ec \
+    'copy=$(mktemp -d); tar --no-same-owner -xC "$copy"; shopt -s dotglob; cp -r "$copy"/* "$0"; rm -r "$copy"' "${path:-.}"
+else
+  address=${1%%:*} path=${1#*:} copy=$(mktemp -d -p "$MACHINES")
+  machine "${address#root@}" tar -cC "$(dirname "$path")" "$(basename "$path")" | tar -xC "$copy"
+  cp -r "$copy/$(basename "$path")" "$target"
+fi
+END
+  machines_script workstation <<END
+export PATH=\$MACHINES/bin:$(printf %q "${2:+$2:}")\$PATH
+unset \$(compgen -e | grep -iE '^(WEFT_HTTP|CONSUL_|(https?|all)_proxy\$)')
+exec nsenter --net=/run/netns/$MACHINES_PREFIX "\$@"
+END
+}
+
+# machines_script PATH writes standard input to a script below $MACHINES that can call `machine`.
+machines_script() {
+  { printf '#!/usr/bin/env bash\nset -eo pipefail\nMACHINES=%q\n' "$MACHINES"; declare -f machine; cat; } >"$MACHINES/$1"
+  chmod +x "$MACHINES/$1"
+}
+
 machine() {
   local name=$1 init; shift
   init=$(pgrep -P "$(cat "$MACHINES/$name.pid")") || { echo "$name is not up" >&2; return 1; }
   nsenter --target "$init" --mount --uts --ipc --net --pid --wdns=/root \
-    env -i PATH=/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 "$@"
+    env -i PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root LC_ALL=C.UTF-8 "$@"
 }
 
 machines_down() {
   local file netns
+  [ -z "${MACHINES_REBOOT:-}" ] || machines_stop_rebooting
   for file in "$MACHINES"/*.pid; do
     [[ -e $file && ! -L $file ]] || continue
     # The first process takes all others of its machine with it.
@@ -96,4 +175,20 @@ machines_down() {
     [ ! -e "$netns" ] || ip netns delete "$(basename "$netns")"
   done
   rm -rf "$MACHINES"
+}
+
+# Ends the machines of machine_boot_repeatedly, also in the middle of a reboot, and removes their disks and control groups.
+machines_stop_rebooting() {
+  local file cgroup
+  for file in "$MACHINES"/*.supervisor; do
+    [ -e "$file" ] || continue
+    while kill -0 "$(cat "$file")"; do
+      pkill -KILL -P "$(cat "${file%.*}.pid")" || true
+      sleep 0.1
+    done 2>/dev/null
+    umount --recursive --lazy "${file%.*}.disk" || true
+  done
+  for cgroup in $(machines_cgroups); do
+    [ ! -d "$cgroup" ] || find "$cgroup" -depth -type d -delete || true
+  done
 }
