@@ -108,7 +108,8 @@ check_tarball() {
   local folder=weft-$version-linux-$1 file printed tried
   step "release: tarball for $1"
   tar -xzf "$out/$folder.tar.gz"
-  for file in LICENSE RELEASE.txt dns/unbound.conf systemd/weft.service weft.d/00-defaults.hcl completions/weft.{bash,fish,zsh} man/weft.1; do
+  for file in LICENSE README.md RELEASE.txt dns/unbound.conf systemd/weft.service weft.d/00-defaults.hcl completions/weft.{bash,fish,zsh} \
+    man/weft.1 examples/guide/{sample.sh,samples/agent.sh} examples/vm-cluster/shop/app.py; do
     [ -s "$folder/$file" ] || die "the tarball lacks $file"
   done
   expect_in "the tarball has musl's notice" "musl as a whole is licensed" "$(<"$folder/NOTICE")"
