@@ -56,6 +56,8 @@ done
 
 step "a first server"
 expect "it starts as the guide says" on bash -ec "$(guide 2)"
+expect_text /usr/lib/systemd/system/weft.service "weft setup uses the package's unit" \
+  on sh -c 'systemctl show --value -p FragmentPath weft | xargs realpath'
 expect "and is a server" wait_for 30 says true on weft operator raft list-peers
 expect "a snapshot of it can be restored" says 'weft-.*Z.snap' on bash -ec "$(guide 3)"
 

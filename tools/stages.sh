@@ -166,7 +166,7 @@ install_for() {
     packages)
       need_root
       need_namespaces
-      need_deb lintian:lintian rpm:rpm
+      need_deb lintian:lintian rpm:rpm python3:python3 curl:curl
       need_deb_builder
       need_rpm_builder
       as_root bash -ec '. tools/lib.sh; . tools/machines.sh; trap machines_down EXIT; machines_prepare' ;;
@@ -449,11 +449,13 @@ stage_observability() {
 
 journey_packages() {
   as_root tests/packages.sh "$TARGET/debug"
+  step "packages: the tutorial for virtual machines, without a package"
+  as_root examples/vm-cluster/local.sh --empty "$TARGET/debug" "$PWD/tests/vm-cluster.sh"
 }
 
 stage_packages() {
-  journey_packages
-  step "packages: six machines"
+  as_root tests/packages.sh "$TARGET/debug"
+  step "packages: the tutorial for virtual machines, and its continuation"
   as_root examples/vm-cluster/local.sh "$TARGET/debug"
 }
 

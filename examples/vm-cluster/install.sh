@@ -17,21 +17,7 @@ on() { ssh "root@$address" "$@"; }
 # On a new machine, cloud-init or unattended upgrades may hold the lock of dpkg.
 on 'cat >/var/tmp/weft.deb && DEBIAN_FRONTEND=noninteractive apt-get install -qq -y -o DPkg::Lock::Timeout=600 /var/tmp/weft.deb >/dev/null' <"$package"
 if [ -d "$settings" ]; then
-  tar -C "$settings" -c . | on tar --no-same-owner --no-overwrite-dir -xC /etc/weft.d
+  tar -C "$settings" -c . | on 'copy=$(mktemp -d); trap "rm -rf $copy" EXIT; tar --no-same-owner --no-overwrite-dir -xC $copy && weft setup $copy'
 else
-  on 'umask 077; cat >/etc/weft.d/join-token; echo "join_token_file = \"/etc/weft.d/join-token\"" >/etc/weft.d/join.hcl' <<<"$token"
+  on weft setup -join-token-file=- <<<"$token"
 fi
-on sh -e <<'END'
-# An upgrade leaves the machine's keys and resolver as they are.
-[ ! -e /var/lib/weft/node-id ] || exit 0
-if ! grep -rqs '^[^#]*sealing_key_' /etc/weft.d; then
-  (umask 077; weft keygen >/etc/weft.d/sealing.key)
-  echo 'sealing_key_file = "/etc/weft.d/sealing.key"' >/etc/weft.d/sealing.hcl
-fi
-if systemctl is-active --quiet systemd-resolved; then
-  install -D -m 644 /usr/share/weft/dns/systemd-resolved.conf /etc/systemd/resolved.conf.d/weft.conf
-  systemctl restart systemd-resolved
-fi
-END
-on systemctl enable --quiet --now weft
-echo "$address runs weft"

@@ -9,7 +9,7 @@ echo 'write_files:'
 for file in "$1"/*; do
   # The first server's folder also contains the other servers' folders, and keys that no server needs: the CA's and yours.
   [ -f "$file" ] && [[ $file != *-ca-key.pem && $file != *-cli-* ]] || continue
-  printf '  - { path: /etc/weft.d/%s, permissions: "0600", encoding: b64, content: %s }\n' \
+  printf '  - { path: /root/weft-server/%s, permissions: "0600", encoding: b64, content: %s }\n' \
     "$(basename "$file")" "$(base64 -w0 "$file")"
 done
 cat <<END
@@ -19,9 +19,6 @@ runcmd:
   - echo "$(sha256sum <"$2" | cut -d' ' -f1)  /var/tmp/weft.deb" | sha256sum -c
   # At the first boot, unattended upgrades may hold the lock of dpkg.
   - apt-get install -y -o DPkg::Lock::Timeout=600 /var/tmp/weft.deb
-  - test -e /etc/weft.d/sealing.key || (umask 077; weft keygen >/etc/weft.d/sealing.key)
-  - echo 'sealing_key_file = "/etc/weft.d/sealing.key"' >/etc/weft.d/sealing.hcl
-  - install -D -m 644 /usr/share/weft/dns/systemd-resolved.conf /etc/systemd/resolved.conf.d/weft.conf
-  - systemctl try-restart systemd-resolved || true
-  - systemctl enable --now --no-block weft
+  - weft setup /root/weft-server
+  - rm -r /root/weft-server
 END

@@ -11,7 +11,7 @@ from pathlib import Path
 V239 = tomllib.loads(Path(__file__).with_name("v239.toml").read_text())
 
 # Directives that are newer than systemd 239, each with the older settings that must be in the same unit as its fallback.
-# A fallback is written as a unit file line with at most one word. docs/src/how-to/systemd.md lists what remains unprotected.
+# A fallback is written as a unit file line with at most one word. docs/src/reference/systemd.md lists what remains unprotected.
 OPTIONAL_DIRECTIVES = {
     # Since 242. @privileged contains sethostname and setdomainname; the tunables contain kernel.hostname.
     "ProtectHostname": ["CapabilityBoundingSet=", "SystemCallFilter=~@privileged", "ProtectKernelTunables=yes"],
