@@ -13,7 +13,7 @@ use super::output::{self, OutputFormat, key_value_list, note, row};
 use super::service_names::locate;
 
 /// The tags of each service, as in `/v1/catalog/services`.
-type TagsByService = BTreeMap<String, Vec<String>>;
+type ServiceTagsResponse = BTreeMap<String, Vec<String>>;
 
 /// List nodes, services and datacenters in the catalog
 #[derive(clap::Args)]
@@ -197,7 +197,7 @@ async fn services(client: AgentHttpClient, args: &CatalogServicesArgs) -> CliRes
         return output::json(&response);
     }
     let shows_tags = args.tags || output::is_wide();
-    let rows: Vec<Vec<String>> = decode::<TagsByService>(&response)?
+    let rows: Vec<Vec<String>> = decode::<ServiceTagsResponse>(&response)?
         .into_iter()
         .map(|(name, tags)| {
             // Without tags there is no second column to align.
@@ -218,8 +218,8 @@ async fn services(client: AgentHttpClient, args: &CatalogServicesArgs) -> CliRes
     output::table_with_gap(&rows, 6)
 }
 
-fn services_of_node(node: &NodeServicesResponse, namespace: &str) -> TagsByService {
-    let mut services = TagsByService::new();
+fn services_of_node(node: &NodeServicesResponse, namespace: &str) -> ServiceTagsResponse {
+    let mut services = ServiceTagsResponse::new();
     for instance in node.services.values() {
         let name = match namespace {
             WILDCARD => ServiceName::new(&instance.namespace, &instance.service).key(),

@@ -23,6 +23,12 @@ pub struct KeygenArgs {
 }
 
 pub fn run(args: KeygenArgs) -> CliResult {
+    let key = random_key()?;
+    output::print_result(args.format.output, &key, json!({"key": key}))
+}
+
+/// A new key in base64, for gossip or for sealing.
+pub(crate) fn random_key() -> Result<String, CliFailure> {
     let mut key = [0_u8; KEY_BYTES];
     SysRng.try_fill_bytes(&mut key).map_err(|error| {
         CliFailure::new(
@@ -30,6 +36,5 @@ pub fn run(args: KeygenArgs) -> CliResult {
             format!("cannot read random numbers from the system: {error}"),
         )
     })?;
-    let key = STANDARD.encode(key);
-    output::print_result(args.format.output, &key, json!({"key": key}))
+    Ok(STANDARD.encode(key))
 }

@@ -8,7 +8,7 @@ use weft_proto::service_name::ServiceName;
 use super::catalog_names::closest_name;
 use super::client::{AgentHttpClient, ClientArgs};
 use super::failure::{CliExit, CliFailure, CliResult};
-use super::inventory::{ClusterInventory, ServiceSummary, summarize_services};
+use super::inventory::{ClusterInventory, ServiceOverview, summarize_services};
 use super::output::{self, OutputFormat, abbreviated_list, cell, key_value_list, note, row};
 use super::service_names::locate;
 use super::traffic_rates::{ClusterTraffic, TrafficRates};
@@ -30,15 +30,15 @@ pub(crate) struct ServiceListArgs {
 /// A service with the requests that it has received in the last minute.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct ListedService {
+pub(crate) struct ServiceWithTraffic {
     #[serde(flatten)]
-    pub(crate) summary: ServiceSummary,
+    pub(crate) summary: ServiceOverview,
     /// `None` if the traffic is unknown, or if no proxy measures it.
     pub(crate) traffic: Option<TrafficRates>,
 }
 
-impl ListedService {
-    pub(crate) fn new(summary: ServiceSummary, traffic: Option<&ClusterTraffic>) -> Self {
+impl ServiceWithTraffic {
+    pub(crate) fn new(summary: ServiceOverview, traffic: Option<&ClusterTraffic>) -> Self {
         let has_proxy = !summary.kind.is_empty() && summary.kind != "connect-proxy"
             || summary
                 .instances
@@ -69,9 +69,9 @@ async fn list_services(client: &AgentHttpClient, lists_sidecars: bool) -> CliRes
     } else {
         read_traffic(client).await
     };
-    let services: Vec<ListedService> = summaries
+    let services: Vec<ServiceWithTraffic> = summaries
         .into_iter()
-        .map(|summary| ListedService::new(summary, traffic.as_ref()))
+        .map(|summary| ServiceWithTraffic::new(summary, traffic.as_ref()))
         .collect();
     inventory.note_if_filtered();
     match client.format() {
@@ -96,7 +96,7 @@ async fn read_traffic(client: &AgentHttpClient) -> Option<ClusterTraffic> {
     }
 }
 
-pub(crate) fn service_rows(services: &[ListedService], is_wide: bool) -> Vec<Vec<String>> {
+pub(crate) fn service_rows(services: &[ServiceWithTraffic], is_wide: bool) -> Vec<Vec<String>> {
     let mut rows = vec![
         [
             row(["Service", "Status", "Instances"]),
@@ -107,7 +107,7 @@ pub(crate) fn service_rows(services: &[ListedService], is_wide: bool) -> Vec<Vec
     if is_wide {
         rows[0].extend(row(["Kind", "Sidecars", "Tags", "Nodes"]));
     }
-    for ListedService { summary, traffic } in services {
+    for ServiceWithTraffic { summary, traffic } in services {
         let instances = format!("{}/{}", summary.healthy_instances, summary.total_instances);
         let mut cells = row([&summary.name, summary.status.name(), &instances]);
         cells.extend(traffic.map_or(["-"; 3].map(str::to_owned), TrafficRates::cells));
@@ -156,14 +156,14 @@ async fn list_instances(client: &AgentHttpClient, argument: &str) -> CliResult {
 }
 
 /// The closest name, or else the same name in another namespace.
-pub(crate) fn closest_service<'a>(key: &str, services: &'a [ServiceSummary]) -> Option<&'a str> {
+pub(crate) fn closest_service<'a>(key: &str, services: &'a [ServiceOverview]) -> Option<&'a str> {
     let mut names = services.iter().map(|service| service.name.as_str());
     let without_namespace = ServiceName::parse(key).name();
     closest_name(key, names.clone())
         .or_else(|| names.find(|name| ServiceName::parse(name).name() == without_namespace))
 }
 
-fn unknown_service(key: &str, services: &[ServiceSummary], is_filtered: bool) -> CliFailure {
+fn unknown_service(key: &str, services: &[ServiceOverview], is_filtered: bool) -> CliFailure {
     let message = if is_filtered {
         format!("no service {key} in the catalog, or ACLs hide the service from this token")
     } else {
@@ -175,7 +175,7 @@ fn unknown_service(key: &str, services: &[ServiceSummary], is_filtered: bool) ->
     })
 }
 
-fn instance_rows(service: &ServiceSummary, is_wide: bool) -> Vec<Vec<String>> {
+fn instance_rows(service: &ServiceOverview, is_wide: bool) -> Vec<Vec<String>> {
     let mut rows = vec![row(["Instance", "Node", "Address", "Port", "Status"])];
     if is_wide {
         rows[0].extend(row(["Sidecar", "Tags", "Meta"]));
@@ -212,7 +212,7 @@ mod tests {
         let traffic = ClusterTraffic::default();
         let services: Vec<_> = summarize_services(&sample_nodes(), false)
             .into_iter()
-            .map(|summary| ListedService::new(summary, Some(&traffic)))
+            .map(|summary| ServiceWithTraffic::new(summary, Some(&traffic)))
             .collect();
         let rows = service_rows(&services, true);
         assert_eq!(rows[3].join(" "), "shop/db critical 0/1 - - - - 0 - vm1");

@@ -9,7 +9,7 @@ use weft_api::health::NodeHealthEntry;
 use weft_proto::service_name::WILDCARD;
 
 pub(crate) use self::nodes::{NodeCondition, NodeSummary, summarize_nodes};
-pub(crate) use self::services::{ServiceCondition, ServiceSummary, summarize_services};
+pub(crate) use self::services::{ServiceCondition, ServiceOverview, summarize_services};
 use crate::client::AgentHttpClient;
 use crate::failure::CliFailure;
 use crate::output::note;

@@ -42,7 +42,7 @@ impl ServiceCondition {
 
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct ServiceSummary {
+pub(crate) struct ServiceOverview {
     /// With its namespace, unless that is `default`.
     pub(crate) name: String,
     /// Empty for an ordinary service.
@@ -53,7 +53,7 @@ pub(crate) struct ServiceSummary {
     pub(crate) instances: Vec<InstanceSummary>,
 }
 
-impl ServiceSummary {
+impl ServiceOverview {
     fn new(name: String, instances: Vec<InstanceSummary>) -> Self {
         let statuses = instances.iter().map(|instance| instance.status);
         let healthy_instances = statuses
@@ -102,7 +102,7 @@ pub(crate) struct InstanceSummary {
 pub(crate) fn summarize_services(
     nodes: &[NodeHealthEntry],
     lists_sidecars: bool,
-) -> Vec<ServiceSummary> {
+) -> Vec<ServiceOverview> {
     let mut by_name: BTreeMap<String, Vec<InstanceSummary>> = BTreeMap::new();
     let mut add = |namespace: &str, name: &str, instance| {
         let key = ServiceName::new(namespace, name).key().into_owned();
@@ -151,7 +151,7 @@ pub(crate) fn summarize_services(
     }
     by_name
         .into_iter()
-        .map(|(name, instances)| ServiceSummary::new(name, instances))
+        .map(|(name, instances)| ServiceOverview::new(name, instances))
         .collect()
 }
 
@@ -221,7 +221,7 @@ mod tests {
     use crate::inventory::sample_nodes;
 
     fn overview(nodes: &[NodeHealthEntry], lists_sidecars: bool) -> Vec<String> {
-        let describe = |service: &ServiceSummary| {
+        let describe = |service: &ServiceOverview| {
             format!(
                 "{} {} {}/{}",
                 service.name,

@@ -221,7 +221,7 @@ struct EgressLinkedService {
 /// A config entry of the kind `service-defaults`.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-struct EgressServiceDefaults {
+struct CapturedServiceDefaults {
     name: String,
     namespace: String,
     destination: EgressDestinationSettings,
@@ -265,7 +265,7 @@ async fn read_destinations(client: &AgentHttpClient) -> Result<BTreeSet<SocketAd
 
 fn ip_destinations(
     gateways: &[EgressGatewayEntry],
-    services: &[EgressServiceDefaults],
+    services: &[CapturedServiceDefaults],
 ) -> BTreeSet<SocketAddr> {
     let mut linked = BTreeSet::new();
     for gateway in gateways {

@@ -5,10 +5,6 @@ use std::io::ErrorKind;
 use std::net::{IpAddr, TcpListener};
 use std::path::{Path, PathBuf};
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use rand::TryRng as _;
-use rand::rngs::SysRng;
 use weft_base::{ShellCommand, platform};
 use weft_config::runtime::ListenAddr;
 use weft_config::{ConfigSources, RuntimeConfig};
@@ -21,6 +17,7 @@ use super::source::{SetupSource, unreadable};
 use super::systemd::{self, UnitStatus};
 use crate::agent_config::{load_agent_config, local_machine};
 use crate::failure::{CliExit, CliFailure, CliResult};
+use crate::keygen::random_key;
 
 const SYSTEMD_VERSION_MIN: u32 = 239;
 /// The units hide these directories from the service, or their content is lost at a reboot.
@@ -138,16 +135,6 @@ pub(super) fn program_problem(path: &Path, mode: impl Fn(&Path) -> Option<u32>) 
         "the user weft has no execute permission for {}",
         closed.display()
     ))
-}
-
-fn random_key() -> Result<String, CliFailure> {
-    let mut key = [0_u8; 32];
-    SysRng.try_fill_bytes(&mut key).map_err(|error| {
-        refusal(format!(
-            "cannot read random numbers from the system: {error}"
-        ))
-    })?;
-    Ok(STANDARD.encode(key))
 }
 
 /// The content of the existing files that the plan depends on, by their absolute paths.

@@ -9,7 +9,7 @@ mod plan;
 mod readiness;
 mod report;
 mod source;
-mod systemd;
+pub(crate) mod systemd;
 #[cfg(test)]
 mod tests;
 

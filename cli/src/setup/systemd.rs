@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use super::layout::SERVICE;
 
 /// Runs a program with its arguments, and returns its standard output.
-pub(super) fn run(words: &[&str]) -> io::Result<String> {
+pub(crate) fn run(words: &[&str]) -> io::Result<String> {
     let failed = |cause: &str| io::Error::other(format!("`{}` failed: {cause}", words.join(" ")));
     let output = Command::new(words[0])
         .args(&words[1..])

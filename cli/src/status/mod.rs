@@ -21,7 +21,7 @@ use super::inventory::{
     summarize_services,
 };
 use super::output::{self, OutputFormat};
-use super::service_list::ListedService;
+use super::service_list::ServiceWithTraffic;
 use super::traffic_rates::{ClusterTraffic, TrafficRates};
 
 /// Show whether the cluster is healthy: servers, nodes, services, traffic and findings
@@ -79,7 +79,7 @@ struct StatusReport {
     quorum: Option<QuorumStatus>,
     nodes: Option<Vec<NodeSummary>>,
     /// The least healthy first, then the busiest.
-    services: Option<Vec<ListedService>>,
+    services: Option<Vec<ServiceWithTraffic>>,
     traffic: Option<TrafficRates>,
     findings: Option<Vec<OpenFinding>>,
     /// Why a part is absent or incomplete.
@@ -244,9 +244,9 @@ impl StatusReport {
                 return;
             }
         }
-        let mut services: Vec<ListedService> = summarize_services(&inventory.nodes, false)
+        let mut services: Vec<ServiceWithTraffic> = summarize_services(&inventory.nodes, false)
             .into_iter()
-            .map(|summary| ListedService::new(summary, traffic.as_ref()))
+            .map(|summary| ServiceWithTraffic::new(summary, traffic.as_ref()))
             .collect();
         services.sort_by_key(|service| {
             let traffic = service.traffic.unwrap_or_default();

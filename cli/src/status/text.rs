@@ -6,7 +6,7 @@ use super::servers::QuorumStatus;
 use super::{ClusterCondition, OpenFinding, StatusPart, StatusReport};
 use crate::inventory::{NodeCondition, NodeSummary};
 use crate::output::{abbreviated_list, aligned, row};
-use crate::service_list::{ListedService, service_rows};
+use crate::service_list::{ServiceWithTraffic, service_rows};
 use crate::traffic_rates::TrafficRates;
 
 /// With these limits, the report has at most 24 lines.
@@ -139,7 +139,7 @@ fn nodes_text(nodes: &[NodeSummary]) -> String {
     text
 }
 
-fn services_text(services: &[ListedService]) -> String {
+fn services_text(services: &[ServiceWithTraffic]) -> String {
     let healthy: usize = services
         .iter()
         .map(|service| service.summary.healthy_instances)
@@ -179,7 +179,7 @@ fn findings_text(findings: &[OpenFinding]) -> String {
     }
 }
 
-fn service_table(services: &[ListedService], is_wide: bool) -> String {
+fn service_table(services: &[ServiceWithTraffic], is_wide: bool) -> String {
     let shown = if is_wide {
         services.len()
     } else {

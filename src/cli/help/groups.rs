@@ -18,6 +18,7 @@ pub(super) const GROUPS: &[CommandGroup] = &[
                 "init",
                 "Create the keys and the configuration for a new cluster",
             ),
+            ("setup", "Install and start weft as a systemd service"),
             (
                 "join-token",
                 "Create a token with which a new machine joins",

@@ -5,22 +5,12 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use weft_base::platform;
 
 /// Runs `systemctl`, and returns its output.
 pub(super) fn control(arguments: &[&str]) -> io::Result<String> {
-    let output = Command::new("systemctl").args(arguments).output()?;
-    if !output.status.success() {
-        let why = String::from_utf8_lossy(&output.stderr);
-        return Err(io::Error::other(format!(
-            "systemctl {}: {}",
-            arguments.join(" "),
-            why.trim()
-        )));
-    }
-    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+    crate::setup::systemd::run(&[&["systemctl"], arguments].concat())
 }
 
 /// The service of which the process is the main one.
