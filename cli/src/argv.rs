@@ -6,6 +6,8 @@
 
 use clap::{ArgAction, Command};
 
+use crate::output::OutputStyle;
+
 /// Accepts Go's forms for every boolean flag: `-x`, `-x=true`, `-x=0`.
 pub fn accept_go_booleans(command: Command) -> Command {
     let command = command.mut_args(|arg| {
@@ -72,6 +74,10 @@ pub fn normalize_flags(command: &Command, argv: Vec<String>) -> Vec<String> {
             out.extend(input.next());
             continue;
         }
+        if flag_takes_value(current, name).is_none() && is_joined_output_flag(current, &word) {
+            out.push(word);
+            continue;
+        }
         match flag_takes_value(current, name) {
             // Show the whole name in the error message; clap would parse it as a group of short flags.
             None if first && bare.len() > 1 && bare.parse::<f64>().is_err() => {
@@ -91,6 +97,15 @@ pub fn normalize_flags(command: &Command, argv: Vec<String>) -> Vec<String> {
     }
     out.extend(input);
     out
+}
+
+/// Whether a word is `-o` with its value, as in `-ojson` and `-o=json`.
+pub fn is_joined_output_flag(command: &Command, word: &str) -> bool {
+    let value = word
+        .strip_prefix(SHORT_WITH_VALUE)
+        .map(|rest| rest.trim_start_matches('='));
+    value.and_then(OutputStyle::parse).is_some()
+        && flag_takes_value(command, SHORT_WITH_VALUE).is_some()
 }
 
 /// Whether a word is one of the command's flags, with or without a value.
@@ -179,6 +194,8 @@ mod tests {
         check("weft kv put k -", "weft kv put k -");
         check("weft kv put -- -recurse", "weft kv put -- -recurse");
         check("weft -h", "weft -h");
+        check("weft lock -ojson p ls", "weft lock -ojson -- p ls");
+        check("weft lock -o=yaml p ls", "weft lock -o=yaml -- p ls");
         check("weft kv put -help", "weft kv put --help");
     }
 

@@ -142,7 +142,10 @@ pub(crate) fn with_kind_suggestion(failure: CliFailure, kind: &str) -> CliFailur
         return failure.hint("this agent's version does not support the kind");
     }
     let all: Vec<&str> = Kind::ALL.iter().map(|kind| kind.as_str()).collect();
-    let failure = failure.hint(format!("the kinds are {}", all.join(", ")));
+    let failure = failure.hint(format!(
+        "`weft config list` shows the entries of all kinds, which are {}",
+        all.join(", ")
+    ));
     with_closest(failure, closest_kind(kind))
 }
 

@@ -79,7 +79,7 @@ fn check_status(response: &AgentResponse) -> CliResult {
         StatusCode::NOT_FOUND => Err(response
             .failure_of_status()
             .hint("the agent and the servers need this version of weft")),
-        StatusCode::CONFLICT if reason(response) == Some("config.txn.changed") => {
+        StatusCode::CONFLICT if response.reason_id() == Some("config.txn.changed") => {
             Err(CliFailure::new(CliExit::Conflict, CONCURRENT_WRITE).hint("try again"))
         }
         // Consul's API has this status for invalid entries, which reads like a failure of the agent.
@@ -131,11 +131,7 @@ impl EntryActions {
 /// Whether the response is about the entry, not about the request or the servers.
 pub(super) fn is_refusal(response: &AgentResponse) -> bool {
     response.status != StatusCode::FORBIDDEN
-        && reason(response)
+        && response
+            .reason_id()
             .is_some_and(|reason| reason.starts_with("config.") || reason == "namespace.unknown")
-}
-
-/// The reason id of a response.
-pub(super) fn reason(response: &AgentResponse) -> Option<&str> {
-    response.headers.get("x-weft-reason")?.to_str().ok()
 }

@@ -16,13 +16,15 @@ use super::service_names::locate;
 const NODE_CHECK_ID: &str = "_node_maintenance";
 const SERVICE_CHECK_PREFIX: &str = "_service_maintenance:";
 
-/// Show, enable or disable maintenance mode for a node or a service
+/// Show, enable or disable maintenance mode for the agent's node or for one of its services
 ///
 /// Without flags, the command lists what is in maintenance mode on the agent's node. With -cluster, it lists the nodes and
 /// service instances in maintenance mode in the whole datacenter, as far as the token may read them.
+///
+/// -enable and -disable act on the machine of the queried agent. Run them on that machine, or select its agent with -http-addr.
 #[derive(clap::Args)]
 #[command(
-    after_help = "Examples:\n  weft maint\n  weft maint -cluster\n  weft maint -enable -service=web-1 -reason='new kernel'"
+    after_help = "Examples:\n  weft maint\n  weft maint -cluster\n  weft maint -enable -service=web-1 -reason='new kernel'\n  weft maint -disable -http-addr=10.0.0.7:8500"
 )]
 pub struct MaintArgs {
     /// Enable maintenance mode

@@ -3,7 +3,7 @@
 //! Every rule applies only to a command line that would otherwise be an error.
 
 use clap::{Args as _, Command};
-use weft_cli::argv::flag_takes_value;
+use weft_cli::argv::{flag_takes_value, is_joined_output_flag};
 use weft_cli::client::ClientArgs;
 
 /// The words of a command line after the program's name.
@@ -118,7 +118,7 @@ fn flag_length(command: &Command, word: &str) -> Option<usize> {
         ("help", _) => None,
         (_, Some(true)) if !word.contains('=') => Some(2),
         (_, Some(_)) => Some(1),
-        (_, None) => ["-ojson", "-oyaml", "-owide"].contains(&word).then_some(1),
+        (_, None) => is_joined_output_flag(command, word).then_some(1),
     }
 }
 

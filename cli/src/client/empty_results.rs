@@ -82,6 +82,7 @@ mod tests {
             headers,
             body: body.into(),
             sent_token,
+            token_is_file_name: false,
             has_path_prefix: false,
         }
     }

@@ -77,6 +77,8 @@ pub struct AgentResponse {
     pub(crate) body: Bytes,
     /// The request had a token.
     sent_token: bool,
+    /// The request was denied, and its token is the name of a file.
+    token_is_file_name: bool,
     /// The agent's address has a path.
     has_path_prefix: bool,
 }
@@ -283,6 +285,10 @@ impl AgentHttpClient {
             headers: parts.headers,
             body,
             sent_token: self.token().is_some(),
+            token_is_file_name: parts.status == StatusCode::FORBIDDEN
+                && self
+                    .token()
+                    .is_some_and(|token| std::path::Path::new(token).is_file()),
             has_path_prefix: self.is_behind_reverse_proxy(),
         };
         self.empty_results.record(is_read, path, &response);
@@ -490,6 +496,10 @@ impl AgentResponse {
     /// Converts the response to an error.
     pub fn failure_of_status(&self) -> CliFailure {
         let failure = failure(self.status, &self.text(), self.sent_token);
+        if self.token_is_file_name {
+            return failure
+                .hint("the token is the name of a file; use -token-file or WEFT_HTTP_TOKEN_FILE");
+        }
         if self.has_path_prefix && self.status == StatusCode::NOT_FOUND {
             return failure.hint("the path in the agent's address is put before /v1; remove it unless a reverse proxy serves the API there");
         }

@@ -49,6 +49,11 @@ impl AgentResponse {
         header.is_some_and(|value| value == "true")
     }
 
+    /// The reason id of an error. Consul sends none.
+    pub(crate) fn reason_id(&self) -> Option<&str> {
+        self.headers.get("x-weft-reason")?.to_str().ok()
+    }
+
     /// Reads the body as `T`.
     pub fn decode<T: DeserializeOwned + Default>(&self) -> Result<T, CliFailure> {
         decode(&self.json()?)

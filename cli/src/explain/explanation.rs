@@ -27,8 +27,7 @@ pub(super) async fn fetch(
     if answer.status.is_success() {
         return answer.json();
     }
-    let reason = answer.headers.get("x-weft-reason");
-    let reason = reason.and_then(|reason| reason.to_str().ok());
+    let reason = answer.reason_id();
     without_servers(question, reason.unwrap_or_default(), &answer.text())
         .ok_or_else(|| answer.failure_of_status())
 }

@@ -188,6 +188,17 @@ async fn service_or_unknown(client: AgentHttpClient, name: &str) -> CliResult {
             {
                 return health(client, name).await;
             }
+            if inventory
+                .nodes
+                .iter()
+                .any(|entry| entry.node.node.eq_ignore_ascii_case(name))
+            {
+                let failure = CliFailure::new(
+                    CliExit::NotFound,
+                    format!("{name:?} is a node, and not a service"),
+                );
+                return Err(failure.hint("`weft nodes -o wide` shows the failing check of each node, and `weft check` finds the cause"));
+            }
             let visibility = if inventory.is_filtered {
                 " that this token may read"
             } else {

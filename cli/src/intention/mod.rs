@@ -25,12 +25,12 @@ use self::sources::{NewIntentionSource, is_source};
 use super::absent_objects::{
     AbsentObject, closest_existing, note_empty_list, read_list, with_closest,
 };
+use super::catalog_names;
 use super::client::{AgentHttpClient, ClientArgs, decode};
 use super::failure::{CliExit, CliFailure, CliResult};
 use super::output::{self, OutputFormat, row};
 use super::proxy_wait::{self, ProxyWaitArgs};
 use super::stored_record::decode_with_nulls;
-use super::{catalog_names, config_txn};
 
 /// Manage intentions, which allow or deny calls between services
 #[derive(clap::Args)]
@@ -396,7 +396,7 @@ async fn check(client: AgentHttpClient, args: &IntentionCheckArgs) -> CliResult 
         let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
         output::json(&json!(IntentionCheckOutput {
             response: decode_with_nulls(&response.json()?)?,
-            reason: config_txn::reason(&response).unwrap_or_default(),
+            reason: response.reason_id().unwrap_or_default(),
             index: index.unwrap_or_default(),
         }))?;
     } else {

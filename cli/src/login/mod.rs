@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use http::Method;
+use http::{Method, StatusCode};
 use serde_json::{Map, Value, json};
 use weft_api::acl::AclTokenRecord;
 use weft_identity::files::{self, PRIVATE_FILE};
@@ -114,9 +114,19 @@ fn read_credential(file: &Path) -> Result<String, CliFailure> {
 /// Sends a step of a login.
 async fn post(client: &AgentHttpClient, path: &str, body: &Value) -> Result<Value, CliFailure> {
     let body = Bytes::from(body.to_string());
-    let answer = client.call(Method::POST, path, &[], body).await;
-    let answer = answer.map_err(|failure| failure.context("Error logging in"))?;
-    answer.json()
+    let response = client.send(Method::POST, path, &[], body).await;
+    let response = response.map_err(|failure| failure.context("Error logging in"))?;
+    if response.status.is_success() {
+        return response.json();
+    }
+    let failure = response.failure_of_status().context("Error logging in");
+    // The usual hint for status 403 is to send a token, which a login does not need.
+    Err(match response.reason_id() {
+        Some(reason) if response.status == StatusCode::FORBIDDEN => {
+            failure.hint(format!("`weft explain {reason}` describes the cause"))
+        }
+        _ => failure,
+    })
 }
 
 /// Writes the secret ID of the new token to the file, or else to standard output.

@@ -28,7 +28,8 @@ use super::traffic_rates::{ClusterTraffic, TrafficRates};
 ///
 /// The cluster is unhealthy (exit code 1) if it has no leader, or if `weft check` finds a failure. It is degraded (0) if a
 /// server, a node or an instance is down without that. If the token may not read a part, the result is unknown (8). A complete
-/// report needs read permission for operator, agents, nodes and services. Rates are those of the last minute.
+/// report needs read permission for operator, agents, nodes and services. Rates are those of the last minute;
+/// requests that an intention has denied count as denied, and not as failed.
 #[derive(clap::Args)]
 #[command(after_help = "Examples:\n  weft status\n  weft status -o json")]
 pub struct ClusterStatusArgs {

@@ -526,7 +526,7 @@ impl CertificateAuthority {
         replace_row(self, row.modify_index, wanted).await?;
         let retired = row.roots.len() - at;
         tracing::warn!(ca.root = %root_id, ca.retired = retired, "roots of the mesh were retired manually");
-        Ok(self.ca_done(format!("retired: {retired}")))
+        Ok(self.ca_done(format!("retired root certificates: {retired}")))
     }
 
     /// Tests a rotation without changing anything: a leaf certificate of the new root must be valid for a proxy that

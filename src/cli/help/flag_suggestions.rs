@@ -1,4 +1,4 @@
-//! Suggests a flag for an unknown flag, by meaning and by spelling.
+//! Suggests a flag for an unknown flag, by meaning and by spelling, and examples for an unexpected argument.
 
 use clap::Command;
 use clap::builder::StyledStr;
@@ -20,6 +20,7 @@ const MEANINGS: &[(&[&str], &[&str])] = &[
         &["addr", "address", "server", "host", "url", "endpoint", "H"],
         &["-http-addr"],
     ),
+    (&["node", "machine"], &["-http-addr"]),
     (&["dc", "context"], &["-datacenter"]),
     (&["r", "R", "recursive", "prefix"], &["-recurse"]),
     (
@@ -36,7 +37,7 @@ const MEANINGS: &[(&[&str], &[&str])] = &[
 /// Flags of other tools for what weft takes as an argument.
 const FILE_FLAGS: [&str; 3] = ["f", "file", "filename"];
 
-/// Replaces clap's tips in an error about an unknown flag, if a better tip is known.
+/// Replaces clap's tips in an error about an unknown flag or an unexpected argument, if a better tip is known.
 pub(in crate::cli) fn add_flag_suggestion(
     error: &mut clap::Error,
     root: &Command,
@@ -57,6 +58,15 @@ pub(in crate::cli) fn add_flag_suggestion(
             word.starts_with('-') && word.starts_with(reported.as_str()) && !has_flag(command, word)
         });
     let Some(written) = written else {
+        if !reported.starts_with('-') {
+            let tips = examples(command)
+                .into_iter()
+                .map(|example| StyledStr::from(format!("for example: {example}")));
+            error.insert(
+                ContextKind::Suggested,
+                ContextValue::StyledStrs(tips.collect()),
+            );
+        }
         return;
     };
     error.insert(
@@ -72,6 +82,19 @@ pub(in crate::cli) fn add_flag_suggestion(
             ContextValue::StyledStrs(vec![StyledStr::from(tip)]),
         );
     }
+}
+
+/// The examples at the end of the command's help.
+fn examples(command: &Command) -> Vec<String> {
+    let help = command
+        .get_after_help()
+        .map(ToString::to_string)
+        .unwrap_or_default();
+    let (_, examples) = help.split_once("Examples:\n").unwrap_or_default();
+    examples
+        .lines()
+        .map(|line| line.trim().to_owned())
+        .collect()
 }
 
 fn tip_for(command: &Command, name: &str) -> Option<String> {
@@ -101,15 +124,21 @@ fn tip_for(command: &Command, name: &str) -> Option<String> {
     ))
 }
 
-/// The command's own flags. Those that select the agent are the same for all commands.
+/// The command's flags. Its own flags come before those that select the agent.
 fn flag_list(command: &Command) -> String {
-    let own = command
+    let mut visible: Vec<&clap::Arg> = command
         .get_arguments()
-        .filter(|argument| !argument.is_hide_set() && argument.get_help_heading().is_none());
-    let flags: Vec<String> = own
+        .filter(|argument| !argument.is_hide_set() && argument.get_id() != "help")
+        .collect();
+    visible.sort_by_key(|argument| argument.get_help_heading().is_some());
+    let flags: Vec<String> = visible
+        .into_iter()
         .filter_map(clap::Arg::get_long)
         .map(|long| format!("-{long}"))
         .collect();
+    if flags.is_empty() {
+        return "write the flag after a subcommand".to_owned();
+    }
     let tip = format!(
         "the flags of this command include {}",
         abbreviated_list(&flags, FLAGS_SHOWN)
@@ -149,6 +178,8 @@ mod tests {
             ("weft status --addr=vm1:8500", "did you mean -http-addr?"),
             ("weft kv get -recruse app", "did you mean -recurse?"),
             ("weft kv get app -recruse", "did you mean -recurse?"),
+            ("weft maint -node vm2", "did you mean -http-addr?"),
+            ("weft maint vm2", "for example: weft maint -cluster"),
             ("weft members -xylophone", "include -detailed, -why"),
             (
                 "weft services register -f web.hcl",

@@ -40,7 +40,10 @@ const MEANINGS: &[(&[&str], &[&str])] = &[
         &["explain", "services list"],
     ),
     (&["host", "vm"], &["nodes"]),
-    (&["pod", "docker", "compose"], &["containers"]),
+    (
+        &["pod", "docker", "compose"],
+        &["services list", "containers"],
+    ),
     (&["log", "tail"], &["monitor", "tap"]),
     (
         &["metric", "traffic", "graph", "topology", "viz", "latency"],
@@ -49,7 +52,10 @@ const MEANINGS: &[(&[&str], &[&str])] = &[
     (&["trace", "request"], &["tap", "explain request"]),
     (&["history", "diff"], &["changes", "apply"]),
     (&["token"], &["acl token", "join-token"]),
-    (&["permission", "rbac", "auth", "user"], &["acl", "login"]),
+    (
+        &["permission", "rbac", "auth", "user"],
+        &["acl", "acl why", "login"],
+    ),
     (&["whoami"], &["acl token read"]),
     (
         &["allow", "deny", "block", "authz", "firewall"],
@@ -60,7 +66,11 @@ const MEANINGS: &[(&[&str], &[&str])] = &[
         &["start", "serve", "up", "dev", "daemon"],
         &["agent", "run"],
     ),
-    (&["stop", "down", "shutdown", "quit"], &["leave"]),
+    (
+        &["stop", "down", "kill"],
+        &["services deregister", "maint", "leave"],
+    ),
+    (&["shutdown", "quit"], &["leave"]),
     (&["install", "bootstrap", "new"], &["init", "setup"]),
     (&["drain", "cordon", "uncordon", "maintenance"], &["maint"]),
     (
@@ -272,6 +282,14 @@ fn suggest<'a>(
         if found.is_empty() {
             found = by_spelling(root, parent, word);
         }
+        // The word may be a name, as in `weft services orders`.
+        if found.is_empty() {
+            found.extend(
+                parent
+                    .child("list")
+                    .filter(|list| list.command.get_positionals().next().is_some()),
+            );
+        }
         found = found.into_iter().map(|path| path.extended(rest)).collect();
     }
     let mut seen = std::collections::BTreeSet::new();
@@ -411,6 +429,8 @@ mod tests {
             ("weft intention allow web db", "intention create"),
             ("weft acl tokens", "acl token"),
             ("weft operator list-peers", "operator raft list-peers"),
+            ("weft stop cache", "services deregister"),
+            ("weft services orders", "services list"),
             ("weft stauts", "status"),
             ("weft Members", "members"),
             ("weft snap save", "snapshot save"),

@@ -121,6 +121,9 @@ fn an_empty_result_names_acls_as_its_cause() {
             "{command:?}"
         );
     }
+    std::fs::write(w.path("admin.token"), w.token()).unwrap();
+    let file_as_token = output_text(&w.cli_with(1, "admin.token", &["nodes"]));
+    assert!(file_as_token.contains("use -token-file"), "{file_as_token}");
     let as_json = w.cli_with(1, "", &["catalog", "services", "-o", "json"]);
     assert_eq!(
         serde_json::from_slice::<Value>(&as_json.stdout).unwrap(),

@@ -54,7 +54,7 @@ pub(crate) async fn findings(call: ApiCall) -> Result<ApiReply, ApiError> {
         json.object(|json| {
             json.key("Findings").list(&rows, |json, finding| {
                 let is_public = PUBLIC_CHECKS.contains(&finding.id.as_str());
-                let general = format!("this check fails: {}", finding.condition);
+                let general = format!("this condition is not met: {}", finding.condition);
                 json.object(|json| {
                     json.key("ID").string(&finding.id);
                     json.key("Status").string(&finding.status);

@@ -120,7 +120,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 fn without_details(finding: &v1::ObservedFinding, how_to_see: &str) -> v1::ObservedFinding {
     v1::ObservedFinding {
-        detail: format!("this check fails: {}", finding.condition),
+        detail: format!("this condition is not met: {}", finding.condition),
         hint: how_to_see.to_owned(),
         subject: None,
         suspects: Vec::new(),
