@@ -23,6 +23,8 @@ READING_WEFT_COMMAND = re.compile(
     r"|operator (?:autopilot state|raft list-peers)|peering (?:list|read)|proxy status|rtt|services (?:list|imported-services)|stat|status"
     r")(?: |$)"
 )
+# A GET request from within a pod.
+READING_KUBECTL_COMMAND = re.compile(r"-n \S+ exec \S+ -- wget -qO- http://\S+")
 
 
 def only_reads(words: list[str]) -> bool:
@@ -30,6 +32,8 @@ def only_reads(words: list[str]) -> bool:
     program, *arguments = words[1:] if words[0] in ("!", "command") else words
     if program == "weft":
         return READING_WEFT_COMMAND.match(" ".join(arguments)) is not None
+    if program == "kubectl":
+        return READING_KUBECTL_COMMAND.fullmatch(" ".join(arguments)) is not None
     if program == "curl":
         return not any(WRITING_CURL_OPTION.fullmatch(argument) for argument in arguments)
     return program in READING_PROGRAMS

@@ -11,6 +11,7 @@ class HiddenBlocks(unittest.TestCase):
         for condition in (
             "weft members | grep -q s3",
             "curl -sf http://127.0.0.1:5000/ >/dev/null 2>&1",
+            "! kubectl -n shop exec web -- wget -qO- http://db >/dev/null 2>&1",
             '[ "$(weft members -status=alive | wc -l)" = 4 ] && ! grep -q "a|b" weft.log',
         ):
             self.assertEqual(forbidden_lines(f"until {condition}; do sleep 0.1; done\n", False), [], condition)
@@ -25,6 +26,8 @@ class HiddenBlocks(unittest.TestCase):
             "until curl -sf 127.0.0.1:8500/v1/agent/self >self.json; do sleep 0.1; done",
             "until weft members; mkdir site; do sleep 0.1; done",
             'until [ -n "$(weft services register web.hcl)" ]; do sleep 0.1; done',
+            "until kubectl label namespace shop weft/mesh=enabled; do sleep 0.1; done",
+            "until kubectl -n shop exec web -- wget -qO- http://db --post-data=a; do sleep 0.1; done",
             "until test -e site; do mkdir site; done",
             "kill $(weft kv put a b)",
             "kill 1; weft agent -dev",

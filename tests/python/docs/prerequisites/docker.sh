@@ -1,0 +1,10 @@
+# shellcheck shell=bash
+# A Docker host with the image `weft`, and with stand-ins for the public images nginx, python and redis.
+# pages.py sources this file in the namespaces of a page, with the root of the repository as $1.
+
+# shellcheck source=../../../../tools/docker.sh
+. "$1/tools/docker.sh"
+docker_prepare
+docker_start docker.log
+docker_weft_image "$(dirname "$(realpath "$(type -P weft)")")"
+docker_application_images
