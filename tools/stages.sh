@@ -116,7 +116,7 @@ install_for() {
     docs)
       need_conda mdbook 0.5.2 mdbook
       need_vault
-      need_deb python3:python3 curl:curl dig:bind9-dnsutils openssl:openssl jq:jq pgrep:procps
+      need_deb python3:python3 curl:curl dig:bind9-dnsutils openssl:openssl jq:jq pgrep:procps nft:nftables
       need_namespaces ;;
     differential)
       need_deb python3:python3 curl:curl

@@ -156,11 +156,10 @@ fn print_summary(request: &InitRequest, summary: &InitSummary, sink: Option<&Pat
     output::line(format!("  CLI      {}", shell_path(&summary.cli.0)))?;
     for server in &summary.servers {
         let from = shell_path(&server.directory);
-        let to = shell_path(&request.install_directory);
         let copy = if server.directory == request.install_directory {
             String::new()
         } else {
-            format!("   copy to {to} on {}", server.name)
+            format!("   copy to {}", server.name)
         };
         output::line(format!("  {:<8} {from}{copy}", server.name))?;
     }
@@ -186,21 +185,22 @@ fn print_summary(request: &InitRequest, summary: &InitSummary, sink: Option<&Pat
         output::line(format!("Requests need a token. {heading}:"))?;
         output::line(format!("  export {variable}={value}"))?;
     }
-    let start =
-        ShellCommand::new("weft agent").flag("config-dir", request.install_directory.display());
-    output::line(format!("Next: {start}"))?;
-    output::line(setup_alternative(request, summary))
+    output::lines(next_steps(request, summary))
 }
 
-/// How to continue with `weft setup`, which accepts a server's directory at any path.
-fn setup_alternative(request: &InitRequest, summary: &InitSummary) -> String {
+/// How to start the servers, with and without systemd.
+fn next_steps(request: &InitRequest, summary: &InitSummary) -> [String; 2] {
+    let start =
+        ShellCommand::new("weft agent").flag("config-dir", request.install_directory.display());
     match &summary.servers[..] {
-        [server] if server.directory == request.directory => {
+        [server] if server.directory == request.install_directory => {
             let setup = ShellCommand::new("weft setup").arg(server.directory.display());
-            format!("Or, to run the server as a systemd service: {setup}")
+            [format!("Next: {start}"), format!("Or, to run the server as a systemd service: {setup}")]
         }
-        _ => "Or, to run systemd services: copy each directory to any path on its server, and run `weft setup DIRECTORY` there."
-            .to_owned(),
+        _ => [
+            "Next: copy each directory to any path on its server, and run `weft setup DIRECTORY` there.".to_owned(),
+            format!("Without systemd, copy its files to {}, and run: {start}", shell_path(&request.install_directory)),
+        ],
     }
 }
 

@@ -34,7 +34,7 @@ async fn list(client: AgentHttpClient) -> CliResult {
         .await
         .unwrap_or_default();
     let nodes = summarize_nodes(&inventory.nodes, &members);
-    inventory.note_if_filtered();
+    inventory.note_limitations();
     match client.format() {
         OutputFormat::Json => output::serialized(&nodes),
         OutputFormat::Table => output::table(&rows(&nodes, output::is_wide())),

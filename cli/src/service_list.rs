@@ -73,7 +73,7 @@ async fn list_services(client: &AgentHttpClient, lists_sidecars: bool) -> CliRes
         .into_iter()
         .map(|summary| ServiceWithTraffic::new(summary, traffic.as_ref()))
         .collect();
-    inventory.note_if_filtered();
+    inventory.note_limitations();
     match client.format() {
         OutputFormat::Json => output::serialized(&services),
         OutputFormat::Table => output::table(&service_rows(&services, output::is_wide())),
@@ -148,7 +148,7 @@ async fn list_instances(client: &AgentHttpClient, argument: &str) -> CliResult {
     else {
         return Err(unknown_service(&key, &services, inventory.is_filtered));
     };
-    inventory.note_if_filtered();
+    inventory.note_limitations();
     match client.format() {
         OutputFormat::Json => output::serialized(&service.instances),
         OutputFormat::Table => output::table(&instance_rows(service, output::is_wide())),

@@ -62,6 +62,19 @@ pub async fn locate(client: &AgentHttpClient, text: &str) -> (AgentHttpClient, S
     (client.in_namespace(namespace), client.key(text))
 }
 
+/// Notes on standard error that a command covers only `default`, if the cluster has other namespaces and none was selected.
+pub(crate) async fn note_other_namespaces(client: &AgentHttpClient) {
+    if client.has_explicit_namespace() {
+        return;
+    }
+    let namespaces = KnownNamespaces::read(client).await;
+    if !namespaces.names.iter().all(|name| is_default(name)) {
+        note!(
+            "note: this covers only the namespace default; add -namespace=NAME, or -namespace='*' for all"
+        );
+    }
+}
+
 /// The namespaces that the token may see, to read the names of new records.
 #[derive(Debug, Default)]
 pub(crate) struct KnownNamespaces {

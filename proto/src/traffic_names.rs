@@ -6,6 +6,8 @@ pub const CLIENTS: &str = "(clients)";
 pub const UNKNOWN_DESTINATION: &str = "(nobody)";
 /// Destination: hosts outside the mesh.
 pub const OUTSIDE: &str = "(outside)";
+/// Source: callers without a client certificate. No service can have this name.
+pub const UNPROVEN: &str = "(unproven)";
 
 /// Whether a source or destination names a service.
 #[must_use]

@@ -75,6 +75,7 @@ type CallsByServices = BTreeMap<(String, String), AuditedCalls>;
 pub(super) async fn audit(client: AgentHttpClient) -> CliResult {
     let window = [("window", "15m")];
     let traffic = observation::read(&client, "/v1/internal/ui/traffic", &window).await?;
+    crate::service_names::note_other_namespaces(&client).await;
     let reason = [("reason", AUDITED)];
     let requests = client.get_as("/v1/internal/ui/refusals", &reason).await?;
     let calls = audited_calls(&decode(&traffic)?, &requests);

@@ -3,6 +3,7 @@
 use serde_json::{Map, Value};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
+use weft_proto::traffic_names::UNPROVEN;
 
 use super::egress::EgressSuggestion;
 use super::observed_calls::SuggestCallsResponse;
@@ -11,6 +12,7 @@ use crate::client::{AgentHttpClient, ClientArgs, decode};
 use crate::failure::{CliExit, CliFailure, CliResult};
 use crate::output::{self, OutputFormat, note};
 use crate::proxy_wait::ProxyWaitArgs;
+use crate::service_names::note_other_namespaces;
 use crate::{config_entry, hcl_text, observation};
 
 #[derive(clap::Args)]
@@ -43,6 +45,9 @@ pub(super) async fn suggest(client: AgentHttpClient, args: &IntentionSuggestArgs
     let seen = observation::read(&client, "/v1/internal/ui/calls", &[]).await?;
     observation::note_missing(&seen);
     let seen: SuggestCallsResponse = decode(&seen)?;
+    if wanted.is_none() {
+        note_other_namespaces(&client).await;
+    }
     if args.egress {
         return suggest_egress(&client, args, &seen).await;
     }
@@ -58,6 +63,12 @@ pub(super) async fn suggest(client: AgentHttpClient, args: &IntentionSuggestArgs
             row.destination
         );
         return Err(CliFailure::new(CliExit::Negative, text));
+    }
+    for row in rows.clone().filter(|row| row.source == UNPROVEN) {
+        note!(
+            "note: {} has callers without a certificate, which no intention can allow; add them to the mesh",
+            row.destination
+        );
     }
     let calls: Vec<SeenCalls> = rows.filter_map(SeenCalls::read).collect();
     let stored = client

@@ -14,6 +14,7 @@ use weft_catalog::intention::{
 };
 use weft_catalog::request_conditions::RequestAttributes;
 use weft_proto::service_name::ServiceName;
+use weft_proto::traffic_names::UNPROVEN;
 
 use super::observed_calls::SuggestMeshCall;
 use super::sources::{NewIntentionSource, is_source, set_sources, sources};
@@ -61,9 +62,9 @@ type DeniedCall = (Option<(String, String)>, &'static str);
 struct StoredEntries(BTreeMap<String, (Value, ParsedConfigEntry)>);
 
 impl SeenCalls {
-    /// Reads a row of the API; `None` if a service is unknown, or may not be read.
+    /// Reads a row of the API; `None` if a service is unknown or may not be read, or if the caller has no certificate.
     pub(super) fn read(row: &SuggestMeshCall) -> Option<Self> {
-        let is_known = |name: &str| !name.is_empty() && name != "hidden";
+        let is_known = |name: &str| !["", "hidden", UNPROVEN].contains(&name);
         let paths = row.paths.iter();
         let paths = paths.map(|path| (path.method.clone(), path.prefix.clone()));
         (is_known(&row.source) && is_known(&row.destination)).then(|| Self {
@@ -313,6 +314,15 @@ fn without_computed(entry: &Value) -> Map<String, Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_caller_without_a_certificate_gets_no_intention() {
+        let call = |source: &str| {
+            weft_api::decode(&serde_json::json!({"Source": source, "Destination": "db"})).unwrap()
+        };
+        assert!(SeenCalls::read(&call("web")).is_some());
+        assert!(SeenCalls::read(&call(UNPROVEN)).is_none());
+    }
 
     /// `paths` such as `GET /a, PUT /b`.
     fn seen(source: &str, destination: &str, requests: u64, paths: &str) -> SeenCalls {

@@ -20,6 +20,8 @@ pub(crate) struct ClusterInventory {
     pub(crate) nodes: Vec<NodeHealthEntry>,
     /// ACLs may have removed nodes or services.
     pub(crate) is_filtered: bool,
+    /// A server without a leader has answered a stale read. Only a leader updates the health in the catalog.
+    pub(crate) is_outdated: bool,
 }
 
 impl ClusterInventory {
@@ -37,6 +39,10 @@ impl ClusterInventory {
         }
         Ok(Self {
             nodes: response.decode()?,
+            is_outdated: response
+                .headers
+                .get("x-consul-knownleader")
+                .is_some_and(|known| known == "false"),
             is_filtered: response.is_filtered_by_acls() || response.may_be_hidden_without_token(),
         })
     }
@@ -51,8 +57,13 @@ impl ClusterInventory {
         })
     }
 
-    /// Notes on standard error that a listing is incomplete. [`crate::with_client`] explains an empty listing.
-    pub(crate) fn note_if_filtered(&self) {
+    /// Notes on standard error that a listing is incomplete or outdated. [`crate::with_client`] explains an empty listing.
+    pub(crate) fn note_limitations(&self) {
+        if self.is_outdated {
+            note!(
+                "note: the cluster has no leader, so this is the last known state; `weft members` shows which agents are alive"
+            );
+        }
         if self.is_filtered && !self.nodes.is_empty() {
             note!("note: ACLs may hide some nodes or services from this token");
         }

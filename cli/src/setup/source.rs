@@ -251,7 +251,7 @@ fn not_a_server_directory(path: &Path, reason: &str) -> CliFailure {
         "{} is not a server's directory from `weft init`: {reason}",
         path.display()
     ))
-    .hint("`weft init -server=NAME=ADDRESS` creates the directory weft.d/NAME for each server")
+    .hint("`weft init -server=NAME=ADDRESS` creates a directory NAME for each server, below its -directory")
 }
 
 pub(super) fn unreadable(path: &Path, error: &io::Error) -> CliFailure {

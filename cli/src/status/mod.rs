@@ -24,10 +24,14 @@ use super::output::{self, OutputFormat};
 use super::service_list::ServiceWithTraffic;
 use super::traffic_rates::{ClusterTraffic, TrafficRates};
 
+/// The checks report failing calls only after some seconds, and the report must not be "healthy" meanwhile.
+const DEGRADED_FAILURE_RATE: f64 = 0.05;
+
 /// Show whether the cluster is healthy: servers, nodes, services, traffic and findings
 ///
 /// The cluster is unhealthy (exit code 1) if it has no leader, or if `weft check` finds a failure. It is degraded (0) if a
-/// server, a node or an instance is down without that. If the token may not read a part, the result is unknown (8). A complete
+/// server, a node or an instance is down, or if more than 5 % of a service's requests fail.
+/// If the token may not read a part, the result is unknown (8). A complete
 /// report needs read permission for operator, agents, nodes and services. Rates are those of the last minute;
 /// requests that an intention has denied count as denied, and not as failed.
 #[derive(clap::Args)]
@@ -222,8 +226,10 @@ impl StatusReport {
         if let Some(traffic) = &traffic {
             self.traffic = Some(traffic.total);
             if !traffic.gaps.is_empty() {
-                self.unknown
-                    .insert(StatusPart::Traffic, traffic.gaps.join("; "));
+                self.unknown.insert(
+                    StatusPart::Traffic,
+                    "some agents have not reported".to_owned(),
+                );
             }
         }
         let Some(inventory) = self.known(StatusPart::Nodes, inventory) else {
@@ -261,6 +267,14 @@ impl StatusReport {
         self.services = Some(services);
     }
 
+    /// The traffic of each service, and the total, which includes calls to services that are no longer in the catalog.
+    fn rates(&self) -> impl Iterator<Item = TrafficRates> {
+        let services = self.services.iter().flatten();
+        services
+            .filter_map(|service| service.traffic)
+            .chain(self.traffic)
+    }
+
     fn condition(&self) -> ClusterCondition {
         let has_failure = self
             .findings
@@ -280,7 +294,10 @@ impl StatusReport {
                 .services
                 .iter()
                 .flatten()
-                .any(|service| service.summary.status >= ServiceCondition::Degraded);
+                .any(|service| service.summary.status >= ServiceCondition::Degraded)
+            || self
+                .rates()
+                .any(|rates| rates.failures as f64 > DEGRADED_FAILURE_RATE * rates.requests as f64);
         if self.leader.is_none() || has_failure {
             ClusterCondition::Unhealthy
         } else if is_degraded {

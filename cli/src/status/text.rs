@@ -45,7 +45,13 @@ fn headline(report: &StatusReport) -> String {
         None => "cluster".to_owned(),
     };
     match report.condition() {
-        ClusterCondition::Healthy => format!("The {subject} is healthy."),
+        ClusterCondition::Healthy => match report.findings.as_ref().map_or(0, Vec::len) {
+            0 => format!("The {subject} is healthy."),
+            warnings => format!(
+                "The {subject} is healthy, with {}.",
+                counted(warnings, "warning")
+            ),
+        },
         ClusterCondition::Degraded => format!("The {subject} is degraded."),
         ClusterCondition::Unhealthy => format!("The {subject} is unhealthy."),
         ClusterCondition::Unknown => format!("The health of the {subject} is unknown."),
@@ -268,6 +274,7 @@ mod tests {
         let report = report_of(ClusterInventory {
             nodes: sample_nodes(),
             is_filtered: false,
+            is_outdated: false,
         });
         let expected = "\
 The datacenter dc1 is degraded.
@@ -298,6 +305,7 @@ job      healthy   1/1        0           -       -";
         let mut report = report_of(ClusterInventory {
             nodes,
             is_filtered: false,
+            is_outdated: false,
         });
         report.findings = Some((0..50).map(|_| finding(true)).collect());
         let text = render(&report, false);
@@ -318,15 +326,37 @@ job      healthy   1/1        0           -       -";
         let hidden = report_of(ClusterInventory {
             nodes: Vec::new(),
             is_filtered: true,
+            is_outdated: false,
         });
         assert_eq!(hidden.condition(), ClusterCondition::Unknown);
         assert!(render(&hidden, false).contains("Nodes     unknown: ACLs may hide"));
         let partial = report_of(ClusterInventory {
             nodes: sample_nodes()[..1].to_vec(),
             is_filtered: true,
+            is_outdated: false,
         });
         assert_eq!(partial.condition(), ClusterCondition::Unknown);
         assert!(render(&partial, false).contains("1/1 healthy (incomplete: ACLs may hide"));
+    }
+
+    #[test]
+    fn failing_requests_degrade_the_cluster_before_a_check_reports_them() {
+        let mut report = report_of(ClusterInventory {
+            nodes: sample_nodes()[..1].to_vec(),
+            is_filtered: false,
+            is_outdated: false,
+        });
+        for (failures, expected) in [
+            (5, ClusterCondition::Healthy),
+            (6, ClusterCondition::Degraded),
+        ] {
+            report.traffic = Some(TrafficRates {
+                requests: 100,
+                failures,
+                ..TrafficRates::default()
+            });
+            assert_eq!(report.condition(), expected);
+        }
     }
 
     #[test]
@@ -334,6 +364,7 @@ job      healthy   1/1        0           -       -";
         let mut report = report_of(ClusterInventory {
             nodes: sample_nodes()[..1].to_vec(),
             is_filtered: false,
+            is_outdated: false,
         });
         report.findings = Some(vec![finding(false)]);
         assert_eq!(report.condition(), ClusterCondition::Healthy);

@@ -250,7 +250,7 @@ mod tests {
             call(dir.path(), "shop", "a")
                 .add()
                 .unwrap_err()
-                .contains("does not answer")
+                .contains("does not respond")
         );
         assert_eq!(call(dir.path(), "mail", "a").add(), Ok(()));
     }

@@ -35,6 +35,7 @@ use crate::observe::access_log::line_queue::LineDestination;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::relay::{ConnectionRelay, RelayHandle};
 use crate::shard::recorder::ShardRecorder;
+use weft_proto::traffic_names::UNPROVEN;
 
 /// Time for the agent to look up an address and to configure an upstream for it, or a route for a server name.
 const UPSTREAM_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -44,8 +45,6 @@ const FURTHER_LOOKUPS_MAX: u32 = 5;
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of connections of a shard that wait for either.
 const WAITING_MAX: u32 = 1_024;
-/// Name of callers without a client certificate in metrics and logs. No service can have this name.
-const UNPROVEN: &str = "(unproven)";
 /// The port of a URL without one.
 const HTTP_PORT: u16 = 80;
 

@@ -116,6 +116,8 @@ fn the_status_follows_the_quorum() {
         Some(report(&w, 1, &token)).filter(|(_, report)| report["Leader"].is_null())
     });
     assert_eq!((code, &report["Status"]), (Some(1), &json!("unhealthy")));
+    let stale = output_text(&w.cli(1, &["nodes", "-stale"]));
+    assert!(stale.contains("has no leader"), "{stale}");
     assert_eq!(
         report["Nodes"].as_array().map(Vec::len),
         Some(3),
