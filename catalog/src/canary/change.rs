@@ -71,7 +71,7 @@ pub fn change_canary(
             Ok(next)
         }
         CanaryChange::Abort => {
-            let why = ("canary.aborted", "aborted by a user".to_owned());
+            let why = ("canary.aborted", "requested by a user".to_owned());
             Ok(returned(canary, CanaryState::Aborted, why, now))
         }
     }
