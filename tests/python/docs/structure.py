@@ -1,11 +1,12 @@
-"""Checks the structure and the length of the guide's task pages."""
+"""Checks the structure and the length of the guide's task pages, and the hidden and output blocks of all pages. Runs no page."""
 
-import pathlib
 import re
 import sys
 from collections.abc import Iterator
 
-TASK_PAGES = pathlib.Path(__file__).resolve().parents[3] / "docs/src/how-to"
+from .pages import ROOT, SRC, pieces
+
+TASK_PAGES = SRC / "how-to"
 TASK_WORDS_MAX = 1500
 FENCE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 RUNNABLE_BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.MULTILINE | re.DOTALL)
@@ -26,10 +27,19 @@ def problems(text: str) -> Iterator[str]:
             yield "the last command must be `stop_sample`"
 
 
+def invalid_blocks() -> Iterator[str]:
+    for page in [ROOT / "README.md", *sorted(SRC.rglob("*.md"))]:
+        try:
+            pieces(page.read_text())
+        except ValueError as error:
+            yield f"{page.name}: {error}"
+
+
 def main() -> None:
     pages = [page for page in sorted(TASK_PAGES.glob("*.md")) if not sys.argv[1:] or any(word in page.name for word in sys.argv[1:])]
     found = [f"{page.name}: {problem}" for page in pages for problem in problems(page.read_text())]
-    print("\n      ".join(["FAIL  structure of task pages", *found]) if found else "ok    structure of task pages")
+    found += invalid_blocks()
+    print("\n      ".join(["FAIL  structure of the pages", *found]) if found else "ok    structure of the pages")
     sys.exit(1 if found else 0)
 
 
