@@ -285,7 +285,7 @@ What happens to each setting of a [config entry](../how-to/config-entries.md) an
 stored, but has no effect yet. The response to the write reports it in the header `X-Weft-Warnings`, which the command line
 prints. `weft proxy status` and `weft check` report it too, for every config entry and for the registration of every proxy of
 the agent. *Refused*: a write with it fails, because ignoring it would be unsafe; if it is already stored, it is reported.
-`*` stands for any name. [The last table](#where-a-setting-does-not-apply) says with which proxies a setting does not apply.
+`*` matches any name. [The last table](#where-a-setting-does-not-apply) lists the proxies to which a setting does not apply.
 
 This page is generated from the table that the program uses.
 ";
