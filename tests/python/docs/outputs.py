@@ -15,18 +15,14 @@ from dataclasses import dataclass
 OMITTED_LINES = "..."
 MASK = "\0"
 VOLATILE = re.compile(
-    "|".join(
-        [
-            r"(?:/[\w.-]+)*/weft-sample\.\w+",
-            r"\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b",
-            r"\b[0-9a-f]{2}(?::[0-9a-f]{2}){7,}\b",
-            r"\b[0-9a-f]{8,}\b",
-            r"\b\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z|[+-]\d\d:\d\d| \+0000 UTC| UTC)?)?",
-            r"\b\d\d:\d\d:\d\d(?:\.\d+)?",
-            r"\b(?:\d+(?:\.\d+)? ?(?:ns|µs|ms|s|min|m|h))+\b",
-            r"(?<![\w+/])[A-Za-z0-9+/]{43}=",
-        ]
-    )
+    r"(?:/[\w.-]+)*/weft-sample\.\w+"  # the sample's directory
+    r"|\b[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}\b"  # UUID
+    r"|\b[0-9a-f]{2}(?::[0-9a-f]{2}){7,}\b"  # serial number or fingerprint
+    r"|\b[0-9a-f]{8,}\b"  # hash
+    r"|\b\d{4}-\d\d-\d\d(?:[T ]\d\d:\d\d(?::\d\d(?:\.\d+)?)?(?:Z|[+-]\d\d:\d\d| \+0000 UTC| UTC)?)?"  # date
+    r"|\b\d\d:\d\d:\d\d(?:\.\d+)?"  # time of day
+    r"|\b(?:\d+(?:\.\d+)? ?(?:ns|µs|ms|s|min|m|h))+\b"  # duration
+    r"|(?<![\w+/])[A-Za-z0-9+/]{43}="  # key in base64
 )
 
 

@@ -78,7 +78,7 @@ pub(super) async fn run(args: &MigrateBridgeArgs, agent: &AgentHttpClient) -> Cl
         )
     });
     let text = format!(
-        "{}The migration is finished; {removed} copies of nodes were removed. Stop or migrate Consul's servers now: their data is no longer used.",
+        "{}The migration is finished; removed copies of nodes: {removed}. Stop or migrate Consul's servers now: their data is no longer used.",
         taken.unwrap_or_default()
     );
     output::print_report(
@@ -187,7 +187,7 @@ async fn abort(
         remove_own_keys(cluster).await?;
     }
     let text = format!(
-        "The migration is aborted; {removed} copies of nodes were removed. weft's keys are an outdated copy of Consul's."
+        "The migration is aborted; removed copies of nodes: {removed}. weft's keys are an outdated copy of Consul's."
     );
     output::print_result(weft.format(), text, json!({"Removed": removed}))
 }

@@ -20,7 +20,7 @@ answers 127.0.0.1 7f000001.addr.consul A
 answers example.com. ext.service.consul CNAME
 answers 'demo.node.dc1.consul.' 1.0.0.127.in-addr.arpa PTR
 dig @127.0.0.1 -p 8600 +short consul SOA | grep -q ' 3600 600 86400 0$'
-status() { got=$(dig @127.0.0.1 -p 8600 "$2" "$3" $4 | sed -n 's/.*status: \([A-Z]*\),.*/\1/p'); [ "$got" = "$1" ] || { echo "$2 $3: $got instead of $1"; exit 1; }; }
+status() { got=$(dig @127.0.0.1 -p 8600 "$2" "${@:3}" | sed -n 's/.*status: \([A-Z]*\),.*/\1/p'); [ "$got" = "$1" ] || { echo "$2 $3: $got instead of $1"; exit 1; }; }
 answers 127.0.0.1 web.service.dc1.dc.consul A
 answers 127.0.0.1 web.service.default.ns.default.ap.dc1.dc.consul A
 status NXDOMAIN nope.service.consul A
@@ -31,5 +31,5 @@ status NOERROR service.consul A
 status NOERROR node.dc1.consul A
 status REFUSED example.com A
 status NOTIMP consul A +opcode=UPDATE
-status BADVERS web.service.consul A '+edns=1 +noednsnegotiation'
+status BADVERS web.service.consul A +edns=1 +noednsnegotiation
 dig @127.0.0.1 -p 8600 web.service.consul +subnet=192.0.2.0/24 | grep -q 'CLIENT-SUBNET: 192.0.2.0/24/0'

@@ -3,7 +3,7 @@
 weft agent -dev >weft.log 2>&1 &
 until weft catalog services >/dev/null 2>&1; do sleep 0.2; done
 # ends CODE COMMAND...
-ends() { wanted=$1; shift; got=0; "$@" >out 2>&1 || got=$?; [ $got = $wanted ] || { echo "$*: $got instead of $wanted: $(cat out)"; exit 1; }; }
+ends() { wanted=$1; shift; got=0; "$@" >out 2>&1 || got=$?; [ $got = "$wanted" ] || { echo "$*: $got instead of $wanted: $(cat out)"; exit 1; }; }
 ends 0 weft kv put a b
 ends 1 weft kv get nope
 ends 1 weft kv put -cas -modify-index=1 a c
@@ -21,7 +21,7 @@ ends 2 weft debug -capture=nope
 ends 3 weft session info 11111111-1111-1111-1111-111111111111
 ends 5 weft info -http-addr=127.0.0.1:1
 session=$(weft session create -ttl=30s)
-weft kv put -acquire -session=$session taken/.lock x >/dev/null
+weft kv put -acquire -session="$session" taken/.lock x >/dev/null
 ends 6 weft lock -try=1s taken true
 ends 78 weft agent -data-dir=d -hcl 'serverr = true'
 ends 78 weft agent -server -data-dir=d -bind=127.0.0.1 -hcl 'check { name = "c" args = ["true"] interval = "1s" }'
@@ -31,7 +31,7 @@ grep -q '"code":"not_found"' out
 # reason STATUS REASON CURL-ARGUMENTS...
 reason() {
   wanted="$1 $2"; shift 2
-  got=$(curl -s -o body -D head -w '%{http_code}' "$@"; printf ' '; tr -d '\r' <head | sed -n 's/^X-Weft-Reason: //p')
+  got=$(curl -s -o body -D headers -w '%{http_code}' "$@"; printf ' '; tr -d '\r' <headers | sed -n 's/^X-Weft-Reason: //p')
   [ "$got" = "$wanted" ] || { echo "$*: $got instead of $wanted"; exit 1; }
 }
 agent=127.0.0.1:8500

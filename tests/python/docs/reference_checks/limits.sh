@@ -3,6 +3,7 @@
 PAGE=$REPOSITORY/docs/src/reference/limits.md
 # The page names every reason id and configuration key that is about a limit, and every limit with a finding.
 reference=$REPOSITORY/docs/src/reference
+# shellcheck disable=SC2016  # the backticks are Markdown
 {
   grep -oE '`[a-z_.]+[._]too_(many|large|wide)[a-z_]*`' "$reference/errors-and-exit-codes.md"
   grep -oE '`(limits|views)\.[a-z_]+`' "$reference/configuration.md"
@@ -24,7 +25,7 @@ head -c 1048577 /dev/zero >body.json
 answers 200 'largest value' -X PUT --data-binary @full $agent/v1/kv/big
 answers 413 'larger value' -X PUT --data-binary @over $agent/v1/kv/big
 answers 413 'other body' -X PUT --data-binary @body.json $agent/v1/agent/service/register
-ops() { printf '['; for n in $(seq 2 "$1"); do printf '{"KV":{"Verb":"get","Key":"a"}},'; done; printf '{"KV":{"Verb":"get","Key":"a"}}]'; }
+ops() { printf '['; for _ in $(seq 2 "$1"); do printf '{"KV":{"Verb":"get","Key":"a"}},'; done; printf '{"KV":{"Verb":"get","Key":"a"}}]'; }
 ops 128 >most; ops 129 >many
 answers 200 'most operations' -X PUT -d @most $agent/v1/txn
 answers 413 'more operations' -X PUT -d @many $agent/v1/txn

@@ -9,7 +9,7 @@ curl -s '127.0.0.1:8500/v1/agent/metrics?format=prometheus' | awk '/^# TYPE weft
 grep -o '^| `weft_[a-z_]*' "$PAGE" | tr -d '|` ' | sort >listed
 test -z "$(sort listed | uniq -d)"
 curl -s '127.0.0.1:8500/v1/agent/metrics?format=prometheus' | awk '/^# TYPE consul_/ {print $3}' | sort -u >theirs
-for name in $(cat theirs); do grep -q "| \`$name\`" "$PAGE" || { echo "not on the page: $name"; exit 1; }; done
+while read -r name; do grep -q "| \`$name\`" "$PAGE" || { echo "not on the page: $name"; exit 1; }; done <theirs
 # Every metric a server shows is on the page.
 comm -23 served listed >missing; cat missing; test ! -s missing
 # The page has no metric that weft does not have. Some are served only once they count, so search the source for them.
