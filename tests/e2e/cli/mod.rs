@@ -1,4 +1,7 @@
-//! The commands that a new user tries first.
+//! The command line: help, guesses, overviews, messages about missing objects, and `weft setup`.
 
+mod absent_objects;
+mod config_names;
 mod first_commands;
+mod setup;
 mod status;

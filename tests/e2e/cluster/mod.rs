@@ -1,6 +1,5 @@
 //! Servers: replication, membership, faults, backups.
 
-mod absent_objects;
 mod chaos;
 mod cluster_ca;
 mod coordinates;
@@ -24,7 +23,6 @@ mod outages;
 mod recover;
 mod replication;
 mod sessions;
-mod setup;
 mod snapshots;
 mod tls;
 mod wrong_clocks;

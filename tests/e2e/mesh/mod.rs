@@ -5,7 +5,6 @@ mod bad_input;
 mod calls;
 mod canary;
 mod certificates;
-mod config_names;
 mod drain;
 mod envoy;
 mod intentions;
