@@ -21,8 +21,10 @@ use crate::transport::ServerTransport;
 /// Maximum number of channels; beyond it, one is dropped. Clusters have 3 to 7 servers.
 const CHANNELS_MAX: usize = 32;
 const MESSAGE_MAX_BYTES: usize = 16 << 20;
-/// A connection whose setup took longer is not used. Servers close it after `limits.rpc_handshake_timeout`, 5 s by default.
-const DIAL_AGE_MAX: Duration = Duration::from_secs(4);
+/// Interval at which a dial is woken, to notice that its channel has stopped polling it.
+const DIAL_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A dial that was not polled for this time is repeated. A server needs longer to restart and win an election.
+const DIAL_PAUSE_MAX: Duration = Duration::from_millis(50);
 
 /// Clients of the other servers.
 #[derive(Clone)]
@@ -243,20 +245,27 @@ fn source_is_dial(status: &tonic::Status) -> bool {
     false
 }
 
-/// Dials again if the first connection may be stale.
+/// Dials again if the first dial was suspended.
 ///
 /// A channel drives its dial only while a call waits. If that call is cancelled, the next call resumes the dial, possibly
-/// after the server has closed the silent connection. That call would then fail with an unknown outcome.
+/// after the server has restarted or has closed the silent connection. That call would then fail with an unknown outcome.
 async fn dial_afresh<T, F>(dial: impl Fn() -> F) -> std::io::Result<T>
 where
     F: Future<Output = std::io::Result<T>>,
 {
-    let began = Instant::now();
-    let connection = dial().await?;
-    if began.elapsed() < DIAL_AGE_MAX {
-        return Ok(connection);
+    {
+        let mut first = std::pin::pin!(dial());
+        loop {
+            let polled = Instant::now();
+            let result = tokio::time::timeout(DIAL_POLL_INTERVAL, &mut first).await;
+            if polled.elapsed() > DIAL_PAUSE_MAX {
+                break;
+            }
+            if let Ok(result) = result {
+                return result;
+            }
+        }
     }
-    drop(connection);
     dial().await
 }
 
@@ -267,10 +276,12 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn dial_that_was_suspended_for_long_is_repeated() {
-        for (pause, expected_connection) in
-            [(Duration::from_secs(1), 1), (Duration::from_secs(14), 2)]
-        {
+    async fn dial_that_was_suspended_is_repeated() {
+        for (pause, expected_connection) in [
+            (Duration::from_millis(20), 1),
+            (Duration::from_millis(200), 2),
+            (Duration::from_secs(14), 2),
+        ] {
             let dials = std::cell::Cell::new(0);
             let mut dialing = std::pin::pin!(dial_afresh(|| async {
                 dials.set(dials.get() + 1);
@@ -281,6 +292,17 @@ mod tests {
             tokio::time::advance(pause).await;
             assert_eq!(dialing.await.unwrap(), expected_connection);
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_dial_that_is_polled_is_not_repeated() {
+        let dials = std::cell::Cell::new(0);
+        let connection = dial_afresh(|| async {
+            dials.set(dials.get() + 1);
+            tokio::time::sleep(Duration::from_secs(3)).await;
+            Ok(dials.get())
+        });
+        assert_eq!(connection.await.unwrap(), 1);
     }
 
     #[tokio::test]
