@@ -109,6 +109,10 @@ impl<'a> CanaryFacts<'a> {
     /// The requests of the current step that are known.
     #[must_use]
     pub fn counts(&self, canary: &CanaryEntry) -> CanaryCounts {
+        // Until the splitter has the new share, all requests belong to the time before the step.
+        if canary.pending {
+            return CanaryCounts::default();
+        }
         self.counts_until(canary, i64::MAX)
     }
 

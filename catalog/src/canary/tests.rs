@@ -483,3 +483,23 @@ fn a_prepared_version_gets_no_requests_until_it_is_healthy() {
         (CanaryWait::Time, "v3 5, not-v3 95")
     );
 }
+
+#[test]
+fn requests_are_not_counted_before_the_splitter_has_the_share() {
+    let mut world = CanaryWorld::new();
+    world.start(&json!({"To": "v2"}));
+    let counts = |world: &CanaryWorld| {
+        let canary = world.canary();
+        let mut traffic = CanaryTraffic::default();
+        let reported = [series("v2", canary.counted_until + 1, [200, 0], FAST)];
+        traffic.add("db", &canary, "db", &reported);
+        let trace = ReadTrace::off();
+        let reader = world.catalog.state().read(&trace);
+        let times = (world.now, CanaryTraffic::step_at(world.now));
+        CanaryFacts::read(reader, "db", &canary, Some(&traffic), times).counts(&canary)
+    };
+    assert!(world.canary().pending);
+    assert_eq!(counts(&world), CanaryCounts::default());
+    world.run(0);
+    assert_ne!(counts(&world), CanaryCounts::default());
+}
