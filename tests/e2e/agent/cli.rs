@@ -9,6 +9,7 @@ use weft_harness::{World, output_text, weft};
 
 /// Examples that are not run here, by how they begin, and why.
 const NOT_RUN: &[(&str, &str)] = &[
+    ("weft setup", "needs root and systemd; tests/vm-cluster.sh"),
     (
         "weft explain request",
         "wants calls through the mesh; the guide",

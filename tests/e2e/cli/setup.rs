@@ -43,7 +43,7 @@ fn invalid_input_is_refused() {
         ("missing", 78, "cannot read missing"),
         (".", 78, "it has no weft.hcl"),
         ("cut.token", 78, "-join-token-file=FILE"),
-        ("-join-token-file=cut.token", 78, "not a complete one"),
+        ("-join-token-file=cut.token", 78, "or it is incomplete"),
         (
             "-join-token-file=-",
             78,
