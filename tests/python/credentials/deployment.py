@@ -219,6 +219,14 @@ class Deployment:
 
         until(is_gone)
 
+    def prune_member(self, datacenter, node):
+        """The servers prune a revoked member themselves once it is gone, so the command may find no such member."""
+        try:
+            self.command(datacenter, "force-leave", "-prune", node)
+        except CommandFailed as failure:
+            if f'no member is named "{node}"' not in str(failure):
+                raise
+
     def fail_over(self, datacenter):
         leader = self.leader(datacenter)
         leader.kill()
@@ -253,7 +261,7 @@ class Deployment:
             for node in sorted(known - {server.node for server in servers}):
                 if (datacenter, node) not in running:
                     self.wait_until_gone(datacenter, node)
-                    self.command(datacenter, "force-leave", "-prune", node)
+                    self.prune_member(datacenter, node)
         self.ca_directories.append(self.folder / f"ca-{len(self.ca_directories)}")
         self.ca_directories[-1].mkdir()
         self.weft("tls", "ca", "create", cwd=self.ca_directories[-1])
