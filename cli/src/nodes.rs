@@ -26,6 +26,7 @@ pub fn run(args: NodeListArgs) -> CliResult {
 }
 
 async fn list(client: AgentHttpClient) -> CliResult {
+    crate::namespace::require_selected(&client).await?;
     let inventory = ClusterInventory::read(&client).await?;
     // Only the versions come from the members, and are shown as unknown without them.
     let members: Vec<GossipMemberEntry> = client

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use http::Method;
 use serde::Serialize;
+use weft_api::agent_self::AgentSelfResponse;
 
 use self::servers::QuorumStatus;
 use super::client::{AgentHttpClient, ClientArgs};
@@ -137,12 +138,21 @@ impl StatusReport {
         let agent = client.without_namespace();
         // An unreachable agent or an unknown datacenter fails the command before the checks run.
         Self::default().read_leader(&agent).await?;
-        // The checks wait for a cluster that has just started or is electing a leader, so everything else is read afterwards.
+        crate::namespace::require_selected(client).await?;
         let mut report = Self {
-            findings: Some(run_checks(&agent).await),
             has_token: client.token().is_some(),
             ..Self::default()
         };
+        if is_own_datacenter(&agent).await {
+            // The checks wait for a cluster that has just started or is electing a leader, so everything else is read afterwards.
+            report.findings = Some(run_checks(&agent).await);
+        } else {
+            // The checks would mix the queried agent's own problems into the report of the other datacenter.
+            let reason = "the checks need an agent of that datacenter; select it with -http-addr instead of -datacenter";
+            report
+                .unknown
+                .insert(StatusPart::Findings, reason.to_owned());
+        }
         report.read_leader(&agent).await?;
         let has_leader = report.leader.is_some();
         // Without a leader, the catalog of any server still shows which nodes and services were last known.
@@ -308,6 +318,17 @@ impl StatusReport {
             ClusterCondition::Unknown
         }
     }
+}
+
+/// Whether the report is known to be about the datacenter of the queried agent.
+async fn is_own_datacenter(client: &AgentHttpClient) -> bool {
+    let Some(selected) = client.datacenter() else {
+        return true;
+    };
+    let agent = client
+        .get_as::<AgentSelfResponse>("/v1/agent/self", &[])
+        .await;
+    agent.is_ok_and(|agent| agent.config.datacenter == selected)
 }
 
 /// The list of datacenters begins with the agent's own, and needs no token.

@@ -142,3 +142,38 @@ fn a_token_that_may_not_read_everything_never_sees_a_healthy_cluster() {
         Some(4)
     );
 }
+
+#[test]
+fn a_misspelt_namespace_is_not_shown_as_empty() {
+    let w = World::dev().start();
+    w.at(1)
+        .put("/v1/namespace", json!({"Name": "shop"}).to_string())
+        .unwrap()
+        .ok();
+    for command in [&["services", "list"][..], &["nodes"], &["status"]] {
+        let output = w.cli(1, &[command, &["-namespace=shpo"]].concat());
+        let text = output_text(&output);
+        assert_eq!(output.status.code(), Some(3), "{command:?}: {text}");
+        assert!(text.contains("did you mean shop?"), "{command:?}: {text}");
+    }
+}
+
+#[test]
+fn the_findings_of_another_datacenter_are_unknown() {
+    let own = World::plain(1).start();
+    let other = World::plain(1).in_datacenter("dc2").start();
+    let joined = own.cli(1, &["join", "-wan", &other.address(1)]);
+    assert!(joined.status.success(), "{}", output_text(&joined));
+    let report_of = |datacenter: &str| {
+        own.until("a report", || {
+            let output = own.cli(1, &["status", "-o", "json", "-datacenter", datacenter]);
+            serde_json::from_slice::<Value>(&output.stdout).ok()
+        })
+    };
+    let remote = report_of("dc2");
+    assert!(
+        remote["Findings"].is_null() && remote["Unknown"]["Findings"].is_string(),
+        "{remote}"
+    );
+    assert!(report_of("dc1")["Findings"].is_array());
+}
