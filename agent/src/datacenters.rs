@@ -468,9 +468,10 @@ impl DatacenterNames {
             };
             // The own servers may have changed, and they forward the connections. Without other datacenters, a change of
             // the pool costs nothing.
-            let servers = match names.is_empty() {
-                true => ReportedServers::default(),
-                false => server_discovery::reported_servers(&lan, &self.own),
+            let servers = if names.is_empty() {
+                ReportedServers::default()
+            } else {
+                server_discovery::reported_servers(&lan, &self.own)
             };
             let all = names.iter().map(|(name, _)| ReachableDatacenter {
                 name: name.clone(),

@@ -214,9 +214,10 @@ fn start_failure_exit_code(cause: &anyhow::Error) -> u8 {
     let has_no_key = cause.is::<settings::vault_sealing::VaultSealingError>()
         || cause.is::<weft_identity::sealing::SealingKeyError>()
         || cause.is::<weft_identity::secret_file::SecretFileError>();
-    match copied || has_no_key || cause.is::<weft_identity::tls::TlsError>() {
-        true => EXIT_CONFIG,
-        false => 1,
+    if copied || has_no_key || cause.is::<weft_identity::tls::TlsError>() {
+        EXIT_CONFIG
+    } else {
+        1
     }
 }
 

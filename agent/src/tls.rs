@@ -435,9 +435,10 @@ impl RpcTls for ServerPortTls {
             let peer = tcp
                 .peer_addr()
                 .map_or_else(|_| "?".to_owned(), |address| address.to_string());
-            let accepted = match admits_tokens {
-                true => context.accept_without_certificate(tcp, &peer, limit).await,
-                false => context.accept(tcp, &peer, limit).await,
+            let accepted = if admits_tokens {
+                context.accept_without_certificate(tcp, &peer, limit).await
+            } else {
+                context.accept(tcp, &peer, limit).await
             };
             let (stream, facts) = accepted.map_err(io::Error::other)?;
             let must_show = context.settings().verify_incoming;

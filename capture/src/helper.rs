@@ -100,9 +100,10 @@ pub fn serve(config: HelperConfig, log: fn(&str)) -> io::Result<()> {
             }
         })?;
     }
-    let listener = match config.is_for_pods {
-        true => replace_socket(&config.socket)?,
-        false => listen_privately(&config.socket)?,
+    let listener = if config.is_for_pods {
+        replace_socket(&config.socket)?
+    } else {
+        listen_privately(&config.socket)?
     };
     if config.is_for_pods {
         let helper = helper.clone();

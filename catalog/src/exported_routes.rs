@@ -74,11 +74,12 @@ pub fn resolver_targets(service: &str, entry: &mut EntryLookup<'_>) -> Vec<Strin
 pub(crate) fn followed_by_peers(state: &CatalogState, service: &str) -> Vec<String> {
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
-    match L7.contains(&&*reader.protocol(service).rows) {
-        true => Vec::new(),
-        false => resolver_targets(service, &mut |kind, name| {
+    if L7.contains(&&*reader.protocol(service).rows) {
+        Vec::new()
+    } else {
+        resolver_targets(service, &mut |kind, name| {
             reader.config_entry(kind, name).rows.cloned()
-        }),
+        })
     }
 }
 

@@ -150,9 +150,10 @@ impl<'a> IntentionRule<'a> {
     /// The key of the services to which the rule applies, unless one with a higher precedence does.
     #[must_use]
     pub fn callers(&self) -> &'a str {
-        match self.is_implied {
-            true => EVERY_SERVICE,
-            false => &self.source.name,
+        if self.is_implied {
+            EVERY_SERVICE
+        } else {
+            &self.source.name
         }
     }
 

@@ -208,9 +208,10 @@ fn exported_instance(
     let is_in_mesh = proxy.is_some() || row.offers.is_some() || is_behind_gateway;
     let mut service = v1::Service {
         // Callers may use the mesh for instances that offer their service to it.
-        connect_json: match is_in_mesh {
-            true => r#"{"Native":true}"#.to_owned(),
-            false => String::new(),
+        connect_json: if is_in_mesh {
+            r#"{"Native":true}"#.to_owned()
+        } else {
+            String::new()
         },
         proxy_json: String::new(),
         socket_path: String::new(),

@@ -77,9 +77,10 @@ pub const REDACTED: &str = "<hidden>";
 #[must_use]
 pub fn service_key(query: &PreparedQuery) -> &str {
     let name = ServiceName::parse(&query.service);
-    match name.is_in_default() {
-        true => name.name(),
-        false => &query.service,
+    if name.is_in_default() {
+        name.name()
+    } else {
+        &query.service
     }
 }
 

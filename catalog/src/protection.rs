@@ -155,12 +155,11 @@ pub fn restricts_all_namespaces(entry: &ParsedConfigEntry) -> bool {
         .sources
         .iter()
         .filter(|source| source.action != "allow");
-    match entry.name == ALL_NAMESPACES {
-        true => body.jwt.is_some() || restricting.next().is_some(),
-        false => {
-            entry.service_name().is_in_default()
-                && restricting.any(|source| source.name == ALL_NAMESPACES)
-        }
+    if entry.name == ALL_NAMESPACES {
+        body.jwt.is_some() || restricting.next().is_some()
+    } else {
+        entry.service_name().is_in_default()
+            && restricting.any(|source| source.name == ALL_NAMESPACES)
     }
 }
 

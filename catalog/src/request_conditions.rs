@@ -97,9 +97,12 @@ impl PathMatcher {
 
     /// Whether the path matches; `None` if the condition cannot be evaluated.
     pub(crate) fn matches(&self, path: &str) -> Option<bool> {
-        let same = |a: &[u8], b: &[u8]| match self.ignore_case {
-            true => a.eq_ignore_ascii_case(b),
-            false => a == b,
+        let same = |a: &[u8], b: &[u8]| {
+            if self.ignore_case {
+                a.eq_ignore_ascii_case(b)
+            } else {
+                a == b
+            }
         };
         Some(match &self.wanted {
             PathCondition::Any => true,
@@ -184,9 +187,12 @@ impl HeaderMatcher {
 
     /// Whether a value matches; `None` if the condition cannot be evaluated.
     fn value_matches(&self, value: &[u8]) -> Option<bool> {
-        let same = |a: &[u8], b: &[u8]| match self.ignore_case {
-            true => a.eq_ignore_ascii_case(b),
-            false => a == b,
+        let same = |a: &[u8], b: &[u8]| {
+            if self.ignore_case {
+                a.eq_ignore_ascii_case(b)
+            } else {
+                a == b
+            }
         };
         Some(match &self.wanted {
             HeaderCondition::Present => true,

@@ -123,9 +123,10 @@ fn steps_until(operations: &[KvOperation], until: Duration) -> Vec<SearchStep> {
             if !is_known && explains_nothing {
                 return None;
             }
-            let (outcome, end) = match is_known {
-                true => (operation.outcome, operation.end),
-                false => (KvOutcome::Unknown, Duration::MAX),
+            let (outcome, end) = if is_known {
+                (operation.outcome, operation.end)
+            } else {
+                (KvOutcome::Unknown, Duration::MAX)
             };
             Some(SearchStep {
                 request: operation.request,

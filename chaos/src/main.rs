@@ -219,13 +219,17 @@ fn run_plan(arguments: &ChaosArguments) -> Result<ExitCode> {
         data: arguments.data.clone(),
     };
     let is_json = arguments.output == ReportFormat::Json;
-    let report = run(&plan, |history| match is_json {
-        true => eprintln!("{history}"),
-        false => println!("{history}"),
+    let report = run(&plan, |history| {
+        if is_json {
+            eprintln!("{history}")
+        } else {
+            println!("{history}")
+        }
     })?;
-    match is_json {
-        true => println!("{:#}", report.to_json()),
-        false => println!("\n{report}"),
+    if is_json {
+        println!("{:#}", report.to_json())
+    } else {
+        println!("\n{report}")
     }
     if report.violations.is_empty() {
         return Ok(ExitCode::SUCCESS);

@@ -111,9 +111,12 @@ impl KeyModel {
         value: u64,
         session: Option<usize>,
     ) -> Option<Self> {
-        (condition == succeeds).then(|| match succeeds {
-            true => self.changed(value, session),
-            false => self,
+        (condition == succeeds).then(|| {
+            if succeeds {
+                self.changed(value, session)
+            } else {
+                self
+            }
         })
     }
 

@@ -141,9 +141,10 @@ impl ChaosNetwork {
 
     /// Connects a server to the others, or takes it off their bridge. Neither side notices.
     pub(crate) fn set_connected(&self, server: u8, is_connected: bool) -> Result<()> {
-        let bridge = match is_connected {
-            true => format!("master {SERVERS_BRIDGE}"),
-            false => "nomaster".to_owned(),
+        let bridge = if is_connected {
+            format!("master {SERVERS_BRIDGE}")
+        } else {
+            "nomaster".to_owned()
         };
         Ok(ip(&format!("link set {} {bridge}", link_of(server)))?)
     }

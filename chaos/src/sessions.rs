@@ -83,9 +83,10 @@ impl SessionHolder<'_> {
                 break;
             }
             let sent = self.now();
-            let response = match is_renewal {
-                true => self.send("PUT", &format!("/v1/session/renew/{id}"), ""),
-                false => self.send("GET", &format!("/v1/session/info/{id}?consistent"), ""),
+            let response = if is_renewal {
+                self.send("PUT", &format!("/v1/session/renew/{id}"), "")
+            } else {
+                self.send("GET", &format!("/v1/session/info/{id}?consistent"), "")
             };
             let Some(response) = response else { continue };
             let sessions = response.json();

@@ -55,9 +55,10 @@ pub(crate) fn empty_entry(kind: &str, name: ServiceName<'_>) -> Value {
 pub async fn locate(client: &AgentHttpClient, text: &str) -> (AgentHttpClient, String) {
     let name = ServiceName::parse_in(client.namespace(), text);
     let is_certain = !is_default(client.namespace()) || !text.contains('/');
-    let namespace = match is_certain || KnownNamespaces::read(client).await.has(name) {
-        true => name.namespace(),
-        false => "",
+    let namespace = if is_certain || KnownNamespaces::read(client).await.has(name) {
+        name.namespace()
+    } else {
+        ""
     };
     (client.in_namespace(namespace), client.key(text))
 }

@@ -175,9 +175,10 @@ async fn placed(
     if !written.is_empty() {
         return (service, client.in_namespace(&written));
     }
-    let known = match service.name.contains('/') {
-        true => KnownNamespaces::read(client).await,
-        false => KnownNamespaces::default(),
+    let known = if service.name.contains('/') {
+        KnownNamespaces::read(client).await
+    } else {
+        KnownNamespaces::default()
     };
     let written = service.name.clone();
     let name = known.parse_in(client.namespace(), &written);
@@ -190,9 +191,10 @@ async fn placed(
         }
     }
     service.name = name.key().into_owned();
-    service.id = match service.id == written {
-        true => service.name.clone(),
-        false => key_in(name.namespace(), &service.id),
+    service.id = if service.id == written {
+        service.name.clone()
+    } else {
+        key_in(name.namespace(), &service.id)
     };
     (service, client.in_namespace(name.namespace()))
 }

@@ -283,9 +283,10 @@ impl ServerClient {
                 if let Some(response) = refusal {
                     return Ok(response);
                 }
-                return Err(match was_sent {
-                    true => ServerCallError::Unanswered(why),
-                    false => ServerCallError::NotSent(why),
+                return Err(if was_sent {
+                    ServerCallError::Unanswered(why)
+                } else {
+                    ServerCallError::NotSent(why)
                 });
             }
             inner.metrics.retries.inc();
@@ -422,9 +423,10 @@ impl ServerClient {
         let pulse = connection.pulse();
         // Short calls probe the server. Blocking calls do not, but are notified when a probe fails.
         let silent = async {
-            match is_prompt {
-                true => pulse.wait_until_silent().await,
-                false => std::future::pending().await,
+            if is_prompt {
+                pulse.wait_until_silent().await
+            } else {
+                std::future::pending().await
             }
         };
         // A server that is gone may only be frozen. Calls that can be retried elsewhere do not wait for it.

@@ -100,9 +100,10 @@ impl ServerConnection {
         answered.map_err(|mut failed| {
             let unsent = failed.take_message().is_some() || was_refused(failed.error());
             let text = describe(failed.error());
-            match unsent {
-                true => SendFailure::NotSent(text),
-                false => SendFailure::Sent(text),
+            if unsent {
+                SendFailure::NotSent(text)
+            } else {
+                SendFailure::Sent(text)
             }
         })
     }

@@ -53,9 +53,10 @@ impl ServerClient {
         let (address, servers) = self.choose_server(&mut call.head).ok()?;
         let connection = inner.pool.open_connection(&address)?;
         let mut request = begin_request(&connection, call)?;
-        match is_read {
-            true => inner.metrics.shared_reads.inc(),
-            false => inner.metrics.shared_writes.inc(),
+        if is_read {
+            inner.metrics.shared_reads.inc()
+        } else {
+            inner.metrics.shared_writes.inc()
         };
         let reply = match request.progress().await {
             Ok(ReplyProgress::Arrived(reply)) => Ok(reply),

@@ -59,9 +59,10 @@ pub fn failover_places(query: &PreparedQuery, known: &[String]) -> Vec<QueryPlac
 /// The view that has the instances among which a rendered query selects.
 #[must_use]
 pub fn instances_topic(query: &PreparedQuery) -> ViewTopic {
-    match query.connect {
-        true => ViewTopic::connect(service_key(query)),
-        false => ViewTopic::service(service_key(query)),
+    if query.connect {
+        ViewTopic::connect(service_key(query))
+    } else {
+        ViewTopic::service(service_key(query))
     }
 }
 

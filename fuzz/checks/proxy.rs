@@ -289,9 +289,10 @@ pub fn access_log(bytes: &[u8]) {
         return;
     };
     let is_json = text.starts_with('{');
-    let plan = match is_json {
-        true => LogFormatPlan::Json(text.to_owned()),
-        false => LogFormatPlan::Text(text.to_owned()),
+    let plan = if is_json {
+        LogFormatPlan::Json(text.to_owned())
+    } else {
+        LogFormatPlan::Text(text.to_owned())
     };
     let (format, _) = AccessLogFormat::new(&plan);
     let secret = SECRET.to_string();

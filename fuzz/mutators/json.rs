@@ -54,7 +54,12 @@ pub fn cross(one: &[u8], other: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
 fn parse(bytes: &[u8]) -> Option<Value> {
     serde_json::from_slice(bytes).ok().or_else(|| {
         let source = SourceText::text("input", std::str::from_utf8(bytes).ok()?);
-        Some(hcl::read_with_duplicates(&source, ConfigFormat::Hcl).ok()?.root.to_json())
+        Some(
+            hcl::read_with_duplicates(&source, ConfigFormat::Hcl)
+                .ok()?
+                .root
+                .to_json(),
+        )
     })
 }
 

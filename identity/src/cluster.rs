@@ -276,16 +276,17 @@ impl InitFiles {
             .first()
             .map(|first| seat(first, request.directory.clone()));
         let (servers, in_place) =
-            match request.servers.len() == 1 && request.install_directory == request.directory {
-                true => (Vec::from_iter(in_place), None),
-                false => (
+            if request.servers.len() == 1 && request.install_directory == request.directory {
+                (Vec::from_iter(in_place), None)
+            } else {
+                (
                     request
                         .servers
                         .iter()
                         .map(|one| seat(one, request.directory.join(&one.name)))
                         .collect(),
                     in_place,
-                ),
+                )
             };
         Self {
             ca: pki::ca_files(&request.directory, &request.domain),

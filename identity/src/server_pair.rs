@@ -58,9 +58,10 @@ pub fn certified_key(
         return CertifiedKey::from_der(chain, key, provider);
     };
     let key = provider.key_provider.load_private_key(key)?;
-    match key.public_key() == Some(public) {
-        true => Ok(CertifiedKey::new(chain, key)),
-        false => Err(InconsistentKeys::KeyMismatch.into()),
+    if key.public_key() == Some(public) {
+        Ok(CertifiedKey::new(chain, key))
+    } else {
+        Err(InconsistentKeys::KeyMismatch.into())
     }
 }
 

@@ -74,12 +74,15 @@ impl RecordSchema {
     /// The schema of an agent that has sent these numbers.
     #[must_use]
     pub fn of_agent(last_fields: &BTreeMap<String, u32>) -> Self {
-        let known = |name: &str| match last_fields.is_empty() {
-            true => VERSION_4
-                .iter()
-                .find(|(known, _)| *known == name)
-                .map(|(_, last)| *last),
-            false => last_fields.get(name).copied(),
+        let known = |name: &str| {
+            if last_fields.is_empty() {
+                VERSION_4
+                    .iter()
+                    .find(|(known, _)| *known == name)
+                    .map(|(_, last)| *last)
+            } else {
+                last_fields.get(name).copied()
+            }
         };
         // A message that the agent does not know at all is in a field that it does not know.
         let shorter = MESSAGES.iter().filter_map(|message| {

@@ -109,9 +109,10 @@ impl<'a> ServiceName<'a> {
     /// The form in records, topics and plans: `db` or `shop/db`.
     #[must_use]
     pub fn key(self) -> Cow<'a, str> {
-        match self.is_in_default() {
-            true => Cow::Borrowed(self.name),
-            false => Cow::Owned(format!("{}/{}", self.namespace, self.name)),
+        if self.is_in_default() {
+            Cow::Borrowed(self.name)
+        } else {
+            Cow::Owned(format!("{}/{}", self.namespace, self.name))
         }
     }
 }
@@ -134,18 +135,20 @@ pub fn is_default(namespace: &str) -> bool {
 /// The key of a name or an id in `namespace`. An empty text, and one that is such a key already, stay as they are.
 #[must_use]
 pub fn key_in(namespace: &str, text: &str) -> String {
-    match text.is_empty() {
-        true => String::new(),
-        false => ServiceName::from_key(namespace, text).key().into_owned(),
+    if text.is_empty() {
+        String::new()
+    } else {
+        ServiceName::from_key(namespace, text).key().into_owned()
     }
 }
 
 /// The qualified form of a key whose namespace is known. ACL rules decide by this form.
 #[must_use]
 pub fn qualified<'a>(namespace: &str, key: &'a str) -> Cow<'a, str> {
-    match is_default(namespace) && key.contains('/') {
-        true => Cow::Owned(format!("{DEFAULT_NAMESPACE}/{key}")),
-        false => Cow::Borrowed(key),
+    if is_default(namespace) && key.contains('/') {
+        Cow::Owned(format!("{DEFAULT_NAMESPACE}/{key}"))
+    } else {
+        Cow::Borrowed(key)
     }
 }
 
@@ -168,9 +171,10 @@ pub fn parse_namespace(text: &str) -> Result<String, InvalidNamespace> {
         && text.bytes().all(is_allowed)
         && !text.starts_with('-')
         && !text.ends_with('-');
-    match is_label {
-        true => Ok(text.to_ascii_lowercase()),
-        false => Err(InvalidNamespace(text.to_owned())),
+    if is_label {
+        Ok(text.to_ascii_lowercase())
+    } else {
+        Err(InvalidNamespace(text.to_owned()))
     }
 }
 

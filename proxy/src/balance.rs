@@ -535,9 +535,10 @@ impl EndpointBalancer {
         let ended = state.out_until_millis.load(Relaxed);
         let well = millis(now).saturating_sub(ended);
         // An endpoint that was never reached may start soon: services are registered before their proxies listen.
-        let base = match state.is_known() {
-            true => self.outlier.base_ejection,
-            false => self.outlier.base_ejection.min(UNKNOWN_EJECTION),
+        let base = if state.is_known() {
+            self.outlier.base_ejection
+        } else {
+            self.outlier.base_ejection.min(UNKNOWN_EJECTION)
         };
         let base = base.max(Duration::from_millis(1));
         let forgiven = u32::try_from(well / millis(base).max(1)).unwrap_or(u32::MAX);

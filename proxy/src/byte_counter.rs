@@ -19,9 +19,10 @@ pub struct ByteCounter {
 
 impl ByteCounter {
     pub(crate) const fn new(total: UncollectedBytes, is_inbound: bool) -> Self {
-        let totals = match is_inbound {
-            false => [Some(total), None],
-            true => [None, Some(total)],
+        let totals = if is_inbound {
+            [None, Some(total)]
+        } else {
+            [Some(total), None]
         };
         Self { totals, is_inbound }
     }
@@ -40,9 +41,10 @@ impl ByteCounter {
 
     /// Adds bytes from the local application, and bytes to it.
     pub(crate) fn add_local(&self, sent: u64, received: u64) {
-        match self.is_inbound {
-            false => self.add(sent, received),
-            true => self.add(received, sent),
+        if self.is_inbound {
+            self.add(received, sent)
+        } else {
+            self.add(sent, received)
         }
     }
 }

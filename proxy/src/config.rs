@@ -569,9 +569,10 @@ impl UpstreamBranch {
             None => format!("{} has no healthy instance", target.label()),
         });
         let targets: Vec<String> = targets.collect();
-        match targets.is_empty() {
-            true => format!("no instance of {name} is known"),
-            false => targets.join(", and "),
+        if targets.is_empty() {
+            format!("no instance of {name} is known")
+        } else {
+            targets.join(", and ")
         }
     }
 }

@@ -50,9 +50,10 @@ pub(crate) fn invalid_value(what: &str, why: &dyn Display) -> io::Error {
 
 /// Empty if there is no filter.
 pub(crate) fn filters_json(filters: &RouteFilters) -> String {
-    match *filters == RouteFilters::default() {
-        true => String::new(),
-        false => filters.json(),
+    if *filters == RouteFilters::default() {
+        String::new()
+    } else {
+        filters.json()
     }
 }
 

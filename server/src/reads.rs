@@ -138,9 +138,10 @@ impl ServerCore {
     /// Whether the lease of `term` still holds, after the state was read.
     pub(crate) fn end_lease_read(&self, term: u64) -> bool {
         let holds = self.raft.lease().is_some_and(|(now, _)| now == term);
-        self.metrics.lease_read(match holds {
-            true => LeaseReadOutcome::Answered,
-            false => LeaseReadOutcome::Expired,
+        self.metrics.lease_read(if holds {
+            LeaseReadOutcome::Answered
+        } else {
+            LeaseReadOutcome::Expired
         });
         holds
     }

@@ -268,9 +268,10 @@ impl TokenPermissionReader {
             let is_valid = authorizer
                 .token()
                 .is_some_and(|token| !self.has_expired(token));
-            return match is_valid {
-                true => TokenPermissions::Token(authorizer),
-                false => TokenPermissions::UnknownToken,
+            return if is_valid {
+                TokenPermissions::Token(authorizer)
+            } else {
+                TokenPermissions::UnknownToken
             };
         }
         let Some(token) = self.resolve_in(&state, &key.0) else {

@@ -30,9 +30,10 @@ impl ServerCore {
         {
             return None;
         }
-        let sealed = match is_wanted {
-            true => self.key_sealed_again(stored)?,
-            false => String::new(),
+        let sealed = if is_wanted {
+            self.key_sealed_again(stored)?
+        } else {
+            String::new()
         };
         let key = v1::AclSecretsKey {
             sealed,
@@ -52,10 +53,11 @@ impl ServerCore {
         }
         let is_reachable =
             |sealed: SealedText| recipients.iter().any(|key| sealed.has_copy_for(key));
-        let key = match SealedText::parse(stored).is_some_and(is_reachable) {
-            true => self.open_secret(KEY_PURPOSE, stored)?,
+        let key = if SealedText::parse(stored).is_some_and(is_reachable) {
+            self.open_secret(KEY_PURPOSE, stored)?
+        } else {
             // There is no key yet, or a restore has brought one of other servers.
-            false => Secret::new(hex::encode(weft_identity::enrolment::new_secret()?)),
+            Secret::new(hex::encode(weft_identity::enrolment::new_secret()?))
         };
         self.seal_secret(KEY_PURPOSE, key.reveal()).ok()
     }

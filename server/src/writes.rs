@@ -219,10 +219,11 @@ impl ServerCore {
         let is_shared = may_share_call(self.state().cluster_version(), stamped, encoded.len());
         let sent = async {
             let forwarder = &self.forwarder;
-            match is_shared {
-                true => self.write_batches.write(forwarder, &address, encoded).await,
+            if is_shared {
+                self.write_batches.write(forwarder, &address, encoded).await
+            } else {
                 // Boxed, because it is large, and frequent writes do not need it.
-                false => Box::pin(forwarder.write(&address, encoded)).await,
+                Box::pin(forwarder.write(&address, encoded)).await
             }
         };
         // A deposed leader may be frozen and never reply. One that handed over properly still replies to the writes it

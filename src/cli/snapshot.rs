@@ -238,9 +238,10 @@ async fn save(client: AgentHttpClient, args: &SnapshotSaveArgs) -> CliResult {
         args.file.clone()
     };
     // All downloads to a directory use the same temporary name, so interrupted ones are overwritten and do not pile up.
-    let aside = match folder {
-        true => args.file.join("weft.unverified"),
-        false => file.with_extension("unverified"),
+    let aside = if folder {
+        args.file.join("weft.unverified")
+    } else {
+        file.with_extension("unverified")
     };
     let downloaded = download(&client, &ArchiveFile::at(&aside), args.verify).await;
     let result = downloaded.and_then(|meta| {

@@ -69,9 +69,10 @@ pub(crate) fn decode(
 ) -> impl Iterator<Item = (TokenKey, v1::AclResolvedToken)> + use<> {
     let StoredTokens { rules, tokens } = StoredTokens::decode(content).unwrap_or_default();
     tokens.into_iter().filter_map(move |stored| {
-        let key = match stored.secret_hash.is_empty() {
-            true => None,
-            false => Some(stored.secret_hash.try_into().ok()?),
+        let key = if stored.secret_hash.is_empty() {
+            None
+        } else {
+            Some(stored.secret_hash.try_into().ok()?)
         };
         let mut token = stored
             .token

@@ -201,9 +201,10 @@ impl RulesParser {
                 }
                 self.namespace = Some(RuleLabel { text, is_prefix });
                 for inner in bodies.into_iter().flat_map(|(_, body)| body.entries()) {
-                    match inner.key.eq_ignore_ascii_case("policy") {
-                        true => self.whole_namespace(inner)?,
-                        false => self.entry(inner)?,
+                    if inner.key.eq_ignore_ascii_case("policy") {
+                        self.whole_namespace(inner)?
+                    } else {
+                        self.entry(inner)?
                     }
                 }
             }

@@ -260,9 +260,10 @@ impl DeclarationWriter {
         let mut by_key = BTreeMap::<_, Vec<_>>::new();
         for container in &host.entries {
             let service = ServiceName::parse(&container.service);
-            let key = match container.is_claimed {
-                true => self.placements.key(service),
-                false => Some(service.name().to_owned()),
+            let key = if container.is_claimed {
+                self.placements.key(service)
+            } else {
+                Some(service.name().to_owned())
             };
             if let Some(key) = key {
                 by_key.entry(key).or_default().push(container);

@@ -251,9 +251,10 @@ pub(crate) fn key_of(object: &Value, own: &str) -> String {
 /// The inverse of [`key_of`].
 fn reference(key: &str, own: &str) -> Value {
     let name = ServiceName::parse(key);
-    match name.is_in(own) {
-        true => json!({"Name": name.name()}),
-        false => json!({"Name": name.name(), "Namespace": name.namespace()}),
+    if name.is_in(own) {
+        json!({"Name": name.name()})
+    } else {
+        json!({"Name": name.name(), "Namespace": name.namespace()})
     }
 }
 
@@ -414,9 +415,10 @@ fn changed_sources(
     let own = ServiceName::new(namespace, WILDCARD);
     let allows = |key: &str| allowed.into_iter().flatten().any(|one| one == key);
     // Denying the own namespace also denies the others. If it is allowed, they need a source of their own.
-    let denied = match allows(&own.key()) && !own.is_in_default() {
-        true => ALL_NAMESPACES.into(),
-        false => own.key(),
+    let denied = if allows(&own.key()) && !own.is_in_default() {
+        ALL_NAMESPACES.into()
+    } else {
+        own.key()
     };
     let denied = allowed
         .filter(|_| !allows(ALL_NAMESPACES))

@@ -115,9 +115,10 @@ pub(crate) async fn write(
     let used: BTreeSet<_> = parents
         .filter_map(|parent| parent["SectionName"].as_str())
         .collect();
-    let mut gateway = match stored.is_null() {
-        true => new_gateway(),
-        false => stored.clone(),
+    let mut gateway = if stored.is_null() {
+        new_gateway()
+    } else {
+        stored.clone()
     };
     let mut listeners: Vec<_> = items(&gateway["Listeners"]).cloned().collect();
     let mut problems = BTreeMap::new();

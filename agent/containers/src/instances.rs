@@ -78,9 +78,10 @@ impl InstancePlanner {
         let mut addresses = AddressOwners::default();
         let mut inherited = BTreeMap::new();
         for (service, origin) in registered {
-            let placement = match service.namespace.is_empty() {
-                true => Placement::Default,
-                false => Placement::Namespace,
+            let placement = if service.namespace.is_empty() {
+                Placement::Default
+            } else {
+                Placement::Namespace
             };
             inherited.insert(origin.id.clone(), placement);
             let project = service.meta.get(PROJECT_META).map(ToString::to_string);
@@ -395,9 +396,10 @@ fn port_warnings(
 }
 
 fn check_network(service: &LabelledService, state: &RunningContainer) -> Result<(), String> {
-    match service.mesh.is_some() && (state.namespace.is_none() || state.addresses.is_empty()) {
-        true => Err("the mesh needs a container with a network and an address of its own: remove its network_mode".to_owned()),
-        false => Ok(()),
+    if service.mesh.is_some() && (state.namespace.is_none() || state.addresses.is_empty()) {
+        Err("the mesh needs a container with a network and an address of its own: remove its network_mode".to_owned())
+    } else {
+        Ok(())
     }
 }
 

@@ -162,9 +162,10 @@ pub(crate) fn parse(labels: &Labels) -> Result<Option<LabelledService>, String> 
         },
         warnings: Vec::new(),
         is_shared: flag(labels, "weft.shared")?,
-        mesh: match is_in_mesh {
-            true => Some((capture_rules(labels)?, declared_entries(labels)?)),
-            false => None,
+        mesh: if is_in_mesh {
+            Some((capture_rules(labels)?, declared_entries(labels)?))
+        } else {
+            None
         },
     }))
 }
@@ -266,15 +267,16 @@ pub(crate) fn without_dots(name: &str) -> String {
 }
 
 pub(crate) fn service_name(label: &str, name: &str) -> Result<String, String> {
-    match !name.is_empty()
+    if !name.is_empty()
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
     {
-        true => Ok(name.to_ascii_lowercase()),
-        false => Err(format!(
+        Ok(name.to_ascii_lowercase())
+    } else {
+        Err(format!(
             "{label}: {name:?} is not a name of letters, digits, - and _"
-        )),
+        ))
     }
 }
 

@@ -364,9 +364,10 @@ impl ContainerWatcher {
         for (.., one) in planned {
             for definition in &one.instances {
                 let id = &definition.service.id;
-                let registered = match self.registered.contains_key(id) {
-                    true => Err(format!("another container has the instance id {id}")),
-                    false => self.register_one(definition, before.remove(id)).await,
+                let registered = if self.registered.contains_key(id) {
+                    Err(format!("another container has the instance id {id}"))
+                } else {
+                    self.register_one(definition, before.remove(id)).await
                 };
                 match registered {
                     Ok(instance) => _ = self.registered.insert(id.clone(), instance),

@@ -86,19 +86,19 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
 /// Skips a check without ACLs.
 fn require_acls(facts: &CheckFacts) -> Result<&Value, CheckVerdict> {
     let config = &facts.response(SELF)?["DebugConfig"];
-    match config["ACLsEnabled"] == true {
-        true => Ok(config),
-        false => Err(CheckVerdict::skipped("ACLs are not enabled")),
+    if config["ACLsEnabled"] == true {
+        Ok(config)
+    } else {
+        Err(CheckVerdict::skipped("ACLs are not enabled"))
     }
 }
 
 fn default_policy(facts: &CheckFacts) -> CheckResult {
     let policy = &require_acls(facts)?["ACLResolverSettings"]["ACLDefaultPolicy"];
-    Ok(match policy == "allow" {
-        true => {
-            CheckVerdict::warning("the default ACL policy allows every request that no rule denies")
-        }
-        false => CheckVerdict::passed(),
+    Ok(if policy == "allow" {
+        CheckVerdict::warning("the default ACL policy allows every request that no rule denies")
+    } else {
+        CheckVerdict::passed()
     })
 }
 
@@ -110,9 +110,10 @@ fn anonymous(facts: &CheckFacts) -> CheckResult {
         let mut policies = token["Policies"].as_array().into_iter().flatten();
         policies.any(|policy| policy["ID"] == MANAGEMENT_POLICY)
     });
-    Ok(match manages {
-        true => CheckVerdict::warning("requests without a token have full access"),
-        false => CheckVerdict::passed(),
+    Ok(if manages {
+        CheckVerdict::warning("requests without a token have full access")
+    } else {
+        CheckVerdict::passed()
     })
 }
 

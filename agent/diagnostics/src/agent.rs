@@ -321,10 +321,11 @@ fn address(facts: &CheckFacts) -> CheckResult {
     let text = format!(
         "{node} no longer has the address {lost}, which its agent advertises or listens on"
     );
-    let problem = match present.is_empty() {
-  true => CheckProblem::new(text).with_remedy(format!("restore the address {lost} on {node}")),
-  false => CheckProblem::new(format!("{text}; its address is now {present}")).with_remedy(format!("restart the agent on {node} (systemctl restart weft); if bind_addr or advertise_addr is {lost}, change it to {present} first")),
- };
+    let problem = if present.is_empty() {
+        CheckProblem::new(text).with_remedy(format!("restore the address {lost} on {node}"))
+    } else {
+        CheckProblem::new(format!("{text}; its address is now {present}")).with_remedy(format!("restart the agent on {node} (systemctl restart weft); if bind_addr or advertise_addr is {lost}, change it to {present} first"))
+    };
     Ok(CheckVerdict::Failed(vec![problem]))
 }
 

@@ -327,12 +327,11 @@ fn files(facts: &CheckFacts) -> CheckResult {
             ending.push(format!("{path} expires in {time}"));
         }
     }
-    match expired.is_empty() {
-        true => pass_if_empty(ending, CheckVerdict::Warning),
-        false => {
-            expired.append(&mut ending);
-            pass_if_empty(expired, CheckVerdict::Failed)
-        }
+    if expired.is_empty() {
+        pass_if_empty(ending, CheckVerdict::Warning)
+    } else {
+        expired.append(&mut ending);
+        pass_if_empty(expired, CheckVerdict::Failed)
     }
 }
 
@@ -368,12 +367,13 @@ fn gateways(facts: &CheckFacts) -> CheckResult {
             None => format!("put a new certificate into the {source}"),
         };
         let problem = CheckProblem::new(text).with_remedy(remedy);
-        let problem = match source.contains("File for ") {
-            true => problem.about(
+        let problem = if source.contains("File for ") {
+            problem.about(
                 "entry",
                 &format!("terminating-gateway/{}", field_text(proxy, "Service")),
-            ),
-            false => problem.about("entry", &source.replacen(' ', "/", 1)),
+            )
+        } else {
+            problem.about("entry", &source.replacen(' ', "/", 1))
         };
         (end < now + notice).then_some((end < now, problem))
     }))

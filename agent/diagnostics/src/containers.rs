@@ -22,13 +22,14 @@ pub(crate) fn skip_on_single_host(facts: &CheckFacts) -> Result<(), CheckVerdict
     let address = about
         .ok()
         .and_then(|about| about["Member"]["Addr"].as_str()?.parse::<IpAddr>().ok());
-    match address.is_some_and(|address| address.is_loopback())
+    if address.is_some_and(|address| address.is_loopback())
         && report.is_ok_and(|report| report["Enabled"] == true)
     {
-        true => Err(CheckVerdict::skipped(
+        Err(CheckVerdict::skipped(
             "this mesh covers only the containers of one host",
-        )),
-        false => Ok(()),
+        ))
+    } else {
+        Ok(())
     }
 }
 

@@ -83,12 +83,13 @@ fn answers(facts: &CheckFacts) -> CheckResult {
         return Ok(CheckVerdict::passed());
     };
     let autonomy = facts.metric("weft_autonomy_seconds");
-    Ok(match autonomy.is_ok_and(|seconds| seconds > 0.0) {
+    Ok(if autonomy.is_ok_and(|seconds| seconds > 0.0) {
         // This agent's own name may never have been requested.
-        true => CheckVerdict::warning(format!(
+        CheckVerdict::warning(format!(
             "{why}; without a server, only names that were requested before are answered"
-        )),
-        false => CheckVerdict::failed(format!("the agent's DNS fails: {why}")),
+        ))
+    } else {
+        CheckVerdict::failed(format!("the agent's DNS fails: {why}"))
     })
 }
 

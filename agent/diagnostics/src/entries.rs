@@ -96,18 +96,22 @@ fn intentions(facts: &CheckFacts) -> CheckResult {
             source["Description"] != LABELS_MARK || (is_running && is_misspelt(*source))
         });
         for source in sources {
-            let place = match source["Description"] == LABELS_MARK {
-                true => format!("the label weft.allow of {destination}"),
-                false => entry_name(entry),
+            let place = if source["Description"] == LABELS_MARK {
+                format!("the label weft.allow of {destination}")
+            } else {
+                entry_name(entry)
             };
             let source = field_text(source, "Name");
             if let Some(missing) = [&destination, &source]
                 .into_iter()
                 .find(|name| is_unknown(name))
             {
-                let names = [&source, &destination].map(|name| match is_unknown(name) {
-                    true => known.with_correction(name),
-                    false => name.clone(),
+                let names = [&source, &destination].map(|name| {
+                    if is_unknown(name) {
+                        known.with_correction(name)
+                    } else {
+                        name.clone()
+                    }
                 });
                 let problem = CheckProblem::new(format!(
                     "an intention refers to an unknown service: {}",
@@ -223,13 +227,17 @@ fn subsets(facts: &CheckFacts) -> CheckResult {
 fn audit_mode(facts: &CheckFacts) -> CheckResult {
     let entries = facts.rows(ENTRIES)?.into_iter();
     let audited = entries.filter(|entry| entry["Meta"][MODE_KEY] == AUDIT_MODE);
-    let audited = audited.map(|entry| { let text = match entry["Kind"] == "mesh" {
-        true => "no intention is enforced: in audit mode, denials are only logged".to_owned(),
-        false => {
+    let audited = audited.map(|entry| {
+        let text = if entry["Kind"] == "mesh" {
+            "no intention is enforced: in audit mode, denials are only logged".to_owned()
+        } else {
             let name = field_text(entry, "Name");
-            format!("the intentions of {name} are not enforced: in audit mode, denials are only logged")
-        }
-    }; CheckProblem::new(text).about("entry", &entry_name(entry)) });
+            format!(
+                "the intentions of {name} are not enforced: in audit mode, denials are only logged"
+            )
+        };
+        CheckProblem::new(text).about("entry", &entry_name(entry))
+    });
     pass_without(audited, CheckVerdict::Warning)
 }
 

@@ -261,9 +261,10 @@ fn clocks(facts: &CheckFacts) -> CheckResult {
 
 /// Without a key, the request would fail and be logged as an error.
 fn keyrings(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
-    match facts.response(SELF)?["Stats"]["serf_lan"]["encrypted"] == "false" {
-        true => Err(CheckVerdict::skipped("gossip is not encrypted")),
-        false => facts.rows(KEYRING),
+    if facts.response(SELF)?["Stats"]["serf_lan"]["encrypted"] == "false" {
+        Err(CheckVerdict::skipped("gossip is not encrypted"))
+    } else {
+        facts.rows(KEYRING)
     }
 }
 

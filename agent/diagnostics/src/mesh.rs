@@ -45,9 +45,10 @@ pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     evaluate: |facts| {
         for_each_proxy(facts, CheckVerdict::Warning, |proxy| {
             let (wanted, applied) = (proxy["Index"].as_u64()?, proxy["AppliedIndex"].as_u64()?);
-            Some(match applied < wanted {
-                true => format!("uses configuration {applied}, but the newest is {wanted}"),
-                false => String::new(),
+            Some(if applied < wanted {
+                format!("uses configuration {applied}, but the newest is {wanted}")
+            } else {
+                String::new()
             })
         })
     },
@@ -177,9 +178,10 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
 fn own_proxies(facts: &CheckFacts) -> Result<Vec<&Value>, CheckVerdict> {
     let mut proxies = facts.rows(PROXIES)?;
     proxies.retain(|proxy| field_text(proxy, "CarriedBy").is_empty());
-    match proxies.is_empty() {
-        true => Err(CheckVerdict::skipped("the agent runs no proxy")),
-        false => Ok(proxies),
+    if proxies.is_empty() {
+        Err(CheckVerdict::skipped("the agent runs no proxy"))
+    } else {
+        Ok(proxies)
     }
 }
 
@@ -335,14 +337,15 @@ fn settings(facts: &CheckFacts) -> CheckResult {
     let entries = facts.response(ENTRIES)?;
     let datacenter = field_text(&facts.response(SELF)?["Config"], "Datacenter");
     let found = entries_by_problem(entries, &datacenter);
-    Ok(match found.is_empty() {
-        true => CheckVerdict::passed(),
-        false => CheckVerdict::Warning(
+    Ok(if found.is_empty() {
+        CheckVerdict::passed()
+    } else {
+        CheckVerdict::Warning(
             found
                 .into_iter()
                 .map(|(text, entry)| CheckProblem::new(text).about("entry", &entry))
                 .collect(),
-        ),
+        )
     })
 }
 

@@ -184,9 +184,10 @@ impl CheckFacts {
             .as_array()
             .into_iter()
             .flatten();
-        match counters.any(|counter| counter["Name"] == name) {
-            true => events,
-            false => Err(missing(name)),
+        if counters.any(|counter| counter["Name"] == name) {
+            events
+        } else {
+            Err(missing(name))
         }
     }
 }

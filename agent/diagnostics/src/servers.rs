@@ -237,10 +237,11 @@ fn unreachable(facts: &CheckFacts) -> Result<(Vec<CheckProblem>, bool), CheckVer
     )?;
     let problems: Vec<_> = results.iter().filter_map(|(address, result)| {
         let problem = CheckProblem::new(format!("the agent cannot connect to the server at {address}, which responds on its gossip port: {}", result.as_ref().err()?));
-        let remedy = match problem.text.contains("Cannot assign requested address") {
-            true => "the machine has no free local port: find the program that uses them with ss -tanp".to_owned(),
-            false => format!("allow TCP from this machine to port {} of the servers", address.port()),
-        };
+        let remedy = if problem.text.contains("Cannot assign requested address") {
+"the machine has no free local port: find the program that uses them with ss -tanp".to_owned()
+} else {
+format!("allow TCP from this machine to port {} of the servers", address.port())
+};
         Some(problem.with_remedy(remedy))
     }).collect();
     let is_all = !problems.is_empty() && problems.len() == results.len();
@@ -467,11 +468,12 @@ fn spread(facts: &CheckFacts) -> CheckResult {
 fn mean_seconds(facts: &CheckFacts, step: &str) -> Result<f64, CheckVerdict> {
     let events = |part: &str| facts.events(&format!("weft_raft_{step}_duration_seconds_{part}"));
     let writes = events("count")?;
-    match writes.count() >= SAMPLES_MIN && writes.is_sustained() {
-        true => Ok(events("sum")?.sum() / writes.sum()),
-        false => Err(CheckVerdict::skipped(
+    if writes.count() >= SAMPLES_MIN && writes.is_sustained() {
+        Ok(events("sum")?.sum() / writes.sum())
+    } else {
+        Err(CheckVerdict::skipped(
             "there were too few writes in the last minute",
-        )),
+        ))
     }
 }
 

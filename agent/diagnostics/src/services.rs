@@ -255,11 +255,12 @@ fn timeouts(facts: &CheckFacts) -> CheckResult {
 /// A problem of a check of `service`, or of a node.
 fn check_problem(check: &HealthCheckRow, service: &str, text: &str) -> CheckProblem {
     let (name, node) = (&check.name, &check.node);
-    let problem = match check.service_name.is_empty() {
-        true => CheckProblem::new(format!("the check {name:?} of the node {node} {text}"))
-            .about("node", node),
-        false => CheckProblem::new(format!("the check {name:?} of {service} on {node} {text}"))
-            .about("service", service),
+    let problem = if check.service_name.is_empty() {
+        CheckProblem::new(format!("the check {name:?} of the node {node} {text}"))
+            .about("node", node)
+    } else {
+        CheckProblem::new(format!("the check {name:?} of {service} on {node} {text}"))
+            .about("service", service)
     };
     problem.suspecting("node", node)
 }

@@ -147,9 +147,10 @@ fn failing(facts: &CheckFacts) -> CheckResult {
     );
     let calls = calls?;
     fail_if_marked(calls.iter().filter(|call| is_failing(call)).map(|call| {
-        let share = match call.always_fails() {
-            true => "all".to_owned(),
-            false => format!("{} % of the", call.percent(call.failures)),
+        let share = if call.always_fails() {
+            "all".to_owned()
+        } else {
+            format!("{} % of the", call.percent(call.failures))
         };
         let reason = call
             .reasons

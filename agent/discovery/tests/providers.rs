@@ -216,9 +216,10 @@ async fn gce_finds_instances_with_a_service_account() {
             let signature = URL_SAFE_NO_PAD.decode(signature).unwrap();
             let verifier = UnparsedPublicKey::new(&RSA_PKCS1_2048_8192_SHA256, &public_key);
             let is_valid = verifier.verify(signed.as_bytes(), &signature).is_ok();
-            return match is_valid {
-                true => ok(&json!({"access_token": "abc", "expires_in": 3599})),
-                false => (400, json!({"error": "invalid_grant"}).to_string()),
+            return if is_valid {
+                ok(&json!({"access_token": "abc", "expires_in": 3599}))
+            } else {
+                (400, json!({"error": "invalid_grant"}).to_string())
             };
         }
         let list = "GET /compute/projects/shop/aggregated/instances?";
@@ -263,13 +264,12 @@ fn azure(may_read_machines: bool) -> FakeCloud {
     let throttled = OnlyOnce::default();
     FakeCloud::start(move |url, request| {
         if request.is("POST /login/t/oauth2/v2.0/token") {
-            return match request.body.contains("client_secret=s%3D") {
-                true => ok(&json!({"access_token": "abc"})),
-                false => {
-                    let reason =
-                        json!({"error": "invalid_client", "error_description": "AADSTS7000215"});
-                    (401, reason.to_string())
-                }
+            return if request.body.contains("client_secret=s%3D") {
+                ok(&json!({"access_token": "abc"}))
+            } else {
+                let reason =
+                    json!({"error": "invalid_client", "error_description": "AADSTS7000215"});
+                (401, reason.to_string())
             };
         }
         if request.header("authorization") != "Bearer abc" {
@@ -290,14 +290,15 @@ fn azure(may_read_machines: bool) -> FakeCloud {
             json!({"id": machine(id), "properties": {"instanceView": {"statuses": statuses}}})
         };
         if request.line.contains("virtualMachines?") {
-            return match may_read_machines {
-                true => ok(
+            return if may_read_machines {
+                ok(
                     &json!({"value": [state("A", "running"), state("B", "deallocated"), state("C", "running")]}),
-                ),
-                false => (
+                )
+            } else {
+                (
                     403,
                     json!({"error": {"message": "AuthorizationFailed"}}).to_string(),
-                ),
+                )
             };
         }
         if request.line.contains("/networkInterfaces?") {

@@ -104,12 +104,13 @@ async fn system_addresses(hostname: &str) -> Result<HostnameAnswer, HostnameLook
     let found = tokio::net::lookup_host((hostname, 0)).await;
     let found = found.map_err(|why| HostnameLookupError::System(why.to_string()))?;
     let addresses: BTreeSet<IpAddr> = found.map(|address| address.ip()).collect();
-    match addresses.is_empty() {
-        true => Err(HostnameLookupError::NoAddress),
-        false => Ok(HostnameAnswer {
+    if addresses.is_empty() {
+        Err(HostnameLookupError::NoAddress)
+    } else {
+        Ok(HostnameAnswer {
             addresses: addresses.into_iter().collect(),
             ttl: SYSTEM_TTL,
-        }),
+        })
     }
 }
 

@@ -134,9 +134,10 @@ pub(crate) fn find<'a>(
             });
             let found = instances(rows, tag.as_deref(), port.as_deref(), rules);
             let found = if is_hidden { found.or_denied() } else { found };
-            match tag.is_none() && port.is_none() {
-                true => found.or_empty_non_terminal(name),
-                false => found,
+            if tag.is_none() && port.is_none() {
+                found.or_empty_non_terminal(name)
+            } else {
+                found
             }
         }
         QueriedName::Mesh { name, way, .. } => mesh_instances(&read, name, *way, rules),
@@ -180,9 +181,10 @@ fn projects<'a>(read: &StateReader<'a>, name: &str, rules: &LookupRules<'_>) -> 
         .filter(|service| rules.reader.shows_service(&service.qualified_name()))
         .map(|service| service.meta.get("weft-project").map_or("-", |name| name))
         .collect();
-    match projects.is_empty() {
-        true => LookupResult::NoName(EmptyResponseCause::UnknownService),
-        false => LookupResult::Projects(projects),
+    if projects.is_empty() {
+        LookupResult::NoName(EmptyResponseCause::UnknownService)
+    } else {
+        LookupResult::Projects(projects)
     }
 }
 
@@ -304,9 +306,10 @@ fn mesh_instances<'a>(
     }
     if rows.is_empty() {
         let known = read.health_rows(name).next().is_some();
-        return LookupResult::NoName(match known {
-            true => EmptyResponseCause::NotInMesh,
-            false => EmptyResponseCause::UnknownService,
+        return LookupResult::NoName(if known {
+            EmptyResponseCause::NotInMesh
+        } else {
+            EmptyResponseCause::UnknownService
         });
     }
     let serving: Vec<_> = rows
@@ -314,9 +317,10 @@ fn mesh_instances<'a>(
         .filter(|row| CheckSummary::of(row.checks.iter().copied()).serves(rules.only_passing))
         .filter_map(selected)
         .collect();
-    match serving.is_empty() {
-        true => LookupResult::NoName(EmptyResponseCause::NothingHealthy),
-        false => LookupResult::Mesh(serving, name.to_owned()),
+    if serving.is_empty() {
+        LookupResult::NoName(EmptyResponseCause::NothingHealthy)
+    } else {
+        LookupResult::Mesh(serving, name.to_owned())
     }
 }
 
@@ -398,9 +402,10 @@ fn weighted_instance<'a>(
     port: u16,
 ) -> WeightedInstance<'a> {
     let weights = service.weights.as_ref();
-    let weight = match health.warning {
-        true => weights.map_or(1, |w| w.warning),
-        false => weights.map_or(1, |w| w.passing),
+    let weight = if health.warning {
+        weights.map_or(1, |w| w.warning)
+    } else {
+        weights.map_or(1, |w| w.passing)
     };
     WeightedInstance {
         node,
@@ -431,9 +436,10 @@ fn reverse_names<'a>(
     let full_name = |service: ServiceName<'_>, kind: &str| {
         let (name, namespace) = (service.name(), service.namespace());
         let (datacenter, domain) = (rules.datacenter, rules.domain);
-        match service.is_in_default() {
-            true => format!("{name}.{kind}.{datacenter}.{domain}."),
-            false => format!("{name}.{kind}.{namespace}.ns.{datacenter}.dc.{domain}."),
+        if service.is_in_default() {
+            format!("{name}.{kind}.{datacenter}.{domain}.")
+        } else {
+            format!("{name}.{kind}.{namespace}.ns.{datacenter}.dc.{domain}.")
         }
     };
     let service_names = services
@@ -449,9 +455,10 @@ fn reverse_names<'a>(
     names.sort();
     names.dedup();
     if names.is_empty() {
-        LookupResult::NoName(match is_known {
-            true => EmptyResponseCause::Denied,
-            false => EmptyResponseCause::UnknownAddress,
+        LookupResult::NoName(if is_known {
+            EmptyResponseCause::Denied
+        } else {
+            EmptyResponseCause::UnknownAddress
         })
     } else {
         LookupResult::Names(names)

@@ -125,9 +125,10 @@ impl RecursorClient {
             .addresses
             .iter()
             .any(|address| address.ip().to_canonical() == client.to_canonical());
-        let counted = match from_recursor {
-            true => Some(self.count(client, question)?),
-            false => None,
+        let counted = if from_recursor {
+            Some(self.count(client, question)?)
+        } else {
+            None
         };
         Ok(RecursionPermit {
             _seat: self.acquire_permit(client)?,

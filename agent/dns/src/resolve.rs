@@ -682,16 +682,18 @@ impl DnsResolver {
         match missing {
             MissingData::View(topic) => {
                 // If the view is still unknown after the wait, do not wait again.
-                progress.views = match receive_view(self.view.as_ref(), &topic).await {
-                    false => WAITS_MAX,
-                    true => progress.views + 1,
+                progress.views = if receive_view(self.view.as_ref(), &topic).await {
+                    progress.views + 1
+                } else {
+                    WAITS_MAX
                 };
             }
             MissingData::RemoteView(view) => {
                 let is_known = receive_view(view.catalog.as_ref(), &view.topic).await;
-                progress.views = match is_known || view.is_optional {
-                    false => WAITS_MAX,
-                    true => progress.views + 1,
+                progress.views = if is_known || view.is_optional {
+                    progress.views + 1
+                } else {
+                    WAITS_MAX
                 };
                 if !is_known {
                     progress.away.push(view.datacenter);

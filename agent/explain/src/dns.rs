@@ -258,9 +258,10 @@ fn domain<'a>(facts: &DnsFacts<'a>) -> &'a str {
 fn name_of(facts: &DnsFacts<'_>, key: &str, kind: &str) -> String {
     let service = facts.cluster.reader.service_name(key);
     let (name, domain) = (service.name(), domain(facts));
-    match service.is_in_default() {
-        true => format!("{name}.{kind}.{domain}"),
-        false => format!("{name}.{kind}.{}.ns.{domain}", service.namespace()),
+    if service.is_in_default() {
+        format!("{name}.{kind}.{domain}")
+    } else {
+        format!("{name}.{kind}.{}.ns.{domain}", service.namespace())
     }
 }
 
@@ -312,12 +313,13 @@ fn unknown_service(facts: &DnsFacts<'_>, name: &str, kind: &str) -> ExplainStep 
         return step.because("dns.unknown_service");
     }
     let similar = facts.cluster.similar_services(name);
-    let text = match similar.is_empty() {
-        true => format!("no service is registered as {name}"),
-        false => format!(
+    let text = if similar.is_empty() {
+        format!("no service is registered as {name}")
+    } else {
+        format!(
             "no service is registered as {name}. Similar names: {}",
             similar.join(", ")
-        ),
+        )
     };
     let remedy = match similar.first() {
         Some(meant) => dig(&name_of(facts, meant, kind)),
@@ -353,9 +355,10 @@ fn service(facts: &DnsFacts<'_>, name: &str, tag: &str, port: &str) -> Vec<Expla
             Some(label) => place(label),
             None => name_of(facts, name, "service"),
         });
-        let known = match known.is_empty() {
-            true => "none".to_owned(),
-            false => format!("only {}", known.join(", ")),
+        let known = if known.is_empty() {
+            "none".to_owned()
+        } else {
+            format!("only {}", known.join(", "))
         };
         (known, remedy)
     };
@@ -518,14 +521,15 @@ fn query(facts: &DnsFacts<'_>, name: &str) -> Vec<ExplainStep> {
     let service = facts.cluster.service_name(&query.service);
     let found = TARGET.ok(format!("the prepared query selects instances of {service}"));
     let selected = prepared_query::select(&reader, query);
-    let steps = match selected.is_empty() {
+    let steps = if selected.is_empty() {
         // The query itself leaves out unhealthy instances.
-        true => healthy(
+        healthy(
             facts,
             &service,
             &all(&reader.health_service(&query.service).rows),
-        ),
-        false => healthy(facts, &service, &all(&selected)),
+        )
+    } else {
+        healthy(facts, &service, &all(&selected))
     };
     [found].into_iter().chain(steps).collect()
 }
@@ -583,9 +587,10 @@ fn resolver(cluster: &ClusterFacts<'_>) -> Option<ExplainStep> {
     let node = cluster.node_name(node);
     let text = format!("on {node}: {}{others}", finding.detail);
     // Agents report their resolver only if it has worked before, so programs may depend on it.
-    let step = match finding.id == "dns.resolver" && probed.is_some() {
-        true => RESOLVER.failed(text),
-        false => RESOLVER.warning(text),
+    let step = if finding.id == "dns.resolver" && probed.is_some() {
+        RESOLVER.failed(text)
+    } else {
+        RESOLVER.warning(text)
     };
     let reason = match finding.id.as_str() {
         "dns.answers" => "dns.no_answer",

@@ -87,17 +87,19 @@ impl<'a> ClusterFacts<'a> {
 
     /// The name of a node, unless it is hidden from the reader.
     pub(crate) fn node_name<'n>(&self, node: &'n str) -> Cow<'n, str> {
-        match (self.shows_node)(node) {
-            true => node.into(),
-            false => "a hidden node".into(),
+        if (self.shows_node)(node) {
+            node.into()
+        } else {
+            "a hidden node".into()
         }
     }
 
     /// The name of a service, unless it is hidden from the reader.
     pub(crate) fn service_name<'n>(&self, service: &'n str) -> Cow<'n, str> {
-        match (self.shows_service)(service) {
-            true => service.into(),
-            false => "a hidden service".into(),
+        if (self.shows_service)(service) {
+            service.into()
+        } else {
+            "a hidden service".into()
         }
     }
 

@@ -121,9 +121,10 @@ pub(crate) fn client_failure(reason: &str, detail: &str) -> String {
 
 /// The status with which an application has answered. For gRPC, the detail has it.
 pub(crate) fn status_text(request: &v1::ObservedRequest) -> String {
-    match request.reason.is_empty() && !request.detail.is_empty() {
-        true => request.detail.clone(),
-        false => format!("status {}", request.status),
+    if request.reason.is_empty() && !request.detail.is_empty() {
+        request.detail.clone()
+    } else {
+        format!("status {}", request.status)
     }
 }
 

@@ -58,12 +58,13 @@ fn unknown(cluster: &ClusterFacts<'_>, name: &str) -> ExplainStep {
         return step.because("call.unknown_service");
     }
     let similar = cluster.similar_services(name);
-    let step = TARGET.failed(match similar.is_empty() {
-        true => format!("no service is registered as {name}"),
-        false => format!(
+    let step = TARGET.failed(if similar.is_empty() {
+        format!("no service is registered as {name}")
+    } else {
+        format!(
             "no service is registered as {name}. Similar names: {}",
             similar.join(", ")
-        ),
+        )
     });
     let remedy = match similar.first() {
         Some(meant) => ShellCommand::new("weft explain health").arg(meant),
@@ -95,9 +96,10 @@ fn subject(
     let (id, node) = (&instance.service.id, &instance.node.name);
     let mut others = service.instances.iter();
     let is_shared = others.any(|other| other.service.id == *id && other.node.name != *node);
-    match is_shared && (cluster.shows_node)(node) {
-        true => format!("{id}@{node}"),
-        false => id.clone(),
+    if is_shared && (cluster.shows_node)(node) {
+        format!("{id}@{node}")
+    } else {
+        id.clone()
     }
 }
 
@@ -108,9 +110,10 @@ fn one_instance(cluster: &ClusterFacts<'_>, instance: &InstanceHealth<'_>) -> Ex
     if (cluster.shows_node)(&instance.node.name) {
         let checks = instance.checks.iter().map(|check| described(check));
         let checks: Vec<String> = checks.collect();
-        text = match checks.is_empty() {
-            true => format!("{text}, because it has no checks"),
-            false => format!("{text}. {}", checks.join("; ")),
+        text = if checks.is_empty() {
+            format!("{text}, because it has no checks")
+        } else {
+            format!("{text}. {}", checks.join("; "))
         };
     }
     match instance_fault::of_instance(cluster, instance) {
@@ -132,9 +135,10 @@ fn described(check: &v1::Check) -> String {
         }
     }
     about.retain(|word| !word.is_empty());
-    let about = match about.is_empty() {
-        true => String::new(),
-        false => format!(" ({})", about.join(", ")),
+    let about = if about.is_empty() {
+        String::new()
+    } else {
+        format!(" ({})", about.join(", "))
     };
     let output = match short_output(&check.output) {
         none if none.is_empty() => String::new(),

@@ -145,9 +145,10 @@ pub(crate) fn flapping(
         cluster.ago(latest.at_millis),
         short_output(&check.output)
     );
-    let step = match instances.len() >= service.instances.len() {
-        true => STABILITY.failed(text).observed().partly(true),
-        false => STABILITY.warning(text),
+    let step = if instances.len() >= service.instances.len() {
+        STABILITY.failed(text).observed().partly(true)
+    } else {
+        STABILITY.warning(text)
     };
     Some(
         step.because("instance.flapping").mended_by(

@@ -211,9 +211,10 @@ fn of_check(check: &v1::Check, owner: &str) -> InstanceFault {
         return InstanceFault::new("call.other_sidecar", text, remedy);
     }
     if name == LISTENING {
-        let text = match output.is_empty() {
-            true => format!("the proxy {owner} does not accept connections"),
-            false => format!("the proxy {owner} does not accept connections: {output}"),
+        let text = if output.is_empty() {
+            format!("the proxy {owner} does not accept connections")
+        } else {
+            format!("the proxy {owner} does not accept connections: {output}")
         };
         return InstanceFault::new("proxy.listen", text, on_node("weft proxy status", node));
     }
@@ -221,12 +222,13 @@ fn of_check(check: &v1::Check, owner: &str) -> InstanceFault {
         let text = format!("{owner}: check {name:?} gets no response in time: {output}");
         let is_short = duration::parse(&check.timeout)
             .is_ok_and(|timeout| (1..SHORT_TIMEOUT_MILLIS).contains(&timeout.as_millis()));
-        let remedy = match is_short {
-            true => format!(
+        let remedy = if is_short {
+            format!(
                 "raise timeout of check {name:?} (now {}), and register it again",
                 check.timeout
-            ),
-            false => format!("restart {owner}: it accepts connections, but does not respond"),
+            )
+        } else {
+            format!("restart {owner}: it accepts connections, but does not respond")
         };
         return InstanceFault::new("instance.check_timeout", text, remedy);
     }

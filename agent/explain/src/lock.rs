@@ -79,9 +79,10 @@ impl<'a> LockCase<'a> {
         }
         // The user may have named the prefix that was given to `weft lock`.
         let below = Self::of_key(facts, [facts.key, KEY_OF_PREFIX].concat());
-        match below.is_contended() && (facts.shows_key)(&below.key) {
-            true => below,
-            false => case,
+        if below.is_contended() && (facts.shows_key)(&below.key) {
+            below
+        } else {
+            case
         }
     }
 
@@ -218,9 +219,10 @@ impl<'a> LockCase<'a> {
         };
         let checks = session.node_checks.iter().chain(&session.service_checks);
         let checks: Vec<String> = checks.map(|id| self.check(node, id)).collect();
-        let text = match checks.is_empty() {
-            true => health,
-            false => format!("{health}. Checks of the session: {}", checks.join(", ")),
+        let text = if checks.is_empty() {
+            health
+        } else {
+            format!("{health}. Checks of the session: {}", checks.join(", "))
         };
         Some(match self.node_status() {
             Some("critical") => NODE.failed(text).because("instance.node_failed"),

@@ -453,10 +453,11 @@ fn latest<'a>(failures: &[ObservedFailure<'a>]) -> Option<ObservedFailure<'a>> {
     };
     let is_of_tls = latest.request.reason.starts_with("tls.");
     let mut called = failures.iter().filter(is_same);
-    let is_alike = |failure: &&ObservedFailure<'_>| match failure.request.source.is_empty() {
-        true => is_of_tls,
-        // A request that has reached no proxy is not explained by another one that has.
-        false => {
+    let is_alike = |failure: &&ObservedFailure<'_>| {
+        if failure.request.source.is_empty() {
+            is_of_tls
+        } else {
+            // A request that has reached no proxy is not explained by another one that has.
             !latest.request.reason.starts_with("proxy.connect")
                 && (latest.request.reason != CLIENT_GONE || failure.request.reason == CLIENT_GONE)
         }

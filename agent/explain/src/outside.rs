@@ -58,9 +58,10 @@ impl OutsideTarget {
 
 impl std::fmt::Display for OutsideTarget {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self.host.contains(':') {
-            true => write!(f, "[{}]:{}", self.host, self.port),
-            false => write!(f, "{}:{}", self.host, self.port),
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
         }
     }
 }
@@ -89,12 +90,13 @@ pub fn explain_outside(
         Some(found) => vec![destination(cluster, target, found)],
         None => {
             let ports: Vec<String> = same_host().map(|one| one.port.to_string()).collect();
-            let text = match ports.is_empty() {
-                true => format!("no service has {target} as Destination"),
-                false => format!(
+            let text = if ports.is_empty() {
+                format!("no service has {target} as Destination")
+            } else {
+                format!(
                     "no service has {target} as Destination, only port {}",
                     ports.join(", ")
-                ),
+                )
             };
             vec![DESTINATION.ok(text), policy(cluster, caller, target)]
         }

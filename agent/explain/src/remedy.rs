@@ -60,9 +60,12 @@ pub(crate) fn allow(source: &str, destination: &str, replaces: bool) -> String {
 pub(crate) fn with_two_services(command: ShellCommand, first: &str, second: &str) -> ShellCommand {
     let names = [first, second].map(ServiceName::parse);
     let are_in_default = names.iter().all(|name| name.is_in_default());
-    let words = names.map(|name| match are_in_default {
-        true => name.to_string(),
-        false => format!("{}/{}", name.namespace(), name.name()),
+    let words = names.map(|name| {
+        if are_in_default {
+            name.to_string()
+        } else {
+            format!("{}/{}", name.namespace(), name.name())
+        }
     });
     words.into_iter().fold(command, ShellCommand::arg)
 }

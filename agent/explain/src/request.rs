@@ -39,9 +39,10 @@ pub fn explain_request(cluster: &ClusterFacts<'_>, id: &str) -> Option<Explanati
         while let Some(decision) = decisions.next() {
             // A failed request ends with its last decision.
             let is_end = has_failed(one.request) && decisions.peek().is_none();
-            steps.push(match is_end {
-                true => TRAIL.warning(decision),
-                false => TRAIL.ok(decision),
+            steps.push(if is_end {
+                TRAIL.warning(decision)
+            } else {
+                TRAIL.ok(decision)
             });
         }
     }
@@ -120,9 +121,10 @@ fn seen_by(cluster: &ClusterFacts<'_>, one: &ObservedFailure<'_>) -> ExplainStep
         request.took_micros / 1_000,
         request.took_micros % 1_000
     );
-    match has_failed(request) {
+    if has_failed(request) {
         // The step of the call that caused it fails, so that it is the one that explains the request.
-        true => REQUEST.warning(text).because(&*request.reason),
-        false => REQUEST.ok(text),
+        REQUEST.warning(text).because(&*request.reason)
+    } else {
+        REQUEST.ok(text)
     }
 }

@@ -72,9 +72,10 @@ impl HttpApi {
     ) -> Result<Option<ApiReply>, ApiError> {
         let path = head.uri.path();
         let Some(ui) = &self.config.ui else {
-            return match path == "/ui" || path.starts_with("/ui/") {
-                true => Err(disabled()),
-                false => Ok(None),
+            return if path == "/ui" || path.starts_with("/ui/") {
+                Err(disabled())
+            } else {
+                Ok(None)
             };
         };
         let base = ui.content_path.as_str();
@@ -94,9 +95,10 @@ impl HttpApi {
             None => embedded(file),
             Some(dir) => from_directory(dir, file).await?,
         };
-        let content = match name == INDEX {
-            true => UiContent::Plain(self.fill_in_settings(ui, content)),
-            false => content,
+        let content = if name == INDEX {
+            UiContent::Plain(self.fill_in_settings(ui, content))
+        } else {
+            content
         };
         Ok(Some(respond(&head.headers, &name, content)))
     }

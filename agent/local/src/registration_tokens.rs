@@ -73,9 +73,10 @@ impl RegistrationTokens {
         }
         WriteToken {
             secret: self.default.clone(),
-            setting: match self.default.is_empty() {
-                true => "none (anonymous)",
-                false => "acl.tokens.default",
+            setting: if self.default.is_empty() {
+                "none (anonymous)"
+            } else {
+                "acl.tokens.default"
             },
         }
     }

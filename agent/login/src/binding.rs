@@ -147,9 +147,10 @@ impl LoginGrants {
             "service" => {
                 let identity = v1::AclServiceIdentity {
                     // Only the rule can name a namespace, and not a claim with a slash.
-                    service_name: match rule.bind_name.contains('/') {
-                        true => name(is_namespaced_identity_name)?,
-                        false => name(is_identity_name)?,
+                    service_name: if rule.bind_name.contains('/') {
+                        name(is_namespaced_identity_name)?
+                    } else {
+                        name(is_identity_name)?
                     },
                     datacenters: Vec::new(),
                 };

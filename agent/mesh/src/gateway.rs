@@ -407,12 +407,13 @@ pub(super) fn name_listen_faults(
             fault.detail = format!("{}: {}", linked.name, fault.detail);
             fault.service = linked.registration().to_owned();
         }
-        match fault.reason == "proxy.listen" && is_gateway(&fault.service) {
-            true => SnapshotFault {
+        if fault.reason == "proxy.listen" && is_gateway(&fault.service) {
+            SnapshotFault {
                 reason: LISTEN,
                 ..fault
-            },
-            false => fault,
+            }
+        } else {
+            fault
         }
     });
     named.collect()

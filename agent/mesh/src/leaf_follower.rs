@@ -139,12 +139,11 @@ async fn follow(
 ) {
     let (mut after, mut backoff) = (0, BACKOFF);
     loop {
-        let got = match owner == service {
-            true => leaves.get(&service, after, WAIT).await,
-            false => {
-                let both = (service.as_str(), owner.as_str());
-                leaves.get_for_gateway(both, after, WAIT).await
-            }
+        let got = if owner == service {
+            leaves.get(&service, after, WAIT).await
+        } else {
+            let both = (service.as_str(), owner.as_str());
+            leaves.get_for_gateway(both, after, WAIT).await
         };
         let got = got.map(|(leaf, _)| leaf);
         let rest = match &got {

@@ -719,9 +719,12 @@ impl MeshReconciler {
         });
         let plans = made.snapshot.services.iter();
         // Mesh gateways need no certificate, so they can work without an agent for any time.
-        let ends = plans.filter_map(|plan| match plan.passthrough.is_some() {
-            true => Some(i64::MAX),
-            false => made.leaves_expire_at.get(&plan.id).copied(),
+        let ends = plans.filter_map(|plan| {
+            if plan.passthrough.is_some() {
+                Some(i64::MAX)
+            } else {
+                made.leaves_expire_at.get(&plan.id).copied()
+            }
         });
         SnapshotMetadata {
             registration_fingerprints: registration_fingerprint::encode(marks),
@@ -787,8 +790,9 @@ fn inherited_plan(was: &Arc<ServicePlan>, now: &ServicePlan) -> Arc<ServicePlan>
         tracing: now.tracing.clone(),
         ..(**was).clone()
     };
-    match plan == **was {
-        true => was.clone(),
-        false => Arc::new(plan),
+    if plan == **was {
+        was.clone()
+    } else {
+        Arc::new(plan)
     }
 }

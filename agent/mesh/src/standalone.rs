@@ -353,9 +353,10 @@ impl StandaloneProxy {
             let is_own = target.contains(&format!(".{}.{}.", own.name(), own.namespace()));
             is_own && resolver["PrioritizeByLocality"]["Mode"] == "failover"
         });
-        match is_preferred {
-            true => self.near_upstreams.insert(name),
-            false => self.near_upstreams.remove(&name),
+        if is_preferred {
+            self.near_upstreams.insert(name)
+        } else {
+            self.near_upstreams.remove(&name)
         };
     }
 

@@ -111,9 +111,10 @@ impl ReconciledIndex {
         let before = std::mem::take(&mut self.settled_proxies);
         let settled = |id: &str| {
             let mut faults = faults.iter();
-            match faults.any(|fault| fault.service.is_empty() || fault.service == id) {
-                true => before.get(id).copied().unwrap_or_default(),
-                false => index,
+            if faults.any(|fault| fault.service.is_empty() || fault.service == id) {
+                before.get(id).copied().unwrap_or_default()
+            } else {
+                index
             }
         };
         self.settled_proxies = proxies.map(|id| (id.to_owned(), settled(id))).collect();

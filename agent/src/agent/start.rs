@@ -536,9 +536,10 @@ fn http_dependencies(
         control,
         access: access.clone(),
         audit: audit.clone().map(|log| log as Arc<dyn AuditSink>),
-        login: match config.allow_open_http {
-            true => LoginVerifier::with_open_http(parts.role.clock(clock)),
-            false => LoginVerifier::new(parts.role.clock(clock)),
+        login: if config.allow_open_http {
+            LoginVerifier::with_open_http(parts.role.clock(clock))
+        } else {
+            LoginVerifier::new(parts.role.clock(clock))
         },
         clock: parts.role.clock(clock),
         registry: registry.clone(),

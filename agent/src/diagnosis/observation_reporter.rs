@@ -134,9 +134,10 @@ impl ObservationReporter {
                 continue;
             }
             let is_waiting = is_settling || schedule.has_updates || !demand.taps.is_empty();
-            let wait = match is_waiting {
-                true => UPDATE_INTERVAL,
-                false => schedule.rest(now).clamp(UPDATE_INTERVAL, FAILURES_INTERVAL),
+            let wait = if is_waiting {
+                UPDATE_INTERVAL
+            } else {
+                schedule.rest(now).clamp(UPDATE_INTERVAL, FAILURES_INTERVAL)
             };
             tokio::select! {
                 changed = demands.changed() => if changed.is_err() {
@@ -359,9 +360,10 @@ mod tests {
         async fn report(&self, report: v1::NodeReport) -> Result<(), ReadError> {
             assert_eq!(report.node_name, "n1");
             self.times.lock().push(report.server_time_millis / 1_000);
-            match self.is_down.load(Ordering::SeqCst) {
-                true => Err(ReadError::Unreachable("down".to_owned())),
-                false => Ok(()),
+            if self.is_down.load(Ordering::SeqCst) {
+                Err(ReadError::Unreachable("down".to_owned()))
+            } else {
+                Ok(())
             }
         }
     }

@@ -11,9 +11,10 @@ pub(crate) fn mesh_config(
     process: Option<ProcessConfig>,
 ) -> MeshConfig {
     let (process, left_behind) =
-        match (config.dev && config.proxy.socket.is_none()) || config.proxy.in_process {
-            true => (None, process),
-            false => (process, None),
+        if (config.dev && config.proxy.socket.is_none()) || config.proxy.in_process {
+            (None, process)
+        } else {
+            (process, None)
         };
     MeshConfig {
         node_name: config.node.name.clone(),

@@ -46,12 +46,15 @@ pub(crate) fn sealing_key(config: &RuntimeConfig) -> anyhow::Result<SealingKey> 
     let vault_file = data_dir.join(vault_sealing::KEY_FILE);
     let Some(settings) = vault_sealing::settings(config)? else {
         let checked = opening_all(file.unwrap_or_default(), data_dir);
-        return checked.map_err(|error| match vault_file.exists() {
-            true => error.context(format!(
-                "{} is a key from Vault, but sealing_key_vault is not set",
-                vault_file.display()
-            )),
-            false => error,
+        return checked.map_err(|error| {
+            if vault_file.exists() {
+                error.context(format!(
+                    "{} is a key from Vault, but sealing_key_vault is not set",
+                    vault_file.display()
+                ))
+            } else {
+                error
+            }
         });
     };
     if !vault_file.exists() {

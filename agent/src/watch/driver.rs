@@ -128,9 +128,10 @@ impl WatchTask {
         loop {
             let question = self.follower.next_query();
             let own = self.definition.token.as_str();
-            let token = match own.is_empty() {
-                true => self.access.token(TokenSlot::Default),
-                false => own.into(),
+            let token = if own.is_empty() {
+                self.access.token(TokenSlot::Default)
+            } else {
+                own.into()
             };
             let answer = tokio::select! {
                 () = stop.cancelled() => return,

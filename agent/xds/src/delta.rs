@@ -301,9 +301,10 @@ impl KindState {
         let Some(subscription) = &mut self.subscription else {
             let has_wildcard = matches!(kind, ResourceKind::Cluster | ResourceKind::Listener);
             let is_for_all = names.is_empty() || names.iter().any(|name| name == WILDCARD);
-            self.subscription = Some(match has_wildcard && is_for_all {
-                true => NameSubscription::All,
-                false => NameSubscription::Names(names.iter().cloned().collect()),
+            self.subscription = Some(if has_wildcard && is_for_all {
+                NameSubscription::All
+            } else {
+                NameSubscription::Names(names.iter().cloned().collect())
             });
             // An Envoy that was connected before still has these.
             let held = request.initial_resource_versions.iter();

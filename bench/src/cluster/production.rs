@@ -26,9 +26,10 @@ pub(crate) fn make_certificates(program: &Path, dir: &Path) -> Result<()> {
 
 /// The flag with an agent's settings. The rows fill the catalog through servers, so only client agents have a narrow token.
 pub(crate) fn settings(dir: &Path, is_server: bool) -> String {
-    let (role, token) = match is_server {
-        true => ("server", MANAGEMENT),
-        false => ("client", MEASURED),
+    let (role, token) = if is_server {
+        ("server", MANAGEMENT)
+    } else {
+        ("client", MEASURED)
     };
     let dir = dir.display();
     format!(
@@ -40,18 +41,17 @@ pub(crate) fn settings(dir: &Path, is_server: bool) -> String {
 
 /// The flag with an agent's settings if servers issue the certificates of client agents, which have only the narrow token.
 pub(crate) fn auto_encrypt_settings(dir: &Path, is_server: bool) -> String {
-    let own = match is_server {
+    let own = if is_server {
         // On loopback, the connections of all agents may come from one address.
-        true => {
-            settings(dir, true)
-                + " auto_encrypt { allow_tls = true } limits { rpc_max_conns_per_client = 10000 }"
-        }
-        false => format!(
+        settings(dir, true)
+            + " auto_encrypt { allow_tls = true } limits { rpc_max_conns_per_client = 10000 }"
+    } else {
+        format!(
             r#"-hcl=encrypt = "{GOSSIP_KEY}" verify_outgoing = true verify_server_hostname = true
             ca_file = "{}/consul-agent-ca.pem" auto_encrypt {{ tls = true }}
             acl {{ enabled = true default_policy = "deny" tokens {{ agent = "{MEASURED}" default = "{MEASURED}" }} }}"#,
             dir.display()
-        ),
+        )
     };
     own + r#" connect { enabled = true } primary_datacenter = "dc1""#
 }

@@ -72,9 +72,10 @@ impl Http2Caller {
             // Errors of the connection also appear in its requests.
             let _ = connection.await;
         });
-        let uri = match is_secure {
-            true => "https://db/v1/orders/4711?lines=all",
-            false => "http://db/v1/orders/4711?lines=all",
+        let uri = if is_secure {
+            "https://db/v1/orders/4711?lines=all"
+        } else {
+            "http://db/v1/orders/4711?lines=all"
         };
         Ok(Self {
             requests,

@@ -231,9 +231,10 @@ impl LinuxKernel {
         }
         let file = File::open(path)?;
         let found = file.metadata()?;
-        match (found.dev(), found.ino()) == self.own_namespace {
-            true => Err(io::Error::other("it is the network of the host")),
-            false => Ok(file),
+        if (found.dev(), found.ino()) == self.own_namespace {
+            Err(io::Error::other("it is the network of the host"))
+        } else {
+            Ok(file)
         }
     }
 }

@@ -47,9 +47,10 @@ impl NamespaceBlock {
     }
 
     pub(super) fn covers(&self, namespace: &str) -> bool {
-        let start = match self.is_exact {
-            true => Some(namespace),
-            false => namespace.get(..self.label.len()),
+        let start = if self.is_exact {
+            Some(namespace)
+        } else {
+            namespace.get(..self.label.len())
         };
         start.is_some_and(|start| start.eq_ignore_ascii_case(&self.label))
     }
@@ -332,9 +333,10 @@ impl<'a> ResourceRules<'a> {
         let (access, intentions) = rules.fold((first.access, first.intentions), |most, rule| {
             (most.0.max(rule.access), most.1.max(rule.intentions))
         });
-        let access = match self.is_about_intentions {
-            true => intention_access(access, intentions),
-            false => access,
+        let access = if self.is_about_intentions {
+            intention_access(access, intentions)
+        } else {
+            access
         };
         Some(LabelRule {
             label: &first.label,

@@ -84,8 +84,9 @@ pub fn refuse_write(canary: &CanaryEntry, refusal: &v1::Refusal, now: UnixMillis
         "the traffic shares could not be changed: {}",
         refusal.message
     );
-    match canary.is_active() {
-        true => returned(canary, CanaryState::Failed, ("canary.refused", text), now),
-        false => given_up(canary, &text),
+    if canary.is_active() {
+        returned(canary, CanaryState::Failed, ("canary.refused", text), now)
+    } else {
+        given_up(canary, &text)
     }
 }

@@ -220,9 +220,10 @@ fn change_shares(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>) -
         });
     }
     if !is_own(canary, facts.splitter) {
-        return save(match canary.is_active() {
-            true => stopped(service, canary, facts.now),
-            false => given_up(canary, &edited(service)),
+        return save(if canary.is_active() {
+            stopped(service, canary, facts.now)
+        } else {
+            given_up(canary, &edited(service))
         });
     }
     let known = facts.resolver.cloned().unwrap_or_default();
@@ -231,9 +232,10 @@ fn change_shares(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>) -
         let known = resolver.subsets.entry(name.clone());
         known.or_insert_with(|| subset.clone());
     }
-    match resolver == known {
-        true => CanaryAction::WriteSplitter(wanted),
-        false => CanaryAction::WriteResolver(Box::new(resolver)),
+    if resolver == known {
+        CanaryAction::WriteSplitter(wanted)
+    } else {
+        CanaryAction::WriteResolver(Box::new(resolver))
     }
 }
 

@@ -237,19 +237,20 @@ fn check_service(
     rows: &[InstanceHealth<'_>],
 ) -> Result<(), v1::Refusal> {
     if rows.is_empty() {
-        return Err(match reader.service_instances(service).rows.is_empty() {
-            true => not_found(
+        return Err(if reader.service_instances(service).rows.is_empty() {
+            not_found(
                 "canary.service_unknown",
                 format!(
                     "no instance of a service {service:?} is registered: check its name with `weft catalog services`"
                 ),
-            ),
-            false => invalid(
+            )
+        } else {
+            invalid(
                 "canary.no_proxy",
                 format!(
                     "the instances of {service} have no proxy, and only requests through the mesh can be split: register them with `connect {{ sidecar_service {{}} }}`"
                 ),
-            ),
+            )
         });
     }
     let protocol = reader.protocol(service).rows;
@@ -318,9 +319,10 @@ fn version_subset(
             .filter_map(|row| row.service.meta.get("version"));
         let versions: BTreeSet<&str> = versions.map(String::as_str).collect();
         let versions: Vec<&str> = versions.into_iter().take(VERSIONS_SHOWN_MAX).collect();
-        let versions = match versions.is_empty() {
-            true => "no instance has a version".to_owned(),
-            false => format!("registered versions: {}", versions.join(", ")),
+        let versions = if versions.is_empty() {
+            "no instance has a version".to_owned()
+        } else {
+            format!("registered versions: {}", versions.join(", "))
         };
         let text = format!(
             "no instance of {service} has the version {to:?} ({versions}): register the new instances with `meta {{ version = {literal} }}`, or with this tag; -prepare starts the canary before they are registered"

@@ -214,9 +214,10 @@ fn ca_changes(before: Option<&v1::MeshCa>, after: Option<&v1::MeshCa>) -> Vec<Re
 /// The records that `command` names. Tokens of logins are left out: there may be thousands an hour.
 fn acl_changes(state: &CatalogState, command: &v1::AclCommand) -> Vec<AclRecordChange> {
     let acl = &*state.acl;
-    let set = match command.update {
-        true => RecordAction::Changed,
-        false => RecordAction::Created,
+    let set = if command.update {
+        RecordAction::Changed
+    } else {
+        RecordAction::Created
     };
     let change = |record, name: &str, action| AclRecordChange {
         record,

@@ -272,9 +272,10 @@ impl AuthorizerTarget {
             return refuse(place, &why);
         }
         not_negative(&format!("{place}.Target.Timeout"), self.timeout)?;
-        match self.time_limit() <= TIMEOUT_MAX {
-            true => Ok(()),
-            false => refuse(place, "Target.Timeout must be at most 1m"),
+        if self.time_limit() <= TIMEOUT_MAX {
+            Ok(())
+        } else {
+            refuse(place, "Target.Timeout must be at most 1m")
         }
     }
 }

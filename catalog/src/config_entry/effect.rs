@@ -194,9 +194,10 @@ impl SettingRow {
         let mut paths = Vec::new();
         for place in split(self.within) {
             for field in split(self.fields) {
-                let dot = match place.is_empty() || field.is_empty() {
-                    true => "",
-                    false => ".",
+                let dot = if place.is_empty() || field.is_empty() {
+                    ""
+                } else {
+                    "."
                 };
                 paths.push(format!("{place}{dot}{field}"));
             }

@@ -253,9 +253,10 @@ pub fn is_path(path: &str) -> bool {
 /// Checks the replacement for a request's host, which may have a port.
 pub(super) fn check_new_host(place: &str, host: &str) -> Result<(), ConfigEntryError> {
     let is_valid = origin_host(&format!("http://{host}")).is_some_and(is_host);
-    match host.is_empty() || is_valid {
-        true => Ok(()),
-        false => refuse(place, &format!("{host:?} is not a host name")),
+    if host.is_empty() || is_valid {
+        Ok(())
+    } else {
+        refuse(place, &format!("{host:?} is not a host name"))
     }
 }
 
@@ -292,12 +293,13 @@ pub(super) fn check_networks(
 }
 
 pub(super) fn check_count(place: &str, count: usize) -> Result<(), ConfigEntryError> {
-    match count <= ITEMS_MAX {
-        true => Ok(()),
-        false => refuse(
+    if count <= ITEMS_MAX {
+        Ok(())
+    } else {
+        refuse(
             place,
             &format!("it has {count} items, at most {ITEMS_MAX} are allowed"),
-        ),
+        )
     }
 }
 

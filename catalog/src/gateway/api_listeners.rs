@@ -61,9 +61,10 @@ impl<'a> ApiGatewayListeners<'a> {
     ) -> Self {
         let states = gateway.listeners.iter().map(|listener| {
             let has_tls = gateway.has_tls(listener);
-            let authority = match has_tls {
-                true => client_authority(gateway, listener, facts),
-                false => Ok(None),
+            let authority = if has_tls {
+                client_authority(gateway, listener, facts)
+            } else {
+                Ok(None)
             };
             let (certificates, certificate_problems) = match &authority {
                 Ok(_) if has_tls => usable_certificates(gateway, listener, facts),

@@ -48,9 +48,10 @@ pub(super) fn bind(
                 resource,
             ),
             problems => GatewayCondition::new(
-                match has_sds {
-                    true => ("ResolvedRefs", false, "InvalidCertificateRef"),
-                    false => ("ResolvedRefs", false, "InvalidDiscoveryChain"),
+                if has_sds {
+                    ("ResolvedRefs", false, "InvalidCertificateRef")
+                } else {
+                    ("ResolvedRefs", false, "InvalidDiscoveryChain")
                 },
                 problems.join("; "),
                 resource,
@@ -92,9 +93,10 @@ impl IngressBinder<'_> {
         let (mut hosts, mut problems) = (BTreeMap::new(), Vec::new());
         for service in &listener.services {
             let is_wildcard = is_wildcard(&service.name);
-            let names = match is_wildcard {
-                true => self.services_without_entry(listener, &service.name),
-                false => vec![service.name.clone()],
+            let names = if is_wildcard {
+                self.services_without_entry(listener, &service.name)
+            } else {
+                vec![service.name.clone()]
             };
             for name in names {
                 let protocol = self.facts.protocol(&name);
@@ -200,9 +202,10 @@ impl IngressBinder<'_> {
 
 /// The host of a service without `Hosts`.
 fn default_host(service: ServiceName<'_>) -> String {
-    let host = match service.is_in_default() {
-        true => format!("{}.ingress.*", service.name()),
-        false => format!("{}.ingress.{}.*", service.name(), service.namespace()),
+    let host = if service.is_in_default() {
+        format!("{}.ingress.*", service.name())
+    } else {
+        format!("{}.ingress.{}.*", service.name(), service.namespace())
     };
     host.to_ascii_lowercase()
 }

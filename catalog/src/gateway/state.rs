@@ -256,9 +256,10 @@ impl GatewayFacts for StateFacts<'_> {
                 self.note_acme(entry);
                 let state = entry.acme.as_ref();
                 let is_issued = state.is_some_and(|state| state.certificate.is_some());
-                match is_issued {
-                    true => CertificateState::Usable,
-                    false => CertificateState::Invalid,
+                if is_issued {
+                    CertificateState::Usable
+                } else {
+                    CertificateState::Invalid
                 }
             }
             Some(_) => CertificateState::Usable,

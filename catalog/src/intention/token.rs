@@ -46,13 +46,14 @@ impl<'a> RequestVerdict<'a> {
     /// The decision about a request without any token.
     #[must_use]
     pub fn without_token(self) -> IntentionDecision {
-        match self.tokens.is_empty() {
-            true => self.decision,
-            false => IntentionDecision {
+        if self.tokens.is_empty() {
+            self.decision
+        } else {
+            IntentionDecision {
                 allowed: false,
                 reason: "intention.jwt",
                 ..self.decision
-            },
+            }
         }
     }
 }

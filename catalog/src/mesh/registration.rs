@@ -224,9 +224,10 @@ impl RegisteredUpstream {
 }
 
 fn or_loopback(address: String) -> String {
-    match address.is_empty() {
-        true => LOOPBACK.to_owned(),
-        false => address,
+    if address.is_empty() {
+        LOOPBACK.to_owned()
+    } else {
+        address
     }
 }
 

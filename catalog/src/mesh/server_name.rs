@@ -56,9 +56,10 @@ impl<'a> MeshServerName<'a> {
         });
         let (rest, domain, is_external) = forms.min_by_key(|(_, domain, _)| domain.len())?;
         let (rest, place) = rest.rsplit_once('.')?;
-        let rest = match is_external {
-            true => rest.strip_suffix(".default")?,
-            false => rest,
+        let rest = if is_external {
+            rest.strip_suffix(".default")?
+        } else {
+            rest
         };
         let (name, namespace) = match rest {
             // A pattern for Envoy, in which the wildcard stands for several labels.

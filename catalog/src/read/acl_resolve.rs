@@ -135,9 +135,10 @@ impl AclGrants<'_> {
             let (template, variable) = (&policy.template_name, &policy.variable_name);
             let is_service =
                 ["builtin/service", "builtin/api-gateway"].contains(&template.as_str());
-            let rules = match self.is_from_login && is_service {
-                true => identity::template_rules(template, &qualified("", variable)),
-                false => identity::template_rules(template, variable),
+            let rules = if self.is_from_login && is_service {
+                identity::template_rules(template, &qualified("", variable))
+            } else {
+                identity::template_rules(template, variable)
             };
             if let Some(rules) = rules.filter(|_| applies(&policy.datacenters)) {
                 let name = match variable.as_str() {

@@ -48,9 +48,10 @@ impl<'a> StateReader<'a> {
     pub fn service_name<'k>(&self, key: &'k str) -> ServiceName<'k> {
         let is_namespaced =
             key.contains('/') && self.group(key).all(|row| !row.service.namespace.is_empty());
-        match is_namespaced {
-            true => ServiceName::parse(key),
-            false => ServiceName::new("", key),
+        if is_namespaced {
+            ServiceName::parse(key)
+        } else {
+            ServiceName::new("", key)
         }
     }
 

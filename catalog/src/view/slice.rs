@@ -335,9 +335,10 @@ impl ViewRowCollector<'_> {
             let [before, now] =
                 [before, now].map(|sources| sources.groups.get(topic).unwrap_or(&empty));
             slice.follow(before, now, |key, row| {
-                match schema.has_namespace(&row.service.namespace) {
-                    true => instance_rows(key, row, none),
-                    false => Vec::new(),
+                if schema.has_namespace(&row.service.namespace) {
+                    instance_rows(key, row, none)
+                } else {
+                    Vec::new()
                 }
             });
         }

@@ -97,9 +97,10 @@ impl Simulation {
     fn next_request(&mut self, client: usize, key: usize) -> KvRequest {
         let (value, session) = (self.next_value, client);
         self.next_value += 1;
-        let index = match self.rng.random_ratio(1, 5) {
-            true => 0,
-            false => self.known_index[client][key],
+        let index = if self.rng.random_ratio(1, 5) {
+            0
+        } else {
+            self.known_index[client][key]
         };
         match self.rng.random_range(0..20) {
             0..8 => KvRequest::Get,

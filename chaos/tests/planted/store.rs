@@ -191,9 +191,10 @@ impl PlantedStore {
 
     fn cas_is_met(&self, key: usize, index: u64, start: u64) -> bool {
         // The bug compares with the state at the start of the request.
-        let compared = match self.has(PlantedBug::LostUpdate) {
-            true => self.version_at(key, start),
-            false => self.current(key),
+        let compared = if self.has(PlantedBug::LostUpdate) {
+            self.version_at(key, start)
+        } else {
+            self.current(key)
         };
         let current = compared.record.map_or(0, |record| record.index);
         let before_deletion = self.versions[key].iter().rev().nth(1);
@@ -317,9 +318,10 @@ impl PlantedStore {
             record = self.version_at(key, start).record;
         }
         let after_change = self.now < self.leader_changed_at + 40;
-        let index = match self.has(PlantedBug::WatchIndexDecreases) && after_change {
-            true => found.index / 2,
-            false => found.index,
+        let index = if self.has(PlantedBug::WatchIndexDecreases) && after_change {
+            found.index / 2
+        } else {
+            found.index
         };
         Some((index.max(1), record))
     }

@@ -169,11 +169,12 @@ impl AgentHttpClient {
 
     /// The key of a name or an id in an argument: `db` is in the namespace of `-namespace`, and `shop/db` in `shop`.
     pub fn key(&self, text: &str) -> String {
-        match text.is_empty() {
-            true => String::new(),
-            false => ServiceName::parse_in(self.namespace(), text)
+        if text.is_empty() {
+            String::new()
+        } else {
+            ServiceName::parse_in(self.namespace(), text)
                 .key()
-                .into_owned(),
+                .into_owned()
         }
     }
 

@@ -267,11 +267,10 @@ pub(super) struct OverrideFile {
 
 impl OverrideFile {
     pub(super) fn yaml(&self) -> String {
-        let title = match self.audit {
-            true => "# Audit mode: every service of the mesh may call those with weft.audit.",
-            false => {
-                "# The callers that weft has seen; all others are denied. Rare calls may be missing."
-            }
+        let title = if self.audit {
+            "# Audit mode: every service of the mesh may call those with weft.audit."
+        } else {
+            "# The callers that weft has seen; all others are denied. Rare calls may be missing."
         };
         let comment = |note: &String| format!("# {}", note.replace(char::is_control, " "));
         let mut lines = vec![title.to_owned()];

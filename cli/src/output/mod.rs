@@ -50,9 +50,10 @@ pub fn bytes(data: &[u8]) -> CliResult {
 
 /// Writes stored data: unchanged for programs, and like a text for a terminal.
 pub(crate) fn data(data: &[u8]) -> CliResult {
-    match std::io::stdout().is_terminal() {
-        true => bytes(data),
-        false => unchanged(data).map(drop),
+    if std::io::stdout().is_terminal() {
+        bytes(data)
+    } else {
+        unchanged(data).map(drop)
     }
 }
 

@@ -166,14 +166,16 @@ impl<'a> ServiceRegistration<'a> {
 
     /// Frees the ports of an earlier run, and ends its drain if it was killed. Fails only if it is worth another try.
     async fn remove_previous(&self) -> CliResult {
-        let id = match self.is_in_maintenance().await? {
-            true => self.proxy_id(),
-            false => self.id.clone(),
+        let id = if self.is_in_maintenance().await? {
+            self.proxy_id()
+        } else {
+            self.id.clone()
         };
         let response = self.change("deregister", &id, &[]).await?;
-        match response.status.is_server_error() {
-            true => Err(response.failure_of_status()),
-            false => Ok(()),
+        if response.status.is_server_error() {
+            Err(response.failure_of_status())
+        } else {
+            Ok(())
         }
     }
 
@@ -396,9 +398,10 @@ impl<'a> ServiceRegistration<'a> {
 }
 
 pub(super) fn require_success(response: AgentResponse) -> CliResult {
-    match response.status.is_success() {
-        true => Ok(()),
-        false => Err(response.failure_of_status()),
+    if response.status.is_success() {
+        Ok(())
+    } else {
+        Err(response.failure_of_status())
     }
 }
 

@@ -122,9 +122,10 @@ impl<'a> MeshStatusReporter<'a> {
         let is_steady = checks.is_empty() && self.reported == Some(MeshStatus::InMesh);
         let has_warnings = !self.problems.is_empty() || !self.unavailable_upstreams.is_empty();
         // A healthy service needs no heartbeat, and each would be a line in the audit log.
-        let proxy = match !is_steady || has_warnings || service.args.port.is_none() {
-            true => service.heartbeat(&[]).await,
-            false => None,
+        let proxy = if !is_steady || has_warnings || service.args.port.is_none() {
+            service.heartbeat(&[]).await
+        } else {
+            None
         };
         if let Some(proxy) = proxy.as_ref().filter(|proxy| proxy.has_certificate) {
             self.report_proxy(proxy);
@@ -212,9 +213,10 @@ impl MeshStatus {
 
     fn of_checks(critical: &[CheckState], is_in_sync: bool) -> Option<Self> {
         if critical.is_empty() {
-            return Some(match is_in_sync {
-                true => Self::InMesh,
-                false => Self::not_in_mesh("the agent has not synced it to the servers yet"),
+            return Some(if is_in_sync {
+                Self::InMesh
+            } else {
+                Self::not_in_mesh("the agent has not synced it to the servers yet")
             });
         }
         if let Some(check) = critical.iter().find(|check| check.r#type == "maintenance") {

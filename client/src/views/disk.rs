@@ -135,9 +135,10 @@ impl ViewStore {
             let bytes = fs::read(&path).unwrap_or_default();
             match view_file::decode(&bytes) {
                 Some(view) if found.views.len() < config.max => {
-                    let at = match view.is_torn || contact.behind.contains(&file) {
-                        true => view.as_of_millis,
-                        false => view.as_of_millis.max(contact.at_millis),
+                    let at = if view.is_torn || contact.behind.contains(&file) {
+                        view.as_of_millis
+                    } else {
+                        view.as_of_millis.max(contact.at_millis)
                     };
                     if !view.is_torn {
                         let size = ViewFileSize {
@@ -320,9 +321,10 @@ pub(super) async fn write_changes(inner: Arc<CatalogViewsInner>, stop: Cancellat
                 disk.compact(&writing);
             }
             let files = disk.write(&writing);
-            match writes_contact {
-                true => files.and(disk.write_contact(&writing, &writing.contact)),
-                false => files,
+            if writes_contact {
+                files.and(disk.write_contact(&writing, &writing.contact))
+            } else {
+                files
             }
         });
         if let Ok(Err(error)) = written.await {

@@ -542,9 +542,10 @@ impl<'a> ViewSession<'a> {
         let last_contact = i64::try_from(bookmark.last_contact_millis).unwrap_or(i64::MAX);
         let mut contact_at = now.saturating_sub(last_contact);
         if bookmark.sync != 0 && bookmark.sync == self.sync.0 {
-            let synced = match bookmark.sync_error.is_empty() {
-                true => Ok(()),
-                false => Err(bookmark.sync_error.clone()),
+            let synced = if bookmark.sync_error.is_empty() {
+                Ok(())
+            } else {
+                Err(bookmark.sync_error.clone())
             };
             if synced.is_ok() {
                 contact_at = contact_at.max(self.synced_at);

@@ -54,12 +54,13 @@ pub(crate) async fn api(path: &str, called: [&str; 3]) -> DemoResponse {
 /// The payment service. Its second version fails every 20th payment.
 pub(crate) fn payments(path: &str, version: &str) -> DemoResponse {
     let fails = version == "v2" && path == "/pay" && is_its_turn(20);
-    match fails {
-        true => DemoResponse::json(
+    if fails {
+        DemoResponse::json(
             500,
             &json!({"version": version, "error": "the bank hung up"}),
-        ),
-        false => DemoResponse::json(200, &json!({ "version": version })),
+        )
+    } else {
+        DemoResponse::json(200, &json!({ "version": version }))
     }
 }
 

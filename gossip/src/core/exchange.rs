@@ -107,9 +107,10 @@ impl GossipCore {
         // Taken before the merge, so that the sender does not get its own rows back.
         let is_ours = theirs.datacenter == self.config.datacenter
             && self.check_cluster(now, from, &theirs).is_ok();
-        let ours = match is_ours {
-            true => self.sync_state(now),
-            false => self.state_for_strangers(now, &theirs.datacenter),
+        let ours = if is_ours {
+            self.sync_state(now)
+        } else {
+            self.state_for_strangers(now, &theirs.datacenter)
         };
         ExchangeReply {
             frame: Some(framed(REST, &ours.encode())),

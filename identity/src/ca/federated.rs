@@ -79,9 +79,10 @@ impl FederatedTrust {
         now: UnixMillis,
         algorithms: &[&dyn SignatureVerificationAlgorithm],
     ) -> Result<VerifiedPeer, PeerRefusal> {
-        let claimed = match self.peers.is_empty() {
-            true => None,
-            false => claimed_domain(chain),
+        let claimed = if self.peers.is_empty() {
+            None
+        } else {
+            claimed_domain(chain)
         };
         let mut peers = self.peers.iter();
         let of_peer =

@@ -87,9 +87,10 @@ impl WantedLeaf<'_> {
         let wanted: BTreeSet<String> = self.host_names.iter().map(normal).collect();
         let addresses = fields.addresses.iter().map(ToString::to_string);
         let found: BTreeSet<String> = addresses.chain(fields.dns_names.clone()).collect();
-        match found == wanted {
-            true => Ok(()),
-            false => Err(format!("it has the host names {found:?}, not {wanted:?}")),
+        if found == wanted {
+            Ok(())
+        } else {
+            Err(format!("it has the host names {found:?}, not {wanted:?}"))
         }
     }
 
@@ -139,10 +140,11 @@ impl WantedLeaf<'_> {
 #[must_use]
 pub fn backdating(issuer: &str, now: UnixMillis) -> Duration {
     let age = Duration::from_secs(now.get() / 1_000).saturating_sub(start_of(issuer));
-    match age < BACKDATED {
+    if age < BACKDATED {
         // For Vault, zero means its default.
-        true => age.saturating_sub(AFTER_ISSUER).max(Duration::from_secs(1)),
-        false => BACKDATED,
+        age.saturating_sub(AFTER_ISSUER).max(Duration::from_secs(1))
+    } else {
+        BACKDATED
     }
 }
 

@@ -304,9 +304,10 @@ impl fmt::Display for SpiffeId {
 
 /// A namespace has one spelling, so that no service has two ids.
 fn check_namespace(text: &str) -> Result<(), SpiffeError> {
-    match text == DEFAULT_NAMESPACE || parse_namespace(text).is_ok_and(|parsed| parsed == text) {
-        true => Ok(()),
-        false => Err(SpiffeError::Namespace),
+    if text == DEFAULT_NAMESPACE || parse_namespace(text).is_ok_and(|parsed| parsed == text) {
+        Ok(())
+    } else {
+        Err(SpiffeError::Namespace)
     }
 }
 

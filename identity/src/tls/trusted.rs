@@ -206,9 +206,10 @@ fn verify_directly(
         };
         *root == as_root || is_version_1 && has_signed()
     });
-    match is_trusted {
-        true => Some(check_fields(&certificate, purpose, now).map_err(Error::from)),
-        false => is_version_1.then(|| Err(CertificateError::UnknownIssuer.into())),
+    if is_trusted {
+        Some(check_fields(&certificate, purpose, now).map_err(Error::from))
+    } else {
+        is_version_1.then(|| Err(CertificateError::UnknownIssuer.into()))
     }
 }
 

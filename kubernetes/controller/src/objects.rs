@@ -184,20 +184,18 @@ fields!(LoadBalancerStatus { ingress: Vec<ListedAddress> });
 
 impl WatchedService {
     pub(crate) fn selects(&self, pod: &WatchedPod) -> bool {
-        match self.has_selector() {
-            true => self
-                .spec
+        if self.has_selector() {
+            self.spec
                 .selector
                 .iter()
-                .all(|(key, value)| pod.metadata.labels.get(key) == Some(value)),
-            false => {
-                !pod.spec.host_network
-                    && pod
-                        .status
-                        .pod_ips
-                        .iter()
-                        .any(|address| self.spec.listed_addresses.contains_key(&address.ip))
-            }
+                .all(|(key, value)| pod.metadata.labels.get(key) == Some(value))
+        } else {
+            !pod.spec.host_network
+                && pod
+                    .status
+                    .pod_ips
+                    .iter()
+                    .any(|address| self.spec.listed_addresses.contains_key(&address.ip))
         }
     }
 

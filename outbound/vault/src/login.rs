@@ -121,9 +121,10 @@ pub(crate) fn read_credential(path: &Path, is_jwt: bool) -> Result<Secret<String
     // Not `=`, with which keys in base64 end.
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.@:+/".contains(c);
     if word.is_empty() || !word.chars().all(is_plain) || (is_jwt && word.split('.').count() != 3) {
-        return Err(unusable(&match is_jwt {
-            true => "it does not contain a JSON Web Token",
-            false => "it does not contain one id or token",
+        return Err(unusable(&if is_jwt {
+            "it does not contain a JSON Web Token"
+        } else {
+            "it does not contain one id or token"
         }));
     }
     Ok(Secret::new(word.to_owned()))

@@ -200,9 +200,10 @@ impl SettingFields {
         let is_segment =
             |part: &str| !matches!(part, "" | "." | "..") && part.chars().all(is_plain);
         let path = text.trim_matches('/');
-        match path.split('/').all(is_segment) {
-            true => Ok(path.to_owned()),
-            false => Err(format!("{name} {text:?} is not a valid path in Vault")),
+        if path.split('/').all(is_segment) {
+            Ok(path.to_owned())
+        } else {
+            Err(format!("{name} {text:?} is not a valid path in Vault"))
         }
     }
 

@@ -64,9 +64,10 @@ fn field_bytes<T: Default + PartialEq>(
     content: &T,
     length: impl Fn(u32, &T) -> usize,
 ) -> usize {
-    match *content == T::default() {
-        true => 0,
-        false => length(field, content),
+    if *content == T::default() {
+        0
+    } else {
+        length(field, content)
     }
 }
 

@@ -445,9 +445,10 @@ fn grpc_decision(
     let ok = response.ok.unwrap_or_default();
     // Envoy ignores `append_action` for the headers of a request. Its default value would keep what a client has forged.
     let set = ok.headers.iter().map(|option| {
-        match option.append.as_ref().is_some_and(|append| append.value) {
-            true => after_own_values(request, header_of(option)),
-            false => header_of(option),
+        if option.append.as_ref().is_some_and(|append| append.value) {
+            after_own_values(request, header_of(option))
+        } else {
+            header_of(option)
         }
     });
     Ok(AuthorizationDecision::Allow {

@@ -55,9 +55,10 @@ impl CompressionPolicy {
             } else {
                 plan.min_length
             },
-            content_types: match plan.content_types.is_empty() {
-                true => CONTENT_TYPES.map(str::to_owned).into(),
-                false => plan.content_types.clone(),
+            content_types: if plan.content_types.is_empty() {
+                CONTENT_TYPES.map(str::to_owned).into()
+            } else {
+                plan.content_types.clone()
             },
         }
     }

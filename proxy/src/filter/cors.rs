@@ -64,10 +64,12 @@ impl CorsFilter {
     #[must_use]
     pub fn preflight_headers(&self, method: &str, headers: &str) -> Vec<(String, String)> {
         // With credentials, browsers take `*` for a name.
-        let list = |allowed: &[String], requested: &str| match allowed.iter().any(|one| one == "*")
-        {
-            true => requested.to_owned(),
-            false => allowed.join(", "),
+        let list = |allowed: &[String], requested: &str| {
+            if allowed.iter().any(|one| one == "*") {
+                requested.to_owned()
+            } else {
+                allowed.join(", ")
+            }
         };
         let mut all = vec![
             header(

@@ -109,9 +109,10 @@ impl ClientAllowances {
             self.swept_at = now;
             self.due.retain(|_, due| *due > now);
         }
-        match self.due.len() < CLIENTS_MAX || self.due.contains_key(&key) {
-            true => self.due.entry(key).or_default(),
-            false => &mut self.others_due,
+        if self.due.len() < CLIENTS_MAX || self.due.contains_key(&key) {
+            self.due.entry(key).or_default()
+        } else {
+            &mut self.others_due
         }
     }
 }

@@ -384,9 +384,10 @@ impl RequestHead {
             return Err(bad("the host in the URL of the target is invalid"));
         }
         let Some(host) = host else {
-            return match self.is_1_1 {
-                true => Err(bad("the Host header is missing")),
-                false => Ok(()),
+            return if self.is_1_1 {
+                Err(bad("the Host header is missing"))
+            } else {
+                Ok(())
             };
         };
         if !is_authority(&bytes[host.clone()]) {
@@ -571,9 +572,10 @@ impl TransferCoding {
         if !last.eq_ignore_ascii_case(b"chunked") {
             return Err(framing("Transfer-Encoding does not end in chunked"));
         }
-        Ok(match last.len() == value.len() {
-            true => Self::Chunked,
-            false => Self::Other,
+        Ok(if last.len() == value.len() {
+            Self::Chunked
+        } else {
+            Self::Other
         })
     }
 }

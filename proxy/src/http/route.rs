@@ -146,13 +146,13 @@ impl RequestRoute {
             idle_timeout: plan.idle_timeout,
             try_timeout: plan.try_timeout,
             retries: plan.retries.clone(),
-            response: plan
-                .response
-                .clone()
-                .map(|response| match response.is_valid() {
-                    true => response,
-                    false => RouteResponse::NotFound,
-                }),
+            response: plan.response.clone().map(|response| {
+                if response.is_valid() {
+                    response
+                } else {
+                    RouteResponse::NotFound
+                }
+            }),
             splits,
             split_hash: plan.split_hash.clone(),
             fault: plan.fault.as_ref().map(FaultInjector::new),
@@ -360,9 +360,10 @@ impl From<&RoutePlan> for control::RouteMessage {
         });
 
         let (response, guard) = guarded_response(plan);
-        let (guard, authorized_guard) = match plan.filters.authorizers.is_empty() {
-            true => (guard, None),
-            false => (None, guard),
+        let (guard, authorized_guard) = if plan.filters.authorizers.is_empty() {
+            (guard, None)
+        } else {
+            (None, guard)
         };
         let mut mirrors = plan.mirrors.iter().copied().map(Into::into);
         plan.retries.add_to(Self {

@@ -50,9 +50,10 @@ impl SpokenProtocol {
         let has_version = line.windows(5).any(|five| five == b"HTTP/");
         let mut words = line.split(|byte| *byte == b' ').skip(1);
         let is_target = |word: &[u8]| word.starts_with(b"/") || word.starts_with(b"http");
-        Some(match has_version || words.any(is_target) {
-            true => Self::Http1,
-            false => Self::Other,
+        Some(if has_version || words.any(is_target) {
+            Self::Http1
+        } else {
+            Self::Other
         })
     }
 

@@ -23,14 +23,12 @@ impl TokenLocation {
                 let values = (request.field)(name);
                 let is_token = |value: &&[u8]| after_prefix(value, prefix).is_some();
                 // Another value beside the token may be a second one for the application.
-                match values.iter().any(is_token) {
-                    true => {
-                        let values = values.into_iter();
-                        let tokens =
-                            values.map(|value| after_prefix(value, prefix).unwrap_or(value));
-                        tokens.collect()
-                    }
-                    false => Vec::new(),
+                if values.iter().any(is_token) {
+                    let values = values.into_iter();
+                    let tokens = values.map(|value| after_prefix(value, prefix).unwrap_or(value));
+                    tokens.collect()
+                } else {
+                    Vec::new()
                 }
             }
             Self::Query(name) => {

@@ -75,9 +75,10 @@ impl ProviderVerifier {
         verified.claims = verified.claims.take().or(first);
         if let (Some(forwarding), Some((_, token))) = (&self.plan.forwarding, found.first()) {
             let payload = token.split('.').nth(1).unwrap_or_default();
-            let padding = match forwarding.is_padded {
-                true => (4 - payload.len() % 4) % 4,
-                false => 0,
+            let padding = if forwarding.is_padded {
+                (4 - payload.len() % 4) % 4
+            } else {
+                0
             };
             verified.set(&forwarding.header, format!("{payload}{:=<padding$}", ""));
         }

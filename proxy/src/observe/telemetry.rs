@@ -476,13 +476,12 @@ impl RequestMetrics {
                 let ceiling = bound(at.min(REQUEST_BOUNDS_MICROS.len() - 1)).max(floor);
                 // The buckets of seconds are wide. In the last one that is used, the sum shows where its requests are.
                 let is_narrowed = floor >= 1e6 && reached == all && self.duration_sum > 0;
-                let ceiling = match is_narrowed {
-                    true => {
-                        let lower = (1..at).map(|at| self.durations[at] as f64 * bound(at - 1));
-                        let mean = (self.duration_sum as f64 - lower.sum::<f64>()) / *count as f64;
-                        (2.0 * mean - floor).clamp(floor, ceiling)
-                    }
-                    false => ceiling,
+                let ceiling = if is_narrowed {
+                    let lower = (1..at).map(|at| self.durations[at] as f64 * bound(at - 1));
+                    let mean = (self.duration_sum as f64 - lower.sum::<f64>()) / *count as f64;
+                    (2.0 * mean - floor).clamp(floor, ceiling)
+                } else {
+                    ceiling
                 };
                 let part = (wanted - below as f64).max(0.0) / *count as f64;
                 let micros = floor + (ceiling - floor) * part;
@@ -572,9 +571,10 @@ impl From<control::MetricsMessage> for ProxyMetrics {
                 duration_sum: row.request_duration_sum,
             };
             let pair = ServicePair {
-                direction: match row.outbound {
-                    true => TrafficDirection::Outbound,
-                    false => TrafficDirection::Inbound,
+                direction: if row.outbound {
+                    TrafficDirection::Outbound
+                } else {
+                    TrafficDirection::Inbound
                 },
                 source: row.source.into(),
                 destination: row.destination.into(),

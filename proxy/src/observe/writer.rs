@@ -54,9 +54,10 @@ impl ObservationWriter {
         if self.outbox.is_none() {
             return;
         }
-        let limit = match self.failed_pairs.lock().admit(now, pair, FAILURES_PER_PAIR) {
-            true => u32::MAX,
-            false => FAILURES_PER_SECOND,
+        let limit = if self.failed_pairs.lock().admit(now, pair, FAILURES_PER_PAIR) {
+            u32::MAX
+        } else {
+            FAILURES_PER_SECOND
         };
         if let Some(skipped) = self.failures.admit(now, limit) {
             self.write(&v1::ObservedRequest {

@@ -373,9 +373,10 @@ impl TryFrom<control::ServiceMessage> for ServicePlan {
 impl From<&InboundPlan> for control::InboundMessage {
     fn from(plan: &InboundPlan) -> Self {
         let (intentions, namespaced_intentions) = intentions_messages(&plan.intentions);
-        let (intentions, guarded_intentions) = match plan.authorizers.is_empty() {
-            true => (intentions, None),
-            false => (None, intentions),
+        let (intentions, guarded_intentions) = if plan.authorizers.is_empty() {
+            (intentions, None)
+        } else {
+            (None, intentions)
         };
         Self {
             bind: plan.bind.to_string(),
@@ -443,9 +444,10 @@ impl TryFrom<control::InboundMessage> for InboundPlan {
                     entry(intentions.any)?,
                     entry(intentions.every)?,
                 ],
-                default: match intentions.allow_by_default {
-                    true => DefaultPolicy::Allow,
-                    false => DefaultPolicy::Deny,
+                default: if intentions.allow_by_default {
+                    DefaultPolicy::Allow
+                } else {
+                    DefaultPolicy::Deny
                 },
                 index: intentions.index,
                 audits_all: intentions.audits_all,

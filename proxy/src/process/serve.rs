@@ -341,9 +341,10 @@ impl ProxyServer {
             ControlRequestKind::Metrics(_) => ControlMessageKind::Metrics(self.count().await),
             ControlRequestKind::Drain(drain) => {
                 let within = Duration::from_millis(drain.within_millis);
-                match drain.oldest {
-                    true => self.end_oldest(within).await,
-                    false => self.end(within).await,
+                if drain.oldest {
+                    self.end_oldest(within).await
+                } else {
+                    self.end(within).await
                 }
                 ControlMessageKind::Done(CommandResult::default())
             }
@@ -443,9 +444,10 @@ impl ProxyServer {
         let new = DataPlane::new(self.clock.clone(), self.clock.wall().get());
         let new = new.with_line_queue(self.outbox.clone());
         let former = std::mem::replace(&mut self.plane, new);
-        match former.is_over() {
-            true => self.counted_before.add(&former.counted().await),
-            false => self.leaving.push(former),
+        if former.is_over() {
+            self.counted_before.add(&former.counted().await)
+        } else {
+            self.leaving.push(former)
         }
         (self.is_draining, self.has_drain_limit) = (false, false);
     }

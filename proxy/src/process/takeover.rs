@@ -211,15 +211,16 @@ impl ProxyServer {
                     }
                 }));
         }
-        let (child, link) = match program.as_os_str().is_empty() {
-            true => (
+        let (child, link) = if program.as_os_str().is_empty() {
+            (
                 None,
                 self.link
                     .take()
                     .ok_or(io::ErrorKind::NotConnected)?
                     .into_blocking()?,
-            ),
-            false => start::successor(program).map(|(child, link)| (Some(child), link))?,
+            )
+        } else {
+            start::successor(program).map(|(child, link)| (Some(child), link))?
         };
         let giving = tokio::task::spawn_blocking(move || {
             let sockets = passed_sockets

@@ -24,11 +24,10 @@ pub(super) fn wrong_protocol(
 ) -> Option<RefusalCause> {
     let peer = peer.ip();
     if proxy_protocol::is_header(first) {
-        let detail = match port.has_proxy_protocol {
-            true => format!("{peer} sends a PROXY protocol header, but is not a trusted proxy"),
-            false => format!(
-                "{peer} sends a PROXY protocol header, which is not enabled for this gateway"
-            ),
+        let detail = if port.has_proxy_protocol {
+            format!("{peer} sends a PROXY protocol header, but is not a trusted proxy")
+        } else {
+            format!("{peer} sends a PROXY protocol header, which is not enabled for this gateway")
         };
         return Some(RefusalCause::with("gateway.proxy_protocol", &detail));
     }

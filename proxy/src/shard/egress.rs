@@ -64,9 +64,10 @@ impl ProxyShard {
             Some(_) => None,
             None => {
                 let name_matters = is_denied || has_names();
-                let limit = match name_matters {
-                    true => NAME_TIMEOUT,
-                    false => LISTED_NAME_TIMEOUT,
+                let limit = if name_matters {
+                    NAME_TIMEOUT
+                } else {
+                    LISTED_NAME_TIMEOUT
                 };
                 let greeting = async { early.as_ref()?.readable().await.ok() };
                 tokio::select! {

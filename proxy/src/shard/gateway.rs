@@ -81,9 +81,12 @@ impl ProxyShard {
                 .serve_outside_requests(service, port, client, (local, received))
                 .await;
         }
-        let upstream = listener.and_then(|listener| match passes_tls {
-            true => listener.hosts.find(&client.server_name),
-            false => listener.first.as_ref(),
+        let upstream = listener.and_then(|listener| {
+            if passes_tls {
+                listener.hosts.find(&client.server_name)
+            } else {
+                listener.first.as_ref()
+            }
         });
         let ends = ConnectionAddresses {
             remote: Some(&client.address),

@@ -84,9 +84,10 @@ impl CallerHandshakes {
         let is_admitted = |peer: Option<&str>| {
             peer.is_none_or(|peer| inbound.is_some_and(|inbound| inbound.is_exported_to(peer)))
         };
-        let config = match knows_tunnel {
-            true => &service.identity.tunnel_server,
-            false => &service.identity.plain_server,
+        let config = if knows_tunnel {
+            &service.identity.tunnel_server
+        } else {
+            &service.identity.plain_server
         };
         self.handshake_with(service, stream, (received, config.clone()), &is_admitted)
             .await

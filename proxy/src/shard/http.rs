@@ -563,9 +563,10 @@ where
         // Search only the new bytes for the end of the head, so that a slow sender causes no quadratic work.
         let fresh = &downstream.input[usize::saturating_sub(seen, 3)..];
         let may_be_whole = may_end_head(fresh) || downstream.input.len() > head.size_limit();
-        let parsed = match may_be_whole {
-            true => head.parse(&downstream.input),
-            false => Ok(None),
+        let parsed = if may_be_whole {
+            head.parse(&downstream.input)
+        } else {
+            Ok(None)
         };
         if let Ok(Some(length)) = parsed {
             return Ok(Some(length));
@@ -609,9 +610,10 @@ async fn is_http2<Io: RelayStream>(downstream: &mut HttpConnection<Io>, idle: Du
             }
         }
     };
-    match idle.is_zero() {
-        true => listening.await,
-        false => timeout(idle, listening).await.unwrap_or_default(),
+    if idle.is_zero() {
+        listening.await
+    } else {
+        timeout(idle, listening).await.unwrap_or_default()
     }
 }
 
@@ -637,9 +639,10 @@ where
         headers: &refused.headers,
         body: refused.body.as_deref(),
     };
-    let mut answer = match request.is_some_and(ParsedRequest::is_grpc) {
-        true => own.grpc(),
-        false => own.http(),
+    let mut answer = if request.is_some_and(ParsedRequest::is_grpc) {
+        own.grpc()
+    } else {
+        own.http()
     };
     if request.is_some_and(|request| request.method() == "HEAD") {
         let end = answer.windows(4).position(|four| four == b"\r\n\r\n");

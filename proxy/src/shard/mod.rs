@@ -223,9 +223,10 @@ impl AuthenticatedCaller {
 
     /// Whether the caller's HTTP/1 connections can be shared between clients.
     const fn downstream_kind(&self) -> DownstreamKind {
-        match self.pins_logins {
-            true => DownstreamKind::Exclusive,
-            false => DownstreamKind::SharedByProxy,
+        if self.pins_logins {
+            DownstreamKind::Exclusive
+        } else {
+            DownstreamKind::SharedByProxy
         }
     }
 

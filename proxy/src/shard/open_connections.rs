@@ -34,9 +34,10 @@ pub(super) struct DrainPeriod(Cell<Option<u32>>);
 impl DrainPeriod {
     /// Updates the state for a new configuration. `now`: seconds on the shard's clock.
     pub(super) fn note(&self, is_there: bool, now: u32) {
-        self.0.set(match is_there {
-            true => None,
-            false => Some(self.0.get().unwrap_or(now)),
+        self.0.set(if is_there {
+            None
+        } else {
+            Some(self.0.get().unwrap_or(now))
         });
     }
 

@@ -120,9 +120,10 @@ impl ProxyShard {
         if route.take_report_due(self.context.clock.monotonic()) {
             report_use();
         }
-        match route.targets.balancer.endpoints().is_empty() && route.plan.routed.is_none() {
-            true => Err(unknown()),
-            false => Ok(route),
+        if route.targets.balancer.endpoints().is_empty() && route.plan.routed.is_none() {
+            Err(unknown())
+        } else {
+            Ok(route)
         }
     }
 
@@ -204,9 +205,10 @@ async fn route_requests(
     let handshake = async {
         let offers = handshake::offers_pinning_http;
         let pins = handshake::inspect_client_hello(&mut stream, &mut received, offers).await;
-        let config = match pins.map_err(|error| RefusalCause::of_client_hello(&error))? {
-            true => service.identity.pinning_http_server(),
-            false => service.identity.plain_server.clone(),
+        let config = if pins.map_err(|error| RefusalCause::of_client_hello(&error))? {
+            service.identity.pinning_http_server()
+        } else {
+            service.identity.plain_server.clone()
         };
         shard
             .handshakes

@@ -155,9 +155,10 @@ fn a_named_port_is_reached_or_the_call_is_refused() {
                 near.port = port.map(Arc::from);
                 let web = near.caller(&mesh, "web", "db", &[db]).await;
                 let received = talk(web, "x").await.unwrap_or_default();
-                let expected = match is_older && port.is_some() {
-                    true => "",
-                    false => expected,
+                let expected = if is_older && port.is_some() {
+                    ""
+                } else {
+                    expected
                 };
                 assert_eq!(received, expected, "{port:?}, older: {is_older}");
             }

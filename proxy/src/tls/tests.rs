@@ -216,10 +216,11 @@ fn clients_outside_the_mesh_use_either_version() {
                 let name = ServerName::try_from("api.example").unwrap();
                 let stream = connector.connect(name, calling).await.unwrap();
                 let stream = TlsStream::Client(stream);
-                match has_own_records {
-                    true => assert!(rustls_talks(stream, &here).await == there),
+                if has_own_records {
+                    assert!(rustls_talks(stream, &here).await == there)
+                } else {
                     // TLS 1.2 has no key updates.
-                    false => assert!(talk(stream, &here).await == there),
+                    assert!(talk(stream, &here).await == there)
                 }
             };
             let callee = async {

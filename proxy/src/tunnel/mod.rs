@@ -504,19 +504,21 @@ impl TunnelState {
 
     /// Size of the output buffer from which on a stream has to wait. Small messages pass bulk transfers that wait.
     fn out_limit(&self, is_bulk: bool) -> usize {
-        match is_bulk {
-            true => OUT_HIGH_BYTES.min(self.send_queue.bytes() / 2),
-            false => 2 * OUT_HIGH_BYTES,
+        if is_bulk {
+            OUT_HIGH_BYTES.min(self.send_queue.bytes() / 2)
+        } else {
+            2 * OUT_HIGH_BYTES
         }
     }
 
     /// Adapts the size of batches after a write of the driver.
     fn adapt_batch(&mut self, was_accepted: bool) {
-        self.batch = match was_accepted {
-            true => (self.batch * 2)
+        self.batch = if was_accepted {
+            (self.batch * 2)
                 .min(BATCH_BYTES)
-                .min(self.send_queue.bytes()),
-            false => FRAME_BYTES,
+                .min(self.send_queue.bytes())
+        } else {
+            FRAME_BYTES
         };
     }
 

@@ -36,9 +36,10 @@ impl IsolationMonitor {
                     _ = stop.wait_for(|stopped| *stopped) => return,
                     () = pause => {}
                 }
-                without_leader = match server.meta().known_leader {
-                    true => 0,
-                    false => without_leader + 1,
+                without_leader = if server.meta().known_leader {
+                    0
+                } else {
+                    without_leader + 1
                 };
                 let isolated = without_leader >= LEADERLESS_READS_MAX;
                 publish.send_if_modified(|known| std::mem::replace(known, isolated) != isolated);

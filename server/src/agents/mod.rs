@@ -346,12 +346,11 @@ impl v1::agents_server::Agents for AgentRpcService {
             let is_allowed = permissions.allows(AclResource::Node, node, write);
             (!is_allowed).then(|| (AclResource::Node, node.clone()))
         });
-        let taken = match permissions.allows(AclResource::Node, node, write) {
-            true => coordinates::report(server, pending, coordinate),
-            false => {
-                let why = permissions.refusal(AclResource::Node, node, write);
-                Err(WriteFailure::Denied(why))
-            }
+        let taken = if permissions.allows(AclResource::Node, node, write) {
+            coordinates::report(server, pending, coordinate)
+        } else {
+            let why = permissions.refusal(AclResource::Node, node, write);
+            Err(WriteFailure::Denied(why))
         };
         Ok(tonic::Response::new(v1::ReportCoordinateReply {
             failure: taken.err().map(|failure| write_failure_reply(&failure)),

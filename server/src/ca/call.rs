@@ -172,9 +172,10 @@ impl CertificateAuthority {
             Op::Import(import) => self.import(&import).await.map(Reply::Done),
             Op::Report(report) => Ok(Reply::Issued(v1::CaIssuedLeaves {
                 provider: Some(self.provider_status()),
-                ..match report.without_leaves {
-                    true => v1::CaIssuedLeaves::default(),
-                    false => self.issued.report(&report.node),
+                ..if report.without_leaves {
+                    v1::CaIssuedLeaves::default()
+                } else {
+                    self.issued.report(&report.node)
                 }
             })),
             Op::SignPeeringPort(sign) => self.sign_peering_port(&sign).await.map(Reply::Leaf),
@@ -410,9 +411,10 @@ impl CertificateAuthority {
     ) -> Result<v1::MeshCa, CaError> {
         let candidate = self.root_from_config(config, &domain_of(row)?).await?;
         let id = root_facts(&candidate.certificate).map(|facts| facts.id);
-        match active_root(row).is_some_and(|root| Some(&root.id) == id.as_ref()) {
-            true => self.row_with_new_intermediate(row, config, settings).await,
-            false => self.row_with_new_root(row, candidate, config, force).await,
+        if active_root(row).is_some_and(|root| Some(&root.id) == id.as_ref()) {
+            self.row_with_new_intermediate(row, config, settings).await
+        } else {
+            self.row_with_new_root(row, candidate, config, force).await
         }
     }
 
@@ -420,9 +422,10 @@ impl CertificateAuthority {
     async fn store_row(&self, row: &v1::MeshCa, wanted: v1::MeshCa) -> Result<bool, CaError> {
         let id = |row| active_root(row).map(|root| root.id.clone());
         let is_rotated = id(row) != id(&wanted);
-        match is_rotated {
-            true => self.install_rotated_row(row, wanted).await?,
-            false => replace_row(self, row.modify_index, wanted).await?,
+        if is_rotated {
+            self.install_rotated_row(row, wanted).await?
+        } else {
+            replace_row(self, row.modify_index, wanted).await?
         }
         Ok(is_rotated)
     }
@@ -500,9 +503,10 @@ impl CertificateAuthority {
             let signing = self.open_root(root.clone(), self.root_secret(root)?, domain)?;
             return self.test_rotation(&row, &signing).await;
         }
-        let report = match self.store_row(&row, wanted).await? {
-            true => "rotated",
-            false => "the root in Vault stays; it has signed a new intermediate",
+        let report = if self.store_row(&row, wanted).await? {
+            "rotated"
+        } else {
+            "the root in Vault stays; it has signed a new intermediate"
         };
         Ok(self.ca_done(report.into()))
     }

@@ -225,11 +225,12 @@ impl CertificateAuthority {
     pub(super) fn root_secret(&self, root: &v1::MeshRoot) -> Result<RootSecret, CaError> {
         let opened = authority_key(self, root)?;
         // Not by the row's provider: a secondary datacenter of an earlier version copies that from the primary one.
-        Ok(match opened.reveal().starts_with(b"{") {
-            true => RootSecret::Vault(Secret::new(
+        Ok(if opened.reveal().starts_with(b"{") {
+            RootSecret::Vault(Secret::new(
                 String::from_utf8_lossy(opened.reveal()).into_owned(),
-            )),
-            false => RootSecret::Key(opened),
+            ))
+        } else {
+            RootSecret::Key(opened)
         })
     }
 }

@@ -124,12 +124,13 @@ impl CertificateAuthority {
 
     /// A server of an earlier version could not sign once it leads.
     async fn require_provider_version(&self) -> Result<(), CaError> {
-        match self.server.reaches_version(CA_PROVIDERS_MIN_VERSION).await {
-            true => Ok(()),
-            false => Err(temporary_error(
+        if self.server.reaches_version(CA_PROVIDERS_MIN_VERSION).await {
+            Ok(())
+        } else {
+            Err(temporary_error(
                 "ca.not_ready",
                 format!("this datacenter is at an earlier cluster version: {FINALIZE_HINT}"),
-            )),
+            ))
         }
     }
 

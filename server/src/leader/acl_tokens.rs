@@ -65,9 +65,10 @@ async fn create_first_tokens(server: &ServerCore) {
             initialized_epoch = epoch;
         }
         drop(state);
-        let pause = match initialized_epoch == epoch {
-            true => CHECK_INTERVAL,
-            false => RETRY_INTERVAL,
+        let pause = if initialized_epoch == epoch {
+            CHECK_INTERVAL
+        } else {
+            RETRY_INTERVAL
         };
         tokio::time::sleep(server.clock.until_tick(pause)).await;
     }
@@ -176,9 +177,10 @@ async fn delete_expired(server: &ServerCore) {
             tracing::debug!(count, deleted = deleted.is_some(), "expired tokens");
         }
         // After a full batch, more of them may wait.
-        let pause = match count == EXPIRED_PER_COMMAND_MAX {
-            true => RETRY_INTERVAL,
-            false => CHECK_INTERVAL,
+        let pause = if count == EXPIRED_PER_COMMAND_MAX {
+            RETRY_INTERVAL
+        } else {
+            CHECK_INTERVAL
         };
         tokio::time::sleep(server.clock.until_tick(pause)).await;
     }

@@ -84,9 +84,10 @@ async fn advance(
         let Some(canary) = canary_of(&entry) else {
             return;
         };
-        let traffic = match observes && !canary.pending {
-            true => Some(observe(server, observations, service, canary).await),
-            false => None,
+        let traffic = if observes && !canary.pending {
+            Some(observe(server, observations, service, canary).await)
+        } else {
+            None
         };
         let now = server
             .time

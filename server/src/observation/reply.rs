@@ -73,9 +73,10 @@ pub(crate) fn build_reply(
 /// The report with the parts that `query` requests. The name is always there, because it shows that the node reports.
 fn requested_parts(node: &SelectedNode, query: &v1::ObserveRequest) -> v1::NodeReport {
     fn part<T: Clone>(is_requested: bool, list: &[T]) -> Vec<T> {
-        match is_requested {
-            true => list.to_vec(),
-            false => Vec::new(),
+        if is_requested {
+            list.to_vec()
+        } else {
+            Vec::new()
         }
     }
     let report = &node.report;

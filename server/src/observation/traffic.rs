@@ -64,9 +64,10 @@ impl TrafficSum {
                 continue;
             }
             let has_subset = !counts.outbound && !counts.destination.is_empty();
-            let subset = match has_subset {
-                true => subset_of(&counts.instance, &counts.destination),
-                false => String::new(),
+            let subset = if has_subset {
+                subset_of(&counts.instance, &counts.destination)
+            } else {
+                String::new()
             };
             let key = SeriesKey {
                 source: counts.source.clone(),
@@ -215,9 +216,10 @@ fn add_counts(sum: &mut v1::CallCounts, counts: &v1::CallCounts) {
     }
     for (reason, count) in &counts.reasons {
         let is_known = sum.reasons.contains_key(reason);
-        let reason = match is_known || sum.reasons.len() < REASONS_MAX {
-            true => reason.clone(),
-            false => OTHER_REASONS.to_owned(),
+        let reason = if is_known || sum.reasons.len() < REASONS_MAX {
+            reason.clone()
+        } else {
+            OTHER_REASONS.to_owned()
         };
         let sum = sum.reasons.entry(reason).or_default();
         *sum = sum.saturating_add(*count);

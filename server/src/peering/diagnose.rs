@@ -59,19 +59,21 @@ impl ServerPeerings {
     fn port_findings(&self) -> Vec<PeeringFinding> {
         let addresses = &self.core.config.peering;
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();
-        let listens = match addresses.is_empty() {
-            true => Err((
+        let listens = if addresses.is_empty() {
+            Err((
                 "the peering port is off".to_owned(),
                 "set ports.grpc_tls on the servers",
-            )),
-            false => Ok(format!("peers connect to {}", addresses.join(", "))),
+            ))
+        } else {
+            Ok(format!("peers connect to {}", addresses.join(", ")))
         };
-        let certificate = match self.port.has_certificate() {
-            true => Ok("the port has a certificate".to_owned()),
-            false => Err((
+        let certificate = if self.port.has_certificate() {
+            Ok("the port has a certificate".to_owned())
+        } else {
+            Err((
                 "the port has no certificate yet".to_owned(),
                 "look for a warning about the peering port in this server's log",
-            )),
+            ))
         };
         vec![
             finding("port", listens),
@@ -128,9 +130,10 @@ impl ServerPeerings {
                 }
             };
             findings.push(clock_finding(address, begun.abs_diff(reply.clock_millis)));
-            let secret = match reply.problem.is_empty() {
-                true => Ok("accepted".to_owned()),
-                false => Err((reply.problem, NEW_TOKEN)),
+            let secret = if reply.problem.is_empty() {
+                Ok("accepted".to_owned())
+            } else {
+                Err((reply.problem, NEW_TOKEN))
             };
             findings.push(finding(&format!("secret {address}"), secret));
         }
@@ -164,12 +167,13 @@ fn stage_finding(peering: &v1::Peering) -> PeeringFinding {
 fn size_finding(bytes: usize) -> PeeringFinding {
     let (used, max) = (bytes >> 20, IMPORTED_BYTES_MAX >> 20);
     let text = format!("{used} of {max} MiB are used");
-    let result = match bytes < IMPORTED_BYTES_MAX {
-        true => Ok(text),
-        false => Err((
+    let result = if bytes < IMPORTED_BYTES_MAX {
+        Ok(text)
+    } else {
+        Err((
             format!("{text}, so new and changed services are not imported"),
             "export fewer services in the other cluster",
-        )),
+        ))
     };
     finding("import", result)
 }
@@ -177,9 +181,10 @@ fn size_finding(bytes: usize) -> PeeringFinding {
 fn clock_finding(address: &str, apart_millis: u64) -> PeeringFinding {
     let apart = Duration::from_millis(apart_millis);
     let text = format!("the clocks differ by {} s", apart.as_secs());
-    let result = match apart > BACKDATED {
-        true => Err((text, "correct the wrong clock: certificates depend on it")),
-        false => Ok(text),
+    let result = if apart > BACKDATED {
+        Err((text, "correct the wrong clock: certificates depend on it"))
+    } else {
+        Ok(text)
     };
     finding(&format!("clock {address}"), result)
 }

@@ -123,9 +123,10 @@ impl ServerPortAcceptor {
             let (tls, limit, us) = (self.tls.clone(), self.handshake_timeout, self.us.clone());
             let (raft, rpc, agents, enrol) =
                 (raft.clone(), rpc.clone(), agents.clone(), enrol.clone());
-            let home = match (self.is_server)(from.ip()) {
-                true => Handle::current(),
-                false => self.general.clone(),
+            let home = if (self.is_server)(from.ip()) {
+                Handle::current()
+            } else {
+                self.general.clone()
             };
             let unfit = Arc::clone(&unfit);
             let admission = self.admission.clone();

@@ -64,9 +64,10 @@ impl ServerTransport {
             .values()
             .flat_map(|servers| servers.alive.iter().chain(&servers.failed))
             .any(|at| is_at(at, ip));
-        match is_remote_server {
-            true => limit.max(REMOTE_SERVER_CONNS_MAX),
-            false => limit,
+        if is_remote_server {
+            limit.max(REMOTE_SERVER_CONNS_MAX)
+        } else {
+            limit
         }
     }
 

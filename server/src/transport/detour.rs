@@ -68,9 +68,10 @@ impl ServerTransport {
     ) -> io::Result<ServerRoute> {
         let direct = connect(address);
         tokio::pin!(direct);
-        let head_start = match self.detours.leads_to(address) {
-            true => Duration::ZERO,
-            false => DIRECT_HEAD_START,
+        let head_start = if self.detours.leads_to(address) {
+            Duration::ZERO
+        } else {
+            DIRECT_HEAD_START
         };
         let in_time = tokio::time::timeout(head_start, &mut direct).await;
         let mut blocked = match in_time {

@@ -152,9 +152,10 @@ impl ClusterClient {
     /// A linearizable read of a key on a random server. `None`: there was no result.
     pub(super) async fn read_key(&mut self, key: Bytes) -> Option<Option<Arc<KvEntry>>> {
         let by_lease = self.rng.random_bool(0.3);
-        let to = match by_lease {
-            true => self.leader,
-            false => self.network.random_server(&mut self.rng),
+        let to = if by_lease {
+            self.leader
+        } else {
+            self.network.random_server(&mut self.rng)
         };
         let mut pause = || {
             let is_long = self.rng.random_bool(0.1);
@@ -166,12 +167,11 @@ impl ClusterClient {
         let found = self
             .network
             .call(link, REPLY_LIMIT, move |server| async move {
-                match by_lease {
-                    true => read_by_lease(&server, &key, pauses).await,
-                    false => {
-                        server.reads.barrier(REPLY_LIMIT).await.ok()?;
-                        Some(server.catalog.entry(&key))
-                    }
+                if by_lease {
+                    read_by_lease(&server, &key, pauses).await
+                } else {
+                    server.reads.barrier(REPLY_LIMIT).await.ok()?;
+                    Some(server.catalog.entry(&key))
                 }
             });
         found.await.ok().flatten()

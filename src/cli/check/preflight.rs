@@ -263,9 +263,10 @@ fn free_bytes(path: &Path) -> Option<u64> {
 fn try_connect(at: &str) -> Result<(), String> {
     let is_whole = at.parse::<SocketAddr>().is_ok() || (at.matches(':').count() == 1);
     let bare = at.trim_start_matches('[').trim_end_matches(']');
-    let found = match is_whole {
-        true => at.to_socket_addrs(),
-        false => (bare, SERF_PORT).to_socket_addrs(),
+    let found = if is_whole {
+        at.to_socket_addrs()
+    } else {
+        (bare, SERF_PORT).to_socket_addrs()
     };
     let found = found.map_err(|error| error.to_string())?;
     let mut why = "the name has no address".to_owned();

@@ -82,9 +82,10 @@ fn passed_lines(report: &CheckGroupReport) -> Vec<String> {
         let CheckVerdict::Passed(detail) = &outcome.verdict else {
             return None;
         };
-        Some(match detail.is_empty() {
-            true => format!("  ok  {}", outcome.condition),
-            false => format!("  ok  {}: {detail}", outcome.condition),
+        Some(if detail.is_empty() {
+            format!("  ok  {}", outcome.condition)
+        } else {
+            format!("  ok  {}: {detail}", outcome.condition)
         })
     });
     let mut lines: Vec<String> = passed.collect();

@@ -245,9 +245,10 @@ async fn agent_address(
     let ports = grpc_ports(client, roots.is_some()).await?;
     let port = |name: &str| ports[name].as_u64().filter(|port| *port > 0);
     let host = client.host().unwrap_or("127.0.0.1");
-    let host = match host.contains(':') {
-        true => format!("[{host}]"),
-        false => host.to_owned(),
+    let host = if host.contains(':') {
+        format!("[{host}]")
+    } else {
+        host.to_owned()
     };
     match (port("Plaintext"), port("TLS")) {
         (Some(port), _) if roots.is_none() => GrpcTarget::parse(&format!("{host}:{port}"), None),

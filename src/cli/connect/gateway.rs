@@ -412,11 +412,12 @@ impl ConnectEnvoyArgs {
 
 /// Parses an IP address, perhaps with a port. It may contain templates such as `{{ GetInterfaceIP "eth0" }}`.
 fn parse_address(flag: &str, text: &str) -> Result<(String, u16), CliFailure> {
-    let expanded = match text.contains("{{") {
-        true => platform::network_interfaces()
+    let expanded = if text.contains("{{") {
+        platform::network_interfaces()
             .map_err(|why| why.to_string())
-            .and_then(|interfaces| address_template::expand(text, &interfaces)),
-        false => Ok(text.to_owned()),
+            .and_then(|interfaces| address_template::expand(text, &interfaces))
+    } else {
+        Ok(text.to_owned())
     };
     let expanded = expanded.map_err(|why| CliFailure::usage(format!("{flag} {text:?}: {why}")))?;
     let text = expanded.as_str();

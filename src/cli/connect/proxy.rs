@@ -354,9 +354,10 @@ impl ForegroundProxy {
             .client
             .call(Method::POST, "/v1/agent/connect/authorize", &[], body);
         let answer = asking.await?.json()?;
-        Ok(match answer["Authorized"] == Value::Bool(true) {
-            true => DefaultPolicy::Allow,
-            false => DefaultPolicy::Deny,
+        Ok(if answer["Authorized"] == Value::Bool(true) {
+            DefaultPolicy::Allow
+        } else {
+            DefaultPolicy::Deny
         })
     }
 

@@ -114,15 +114,14 @@ fn run(arguments: &Arguments) -> Result<Report> {
             consul.version
         );
     }
-    let known = match arguments.self_test {
-        true => Vec::new(),
-        false => {
-            let mut known = known_in(&arguments.differences)?;
-            if arguments.through_client {
-                known.extend(known_in(&arguments.client_differences)?);
-            }
-            known
+    let known = if arguments.self_test {
+        Vec::new()
+    } else {
+        let mut known = known_in(&arguments.differences)?;
+        if arguments.through_client {
+            known.extend(known_in(&arguments.client_differences)?);
         }
+        known
     };
     let families = load(arguments)?;
     let (next, book) = (AtomicUsize::new(0), Mutex::new((known, Report::default())));

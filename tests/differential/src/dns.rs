@@ -108,9 +108,10 @@ fn over_tcp(server: SocketAddr, packet: &[u8]) -> Result<Vec<u8>> {
 
 fn document(message: &Message, names: &Names, count: bool) -> Value {
     let head = &message.metadata;
-    let section = |records: &[Record]| match count {
-        true => json!(records.len()),
-        false => {
+    let section = |records: &[Record]| {
+        if count {
+            json!(records.len())
+        } else {
             // Servers shuffle: order is no part of the answer.
             let mut lines: Vec<String> = records.iter().map(|r| names.text(&line(r))).collect();
             lines.sort();

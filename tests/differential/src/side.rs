@@ -180,9 +180,10 @@ impl Side {
         must_be_free(&self.recipe, address)?;
         write_config(&self.dir.path().join("remote-config"), config)?;
         self.names.add(&address.to_string(), "remoteaddr");
-        let server = match self.recipe.through_client {
-            true => self.recipe.server_address(),
-            false => self.recipe.address,
+        let server = if self.recipe.through_client {
+            self.recipe.server_address()
+        } else {
+            self.recipe.address
         };
         let mut role = server_role();
         role.push(format!("-datacenter={datacenter}"));
@@ -199,9 +200,10 @@ impl Side {
     }
 
     fn launch(&mut self) -> Result<()> {
-        let role = match self.recipe.through_client {
-            true => vec![format!("-retry-join={}", self.recipe.server_address())],
-            false => server_role(),
+        let role = if self.recipe.through_client {
+            vec![format!("-retry-join={}", self.recipe.server_address())]
+        } else {
+            server_role()
         };
         self.child = Some(self.spawn(NODE, self.recipe.address, "", &role)?);
         self.wait_ready()

@@ -404,11 +404,10 @@ impl Stage {
         self.prepare();
         let at = self.world.at(1);
         for path in ["/v1/namespace/shop", "/v1/namespace/staging"] {
-            match example.starts_with("weft namespace create")
-                || example.starts_with("weft migrate")
-            {
-                false => at.put(path, "{}").unwrap().ok(),
-                true => at.delete(&format!("{path}?force")).unwrap().ok(),
+            if example.starts_with("weft namespace create") || example.starts_with("weft migrate") {
+                at.delete(&format!("{path}?force")).unwrap().ok()
+            } else {
+                at.put(path, "{}").unwrap().ok()
             };
         }
         if example.starts_with("weft intention create") {

@@ -153,9 +153,10 @@ fn a_peering_ends_from_either_side_and_a_new_token_renews_it() {
     for west_deletes in [true, false] {
         peer(&east, &west);
         import_orders(&east, &west, 8080);
-        let (deleting, name, other, name_there) = match west_deletes {
-            true => (&west, "east", &east, "west"),
-            false => (&east, "west", &west, "east"),
+        let (deleting, name, other, name_there) = if west_deletes {
+            (&west, "east", &east, "west")
+        } else {
+            (&east, "west", &west, "east")
         };
         run(
             deleting,

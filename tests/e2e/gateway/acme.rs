@@ -81,9 +81,10 @@ fn get(address: &str, host: &str, path: &str, root: &str) -> io::Result<(String,
 /// Sends a request to the shop, and returns the certificate of the gateway.
 fn visit(address: &str, host: &str, root: &str) -> io::Result<Vec<u8>> {
     let (body, certificate) = get(address, host, "/", root)?;
-    match body == "shop" {
-        true => Ok(certificate),
-        false => Err(io::Error::other(body)),
+    if body == "shop" {
+        Ok(certificate)
+    } else {
+        Err(io::Error::other(body))
     }
 }
 

@@ -50,9 +50,10 @@ fn answer(name: &str, mut stream: TcpStream, (is_failing, count): &(Arc<AtomicBo
             continue;
         }
         let is_second = count.fetch_add(1, Ordering::SeqCst) % 2 == 1;
-        let status = match is_second && is_failing.load(Ordering::SeqCst) {
-            true => "500 Internal Server Error",
-            false => "200 OK",
+        let status = if is_second && is_failing.load(Ordering::SeqCst) {
+            "500 Internal Server Error"
+        } else {
+            "200 OK"
         };
         let length = name.len();
         let reply = format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n\r\n{name}");

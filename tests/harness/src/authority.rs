@@ -407,8 +407,9 @@ fn check_tls(gateway: &str, hostname: &str) -> io::Result<()> {
     }
     let presented = tls.peer_certificates().unwrap_or_default();
     let mut bytes = presented[0].windows(ACME_IDENTIFIER.len());
-    match bytes.any(|bytes| bytes == ACME_IDENTIFIER) && tls.alpn_protocol() == Some(TLS_CHECK) {
-        true => Ok(()),
-        false => Err(io::Error::other("the gateway has another certificate")),
+    if bytes.any(|bytes| bytes == ACME_IDENTIFIER) && tls.alpn_protocol() == Some(TLS_CHECK) {
+        Ok(())
+    } else {
+        Err(io::Error::other("the gateway has another certificate"))
     }
 }

@@ -76,16 +76,15 @@ fn answer(name: &str, mut stream: &TcpStream, open: &Open) -> io::Result<()> {
     connections().insert(caller, known);
     let mut lines = BufReader::new(stream).lines();
     while let Some(Ok(word)) = lines.next() {
-        let answer = match word.ends_with(" HTTP/1.1") {
-            true => {
-                // None has a body.
-                let _ = lines
-                    .by_ref()
-                    .find(|line| line.as_ref().is_ok_and(String::is_empty));
-                let length = name.len();
-                format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{name}")
-            }
-            false => format!("{name} {word}\n"),
+        let answer = if word.ends_with(" HTTP/1.1") {
+            // None has a body.
+            let _ = lines
+                .by_ref()
+                .find(|line| line.as_ref().is_ok_and(String::is_empty));
+            let length = name.len();
+            format!("HTTP/1.1 200 OK\r\ncontent-length: {length}\r\n\r\n{name}")
+        } else {
+            format!("{name} {word}\n")
         };
         if stream.write_all(answer.as_bytes()).is_err() {
             break;
@@ -133,12 +132,13 @@ impl Call {
         let length = field("content-length: ").and_then(|text| text.parse().ok());
         let mut body = vec![0; length.unwrap_or_default()];
         self.0.read_exact(&mut body)?;
-        match head.starts_with("http/1.1 200 ") {
-            true => Ok((
+        if head.starts_with("http/1.1 200 ") {
+            Ok((
                 String::from_utf8_lossy(&body).into_owned(),
                 field("connection: ") != Some("close"),
-            )),
-            false => Err(io::Error::other(head)),
+            ))
+        } else {
+            Err(io::Error::other(head))
         }
     }
 

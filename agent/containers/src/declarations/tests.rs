@@ -45,9 +45,10 @@ impl AgentHttpApi for FakeApi {
                         text(&entry["Kind"]),
                         in_path(&entries::key_of(entry, ""))
                     );
-                    match operation["Verb"] == "set" {
-                        true => stored.insert(path, entry.clone()),
-                        false => stored.remove(&path),
+                    if operation["Verb"] == "set" {
+                        stored.insert(path, entry.clone())
+                    } else {
+                        stored.remove(&path)
                     };
                 }
             }

@@ -180,9 +180,10 @@ impl CounterHistory {
 
 /// Time for which the increases of a counter are kept.
 pub(super) fn retention(name: &str) -> Option<Duration> {
-    match FREQUENT.contains(&name) {
-        true => Some(Duration::from_mins(1)),
-        false => RARE.contains(&name).then_some(Duration::from_mins(15)),
+    if FREQUENT.contains(&name) {
+        Some(Duration::from_mins(1))
+    } else {
+        RARE.contains(&name).then_some(Duration::from_mins(15))
     }
 }
 

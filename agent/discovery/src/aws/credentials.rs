@@ -198,9 +198,10 @@ async fn of_container(
     if let Some(token) = token {
         request = request.header(http::header::AUTHORIZATION, token.trim());
     }
-    let client = match url.starts_with("https://") {
-        true => CloudHttpClient::for_api(context)?,
-        false => CloudHttpClient::for_metadata()?,
+    let client = if url.starts_with("https://") {
+        CloudHttpClient::for_api(context)?
+    } else {
+        CloudHttpClient::for_metadata()?
     };
     let response = client.send(request, "").await?;
     let found: TemporaryCredentials = response

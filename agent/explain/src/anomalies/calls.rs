@@ -107,19 +107,20 @@ fn stopped(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<TrafficAn
     }
     let per_minute = stop.rate * 60_000.0 / STEP_MILLIS as f64;
     let ago = facts.ago(facts.begin_millis(stop.onset));
-    let (detail, remedy) = match facts.is_gateway(source) {
-        true => (
+    let (detail, remedy) = if facts.is_gateway(source) {
+        (
             format!("requests for {destination} stopped arriving at the gateway {source} {ago}"),
             format!(
                 "if clients still send them, check the DNS records, load balancer and firewall in front of {source}"
             ),
-        ),
-        false => (
+        )
+    } else {
+        (
             format!("{source} stopped calling {destination} {ago}"),
             format!(
                 "if that is not intended, check the log of {source} and the address at which it calls {destination}"
             ),
-        ),
+        )
     };
     Some(TrafficAnomaly {
         detail: format!("{detail}, after about {per_minute:.0} requests per minute"),

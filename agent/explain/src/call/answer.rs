@@ -21,22 +21,24 @@ const UPSTREAM_LIMITS: [&str; 3] = [
 ];
 
 pub(super) fn connection(case: &CallCase<'_>) -> ExplainStep {
-    match case.traffic.is_probe_complete() || case.traffic.has_success() {
-        true => CONNECTION.ok("the proxies reach each other"),
-        false => CONNECTION.unknown(no_success(case)),
+    if case.traffic.is_probe_complete() || case.traffic.has_success() {
+        CONNECTION.ok("the proxies reach each other")
+    } else {
+        CONNECTION.unknown(no_success(case))
     }
 }
 
 /// Why a step cannot be confirmed. Denied and outdated calls are calls too.
 fn no_success(case: &CallCase<'_>) -> &'static str {
     let traffic = &case.traffic;
-    match traffic.requests > 0
+    if traffic.requests > 0
         || traffic.failure.is_some()
         || traffic.is_outdated
         || traffic.has_outdated_failures
     {
-        true => "no call has succeeded recently",
-        false => "there was no call in the last minute",
+        "no call has succeeded recently"
+    } else {
+        "there was no call in the last minute"
     }
 }
 

@@ -120,13 +120,14 @@ pub(super) fn without_redirect(reader: StateReader<'_>, service: &str) -> String
         }
         _ => false,
     });
-    match has_more {
-        true => change_entry(reader, kind, service, |value| {
+    if has_more {
+        change_entry(reader, kind, service, |value| {
             if let Some(members) = value.as_object_mut() {
                 members.retain(|key, _| !matches!(key.as_str(), "Redirect" | "DefaultSubset"));
             }
-        }),
-        false => delete_entry(kind, service),
+        })
+    } else {
+        delete_entry(kind, service)
     }
 }
 

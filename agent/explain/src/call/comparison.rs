@@ -20,9 +20,12 @@ pub(super) fn add_steps(case: &CallCase<'_>, steps: &mut Vec<ExplainStep>) {
     steps.splice(..0, clients);
     // It is a symptom if another step has found a fault.
     let has_cause = steps.iter().any(|step| step.verdict == StepVerdict::Failed);
-    steps.extend(comparison.map(|step| match has_cause {
-        true => COMPARISON.warning(step.text),
-        false => step,
+    steps.extend(comparison.map(|step| {
+        if has_cause {
+            COMPARISON.warning(step.text)
+        } else {
+            step
+        }
     }));
 }
 

@@ -127,10 +127,13 @@ pub(super) fn as_recorded(failure: &ObservedFailure<'_>) -> ExplainStep {
 /// The proxies do not record which side has reset a connection.
 fn reset(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let (caller, name) = (&case.caller.name, &case.destination.name);
-    let step = match failure.may_be_hang_up() {
-true => ANSWER.warning(format!("{caller} or {name} reset a connection, which is normal if {caller} disconnects before it has read the whole response")),
-false => ANSWER.failed(format!("{caller} or {name} reset a connection before there was a response")),
-};
+    let step = if failure.may_be_hang_up() {
+        ANSWER.warning(format!("{caller} or {name} reset a connection, which is normal if {caller} disconnects before it has read the whole response"))
+    } else {
+        ANSWER.failed(format!(
+            "{caller} or {name} reset a connection before there was a response"
+        ))
+    };
     step.because(&failure.request.reason)
         .mended_by(format!("if {caller} reports errors, see the log of {name}"))
 }
@@ -207,9 +210,10 @@ fn defaults_entry<'a>(case: &CallCase<'a>, service: &str) -> Option<&'a ParsedCo
 /// The request, such as `GET /orders`; a connection has neither.
 fn request_name(failure: &ObservedFailure<'_>) -> String {
     let request = failure.request;
-    match request.method.is_empty() {
-        true => "connections".to_owned(),
-        false => format!("{} {}", request.method, request.path),
+    if request.method.is_empty() {
+        "connections".to_owned()
+    } else {
+        format!("{} {}", request.method, request.path)
     }
 }
 
@@ -292,12 +296,13 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
     let cluster = &case.facts.cluster;
     // The called proxy recorded it itself, or the caller's proxy knows its address.
     let mut proxies = case.destination.proxies.iter();
-    let proxy = proxies.find(|proxy| match failure.request.outbound {
-        false => proxy.id().eq_ignore_ascii_case(&failure.request.instance),
-        true => {
+    let proxy = proxies.find(|proxy| {
+        if failure.request.outbound {
             let port = failure.request.upstream.rsplit(':').next();
             port == Some(proxy.row.service.port.to_string().as_str())
                 && called_node(case, failure).is_none_or(|node| node == proxy.node())
+        } else {
+            proxy.id().eq_ignore_ascii_case(&failure.request.instance)
         }
     });
     let proxy = proxy.or(case.destination.proxies.first());
@@ -514,9 +519,10 @@ fn closed(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
 fn limit_reached(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let request = failure.request;
     let (caller, destination) = (&case.caller.name, &case.destination.name);
-    let (service, limit) = match request.outbound {
-        true => (caller, "Limits in UpstreamConfig"),
-        false => (destination, "MaxInboundConnections"),
+    let (service, limit) = if request.outbound {
+        (caller, "Limits in UpstreamConfig")
+    } else {
+        (destination, "MaxInboundConnections")
     };
     let entry = defaults_entry(case, service);
     if request.outbound && !entry.is_some_and(has_limits) {

@@ -35,16 +35,17 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
                 .iter()
                 .any(|one| one.peer.eq_ignore_ascii_case(peer))
     });
-    steps.push(match is_exported {
-        true => DESTINATION.ok(format!("{destination} is exported to {peer}")),
-        false => DESTINATION
+    steps.push(if is_exported {
+        DESTINATION.ok(format!("{destination} is exported to {peer}"))
+    } else {
+        DESTINATION
             .failed(format!("{destination} is not exported to {peer}"))
             .because("proxy.not_exported")
             .mended_by(
                 ShellCommand::new("weft services export")
                     .flag("name", destination)
                     .flag("consumer-peers", peer),
-            ),
+            )
     });
     let found = reader.intentions_of(destination);
     let entries = found.rows.map(|entry| entry.map(|entry| &**entry));

@@ -253,19 +253,17 @@ impl<'a> RouteSearch<'a> {
         let Some(first) = rivals.first() else {
             return ROUTE.ok(text);
         };
-        let described =
-            rivals
-                .iter()
-                .map(|RivalRule { rule, condition }| match self.is_shown(rule) {
-                    true => format!(
-                        "{} takes the requests for {condition}",
-                        route_name(rule).map_or_else(
-                            || rule.source.clone(),
-                            |name| format!("http-route {name}")
-                        )
-                    ),
-                    false => "a hidden route takes some requests".to_owned(),
-                });
+        let described = rivals.iter().map(|RivalRule { rule, condition }| {
+            if self.is_shown(rule) {
+                format!(
+                    "{} takes the requests for {condition}",
+                    route_name(rule)
+                        .map_or_else(|| rule.source.clone(), |name| format!("http-route {name}"))
+                )
+            } else {
+                "a hidden route takes some requests".to_owned()
+            }
+        });
         let text = format!("{text}, but {}", listed(described));
         self.with_route(ROUTE.warning(text).because(OTHER_ROUTE), first.rule)
     }

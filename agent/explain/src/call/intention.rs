@@ -40,12 +40,12 @@ pub(super) fn intention(case: &CallCase<'_>) -> ExplainStep {
         if let Some(step) = intentions_unknown(case, service) {
             return step;
         }
-        let decision = match case.is_specific() {
+        let decision = if case.is_specific() {
             // The called proxy sees the path after a rewrite.
-            true => case
-                .facts
-                .with_request(path, |request| decision(case, service, Some(request))),
-            false => decision(case, service, None),
+            case.facts
+                .with_request(path, |request| decision(case, service, Some(request)))
+        } else {
+            decision(case, service, None)
         };
         match decision.reason {
             // The question is about all requests.
@@ -204,14 +204,16 @@ fn judged(
 ) -> ExplainStep {
     let caller = &case.caller.name;
     let rule = rule_name(decision);
-    let request = match path.is_empty() {
-        true => "the call".to_owned(),
-        false => format!("{} {path}", super::non_empty(method, "GET")),
+    let request = if path.is_empty() {
+        "the call".to_owned()
+    } else {
+        format!("{} {path}", super::non_empty(method, "GET"))
     };
     if decision.allowed {
-        let text = match rule.is_empty() {
-            true => "no intention applies, and the default policy allows the call".to_owned(),
-            false => format!("the intention {rule} allows {request}"),
+        let text = if rule.is_empty() {
+            "no intention applies, and the default policy allows the call".to_owned()
+        } else {
+            format!("the intention {rule} allows {request}")
         };
         return INTENTION.ok(text).decided_by(deciding(case, decision));
     }
@@ -275,13 +277,15 @@ fn judged(
             allow_caller(case, owner, false),
         ),
     };
-    let text = match owner == service {
-        true => text,
-        false => format!("{text}. The port {service} has the intentions of {owner}"),
+    let text = if owner == service {
+        text
+    } else {
+        format!("{text}. The port {service} has the intentions of {owner}")
     };
-    let step = match is_audited(case, decision) {
-        true => INTENTION.warning(format!("{text}. This is only recorded (audit mode)")),
-        false => INTENTION.failed(text),
+    let step = if is_audited(case, decision) {
+        INTENTION.warning(format!("{text}. This is only recorded (audit mode)"))
+    } else {
+        INTENTION.failed(text)
     };
     step.because(decision.reason)
         .decided_by(deciding(case, decision))
@@ -330,9 +334,10 @@ fn allow_caller(case: &CallCase<'_>, service: &str, replaces: bool) -> String {
         return allow(&case.caller.name, service, replaces);
     }
     let caller = ServiceName::parse(&case.caller.name);
-    let name = match project.is_some() && project == project_of(&case.caller.name) {
-        true => caller.name().to_owned(),
-        false => format!("{}/{}", caller.namespace(), caller.name()),
+    let name = if project.is_some() && project == project_of(&case.caller.name) {
+        caller.name().to_owned()
+    } else {
+        format!("{}/{}", caller.namespace(), caller.name())
     };
     format!("add {name} to the label weft.allow of {service}, then: docker compose up -d")
 }
@@ -433,9 +438,10 @@ pub(super) fn observed_denial(
 ) -> Option<ExplainStep> {
     let request = failure.request;
     let cluster = &case.facts.cluster;
-    let service = match request.outbound {
-        true => case.destination.name.as_str(),
-        false => request.destination.as_str(),
+    let service = if request.outbound {
+        case.destination.name.as_str()
+    } else {
+        request.destination.as_str()
     };
     let service = deciding_pod_name(case).unwrap_or(service);
     let is_hidden = request.path == crate::HIDDEN_PATH;
@@ -451,9 +457,10 @@ pub(super) fn observed_denial(
         query: "",
         field: &|_: &str| Vec::new(),
     };
-    let decision = match is_probe || is_hidden {
-        true => decision(case, service, None),
-        false => decision(case, service, Some(&attributes)),
+    let decision = if is_probe || is_hidden {
+        decision(case, service, None)
+    } else {
+        decision(case, service, Some(&attributes))
     };
     if request.reason.starts_with("jwt.") {
         let needs_token = decision.reason == "intention.jwt";

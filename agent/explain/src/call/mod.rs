@@ -355,9 +355,10 @@ impl<'a> CallCase<'a> {
 
     /// The shares that the request in question may fall into; without a path and a method, those of all routes.
     fn shares(&self) -> Vec<&ChainShare> {
-        let routes: Vec<&ChainRoute> = match self.is_specific() {
-            false => self.chain.routes.iter().collect(),
-            true => self.matching_route(self.path()).into_iter().collect(),
+        let routes: Vec<&ChainRoute> = if self.is_specific() {
+            self.matching_route(self.path()).into_iter().collect()
+        } else {
+            self.chain.routes.iter().collect()
         };
         let shares = routes.into_iter().flat_map(|route| &route.shares);
         // Many routes can have the same shares.

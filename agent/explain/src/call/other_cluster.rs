@@ -150,9 +150,10 @@ struct RemoteCall<'c, 'a> {
 impl RemoteCall<'_, '_> {
     fn upstream(&self, proxy: &RegisteredProxy<'_>, is_peered: bool) -> ExplainStep {
         let (caller, name, place) = (self.facts.caller, &self.upstream.name, &self.place);
-        let (reason, field) = match self.upstream.peer.is_empty() {
-            true => ("proxy.upstream_datacenter", "datacenter"),
-            false => ("proxy.upstream_peer", "destination_peer"),
+        let (reason, field) = if self.upstream.peer.is_empty() {
+            ("proxy.upstream_datacenter", "datacenter")
+        } else {
+            ("proxy.upstream_peer", "destination_peer")
         };
         let observed = self.facts.cluster.proxy(proxy.node(), proxy.id());
         let problems = observed.into_iter().flat_map(|proxy| &proxy.problems);

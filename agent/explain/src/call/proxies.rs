@@ -82,9 +82,10 @@ pub(super) fn certificates(case: &CallCase<'_>) -> ExplainStep {
         (Some(step), None) | (None, Some(step)) => return step,
         (None, None) => {}
     }
-    match has_reports {
-        true => CERTIFICATE.ok("the proxies have valid mesh certificates"),
-        false => CERTIFICATE.unknown("no agent has reported the certificates of these proxies"),
+    if has_reports {
+        CERTIFICATE.ok("the proxies have valid mesh certificates")
+    } else {
+        CERTIFICATE.unknown("no agent has reported the certificates of these proxies")
     }
 }
 
@@ -326,9 +327,10 @@ fn problem(
     let found = observed.problems.iter().find(|problem| {
         let reason = problem.reason.as_str();
         let detail = problem.detail.to_ascii_lowercase();
-        let is_of_call = match detail.starts_with("upstream ") {
-            true => is_caller && detail.starts_with(&upstream),
-            false => reason != "proxy.listen",
+        let is_of_call = if detail.starts_with("upstream ") {
+            is_caller && detail.starts_with(&upstream)
+        } else {
+            reason != "proxy.listen"
         };
         problem.severity == CRITICAL && is_of_call && !CERTIFICATE_PROBLEMS.contains(&reason)
     })?;

@@ -27,9 +27,10 @@ pub(super) fn servers(case: &CallCase<'_>) -> Option<ExplainStep> {
     let text = "the servers have no leader, so nothing can be registered or changed. This explanation may be based on old data";
     let is_registered = case.caller.is_registered() && case.destination.is_registered();
     // Proxies keep working without servers, but a new service needs them.
-    let step = match is_registered {
-        true => SERVERS.warning(text),
-        false => SERVERS.failed(text),
+    let step = if is_registered {
+        SERVERS.warning(text)
+    } else {
+        SERVERS.failed(text)
     };
     let remedy = "weft operator raft list-peers -stale # then check that these servers run and can reach each other";
     Some(step.because("raft.no_leader").mended_by(remedy))
@@ -123,9 +124,10 @@ fn registered(case: &CallCase<'_>, kind: StepKind, service: &ServicePresence<'_>
             cluster.node_name(stray.node()),
             stray.destination_id()
         );
-        let step = match all {
-            true => kind.failed(text),
-            false => kind.warning(text),
+        let step = if all {
+            kind.failed(text)
+        } else {
+            kind.warning(text)
         };
         let remedy = format!(
             "set destination_service_id of {} to the id of {name} on this node, and register it again",

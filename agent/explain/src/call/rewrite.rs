@@ -79,8 +79,8 @@ fn described(
     PathChange { kind, name, path }: &PathChange,
 ) -> ExplainStep {
     let text = format!("{kind} {name} rewrites the path {sent} to {path}");
-    let step = match path.contains("//") && !sent.contains("//") {
-        true => REWRITE
+    let step = if path.contains("//") && !sent.contains("//") {
+        REWRITE
             .warning(format!(
                 "{text}, with a double slash that many applications answer with status 404"
             ))
@@ -88,8 +88,9 @@ fn described(
             .mended_by(
                 read_entry(kind, name)
                     .comment("end both the prefix and its replacement with a slash, or neither"),
-            ),
-        false => REWRITE.ok(text),
+            )
+    } else {
+        REWRITE.ok(text)
     };
     let entry = case.facts.cluster.reader.config_entry(*kind, name).rows;
     step.decided_by(entry.map(|entry| &**entry))

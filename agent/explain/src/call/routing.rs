@@ -353,12 +353,11 @@ pub(super) fn instances(case: &CallCase<'_>) -> ExplainStep {
 fn target_fault(case: &CallCase<'_>, target: &ChainTarget) -> Option<InstanceFault> {
     let cluster = &case.facts.cluster;
     let other;
-    let service = match target.service.eq_ignore_ascii_case(&case.destination.name) {
-        true => &case.destination,
-        false => {
-            other = ServicePresence::read(cluster.reader, &target.service);
-            &other
-        }
+    let service = if target.service.eq_ignore_ascii_case(&case.destination.name) {
+        &case.destination
+    } else {
+        other = ServicePresence::read(cluster.reader, &target.service);
+        &other
     };
     let unused = target.instances.iter().filter(|instance| !instance.is_used);
     let mut faults = unused.filter_map(|instance| {

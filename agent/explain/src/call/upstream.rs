@@ -174,9 +174,10 @@ fn registered_upstream(
             .mended_by(free_port(detail, &bind, (proxy.id(), &node), other));
     }
     let (caller, destination) = (&case.caller.name, &case.destination.name);
-    UPSTREAM.ok(match case.upstream.eq_ignore_ascii_case(destination) {
-        true => format!("{caller} reaches {destination} at {bind}"),
-        false => format!("{caller} reaches {destination} through its upstream {name} at {bind}"),
+    UPSTREAM.ok(if case.upstream.eq_ignore_ascii_case(destination) {
+        format!("{caller} reaches {destination} at {bind}")
+    } else {
+        format!("{caller} reaches {destination} through its upstream {name} at {bind}")
     })
 }
 
@@ -195,9 +196,10 @@ fn missing_port(
     }
     names.sort_unstable();
     names.dedup();
-    let known = match names.is_empty() {
-        true => "no named ports".to_owned(),
-        false => format!("only {}", names.join(", ")),
+    let known = if names.is_empty() {
+        "no named ports".to_owned()
+    } else {
+        format!("only {}", names.join(", "))
     };
     let why = format!("calls the port {wanted:?}, but the service has {known}");
     let remedy = match similar::names(wanted, names.iter().copied())
@@ -296,9 +298,10 @@ fn missing(
         let text = format!(
             "{caller} on {node} has no upstream {destination}, but has an upstream {misspelt}, which is not registered"
         );
-        let (field, right) = match ServiceName::parse(misspelt).is_in(called.namespace()) {
-            true => ("destination_name", called.name()),
-            false => ("destination_namespace", called.namespace()),
+        let (field, right) = if ServiceName::parse(misspelt).is_in(called.namespace()) {
+            ("destination_name", called.name())
+        } else {
+            ("destination_namespace", called.namespace())
         };
         let remedy = format!(
             "correct {field} of the upstream {misspelt} to {right}, and register {caller} again"
@@ -317,12 +320,13 @@ fn missing(
         .max()
         .map_or(FIRST_PORT, |port| port.saturating_add(1));
     let name = hcl_string(called.name());
-    let namespace = match called.is_in(ServiceName::parse(caller).namespace()) {
-        true => String::new(),
-        false => format!(
+    let namespace = if called.is_in(ServiceName::parse(caller).namespace()) {
+        String::new()
+    } else {
+        format!(
             ", destination_namespace = {}",
             hcl_string(called.namespace())
-        ),
+        )
     };
     let remedy = format!(
         "add {{ destination_name = {name}{namespace}, local_bind_port = {port} }} to proxy.upstreams of {caller}, and register it again"

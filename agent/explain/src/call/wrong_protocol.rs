@@ -65,9 +65,10 @@ pub(super) fn unreadable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> 
     let is_client = failure.request.reason.starts_with("http.");
     let side = if is_client { caller } else { destination };
     // An application that does not understand HTTP/2 usually has HTTP/1.
-    let right = match is_http2(case) && !is_client {
-        true => "http",
-        false => "tcp",
+    let right = if is_http2(case) && !is_client {
+        "http"
+    } else {
+        "tcp"
     };
     PROTOCOL
         .failed(format!(

@@ -406,9 +406,10 @@ impl TestWorld {
         ClusterFacts {
             reader,
             datacenter: "dc1",
-            default_policy: match self.denies {
-                true => DefaultPolicy::Deny,
-                false => DefaultPolicy::Allow,
+            default_policy: if self.denies {
+                DefaultPolicy::Deny
+            } else {
+                DefaultPolicy::Allow
             },
             has_leader: self.has_leader,
             now: UnixMillis(NOW_MILLIS),

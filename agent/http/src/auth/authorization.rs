@@ -152,9 +152,10 @@ impl RouteAuthorization {
 
     /// Whether a row may be shown. Counts the row as hidden if not, so call it once for each row.
     pub(crate) fn may_read(&self, resource: AclResource, name: &[u8]) -> bool {
-        let allowed = match self.reads_imports && self.is_enforced() {
-            true => self.authorizer().reads_imported(resource),
-            false => self.allows(resource, name, AclAccess::Read),
+        let allowed = if self.reads_imports && self.is_enforced() {
+            self.authorizer().reads_imported(resource)
+        } else {
+            self.allows(resource, name, AclAccess::Read)
         };
         if !allowed {
             self.count_hidden();

@@ -51,9 +51,10 @@ pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
     require_operator(&call)?;
     let name = checked_name(&call.required_name(MISSING_NAME)?)?;
     let force = call.query.get("force");
-    let verb = match force.is_some_and(|text| text.is_empty() || parse_bool(text) == Some(true)) {
-        true => NamespaceVerb::DeleteWithEntries,
-        false => NamespaceVerb::Delete,
+    let verb = if force.is_some_and(|text| text.is_empty() || parse_bool(text) == Some(true)) {
+        NamespaceVerb::DeleteWithEntries
+    } else {
+        NamespaceVerb::Delete
     };
     if verb == NamespaceVerb::DeleteWithEntries {
         let all = format!("{name}/*");
@@ -119,12 +120,13 @@ pub(crate) async fn require_for_read(call: &ApiCall) -> Result<(), ApiError> {
         return Ok(());
     }
     // A view has no namespaces, and those of a peer need not exist here.
-    match call.view.is_none()
+    if call.view.is_none()
         && call.peer().is_none()
         && may_see_namespace(call, ServiceName::new(name, ""))
     {
-        true => Box::pin(require(call, name)).await,
-        false => Ok(()),
+        Box::pin(require(call, name)).await
+    } else {
+        Ok(())
     }
 }
 

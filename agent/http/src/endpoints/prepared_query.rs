@@ -498,9 +498,10 @@ fn write_service(json: &mut JsonWriter, call: &ApiCall, query: &PreparedQuery) {
         ("NodeMeta", &query.node_meta),
         ("ServiceMeta", &query.service_meta),
     ] {
-        match map.is_empty() {
-            true => json.key(key).null(),
-            false => json.key(key).string_map(map),
+        if map.is_empty() {
+            json.key(key).null()
+        } else {
+            json.key(key).string_map(map)
         }
     }
     json.key("Connect").boolean(query.connect);
@@ -511,9 +512,10 @@ fn write_service(json: &mut JsonWriter, call: &ApiCall, query: &PreparedQuery) {
 
 /// Writes an empty list as `null`, like Go does with a nil slice.
 fn texts(json: &mut JsonWriter, texts: &[String]) {
-    match texts.is_empty() {
-        true => json.null(),
-        false => json.strings(texts),
+    if texts.is_empty() {
+        json.null()
+    } else {
+        json.strings(texts)
     }
 }
 

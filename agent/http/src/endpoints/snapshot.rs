@@ -95,11 +95,12 @@ pub(crate) async fn restore(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         (Ok(warnings), _) => {
             announce_restore(&call).await;
             // Consul's response has no body.
-            Ok(match warnings.is_empty() {
-                true => ApiReply::empty(),
-                false => ApiReply::json_from(|json| {
+            Ok(if warnings.is_empty() {
+                ApiReply::empty()
+            } else {
+                ApiReply::json_from(|json| {
                     json.object(|json| json.key("Warnings").strings(&warnings))
-                }),
+                })
             })
         }
         // Return the stalled upload as the cause, not the server role's error about an incomplete archive.

@@ -57,9 +57,10 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         return read_only(&call, &ops).await;
     }
     let is_key = |op: &v1::TxnOp| matches!(op.op, Some(v1::txn_op::Op::Kv(_)));
-    let queue = match ops.iter().any(is_key) {
-        true => &call.api.writes.keys,
-        false => &call.api.writes.catalog,
+    let queue = if ops.iter().any(is_key) {
+        &call.api.writes.keys
+    } else {
+        &call.api.writes.catalog
     };
     let _turn = queue.turn(body.len()).await?;
     let outcome = call.write(Command::Txn(v1::Txn { ops })).await?;
@@ -186,10 +187,11 @@ async fn authorize(call: &ApiCall, ops: &[v1::TxnOp]) -> Result<Option<ApiReply>
         return Ok(None);
     }
     let only_keys = ops.iter().all(|op| matches!(op.op, Some(Op::Kv(_))));
-    let state = match only_keys {
+    let state = if only_keys {
         // Permissions on keys do not depend on the state.
-        true => call.api.deps.backend.state(),
-        false => call.state_for_permissions().await?,
+        call.api.deps.backend.state()
+    } else {
+        call.state_for_permissions().await?
     };
     let trace = ReadTrace::off();
     let reader = state.read(&trace);

@@ -534,9 +534,10 @@ impl<'a> BlockingWait<'a> {
             () = &mut self.deadline => false,
             () = self.call.api.stopping.cancelled() => false,
         };
-        match self.is_current {
-            true => WaitOutcome::Changed,
-            false => WaitOutcome::Ended,
+        if self.is_current {
+            WaitOutcome::Changed
+        } else {
+            WaitOutcome::Ended
         }
     }
 

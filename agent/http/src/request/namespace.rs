@@ -315,9 +315,10 @@ impl ApiCall {
         }
         let read = ServiceName::parse(key);
         let exists = |namespace| self.api.deps.backend.state().has_namespace(namespace);
-        match !read.is_in_default() && (read.namespace() == WILDCARD || exists(read.namespace())) {
-            true => Cow::Borrowed(key),
-            false => qualified(DEFAULT_NAMESPACE, key),
+        if !read.is_in_default() && (read.namespace() == WILDCARD || exists(read.namespace())) {
+            Cow::Borrowed(key)
+        } else {
+            qualified(DEFAULT_NAMESPACE, key)
         }
     }
 }

@@ -27,9 +27,10 @@ pub(crate) fn refuse_field(
     name: &str,
     advice: &str,
 ) -> Result<(), ApiError> {
-    match spellings(object, name).any(|value| is_set(name, value)) {
-        true => Err(unsupported(&object.path_of(name), advice)),
-        false => Ok(()),
+    if spellings(object, name).any(|value| is_set(name, value)) {
+        Err(unsupported(&object.path_of(name), advice))
+    } else {
+        Ok(())
     }
 }
 
@@ -43,11 +44,12 @@ pub(crate) fn refuse_partition(object: &JsonObject<'_>) -> Result<(), ApiError> 
 pub(crate) fn refuse_conflicting(object: &JsonObject<'_>, name: &str) -> Result<(), ApiError> {
     let mut values = spellings(object, name);
     let first = values.next();
-    match values.all(|value| Some(value) == first) {
-        true => Ok(()),
-        false => Err(object
+    if values.all(|value| Some(value) == first) {
+        Ok(())
+    } else {
+        Err(object
             .bad_value(name, "it is written more than once, with different values")
-            .into()),
+            .into())
     }
 }
 

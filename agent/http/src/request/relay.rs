@@ -69,9 +69,10 @@ impl HttpApi {
         let waits = options.filter(|options| options.index > 0);
         let proxy_wait = requested_wait(query).ok().flatten();
         let is_stream = head.uri.path() == EVENTS;
-        let slot = match waits.is_some() || proxy_wait.is_some() || is_stream {
-            true => Some(self.blocking_queries.enter(&self.limits(), None)?),
-            false => None,
+        let slot = if waits.is_some() || proxy_wait.is_some() || is_stream {
+            Some(self.blocking_queries.enter(&self.limits(), None)?)
+        } else {
+            None
         };
         let limit = match (&waits, proxy_wait) {
             (Some(options), _) => RelayTimeout::Blocking(self.longest_wait(options.wait)),

@@ -379,9 +379,10 @@ impl AntiEntropyDriver {
                 }
                 table.node_in_sync = false;
                 plan::block(&mut table, sent);
-                match lacks_namespace {
-                    true => WriteConsequence::RetryWhenPermitted,
-                    false => WriteConsequence::Retry,
+                if lacks_namespace {
+                    WriteConsequence::RetryWhenPermitted
+                } else {
+                    WriteConsequence::Retry
                 }
             }
             Ok(_) => {

@@ -36,9 +36,10 @@ impl ProviderAddress {
     /// Errors: why this address or these certificates cannot be used.
     pub(crate) fn new(url: &str, ca_certificates: &str) -> Result<Self, String> {
         let address = Self::of_key_set(url, ca_certificates)?;
-        match address.is_protected() {
-            true => Ok(address),
-            false => Err(format!("{url:?} {HTTPS_RULE}")),
+        if address.is_protected() {
+            Ok(address)
+        } else {
+            Err(format!("{url:?} {HTTPS_RULE}"))
         }
     }
 

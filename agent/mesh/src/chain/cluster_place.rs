@@ -29,9 +29,10 @@ impl ClusterPlace {
         if !peer.is_empty() {
             return Self::Peer(peer.to_ascii_lowercase());
         }
-        match datacenter.is_empty() || datacenter.eq_ignore_ascii_case(own) {
-            true => Self::Local,
-            false => Self::Datacenter(datacenter.to_ascii_lowercase()),
+        if datacenter.is_empty() || datacenter.eq_ignore_ascii_case(own) {
+            Self::Local
+        } else {
+            Self::Datacenter(datacenter.to_ascii_lowercase())
         }
     }
 

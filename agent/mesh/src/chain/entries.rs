@@ -86,16 +86,20 @@ impl TargetLocation {
 
     /// Where a redirect at this target leads. Service and datacenter stay the same unless it names others.
     fn redirected(&self, to: &ServiceRedirect) -> Self {
-        let or_own = |named: &String, own: &String| match named.is_empty() {
-            true => own.clone(),
-            false => named.clone(),
+        let or_own = |named: &String, own: &String| {
+            if named.is_empty() {
+                own.clone()
+            } else {
+                named.clone()
+            }
         };
         Self {
             service: or_own(&to.service, &self.service),
             subset: to.service_subset.clone(),
-            datacenter: match to.peer.is_empty() {
-                true => or_own(&to.datacenter, &self.datacenter),
-                false => String::new(),
+            datacenter: if to.peer.is_empty() {
+                or_own(&to.datacenter, &self.datacenter)
+            } else {
+                String::new()
             },
             peer: to.peer.clone(),
         }
@@ -214,9 +218,10 @@ pub(crate) fn follow(
             location = next;
             continue;
         }
-        let subset = match at.subset.is_empty() {
-            true => &resolver.default_subset,
-            false => &at.subset,
+        let subset = if at.subset.is_empty() {
+            &resolver.default_subset
+        } else {
+            &at.subset
         };
         if !subset.is_empty() && !resolver.subsets.contains_key(subset) {
             let why = format!("service-resolver {} has no subset {subset:?}", at.service);

@@ -224,9 +224,10 @@ impl GraphCompiler<'_, '_> {
 
     /// The content of an entry that applies to single requests, if it exists and the protocol is HTTP.
     fn http_entry(&mut self, kind: Kind, name: &str) -> Option<ConfigEntryBody> {
-        match is_http(&self.graph.protocol) {
-            true => self.body(kind, name),
-            false => None,
+        if is_http(&self.graph.protocol) {
+            self.body(kind, name)
+        } else {
+            None
         }
     }
 
@@ -254,9 +255,10 @@ impl GraphCompiler<'_, '_> {
 
     /// The name of the node that gets the requests to a service or subset. It is added if it is new.
     fn destination(&mut self, service: &str, subset: &str) -> Result<String, ProxyProblem> {
-        let splits = match subset.is_empty() {
-            true => self.splits(service, &mut Vec::new())?,
-            false => None,
+        let splits = if subset.is_empty() {
+            self.splits(service, &mut Vec::new())?
+        } else {
+            None
         };
         let Some(splits) = splits else {
             return self.resolver(service, subset);
@@ -301,9 +303,10 @@ impl GraphCompiler<'_, '_> {
         for split in &splitter.splits {
             let to = named_or(&split.service, service);
             let weight = u32::try_from(split.weight.hundredths).unwrap_or_default();
-            let below = match split.service_subset.is_empty() {
-                true => self.splits(to, above)?,
-                false => None,
+            let below = if split.service_subset.is_empty() {
+                self.splits(to, above)?
+            } else {
+                None
             };
             let Some(below) = below else {
                 let next = self.resolver(to, &split.service_subset)?;
@@ -341,9 +344,10 @@ impl GraphCompiler<'_, '_> {
                 failover.push(id);
             }
         }
-        let failover_policy = match failover.is_empty() {
-            true => None,
-            false => self.failover_policy(&followed),
+        let failover_policy = if failover.is_empty() {
+            None
+        } else {
+            self.failover_policy(&followed)
         };
         let resolver = followed.resolver();
         let prioritize_by_locality = self.prioritize_by_locality(resolver);

@@ -369,9 +369,10 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             .collect();
         let is_wanted = !on.is_empty() || !statuses.is_empty();
         RouteRetryPolicy {
-            most: match is_wanted {
-                true => destination.num_retries.max(1),
-                false => 0,
+            most: if is_wanted {
+                destination.num_retries.max(1)
+            } else {
+                0
             },
             on,
             statuses,

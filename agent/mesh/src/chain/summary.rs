@@ -428,9 +428,10 @@ pub fn route_conditions(test: &HttpMatch) -> String {
     }
     parts.extend(test.header.iter().map(header_condition));
     parts.extend(test.query_param.iter().map(parameter_condition));
-    match parts.is_empty() {
-        true => "all requests".to_owned(),
-        false => parts.join(", "),
+    if parts.is_empty() {
+        "all requests".to_owned()
+    } else {
+        parts.join(", ")
     }
 }
 

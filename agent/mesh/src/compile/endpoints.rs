@@ -53,10 +53,11 @@ pub(crate) fn candidates(
     let is_in_subset = LazyCell::new(|| subset_filter(&target.filter, target.only_passing));
     move |row| {
         let is = |status: &str| row.checks.iter().any(|check| check.status == status);
-        let is_meant = match is_gateway(row) {
+        let is_meant = if is_gateway(row) {
             // The gateway selects the instances of the subset.
-            true => target.instance.is_empty(),
-            false => is_in_subset(row) && is_instance(row, &target.instance),
+            target.instance.is_empty()
+        } else {
+            is_in_subset(row) && is_instance(row, &target.instance)
         };
         // A caller that names an address means that instance, whatever its health.
         if !is_meant || (is("critical") && !has_address(row, &target.instance)) {
@@ -145,9 +146,10 @@ fn endpoint(
     // Skip host names: endpoints need an IP address, and there is no resolver here.
     let ip = address.parse().ok()?;
     let weights = service.weights.as_ref();
-    let weight = match is("warning") {
-        true => weights.map_or(1, |weights| weights.warning),
-        false => weights.map_or(1, |weights| weights.passing),
+    let weight = if is("warning") {
+        weights.map_or(1, |weights| weights.warning)
+    } else {
+        weights.map_or(1, |weights| weights.passing)
     };
     let is_here = row.node.name.eq_ignore_ascii_case(node) && is_ours(&service.id);
     let plan = EndpointPlan {

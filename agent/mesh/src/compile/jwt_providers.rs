@@ -105,9 +105,10 @@ fn provider_plan(name: &str, provider: &JwtProvider, keys: ProviderKeysPlan) -> 
         name: name.to_owned(),
         issuer: provider.issuer.clone(),
         audiences: provider.audiences.clone(),
-        locations: match locations.is_empty() {
-            true => JwtProviderPlan::default_locations(),
-            false => locations,
+        locations: if locations.is_empty() {
+            JwtProviderPlan::default_locations()
+        } else {
+            locations
         },
         forwarding: forwarding.map(|forwarding| PayloadForwarding {
             header: forwarding.header_name.clone(),

@@ -409,8 +409,9 @@ fn test(json: &str) -> Value {
 
 /// Formats a duration; zero means no limit.
 fn time(time: Duration) -> String {
-    match time.is_zero() {
-        true => "none".to_owned(),
-        false => duration::format(time),
+    if time.is_zero() {
+        "none".to_owned()
+    } else {
+        duration::format(time)
     }
 }

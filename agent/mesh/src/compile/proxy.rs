@@ -463,11 +463,10 @@ fn upstream(
         ));
     }
     if branches.is_empty() || branches.iter().any(|branch| branch.targets.is_empty()) {
-        let why = match weft_proto::service_name::ServiceName::parse(&wanted.name).is_in_default() {
-            true => "its instances are not known yet, or it resolves to no service",
-            false => {
-                "its instances are not known yet, it resolves to no service, or no token of this agent may read its namespace (see weft views)"
-            }
+        let why = if weft_proto::service_name::ServiceName::parse(&wanted.name).is_in_default() {
+            "its instances are not known yet, or it resolves to no service"
+        } else {
+            "its instances are not known yet, it resolves to no service, or no token of this agent may read its namespace (see weft views)"
         };
         problems.push(unusable("proxy.endpoints_unknown", why.to_owned()));
     }

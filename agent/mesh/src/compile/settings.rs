@@ -18,10 +18,11 @@ impl ProxyProblem {
         Self {
             reason: notice.reason,
             detail: notice.message_for(subject),
-            severity: match notice.is_refused {
+            severity: if notice.is_refused {
                 // New entries with such a setting are refused, but this one was stored before.
-                true => ProblemSeverity::Critical,
-                false => ProblemSeverity::Warning,
+                ProblemSeverity::Critical
+            } else {
+                ProblemSeverity::Warning
             },
         }
     }

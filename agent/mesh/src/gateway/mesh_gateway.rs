@@ -166,15 +166,16 @@ impl<'a> CalledTarget<'a> {
             });
         }
         let name = MeshServerName::parse(server_name).filter(|name| name.domain == domain)?;
-        Some(match name.is_external {
-            true => Self::Exported {
+        Some(if name.is_external {
+            Self::Exported {
                 service: name.called,
                 peer: name.place,
-            },
-            false => Self::Service {
+            }
+        } else {
+            Self::Service {
                 name: name.called,
                 datacenter: name.place,
-            },
+            }
         })
     }
 
@@ -434,9 +435,10 @@ impl<'a> ServerNameReader<'a> {
             self.note_unknown("the exported services".to_owned());
         }
         let mut consumers = consumers?.into_iter();
-        match consumers.any(|consumer| consumer.eq_ignore_ascii_case(peer)) {
-            true => self.instances(&whole_service(service)),
-            false => Some(EndpointSet::default()),
+        if consumers.any(|consumer| consumer.eq_ignore_ascii_case(peer)) {
+            self.instances(&whole_service(service))
+        } else {
+            Some(EndpointSet::default())
         }
     }
 
@@ -624,9 +626,10 @@ fn wan_address(row: &InstanceHealth<'_>) -> String {
         Some(wan) => (wan.address.as_str(), service.port),
         None => (own, service.port),
     };
-    match host.contains(':') {
-        true => format!("[{host}]:{port}"),
-        false => format!("{host}:{port}"),
+    if host.contains(':') {
+        format!("[{host}]:{port}")
+    } else {
+        format!("{host}:{port}")
     }
 }
 

@@ -131,14 +131,15 @@ fn client_addresses(
     };
     let mut trusted_proxies = Vec::new();
     for network in written.into_iter().map(str::trim) {
-        match parse_network(network).is_some() {
-            true => trusted_proxies.push(network.to_owned()),
-            false => report(
+        if parse_network(network).is_some() {
+            trusted_proxies.push(network.to_owned())
+        } else {
+            report(
                 "gateway.trusted_proxy",
                 format!(
                     "trusted_proxies: {network:?} is neither an IP address nor a network such as 10.0.0.0/8"
                 ),
-            ),
+            )
         }
     }
     let mode = settings.text("proxy_protocol").unwrap_or_default();

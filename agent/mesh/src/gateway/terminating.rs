@@ -417,9 +417,10 @@ fn instance(row: &InstanceHealth<'_>) -> Option<(String, u16, u32)> {
     };
     let port = u16::try_from(port).ok().filter(|port| *port != 0)?;
     let weights = service.weights.as_ref();
-    let weight = match is("warning") {
-        true => weights.map_or(1, |weights| weights.warning),
-        false => weights.map_or(1, |weights| weights.passing),
+    let weight = if is("warning") {
+        weights.map_or(1, |weights| weights.warning)
+    } else {
+        weights.map_or(1, |weights| weights.passing)
     };
     Some((host.to_owned(), port, weight))
 }

@@ -114,9 +114,10 @@ impl CatalogReader {
         }
         let read = poll_fn(move |context| {
             let mut watches = watches.iter_mut();
-            match watches.any(|watch| Pin::new(watch).poll(context).is_ready()) {
-                true => Poll::Ready(()),
-                false => Poll::Pending,
+            if watches.any(|watch| Pin::new(watch).poll(context).is_ready()) {
+                Poll::Ready(())
+            } else {
+                Poll::Pending
             }
         });
         async move {

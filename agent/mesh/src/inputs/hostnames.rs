@@ -182,9 +182,12 @@ impl HostnameLookupTask {
             let looking = self.resolver.resolve(&hostname);
             let found = tokio::time::timeout(LOOKUP_TIMEOUT, looking).await;
             let found = found.unwrap_or_else(|_| Err("no response in time".to_owned()));
-            let found = found.and_then(|found| match found.addresses.is_empty() {
-                true => Err("it has no address".to_owned()),
-                false => Ok(found),
+            let found = found.and_then(|found| {
+                if found.addresses.is_empty() {
+                    Err("it has no address".to_owned())
+                } else {
+                    Ok(found)
+                }
             });
             self.metrics.count(found.is_ok());
             let rest = match &found {
@@ -250,9 +253,10 @@ mod tests {
     impl HostnameResolver for ScriptedResolver {
         async fn resolve(&self, _: &str) -> Result<HostnameAddresses, String> {
             let mut answers = self.0.lock();
-            match answers.is_empty() {
-                true => Err("over".to_owned()),
-                false => answers.remove(0),
+            if answers.is_empty() {
+                Err("over".to_owned())
+            } else {
+                answers.remove(0)
             }
         }
     }

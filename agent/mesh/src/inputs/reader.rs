@@ -247,9 +247,10 @@ impl CatalogInputReader {
         let name = weft_catalog::mesh::destination(service).unwrap_or_default();
         let deciding =
             authorizers::services(&self.authorizers(&name, &mut Vec::new()).unwrap_or_default());
-        match deciding.is_empty() {
-            true => self.merged(service),
-            false => self.merged(&with_upstreams(service, own_upstreams(&deciding))),
+        if deciding.is_empty() {
+            self.merged(service)
+        } else {
+            self.merged(&with_upstreams(service, own_upstreams(&deciding)))
         }
     }
 

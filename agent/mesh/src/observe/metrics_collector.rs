@@ -132,9 +132,10 @@ impl Collector for MeshCollector {
                     .encode_gauge(&certificate.not_after)?;
             }
         }
-        let usage = match self.0.observed.process.load().is_some() {
-            true => *self.0.process_metrics.usage.lock(),
-            false => Some(ResourceUsage::of_this_process()),
+        let usage = if self.0.observed.process.load().is_some() {
+            *self.0.process_metrics.usage.lock()
+        } else {
+            Some(ResourceUsage::of_this_process())
         };
         if let Some(usage) = usage {
             resources(usage, &mut encoder)?;

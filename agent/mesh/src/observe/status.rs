@@ -116,10 +116,11 @@ pub(crate) fn proxy_statuses(
                 gateway_addresses,
                 index: made.snapshot.index,
                 applied_index: 0,
-                intentions_index: match is_gateway {
+                intentions_index: if is_gateway {
                     // It enforces none: its clients are outside the mesh.
-                    true => Some(made.snapshot.index),
-                    false => inbound.and_then(|inbound| inbound.intentions.index),
+                    Some(made.snapshot.index)
+                } else {
+                    inbound.and_then(|inbound| inbound.intentions.index)
                 },
                 leaf_serial: plan
                     .leaf

@@ -111,9 +111,10 @@ impl MeshReconciler {
         }
         let running = RunningTerminatingGateway {
             name: gateway.service.name.clone(),
-            ports: match plans.is_empty() {
-                true => Vec::new(),
-                false => gateway.ports.clone(),
+            ports: if plans.is_empty() {
+                Vec::new()
+            } else {
+                gateway.ports.clone()
             },
         };
         if !made.external_proxies.contains_key(id) {

@@ -124,9 +124,10 @@ fn text_but(texts: &BTreeSet<&str>) -> String {
     }
     let escaped = |letter: &char| regex::escape(&letter.to_string());
     let firsts: String = rests.keys().map(escaped).collect();
-    let other = match firsts.is_empty() {
-        true => ".+".to_owned(),
-        false => format!("[^{firsts}].*"),
+    let other = if firsts.is_empty() {
+        ".+".to_owned()
+    } else {
+        format!("[^{firsts}].*")
     };
     let end = (!texts.contains("")).then(String::new);
     let longer = rests

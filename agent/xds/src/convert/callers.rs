@@ -129,9 +129,10 @@ impl CallerAccess {
         if !allows_by_default || rest.is_empty() {
             return;
         }
-        match entries.into_iter().flatten().any(requires_token) {
-            true => out.deny_token(ANY_SERVICE),
-            false => self.0.extend(rest.iter().map(|path| callers(path))),
+        if entries.into_iter().flatten().any(requires_token) {
+            out.deny_token(ANY_SERVICE)
+        } else {
+            self.0.extend(rest.iter().map(|path| callers(path)))
         }
     }
 
@@ -288,17 +289,15 @@ fn request_conditions(http: &HttpPermission, purpose: MatchPurpose) -> Conjuncti
 fn checked_header(header: &HeaderMatch, purpose: MatchPurpose) -> Principal {
     let present = header_condition(presence_matcher(&header.name));
     if header.present {
-        return match header.invert {
-            true => not(present),
-            false => present,
-        };
+        return if header.invert { not(present) } else { present };
     }
     let value = |value: StringMatcher| header_condition(value_matcher(&header.name, value));
     let comma = text_matcher(MatchPattern::Contains(",".to_owned()), false);
     let has_exact_comma = header.exact.contains(',');
-    let every_value = match has_exact_comma {
-        true => value(wanted_value(header)),
-        false => all_of(vec![value(wanted_value(header)), not(value(comma))]),
+    let every_value = if has_exact_comma {
+        value(wanted_value(header))
+    } else {
+        all_of(vec![value(wanted_value(header)), not(value(comma))])
     };
     let any_value = value(regex_matcher(any_value_pattern(header)));
     match (purpose, header.invert) {

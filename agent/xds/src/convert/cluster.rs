@@ -193,9 +193,10 @@ pub(super) fn cluster_names(upstream: &UpstreamPlan) -> Vec<String> {
         labels.dedup();
         let labels = labels.join(",");
         let is_plain = labels.is_empty() || labels == *upstream.name;
-        let name = match is_plain && *upstream.name != *APPLICATION {
-            true => upstream.name.to_string(),
-            false => format!("{}~{labels}", upstream.name),
+        let name = if is_plain && *upstream.name != *APPLICATION {
+            upstream.name.to_string()
+        } else {
+            format!("{}~{labels}", upstream.name)
         };
         let twins = names.iter().filter(|other| {
             let rest = other.strip_prefix(&name);
@@ -461,8 +462,9 @@ const fn own_limit(own: u32, general: u32) -> u32 {
 }
 
 fn nonzero(timeout: Duration) -> Duration {
-    match timeout.is_zero() {
-        true => CONNECT_TIMEOUT,
-        false => timeout,
+    if timeout.is_zero() {
+        CONNECT_TIMEOUT
+    } else {
+        timeout
     }
 }

@@ -64,9 +64,10 @@ pub(super) fn inbound_chain(
     let filters = match (plan.http, access) {
         (Some(http), _) => {
             let base = connection_manager(service, name, http, plan.idle_timeout);
-            let forwards = match http.hides_caller {
-                true => ForwardClientCertDetails::Sanitize,
-                false => ForwardClientCertDetails::SanitizeSet,
+            let forwards = if http.hides_caller {
+                ForwardClientCertDetails::Sanitize
+            } else {
+                ForwardClientCertDetails::SanitizeSet
             };
             let manager = HttpConnectionManager {
                 http_filters: [

@@ -83,9 +83,10 @@ pub(super) fn wanted_value(header: &HeaderMatch) -> StringMatcher {
 }
 
 fn header_matcher(header: &HeaderMatch) -> HeaderMatcher {
-    let matcher = match header.present {
-        true => presence_matcher(&header.name),
-        false => value_matcher(&header.name, wanted_value(header)),
+    let matcher = if header.present {
+        presence_matcher(&header.name)
+    } else {
+        value_matcher(&header.name, wanted_value(header))
     };
     HeaderMatcher {
         invert_match: header.invert,

@@ -393,9 +393,12 @@ impl SentRequest<'_> {
 }
 
 fn text_matches(matcher: &StringMatcher, text: &str) -> bool {
-    let fold = |text: &str| match matcher.ignore_case {
-        true => text.to_ascii_lowercase(),
-        false => text.to_owned(),
+    let fold = |text: &str| {
+        if matcher.ignore_case {
+            text.to_ascii_lowercase()
+        } else {
+            text.to_owned()
+        }
     };
     match matcher.match_pattern.as_ref().unwrap() {
         MatchPattern::Exact(exact) => fold(text) == fold(exact),

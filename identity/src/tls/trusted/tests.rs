@@ -111,9 +111,10 @@ async fn handshake(
     );
     let errors = [connected.err(), accepted.err()].into_iter().flatten();
     let errors: Vec<String> = errors.map(|error| error.to_string()).collect();
-    match errors.is_empty() {
-        true => "accepted".to_owned(),
-        false => errors.join("; "),
+    if errors.is_empty() {
+        "accepted".to_owned()
+    } else {
+        errors.join("; ")
     }
 }
 

@@ -289,12 +289,13 @@ impl ClusterPlanner<'_> {
             exceptions,
             ..MeshPod::default()
         };
-        match json!(mesh).to_string().len() <= RECORD_BYTES_MAX {
-            true => Ok(PlannedPod { pod, mesh, names }),
-            false => Err((
+        if json!(mesh).to_string().len() <= RECORD_BYTES_MAX {
+            Ok(PlannedPod { pod, mesh, names })
+        } else {
+            Err((
                 "TooLarge",
                 "it has too many Services, ports or upstreams for the mesh".to_owned(),
-            )),
+            ))
         }
     }
 

@@ -277,9 +277,10 @@ impl Http2BodyWriter {
 
     fn end(&mut self, trailers: &[u8]) -> io::Result<()> {
         let trailers = trailers_of(trailers)?;
-        let ended = match trailers.is_empty() {
-            true => self.stream.send_data(Bytes::new(), true),
-            false => self.stream.send_trailers(trailers),
+        let ended = if trailers.is_empty() {
+            self.stream.send_data(Bytes::new(), true)
+        } else {
+            self.stream.send_trailers(trailers)
         };
         ended.map_err(io::Error::other)
     }

@@ -293,12 +293,13 @@ impl RequestConversion {
                     let (answer, stream) = sent.map_err(io::Error::other)?;
                     self.unanswered = MissingResponse::Lost;
                     self.response = ResponseProgress::Head { answer, is_head };
-                    self.request = match is_whole {
-                        true => Http2RequestProgress::All,
-                        false => Http2RequestProgress::Body {
+                    self.request = if is_whole {
+                        Http2RequestProgress::All
+                    } else {
+                        Http2RequestProgress::Body {
                             writer: Http2BodyWriter::of_request(stream, length),
                             has_ended: false,
-                        },
+                        }
                     };
                 }
                 Http2RequestProgress::Body { writer, has_ended } if !*has_ended => {

@@ -284,9 +284,10 @@ impl Http2ResponseWriter {
             }
             let parsed = self.head.parse(&self.input, self.summary);
             let Some(length) = parsed.map_err(malformed)? else {
-                return match self.has_ended {
-                    true => Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into())),
-                    false => Poll::Pending,
+                return if self.has_ended {
+                    Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()))
+                } else {
+                    Poll::Pending
                 };
             };
             let bytes = self.input.split_to(length).freeze();

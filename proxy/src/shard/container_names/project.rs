@@ -192,9 +192,10 @@ pub(super) async fn find(
     let leads_on = query.namespace.is_none()
         && !(query.is_local() && caller.is_some_and(|own| own.services.contains(service)))
         && projects.iter().all(|one| one == NO_PROJECT);
-    match leads_on {
-        true => Ok(found("", address, true)),
-        false => Err(ResponseCode::NXDomain),
+    if leads_on {
+        Ok(found("", address, true))
+    } else {
+        Err(ResponseCode::NXDomain)
     }
 }
 

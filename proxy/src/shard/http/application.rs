@@ -125,17 +125,16 @@ impl ProxyShard {
         // Boxed like all handshakes, which are rare: otherwise the task of each request would have room for one.
         let connected = Box::pin(self.dial_external(called, first, limit)).await?;
         let instance = CalledInstance::new(external, connected.instance, connected.active);
-        let open = match uses_http2 {
-            true => {
-                start_http2(
-                    self,
-                    connected.socket,
-                    (&instance.address, instance.pool_key()),
-                    limit,
-                )
-                .await?
-            }
-            false => HttpTransport::local(connected.socket).into(),
+        let open = if uses_http2 {
+            start_http2(
+                self,
+                connected.socket,
+                (&instance.address, instance.pool_key()),
+                limit,
+            )
+            .await?
+        } else {
+            HttpTransport::local(connected.socket).into()
         };
         Ok((open, Some(instance)))
     }
@@ -276,9 +275,10 @@ async fn connect_local(
         return Ok(open);
     }
     let socket = dial_from(source, service, address, limit).await?;
-    match uses_http2 {
-        true => start_http2(shard, socket, (address, key), limit).await,
-        false => Ok(HttpTransport::local(socket).into()),
+    if uses_http2 {
+        start_http2(shard, socket, (address, key), limit).await
+    } else {
+        Ok(HttpTransport::local(socket).into())
     }
 }
 

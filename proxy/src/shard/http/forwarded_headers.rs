@@ -115,9 +115,10 @@ impl ParsedRequest {
             }
         }
         let stated = set.addresses.trim_end_matches(SEPARATOR);
-        let client = match is_trusted {
-            true => trusted.client(peer, stated),
-            false => peer,
+        let client = if is_trusted {
+            trusted.client(peer, stated)
+        } else {
+            peer
         };
         set.is_client_unknown = trusted.is_client_unknown(stated);
         // Writing to a string cannot fail.

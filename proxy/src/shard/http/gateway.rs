@@ -182,9 +182,10 @@ impl ProxyShard {
                     request.head.keeps_alive &= now.is_some() && !self.connections.is_draining();
                     last = now.unwrap_or(last);
                     let current = last.1.http.unwrap_or_default();
-                    let canonical = match current == http {
-                        true => Ok(()),
-                        false => request.normalise(current),
+                    let canonical = if current == http {
+                        Ok(())
+                    } else {
+                        request.normalise(current)
                     };
                     canonical.and_then(|()| check_size(&request, &last.1))
                 }
@@ -230,15 +231,14 @@ impl ProxyShard {
         let address = request.set_forwarded_headers(peer, uses_tls, &port.trusted, is_tap_id);
         pins.set_client(address);
         let behind_proxy;
-        let client = match address == peer {
-            true => &connection.client,
-            false => {
-                behind_proxy = DownstreamClient {
-                    address: Some(SocketAddr::new(address, 0)),
-                    ..connection.client.clone()
-                };
-                &behind_proxy
-            }
+        let client = if address == peer {
+            &connection.client
+        } else {
+            behind_proxy = DownstreamClient {
+                address: Some(SocketAddr::new(address, 0)),
+                ..connection.client.clone()
+            };
+            &behind_proxy
         };
         match choose_upstream(service, port, &connection.server_name, request) {
             Ok(upstream) => {
@@ -278,13 +278,14 @@ fn served(config: &RunningConfig, id: &str, bind: SocketAddr) -> Option<ServedPo
 fn check_size(request: &ParsedRequest, port: &GatewayPort) -> Result<(), MessageRefusal> {
     let length = request.bytes.len();
     request.head.has_room(length)?;
-    match length > port.head_bytes_max {
-        true => Err(MessageRefusal {
+    if length > port.head_bytes_max {
+        Err(MessageRefusal {
             status: 431,
             reason: "http.head_too_large",
             detail: "the request headers are larger than MaxRequestHeadersKB of this gateway allows",
-        }),
-        false => Ok(()),
+        })
+    } else {
+        Ok(())
     }
 }
 

@@ -319,9 +319,10 @@ impl ProxyShard {
                     let normalised_for = last.1;
                     let is_there = refresh(&self.context.config(), &mut last);
                     request.head.keeps_alive &= is_there && !self.connections.is_draining();
-                    match last.1 == normalised_for {
-                        true => Ok(()),
-                        false => request.normalise(last.1),
+                    if last.1 == normalised_for {
+                        Ok(())
+                    } else {
+                        request.normalise(last.1)
                     }
                 }
                 Err(refusal) => Err(refusal),

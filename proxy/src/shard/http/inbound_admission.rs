@@ -176,8 +176,9 @@ pub(super) fn routed_caller(
 /// HTTP version of the service's application.
 pub(super) fn protocol(service: &MeshService) -> &'static str {
     let http = service.inbound.as_ref().and_then(|inbound| inbound.http);
-    match http.is_some_and(|http| http.uses_http2) {
-        true => "HTTP/2",
-        false => "HTTP/1.1",
+    if http.is_some_and(|http| http.uses_http2) {
+        "HTTP/2"
+    } else {
+        "HTTP/1.1"
     }
 }

@@ -45,9 +45,10 @@ pub(super) async fn inject_fault<A: RelayStream>(
     let service = &call.outbound.destination;
     if !delay.is_zero() {
         let took = context.clock.monotonic().saturating_sub(call.began);
-        let most = match call.limit.is_zero() {
-            true => delay,
-            false => delay.min(call.limit.saturating_sub(took)),
+        let most = if call.limit.is_zero() {
+            delay
+        } else {
+            delay.min(call.limit.saturating_sub(took))
         };
         if !wait(downstream, most).await {
             return Some(RequestOutcome::ClientClosed);

@@ -184,9 +184,10 @@ impl ProxyShard {
         let status = outcome.map_or(0, |outcome| call.outcome(&outcome, Duration::ZERO).status());
         let mut telemetry = self.recorder.metrics();
         let mirrors = telemetry.mirrors(&copy.pair);
-        match status / 100 == copy.status / 100 {
-            true => mirrors.equal += 1,
-            false => mirrors.different += 1,
+        if status / 100 == copy.status / 100 {
+            mirrors.equal += 1;
+        } else {
+            mirrors.different += 1;
         }
         drop(copy.permit);
     }

@@ -536,9 +536,10 @@ impl<'a> RoutedRequest<'a> {
 
     fn no_endpoint(&self) -> ErrorResponse {
         let detail = self.branch.no_endpoint_detail(&self.outbound.destination);
-        let reason = match self.branch.is_outside_mesh() {
-            true => NO_GATEWAY,
-            false => "proxy.no_endpoint",
+        let reason = if self.branch.is_outside_mesh() {
+            NO_GATEWAY
+        } else {
+            "proxy.no_endpoint"
         };
         ErrorResponse::new(503, reason, detail)
     }
@@ -634,9 +635,10 @@ impl<'a> RoutedRequest<'a> {
 
     /// The failure of an attempt whose response has not begun in time: another one follows only if there is time left.
     pub(super) fn late_failure(&self, now: Duration) -> AttemptFailure {
-        match self.route.try_timeout.is_zero() || self.is_late(now) {
-            true => AttemptFailure::Late,
-            false => AttemptFailure::NoResponse,
+        if self.route.try_timeout.is_zero() || self.is_late(now) {
+            AttemptFailure::Late
+        } else {
+            AttemptFailure::NoResponse
         }
     }
 
@@ -646,13 +648,13 @@ impl<'a> RoutedRequest<'a> {
 
     pub(super) fn timeouts(&self, now: Duration) -> ResponseTimeouts {
         let took = now.saturating_sub(self.began);
-        let left = match self.limit.is_zero() {
-            true => Duration::ZERO,
+        let left = if self.limit.is_zero() {
+            Duration::ZERO
+        } else {
             // Zero would mean no timeout.
-            false => self
-                .limit
+            self.limit
                 .saturating_sub(took)
-                .max(Duration::from_millis(1)),
+                .max(Duration::from_millis(1))
         };
         ResponseTimeouts {
             beginning: deadline::sooner(
@@ -680,9 +682,10 @@ fn write_call(
     let (upstream, tries) = call.last_attempt.get();
     let received = call.response_began.get();
     // A delayed request is marked, although it may have succeeded.
-    let mark = match call.fault.delay.is_zero() {
-        true => "",
-        false => FAULT_DELAY,
+    let mark = if call.fault.delay.is_zero() {
+        ""
+    } else {
+        FAULT_DELAY
     };
     let (service, pair) = (call.service, call.pair);
     let finished = FinishedRequest {

@@ -44,9 +44,10 @@ pub(super) fn route<'a>(
     let mut rng = shard.context.rng.borrow_mut();
     let (straight, all, nowhere) = &*DEFAULT_ROUTE;
     let routes = &outbound.routes;
-    let found = match routes.is_empty() {
-        true => None,
-        false => matching_route(routes, request),
+    let found = if routes.is_empty() {
+        None
+    } else {
+        matching_route(routes, request)
     };
     let route = found.map_or(straight, |at| &routes[at]);
     let mut new_cookies = Vec::new();
@@ -168,9 +169,10 @@ fn note_route(
     {
         notes.note(|| {
             let (number, service) = (at + 1, &outbound.destination);
-            let owner = match outbound.branch_pairs.is_empty() {
-                true => format!("service-router {service}"),
-                false => "the gateway".to_owned(),
+            let owner = if outbound.branch_pairs.is_empty() {
+                format!("service-router {service}")
+            } else {
+                "the gateway".to_owned()
             };
             format!("route {number} of {owner}: {}", route.conditions)
         });

@@ -36,9 +36,10 @@ async fn counting(deed: Deed, two: bool) -> (SocketAddr, Arc<AtomicUsize>) {
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
             let count = count.clone();
-            match two {
-                true => tokio::spawn(in_two(deed, stream, count)),
-                false => tokio::spawn(in_one(deed, stream, count)),
+            if two {
+                tokio::spawn(in_two(deed, stream, count))
+            } else {
+                tokio::spawn(in_one(deed, stream, count))
             };
         }
     });
@@ -366,9 +367,10 @@ fn each_attempt_has_only_so_much_time() {
                     ..again(2, condition)
                 };
                 let calls = calls(&mesh, app, near, false, route).await;
-                let kind = match is_grpc {
-                    true => "|Content-Type: application/grpc",
-                    false => "",
+                let kind = if is_grpc {
+                    "|Content-Type: application/grpc"
+                } else {
+                    ""
                 };
                 let (status, reason, _) = ask(calls.web, &format!("{POST}{kind}||end")).await;
                 let case = format!("{condition:?}, near: {near}, gRPC: {is_grpc}");

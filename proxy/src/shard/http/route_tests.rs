@@ -238,9 +238,12 @@ async fn unwell(bad: u32, head: &'static str) -> SocketAddr {
         let mut count = 0;
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut received = Vec::new();
-            let is_whole = |received: &[u8]| match received.starts_with(b"POST") {
-                true => received.ends_with(b"end"),
-                false => received.ends_with(b"\r\n\r\n"),
+            let is_whole = |received: &[u8]| {
+                if received.starts_with(b"POST") {
+                    received.ends_with(b"end")
+                } else {
+                    received.ends_with(b"\r\n\r\n")
+                }
             };
             while !is_whole(&received) {
                 stream.read_buf(&mut received).await.unwrap();

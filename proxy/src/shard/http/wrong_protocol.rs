@@ -35,9 +35,10 @@ pub(super) fn other_protocol(
 impl ErrorResponse {
     /// The response if the application of the service `name` speaks `found`.
     pub(super) fn wrong_protocol(name: &str, uses_http2: bool, found: SpokenProtocol) -> Self {
-        let (declared, expected, other) = match uses_http2 {
-            true => ("http2 or grpc", "HTTP/2", "http"),
-            false => ("http", "HTTP", "http2 or grpc"),
+        let (declared, expected, other) = if uses_http2 {
+            ("http2 or grpc", "HTTP/2", "http")
+        } else {
+            ("http", "HTTP", "http2 or grpc")
         };
         let set = "set Protocol of its service-defaults to";
         let what = match found {

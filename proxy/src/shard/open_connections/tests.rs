@@ -182,9 +182,10 @@ async fn drain_one(mesh: &TestMesh, removes_caller: bool) {
     // Only the proxy of the removed service uses the test clock.
     let clock = Arc::new(TestClock::default());
     let (draining, other) = (Node::with_clock(mesh, clock.clone()), Node::new(mesh));
-    let (near, far) = match removes_caller {
-        true => (&draining, &other),
-        false => (&other, &draining),
+    let (near, far) = if removes_caller {
+        (&draining, &other)
+    } else {
+        (&other, &draining)
     };
     let app = application("").await;
     let db = far.called(mesh, "db", app, ALLOW_WEB).await;

@@ -132,9 +132,10 @@ impl ShardRecorder {
     /// The taps that can select a connection.
     pub(in crate::shard) fn connection_taps(&self, pair: &ServicePair) -> Option<CandidateTaps> {
         let config = self.context.config();
-        match config.taps.is_empty() {
-            true => None,
-            false => CandidateTaps::of(&config.taps, pair, None),
+        if config.taps.is_empty() {
+            None
+        } else {
+            CandidateTaps::of(&config.taps, pair, None)
         }
     }
 
@@ -293,9 +294,10 @@ impl FinishedRequest<'_> {
                 trail: self.notes.trail.borrow().clone(),
                 progress: self.notes.progress.get().as_str().to_owned(),
                 trace_id: trace::trace_id(self.spans.innermost(), seen),
-                request_id: match observed.request_id.is_empty() {
-                    true => id.unwrap_or_default(),
-                    false => observed.request_id.clone(),
+                request_id: if observed.request_id.is_empty() {
+                    id.unwrap_or_default()
+                } else {
+                    observed.request_id.clone()
                 },
                 ..observed
             }
@@ -371,9 +373,10 @@ fn known_trail(
     // A denial is the reason itself.
     if !is_denied && !observed.reason.is_empty() {
         let (reason, detail) = (&observed.reason, &observed.detail);
-        trail.push(match detail.is_empty() {
-            true => reason.clone(),
-            false => format!("{reason}: {detail}"),
+        trail.push(if detail.is_empty() {
+            reason.clone()
+        } else {
+            format!("{reason}: {detail}")
         });
     }
     trail

@@ -275,11 +275,12 @@ impl Node {
             connect_timeout: Duration::from_secs(5),
             ..UpstreamBranch::default()
         };
-        outbound.branches = match self.routes.is_empty() {
-            true => vec![branch(vec![target(endpoints.collect())])],
-            false => endpoints
+        outbound.branches = if self.routes.is_empty() {
+            vec![branch(vec![target(endpoints.collect())])]
+        } else {
+            endpoints
                 .map(|one| branch(vec![target(vec![one])]))
-                .collect(),
+                .collect()
         };
         service.outbounds = vec![Arc::new(outbound)];
         self.with(service).await;

@@ -118,9 +118,10 @@ pub(super) fn text_of(problem: &Problem) -> String {
     let own = problem.detail.clone().or_else(|| problem.r#type.clone());
     let parts = problem.subproblems.iter().map(ToString::to_string);
     let all: Vec<String> = own.into_iter().chain(parts).collect();
-    match all.is_empty() {
-        true => "the certificate authority refused without an explanation".to_owned(),
-        false => all.join("; "),
+    if all.is_empty() {
+        "the certificate authority refused without an explanation".to_owned()
+    } else {
+        all.join("; ")
     }
 }
 

@@ -338,9 +338,10 @@ impl CertificateOrders<'_> {
             }
             is_changed = true;
         }
-        match is_changed {
-            true => record.save().await,
-            false => Ok(()),
+        if is_changed {
+            record.save().await
+        } else {
+            Ok(())
         }
     }
 }

@@ -218,9 +218,10 @@ async fn failed_check(order: &mut Order, general: String) -> AcmeFailure {
         let errors = errors.filter_map(|challenge| challenge.error.as_ref());
         reasons.extend(errors.map(|problem| format!("{hostname}: {}", text_of(problem))));
     }
-    let message = match reasons.is_empty() {
-        true => general,
-        false => reasons.join("; "),
+    let message = if reasons.is_empty() {
+        general
+    } else {
+        reasons.join("; ")
     };
     AcmeFailure::new("acme.validation", message, KeptProgress::Account)
 }

@@ -49,9 +49,10 @@ pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         refuse_partition(row)?;
         let namespace = Some(text("Namespace")?).filter(|written| !written.is_empty());
         let namespace = namespace.as_deref().unwrap_or(call.namespace());
-        let name = match kind.has_namespaces() {
-            true => ServiceName::new(namespace, &segment).to_string(),
-            false => segment.clone(),
+        let name = if kind.has_namespaces() {
+            ServiceName::new(namespace, &segment).to_string()
+        } else {
+            segment.clone()
         };
         let mut allowed = authorizer.allows(kind, name.as_bytes(), level).allowed;
         // Without `enable_key_list_policy` every token may request a list; the question here is about its rules.

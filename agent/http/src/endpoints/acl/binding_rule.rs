@@ -63,8 +63,8 @@ async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
     let state = current_state(&call).await?;
     let is_import = is_import(&call, find(&state, &id).is_some()) && is_uuid(&id);
     let is_update = !id.is_empty() && !is_import;
-    let rule = match is_import {
-        true => v1::AclBindingRule {
+    let rule = if is_import {
+        v1::AclBindingRule {
             id,
             ..checked(
                 &state,
@@ -73,8 +73,9 @@ async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
                     ..rule
                 },
             )?
-        },
-        false => checked(&state, v1::AclBindingRule { id, ..rule })?,
+        }
+    } else {
+        checked(&state, v1::AclBindingRule { id, ..rule })?
     };
     let id = rule.id.clone();
     let state = write(&call, Op::BindingRuleSet(rule), is_update).await?;

@@ -67,8 +67,8 @@ async fn put(call: &ApiCall, policy: v1::AclPolicy) -> Result<ApiReply, ApiError
             .is_some(),
     ) && is_uuid(&policy.id);
     let is_update = !policy.id.is_empty() && !is_import;
-    let policy = match is_import {
-        true => v1::AclPolicy {
+    let policy = if is_import {
+        v1::AclPolicy {
             id: policy.id.clone(),
             ..checked(
                 &state,
@@ -77,8 +77,9 @@ async fn put(call: &ApiCall, policy: v1::AclPolicy) -> Result<ApiReply, ApiError
                     ..policy
                 },
             )?
-        },
-        false => checked(&state, policy)?,
+        }
+    } else {
+        checked(&state, policy)?
     };
     let id = policy.id.clone();
     let state = write(call, Op::PolicySet(policy), is_update).await?;

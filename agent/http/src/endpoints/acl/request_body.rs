@@ -130,9 +130,10 @@ impl AclRequestBody {
         let of_namespaces = ["Namespace", "AuthMethodNamespace", "BindNamespace"]
             .map(|name| (name, self.namespace_advice()));
         for (name, advice) in of_namespaces.into_iter().chain(NARROWING_FIELDS) {
-            match applied.contains(&name) {
-                true => refuse_conflicting(object, name)?,
-                false => refuse_field(object, name, advice)?,
+            if applied.contains(&name) {
+                refuse_conflicting(object, name)?
+            } else {
+                refuse_field(object, name, advice)?
             }
         }
         self.check_namespace_rules(object)?;

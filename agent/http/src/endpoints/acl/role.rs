@@ -63,12 +63,13 @@ async fn put(mut call: ApiCall, id: String) -> Result<ApiReply, ApiError> {
         state.read(&ReadTrace::off()).acl_role(&id).rows.is_some(),
     ) && is_uuid(&id);
     let is_update = !id.is_empty() && !is_import;
-    let role = match is_import {
-        true => v1::AclRole {
+    let role = if is_import {
+        v1::AclRole {
             id,
             ..checked(&state, String::new(), request)?
-        },
-        false => checked(&state, id, request)?,
+        }
+    } else {
+        checked(&state, id, request)?
     };
     let id = role.id.clone();
     let state = write(&call, Op::RoleSet(role), is_update).await?;

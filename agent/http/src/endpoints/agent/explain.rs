@@ -302,14 +302,13 @@ pub(crate) async fn health(call: ApiCall) -> Result<ApiReply, ApiError> {
     let has_leader = catch_up(&call).await?;
     // The agent of a failed node may still report, and know the cause.
     let failed = failed_nodes_of(&call, &service);
-    let observations = match failed.is_empty() {
-        true => v1::ObserveReply::default(),
-        false => {
-            observe(&call, &service, 0, |seen| {
-                has_reports(seen, &failed, 0) && !awaits_findings(seen, &failed)
-            })
-            .await
-        }
+    let observations = if failed.is_empty() {
+        v1::ObserveReply::default()
+    } else {
+        observe(&call, &service, 0, |seen| {
+            has_reports(seen, &failed, 0) && !awaits_findings(seen, &failed)
+        })
+        .await
     };
     let changes = &visible_changes(&call, &[&service]);
     let explanation = with_facts(&call, has_leader, &observations, |cluster| {
@@ -387,9 +386,10 @@ fn require_service(call: &ApiCall, key: &str) -> Result<(), ApiError> {
     // With the namespace `team`, the key of `api` is also that of `team/api` in `default`.
     let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
     let registered = state.read(&trace).service_name(key);
-    match registered.is_in_default() {
-        true => require(&registered.to_string()),
-        false => Ok(()),
+    if registered.is_in_default() {
+        require(&registered.to_string())
+    } else {
+        Ok(())
     }
 }
 

@@ -84,9 +84,10 @@ impl HostReport {
                 None => json.key("Disk").null(),
             }
             json.key("CollectionTime").raw(&at.to_string());
-            match self.errors.is_empty() {
-                true => json.key("Errors").null(),
-                false => json.key("Errors").strings(&self.errors),
+            if self.errors.is_empty() {
+                json.key("Errors").null()
+            } else {
+                json.key("Errors").strings(&self.errors)
             }
         });
     }

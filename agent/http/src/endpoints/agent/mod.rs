@@ -272,9 +272,10 @@ pub(crate) async fn members(call: ApiCall) -> Result<ApiReply, ApiError> {
     }
     let deps = &call.api.deps;
     // Only servers are in the WAN pool. Client agents list nothing, as in Consul.
-    let pool = match wide(&call) {
-        true => deps.wan.as_ref(),
-        false => Some(&deps.membership),
+    let pool = if wide(&call) {
+        deps.wan.as_ref()
+    } else {
+        Some(&deps.membership)
     };
     let members = pool.map(|pool| pool.members()).unwrap_or_default();
     let shown = members.iter().filter(|member| {
@@ -349,9 +350,10 @@ fn wide(call: &ApiCall) -> bool {
 pub(crate) async fn join(call: ApiCall) -> Result<ApiReply, ApiError> {
     let address = call.required_name_or(StatusCode::INTERNAL_SERVER_ERROR, "Missing address")?;
     let deps = &call.api.deps;
-    let pool = match wide(&call) {
-        true => deps.wan.as_ref().ok_or_else(no_wan_pool)?,
-        false => &deps.membership,
+    let pool = if wide(&call) {
+        deps.wan.as_ref().ok_or_else(no_wan_pool)?
+    } else {
+        &deps.membership
     };
     let joined = pool.join(vec![address]).await;
     joined.map_err(|text| ApiError::internal("agent.join", text))?;

@@ -96,9 +96,10 @@ pub(crate) async fn promote(call: ApiCall) -> Result<ApiReply, ApiError> {
             ApiError::bad_request("canary.setting", text)
         })?,
     };
-    let how = match is_full {
-        true => CanaryChange::PromoteFully,
-        false => CanaryChange::Promote,
+    let how = if is_full {
+        CanaryChange::PromoteFully
+    } else {
+        CanaryChange::Promote
     };
     change(call, how).await
 }

@@ -393,10 +393,11 @@ async fn list(call: &ApiCall, kinds: &[Kind]) -> Result<ApiReply, ApiError> {
             gateway::write_entry(json, entry, status.rows.as_deref());
         });
         let reply = with_warnings(ApiReply::json(json.into_bytes()), warnings);
-        match has_status {
+        if has_status {
             // It also changes with entries that are not shown.
-            true => ReadResult::coarse(index, reply),
-            false => ReadResult::exact(index, reply),
+            ReadResult::coarse(index, reply)
+        } else {
+            ReadResult::exact(index, reply)
         }
     })
     .await
@@ -480,9 +481,10 @@ pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
         Some(_) => ApiReply::json_bool(deleted),
         None => ApiReply::json(&b"{}"[..]),
     };
-    let concerned = match deleted {
-        true => ConcernedProxies::of_entry(kind, name),
-        false => ConcernedProxies::Nothing,
+    let concerned = if deleted {
+        ConcernedProxies::of_entry(kind, name)
+    } else {
+        ConcernedProxies::Nothing
     };
     wait.finish(&call, reply, concerned).await
 }

@@ -148,9 +148,10 @@ pub(super) async fn plan_reply(
     mut warnings: Vec<String>,
     first: impl Fn(&mut JsonWriter),
 ) -> Result<ApiReply, ApiError> {
-    let rates = match changed.iter().any(|(kind, _)| changes_calls(*kind)) {
-        true => requests_per_minute(call).await,
-        false => CallRates::default(),
+    let rates = if changed.iter().any(|(kind, _)| changes_calls(*kind)) {
+        requests_per_minute(call).await
+    } else {
+        CallRates::default()
     };
     let context = PlanContext {
         datacenter: call.api.deps.info.datacenter.clone(),

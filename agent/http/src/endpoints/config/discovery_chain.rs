@@ -227,9 +227,10 @@ fn write_definition(json: &mut JsonWriter, own: ServiceName<'_>, write: impl Fn(
             differs = true;
         }
     }
-    match differs {
-        true => json.raw(&JsonWriter::text_of(&definition)),
-        false => write(json),
+    if differs {
+        json.raw(&JsonWriter::text_of(&definition))
+    } else {
+        write(json)
     }
 }
 

@@ -111,9 +111,10 @@ impl GatewayCheck {
 
 impl GatewayProblem {
     pub(super) fn write(&self, json: &mut JsonWriter, call: &ApiCall) {
-        let (name, message) = match may_see(call, &self.entry) {
-            true => (&*self.entry.name, &*self.condition.message),
-            false => (HIDDEN, "the details require mesh:read"),
+        let (name, message) = if may_see(call, &self.entry) {
+            (&*self.entry.name, &*self.condition.message)
+        } else {
+            (HIDDEN, "the details require mesh:read")
         };
         json.object(|json| {
             json.key("Kind").string(self.entry.kind.as_str());

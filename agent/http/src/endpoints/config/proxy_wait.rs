@@ -132,9 +132,10 @@ impl ProxyWait {
         };
         let mut backoff = BACKOFF;
         loop {
-            let reports = match selection.registered.is_empty() {
-                true => Vec::new(),
-                false => observer.observe(request.clone()).await.reply.reports,
+            let reports = if selection.registered.is_empty() {
+                Vec::new()
+            } else {
+                observer.observe(request.clone()).await.reply.reports
             };
             let progress = selection.progress(&reports, index);
             let waited = api.deps.clock.monotonic().saturating_sub(began);

@@ -93,9 +93,10 @@ fn json_root(json: &mut JsonWriter, row: &v1::MeshCa, root: &v1::MeshRoot) {
     json.object(|json| {
         json.key("ID").string(&root.id);
         json.key("Name")
-            .string(match root.published_intermediates.is_empty() {
-                true => "Consul CA Primary Cert",
-                false => "Vault CA Primary Cert",
+            .string(if root.published_intermediates.is_empty() {
+                "Consul CA Primary Cert"
+            } else {
+                "Vault CA Primary Cert"
             });
         json.key("SerialNumber").number(facts.serial);
         json.key("SigningKeyID").string(&facts.key_id);

@@ -79,9 +79,12 @@ fn without_remote_service(pair: ServicePair) -> ServicePair {
 }
 
 fn row(pair: &ServicePair, counts: &PairMetrics, open: u64, seconds: f64) -> Value {
-    let per_second = |count: u64| match seconds > 0.0 {
-        true => rounded(count as f64 / seconds),
-        false => 0.0,
+    let per_second = |count: u64| {
+        if seconds > 0.0 {
+            rounded(count as f64 / seconds)
+        } else {
+            0.0
+        }
     };
     let requests = &counts.requests;
     let within = |share| {

@@ -30,20 +30,22 @@ pub(super) fn parse(
         text => parse_namespace(text).map_err(|why| service.bad_value("Namespace", why))?,
     };
     let Some((prefix, _)) = name.split_once('/') else {
-        return Ok(match name.is_empty() {
-            true => name,
-            false => ServiceName::new(&namespace, &name).key().into_owned(),
+        return Ok(if name.is_empty() {
+            name
+        } else {
+            ServiceName::new(&namespace, &name).key().into_owned()
         });
     };
     // In `default`, a name may contain a slash unless it begins with a namespace.
     let is_consistent = written.is_empty()
         || prefix.eq_ignore_ascii_case(&written)
         || (is_default(&written) && !call.api.deps.backend.state().has_namespace(prefix));
-    match is_consistent {
-        true => Ok(name),
-        false => Err(invalid(&format!(
+    if is_consistent {
+        Ok(name)
+    } else {
+        Err(invalid(&format!(
             "Service.Service is {name:?}, but Service.Namespace is {written:?}: write the namespace only in Service.Namespace"
-        ))),
+        )))
     }
 }
 
@@ -99,9 +101,10 @@ pub(super) fn split<'q>(query: &'q PreparedQuery, state: &CatalogState) -> Servi
         || name.namespace().contains(VARIABLE)
         || query.connect
         || is_for_peer(query);
-    match is_namespace {
-        true => name,
-        false => ServiceName::new("", &query.service),
+    if is_namespace {
+        name
+    } else {
+        ServiceName::new("", &query.service)
     }
 }
 

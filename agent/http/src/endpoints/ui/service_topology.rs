@@ -171,9 +171,10 @@ impl Topology<'_> {
             .iter()
             .filter(|link| link.kind == Kind::IngressGateway);
         let tcp = links.clone().filter(|link| link.protocol == "tcp").count();
-        let protocol = match links.clone().count() > 2 * tcp {
-            true => "http",
-            false => "tcp",
+        let protocol = if links.clone().count() > 2 * tcp {
+            "http"
+        } else {
+            "tcp"
         };
         let mut services = ConnectedServices::new();
         links.for_each(|link| connect(&mut services, &link.service, "proxy-registration"));

@@ -71,9 +71,10 @@ fn planned(fetch: &mut ChainEntryReader<'_>) -> Vec<Shares> {
         shares
     });
     let routes: Vec<Shares> = routes.collect();
-    match routes.is_empty() {
-        true => vec![Shares::from([(targets(0), 10_000)])],
-        false => routes,
+    if routes.is_empty() {
+        vec![Shares::from([(targets(0), 10_000)])]
+    } else {
+        routes
     }
 }
 

@@ -113,9 +113,10 @@ impl ChainResolver<'_, '_> {
         splits.truncate(SHARES_MAX);
         let has_no_service = splits.is_empty() && rule.redirect.is_none();
         if has_no_service {
-            let why = match rule.services.is_empty() {
-                true => "it has no service, or its route is not accepted",
-                false => "no service has a weight",
+            let why = if rule.services.is_empty() {
+                "it has no service, or its route is not accepted"
+            } else {
+                "no service has a weight"
             };
             self.report(
                 "gateway.no_service",

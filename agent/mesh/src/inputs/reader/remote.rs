@@ -166,9 +166,10 @@ impl CatalogInputReader {
             .unwrap_or_default();
         let protocol =
             || service_protocol(service, &mut |kind, name| Some(self.entry(kind, name)?.1));
-        match !leading.is_empty() && protocol().is_some_and(|protocol| !is_http(&protocol)) {
-            true => leading,
-            false => BTreeSet::new(),
+        if !leading.is_empty() && protocol().is_some_and(|protocol| !is_http(&protocol)) {
+            leading
+        } else {
+            BTreeSet::new()
         }
     }
 
@@ -398,11 +399,12 @@ impl CatalogInputReader {
             .filter_map(|at| at.parse().ok())
             .collect();
         if known.gateways.remote.is_empty() {
-            let what = match row.gateways.is_empty() {
-                true => format!("peer {name} has no healthy mesh gateway"),
-                false => format!(
+            let what = if row.gateways.is_empty() {
+                format!("peer {name} has no healthy mesh gateway")
+            } else {
+                format!(
                     "the mesh gateways of peer {name} have host names: set IP addresses as their wan addresses"
-                ),
+                )
             };
             known
                 .faults

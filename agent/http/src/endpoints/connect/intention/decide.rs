@@ -97,9 +97,10 @@ pub(crate) async fn authorize(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let (mut index, mut entries) = (0, [None, None, None]);
     for (name, entry) in entry_names(&target).iter().zip(&mut entries) {
         // The view of all entries silently lacks the namespaces that this agent may not read. That of one is refused then.
-        let topic = match ServiceName::parse(name).is_in_default() {
-            true => ViewTopic::config_kind(Kind::ServiceIntentions),
-            false => ViewTopic::config_entry(Kind::ServiceIntentions, name),
+        let topic = if ServiceName::parse(name).is_in_default() {
+            ViewTopic::config_kind(Kind::ServiceIntentions)
+        } else {
+            ViewTopic::config_entry(Kind::ServiceIntentions, name)
         };
         let reading = read_local_state(&mut call, topic, |reader| {
             let found = reader.config_entry(Kind::ServiceIntentions, name);

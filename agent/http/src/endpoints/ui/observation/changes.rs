@@ -189,9 +189,10 @@ fn write_change(
         json.key("Who").string(author(call, reader, change));
         json.key("Summary").string(&change.summary);
         for (name, record) in [("Before", &change.before), ("After", &change.after)] {
-            match record.is_empty() {
-                true => json.key(name).null(),
-                false => json.key(name).raw(record),
+            if record.is_empty() {
+                json.key(name).null()
+            } else {
+                json.key(name).raw(record)
             }
         }
     });
@@ -200,9 +201,10 @@ fn write_change(
 /// Description of the token with which a record was changed, if the caller may read tokens.
 fn author<'s>(call: &ApiCall, reader: StateReader<'s>, change: &CatalogChange) -> &'s str {
     let may_read = call.guard.allows(AclResource::Acl, b"", AclAccess::Read);
-    let token = match may_read && !change.accessor.is_empty() {
-        true => reader.acl_token(&change.accessor).rows,
-        false => None,
+    let token = if may_read && !change.accessor.is_empty() {
+        reader.acl_token(&change.accessor).rows
+    } else {
+        None
     };
     token.map_or("", |token| token.description.as_str())
 }

@@ -90,11 +90,10 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     rows.dedup_by(|(node, finding), (before, earlier)| {
         !shows_details(finding) && (node, &finding.id) == (before, &earlier.id)
     });
-    let how_to_see = match has_namespaces {
-        true => {
-            "a token with the policy builtin/global-read-only that also reads the services of all namespaces shows the details"
-        }
-        false => "a token with the policy builtin/global-read-only shows the details",
+    let how_to_see = if has_namespaces {
+        "a token with the policy builtin/global-read-only that also reads the services of all namespaces shows the details"
+    } else {
+        "a token with the policy builtin/global-read-only shows the details"
     };
     let hidden: Vec<_> = rows
         .iter()

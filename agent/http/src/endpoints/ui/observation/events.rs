@@ -198,9 +198,10 @@ async fn run(
     let mut beat = 0;
     loop {
         let sending = async {
-            match text.is_empty() {
-                true => Ok(()),
-                false => sender.send(Ok(std::mem::take(&mut text).into())).await,
+            if text.is_empty() {
+                Ok(())
+            } else {
+                sender.send(Ok(std::mem::take(&mut text).into())).await
             }
         };
         // A client that does not read must not delay the shutdown.

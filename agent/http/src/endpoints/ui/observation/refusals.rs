@@ -100,12 +100,13 @@ pub(super) fn write_request(
         json.key("Reason").string(&request.reason);
         json.key("Detail")
             .string(shown(&request.detail, may_read_all));
-        let cause = match may_read_all {
-            true => failure_cause(request),
-            false => failure_cause(&v1::ObservedRequest {
+        let cause = if may_read_all {
+            failure_cause(request)
+        } else {
+            failure_cause(&v1::ObservedRequest {
                 detail: String::new(),
                 ..request.clone()
-            }),
+            })
         };
         json.key("Cause").string(&cause);
         json.key("Progress").string(&request.progress);

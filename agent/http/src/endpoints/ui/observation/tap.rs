@@ -102,8 +102,9 @@ fn authorize(call: &ApiCall, tap: &v1::RequestTap) -> Result<(), ApiError> {
     let Some(first) = named.clone().next() else {
         return guard.require(AclResource::Operator, b"", AclAccess::Write);
     };
-    match named.any(|name| guard.allows(service, name, AclAccess::Write)) {
-        true => Ok(()),
-        false => guard.require(service, first, AclAccess::Write),
+    if named.any(|name| guard.allows(service, name, AclAccess::Write)) {
+        Ok(())
+    } else {
+        guard.require(service, first, AclAccess::Write)
     }
 }

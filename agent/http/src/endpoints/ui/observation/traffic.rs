@@ -224,9 +224,10 @@ fn write_step(json: &mut JsonWriter, figures: &CallFigures) {
         json.key("FailedConnections")
             .number(figures.failed_connections);
         for (name, share) in [("P50Millis", 0.5), ("P95Millis", 0.95), ("P99Millis", 0.99)] {
-            match figures.uses_http() {
-                true => write_decimal(json.key(name), figures.millis_within(share)),
-                false => json.key(name).null(),
+            if figures.uses_http() {
+                write_decimal(json.key(name), figures.millis_within(share))
+            } else {
+                json.key(name).null()
             }
         }
     });

@@ -261,9 +261,10 @@ pub(super) fn calls(window: &TrafficWindow, series: &[v1::CallSeries]) -> CallsB
     for one in series {
         let names = (one.source.clone(), one.destination.clone());
         let call = calls.entry(names).or_default();
-        let counts = match one.outbound {
-            true => &mut call.total,
-            false => call.subsets.entry(one.subset.clone()).or_default(),
+        let counts = if one.outbound {
+            &mut call.total
+        } else {
+            call.subsets.entry(one.subset.clone()).or_default()
         };
         if counts.series.is_empty() {
             *counts = CallFigures::empty(window);

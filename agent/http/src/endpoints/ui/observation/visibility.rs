@@ -35,18 +35,20 @@ pub(super) fn is_call_listed(call: &ApiCall, ends: [&str; 2]) -> bool {
 
 /// The name of a service, if the caller may read it. Names such as `(clients)` are no secret.
 pub(crate) fn service_name<'n>(call: &ApiCall, name: &'n str) -> &'n str {
-    match !is_service(name) || may_read_service(call, name) {
-        true => name,
-        false => HIDDEN,
+    if !is_service(name) || may_read_service(call, name) {
+        name
+    } else {
+        HIDDEN
     }
 }
 
 /// The name of a node, if the caller may read it.
 pub(crate) fn node_name<'n>(call: &ApiCall, name: &'n str) -> &'n str {
     let guard = &call.guard;
-    match guard.allows(AclResource::Node, name.as_bytes(), AclAccess::Read) {
-        true => name,
-        false => HIDDEN,
+    if guard.allows(AclResource::Node, name.as_bytes(), AclAccess::Read) {
+        name
+    } else {
+        HIDDEN
     }
 }
 
