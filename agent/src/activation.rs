@@ -41,7 +41,8 @@ impl ActivatedSockets {
         let names = std::env::var("LISTEN_FDNAMES").unwrap_or_default();
         let mut passed = ListenFd::from_env();
         let mut names = names.split(':').filter(|name| !name.is_empty());
-        let (mut sockets, mut errors) = (Self::default(), Vec::new());
+        let mut sockets = Self::default();
+        let mut errors = Vec::new();
         for at in 0..passed.len() {
             let name = names.next().unwrap_or("unknown");
             if let Err(why) = sockets.take(&mut passed, at, name) {
@@ -184,10 +185,8 @@ impl ActivatedSockets {
     /// at the same address.
     pub(crate) fn dns(&mut self) -> Vec<DnsListen> {
         let addresses = self.dns_addresses();
-        let (mut udp, mut tcp) = (
-            std::mem::take(&mut self.dns_udp),
-            std::mem::take(&mut self.dns_tcp),
-        );
+        let mut udp = std::mem::take(&mut self.dns_udp);
+        let mut tcp = std::mem::take(&mut self.dns_tcp);
         let listen = |address: SocketAddr| {
             let is_udp = |one: &UdpSocket| one.local_addr().ok() == Some(address);
             let is_tcp = |one: &TcpListener| one.local_addr().ok() == Some(address);

@@ -94,7 +94,8 @@ impl RunningAgent {
     /// One line about the agent's role and the gossip pool, for the service manager.
     pub(crate) fn summary(&self) -> String {
         let members = self.gossip.members();
-        let (mut servers, mut alive) = (0, 0);
+        let mut servers = 0;
+        let mut alive = 0;
         for member in members.iter() {
             if member.status == weft_gossip::GossipMemberStatus::Alive {
                 alive += 1;

@@ -90,12 +90,14 @@ impl AutomaticCertificate {
         access: AccessControl,
         tls: ConfiguredTls,
     ) {
-        let (mut backoff, mut logged) = (BACKOFF, String::new());
+        let mut backoff = BACKOFF;
+        let mut logged = String::new();
         loop {
             let pause = match self.renew(&leaves, &access, &tls).await {
                 Ok(remaining) => {
                     tracing::info!(node.name = %self.node, "auto_encrypt: the ports of this agent have a new certificate");
-                    (backoff, logged) = (BACKOFF, String::new());
+                    backoff = BACKOFF;
+                    logged = String::new();
                     (remaining / 2).max(BACKOFF.max())
                 }
                 Err(cause) => {

@@ -23,7 +23,8 @@ pub(crate) async fn run(
     process: Arc<AgentProcess>,
     at_start: FileVersions,
 ) {
-    let (mut loaded, mut seen) = (Some(at_start), None);
+    let mut loaded = Some(at_start);
+    let mut seen = None;
     while !agent.config().watched_paths.is_empty() {
         let config = agent.config();
         let current = tokio::task::spawn_blocking(move || versions(&config.watched_paths))

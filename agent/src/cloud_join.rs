@@ -93,7 +93,8 @@ impl JoinAddresses {
 
     /// The configured addresses with those that the clouds name now, and the errors of failed lookups.
     pub(crate) async fn look_up(&self) -> (Vec<String>, Vec<String>) {
-        let (mut addresses, mut errors) = (self.configured.clone(), Vec::new());
+        let mut addresses = self.configured.clone();
+        let mut errors = Vec::new();
         for query in &self.clouds {
             let found = match discover_addresses(&self.context, query).await {
                 // Not even this machine: the tag is wrong or too new, which says nothing about the servers.

@@ -109,7 +109,8 @@ pub(crate) fn follow(
 
 /// An agent that has the capabilities starts the helper itself. Like the proxies, that outlives the agent.
 fn helper_starter(socket: PathBuf, clock: Arc<dyn Clock>) -> impl FnMut() {
-    let (mut child, mut not_before) = (None::<Child>, Duration::ZERO);
+    let mut child = None::<Child>;
+    let mut not_before = Duration::ZERO;
     move || {
         let is_running = child
             .as_mut()

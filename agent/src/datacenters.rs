@@ -226,7 +226,8 @@ struct AgentConnector {
 
 impl DatacenterConnector for AgentConnector {
     fn dial(&self, datacenter: &str, address: &str) -> BoxFuture<'static, DialResult> {
-        let (transport, address) = (self.transport.clone(), address.to_owned());
+        let transport = self.transport.clone();
+        let address = address.to_owned();
         let token = self
             .sends_token
             .then(|| self.access.token(TokenSlot::Agent).to_string());
@@ -532,7 +533,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_datacenter_is_kept_while_a_server_does_not_know_it_yet() {
-        let (mut known, start) = (NamedDatacenters::default(), tokio::time::Instant::now());
+        let mut known = NamedDatacenters::default();
+        let start = tokio::time::Instant::now();
         for (seconds, found, expected) in [
             (0, "dc2 dc3", "dc2 dc3"),
             (60, "", "dc2 dc3"),

@@ -173,7 +173,8 @@ fn acl_settings(config: &RuntimeConfig) -> DebugSettings {
 
 /// Versions, and settings of servers: Raft, autopilot, the mesh.
 fn server_settings(config: &RuntimeConfig) -> DebugSettings {
-    let (raft, autopilot) = (&config.raft, &config.autopilot);
+    let raft = &config.raft;
+    let autopilot = &config.autopilot;
     let sidecars = config.network.sidecar_ports.as_ref();
     let revision = crate::node::revision();
     vec![
@@ -218,8 +219,11 @@ fn server_settings(config: &RuntimeConfig) -> DebugSettings {
 
 /// Advertised addresses, gossip, and TLS.
 fn gossip_settings(config: &RuntimeConfig) -> DebugSettings {
-    let (network, gossip, join) = (&config.network, &config.gossip, &config.join);
-    let (wan, join_wan) = (&config.gossip_wan, &config.join_wan);
+    let network = &config.network;
+    let gossip = &config.gossip;
+    let join = &config.join;
+    let wan = &config.gossip_wan;
+    let join_wan = &config.join_wan;
     let entries = |join: &JoinConfig| -> Vec<String> {
         let clouds = join.clouds.iter().map(ToString::to_string);
         join.retry_join.iter().cloned().chain(clouds).collect()
@@ -289,7 +293,8 @@ fn gossip_settings(config: &RuntimeConfig) -> DebugSettings {
 
 /// Limits, and telemetry.
 fn limit_settings(config: &RuntimeConfig) -> DebugSettings {
-    let (limits, http) = (&config.limits, &config.http);
+    let limits = &config.limits;
+    let http = &config.http;
     // Consul writes -1 for a rate without a limit.
     let rpc_rate = limits.rpc_rate.map_or(json!(-1), |rate| json!(rate));
     vec![

@@ -29,10 +29,8 @@ struct WanPoolCollector(Arc<Gossip>);
 
 impl Collector for WanPoolCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
-        let (name, help) = (
-            "weft_gossip_wan_members",
-            "Servers in the WAN gossip pool, by status",
-        );
+        let name = "weft_gossip_wan_members";
+        let help = "Servers in the WAN gossip pool, by status";
         let metrics = self.0.metrics();
         let gauge = |value: u64| ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX));
         let mut family = encoder.encode_descriptor(name, help, None, gauge(0).metric_type())?;

@@ -181,7 +181,9 @@ async fn run_async(
     // Test runners wait for this line.
     tracing::info!("Consul agent running!");
     let notifications = tokio_util::sync::CancellationToken::new();
-    let (shown, joining, probed) = (parts.clone(), parts.clone(), parts.clone());
+    let shown = parts.clone();
+    let joining = parts.clone();
+    let probed = parts.clone();
     manager.start_notifications(
         move || shown.summary(),
         async move { joining.joined().await },

@@ -37,10 +37,8 @@ impl RestoredPods {
         clock: Arc<dyn Clock>,
     ) -> Option<Self> {
         let kubernetes = config.kubernetes.as_ref()?;
-        let (statuses, token) = (
-            ContainerStatuses::default(),
-            kubernetes.token.reveal().clone(),
-        );
+        let statuses = ContainerStatuses::default();
+        let token = kubernetes.token.reveal().clone();
         let watcher = PodWatcher::restore(PodWatcherConfig {
             cluster: kubernetes.cluster.clone(),
             node: config.node.name.clone(),

@@ -83,7 +83,8 @@ fn lookup_user(name: &str) -> anyhow::Result<(u32, u32)> {
 /// User id and group id in a line `name:password:user:group:…`, if its name or user id is `name`.
 fn ids_in_passwd_line(line: &str, name: &str) -> Option<(u32, u32)> {
     let mut columns = line.split(':');
-    let (known, user) = (columns.next()?, columns.nth(1)?);
+    let known = columns.next()?;
+    let user = columns.nth(1)?;
     let group = columns.next()?;
     let ids = (user.parse().ok()?, group.parse().ok()?);
     (known == name || user == name).then_some(ids)

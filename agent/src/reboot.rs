@@ -31,7 +31,8 @@ impl NewBoot {
         let id = std::env::var("SYSTEM_BOOT_ID")
             .ok()
             .or_else(platform::boot_id);
-        let (file, id) = (data_dir?.join("boot-id"), id?.trim().replace('-', ""));
+        let file = data_dir?.join("boot-id");
+        let id = id?.trim().replace('-', "");
         let last = std::fs::read_to_string(&file).ok();
         (last.as_ref() != Some(&id)).then(|| Self {
             file,

@@ -121,10 +121,8 @@ impl ServerIdentity {
 
     /// Whether the certificate is not valid now, or is not of the cluster's signer.
     pub(crate) fn must_renew(&self, now: UnixMillis) -> bool {
-        let (chain, seconds) = (
-            read_certificates(&self.newest_file(&self.cert_file)),
-            (now.get() / 1_000).cast_signed(),
-        );
+        let chain = read_certificates(&self.newest_file(&self.cert_file));
+        let seconds = (now.get() / 1_000).cast_signed();
         let signer = certificates(self.record().map(|record| record.signer));
         self.certificate().is_ok_and(|own| {
             !(own.not_before..own.not_after).contains(&seconds) || !chain.ends_with(&signer)

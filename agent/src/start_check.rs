@@ -65,8 +65,9 @@ fn check_files(config: &RuntimeConfig) -> anyhow::Result<()> {
         // The start creates this certificate.
         for options in [&mut config.tls.https, &mut config.tls.grpc] {
             if options.cert_file.as_ref() == Some(certificate) {
-                (options.cert_file, options.key_file, options.verify_incoming) =
-                    (None, None, false);
+                options.cert_file = None;
+                options.key_file = None;
+                options.verify_incoming = false;
             }
         }
     }

@@ -169,7 +169,8 @@ impl ConfiguredTls {
 
     /// Reads the files again after a renewal. An interface whose files are unusable does not hold up the others.
     pub(crate) fn refresh(&self) -> anyhow::Result<()> {
-        let (source, mut result) = (self.source.lock(), Ok(()));
+        let source = self.source.lock();
+        let mut result = Ok(());
         let (config, sealing) = &*source;
         let tls = &config.tls;
         for ((name, context), options) in self.contexts().into_iter().zip([
@@ -394,8 +395,10 @@ impl ServerPortTls {
         host: String,
         datacenter: String,
     ) -> BoxFuture<'static, io::Result<Box<dyn RaftStream>>> {
-        let (context, limit) = (self.context.clone(), self.limit);
-        let (domain, clock) = (self.domain.clone(), self.clock.clone());
+        let context = self.context.clone();
+        let limit = self.limit;
+        let domain = self.domain.clone();
+        let clock = self.clock.clone();
         Box::pin(async move {
             let roots = context.roots();
             let (stream, facts) = context
@@ -427,9 +430,12 @@ fn agent_credential(facts: &CertificateFields, domain: &str) -> AgentCredential 
 
 impl RpcTls for ServerPortTls {
     fn accept(&self, tcp: MovableSocket) -> BoxFuture<'static, io::Result<AcceptedTls>> {
-        let (context, limit) = (self.context.clone(), self.limit);
-        let (datacenter, domain) = (self.datacenter.clone(), self.domain.clone());
-        let (admits_tokens, clock) = (self.admits_tokens, self.clock.clone());
+        let context = self.context.clone();
+        let limit = self.limit;
+        let datacenter = self.datacenter.clone();
+        let domain = self.domain.clone();
+        let admits_tokens = self.admits_tokens;
+        let clock = self.clock.clone();
         Box::pin(async move {
             let roots = context.roots();
             let peer = tcp
@@ -584,7 +590,8 @@ mod tests {
     /// Whether client and server accept each other as servers.
     async fn meet(caller: CertKind, called: CertKind) -> (bool, bool) {
         let house = house();
-        let (caller, called) = (rpc(house.path(), caller), rpc(house.path(), called));
+        let caller = rpc(house.path(), caller);
+        let called = rpc(house.path(), called);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let near = TcpStream::connect(listener.local_addr().unwrap()).await;
         let (far, _) = listener.accept().await.unwrap();

@@ -73,7 +73,8 @@ mod tests {
     #[test]
     fn a_link_at_the_temporary_name_is_not_followed_and_nothing_stays_there() {
         let dir = tempfile::tempdir().unwrap();
-        let (other, path) = (dir.path().join("other"), dir.path().join("key"));
+        let other = dir.path().join("other");
+        let path = dir.path().join("key");
         fs::write(&other, "unchanged").unwrap();
         std::os::unix::fs::symlink(&other, dir.path().join(".key.new")).unwrap();
 

@@ -65,7 +65,8 @@ mod tests {
 
     #[test]
     fn repetitions_are_counted_for_each_subject() {
-        let (mut throttle, ms) = (LogThrottle::<String>::new(SECOND), Duration::from_millis);
+        let mut throttle = LogThrottle::<String>::new(SECOND);
+        let ms = Duration::from_millis;
         assert_eq!(throttle.admit("raft.disk_full", ms(0)), Some(0));
         assert!((1..1_000).all(|n| throttle.admit("raft.disk_full", ms(n)).is_none()));
         assert_eq!(throttle.admit("raft.no_leader", ms(500)), Some(0));

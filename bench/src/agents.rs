@@ -262,10 +262,12 @@ pub(crate) async fn changes(cluster: &BenchCluster, data: &Path, found: RowSink<
     let agents = ClientAgents::ready(cluster, MANY, data).await?;
     let leader = rows::leader(cluster).await?;
     rows::register(cluster, leader, 10).await?;
-    let (board, count) = (Rc::new(ChangeBoard::default()), agents.addresses.len());
+    let board = Rc::new(ChangeBoard::default());
+    let count = agents.addresses.len();
     let local = LocalSet::new();
     for number in 0..count {
-        let (target, board) = (agents.http(number), Rc::clone(&board));
+        let target = agents.http(number);
+        let board = Rc::clone(&board);
         local.spawn_local(async move {
             if let Err(error) = wait_at(target, &board).await {
                 board.fail(error);
@@ -305,7 +307,8 @@ pub(crate) async fn changes(cluster: &BenchCluster, data: &Path, found: RowSink<
 async fn wait_at(target: SocketAddr, board: &ChangeBoard) -> Result<()> {
     let mut connection = BenchConnection::open(target).await?;
     let mut request = Vec::new();
-    let (mut index, mut seen) = (0, 0);
+    let mut index = 0;
+    let mut seen = 0;
     loop {
         let path = format!("/v1/health/service/svc10?cached&index={index}&wait=60s");
         http::request(&mut request, "GET", &path, b"");

@@ -60,11 +60,13 @@ pub(crate) async fn register_with_agent(
     time: Duration,
     pids: Vec<u32>,
 ) -> Result<RowFigures> {
-    let (tally, connections) = (Rc::new(LoadTally::default()), 8);
+    let tally = Rc::new(LoadTally::default());
+    let connections = 8;
     let local = tokio::task::LocalSet::new();
     let failed = Rc::new(Cell::new(None));
     for _ in 0..connections {
-        let (tally, failed) = (Rc::clone(&tally), Rc::clone(&failed));
+        let tally = Rc::clone(&tally);
+        let failed = Rc::clone(&failed);
         local.spawn_local(async move {
             if let Err(error) = register_until_visible(target, &tally).await {
                 failed.set(Some(error));
@@ -87,7 +89,8 @@ async fn register_until_visible(target: SocketAddr, tally: &LoadTally) -> Result
     let mut request = Vec::new();
     while !tally.over.get() {
         let n = tally.number();
-        let (id, port) = (n % INSTANCES, 1_024 + n % 60_000);
+        let id = n % INSTANCES;
+        let port = 1_024 + n % 60_000;
         let body = format!(r#"{{"ID":"ag-{id}","Name":"ag-{id}","Tags":["v1"],"Port":{port}}}"#);
         let clock = BenchStopwatch::start();
         http::request(

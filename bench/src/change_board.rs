@@ -66,7 +66,8 @@ impl ChangeBoard {
                 return Err(error);
             }
             if waited.elapsed() > limit {
-                let (received, error) = (self.received.get(), self.retried.borrow());
+                let received = self.received.get();
+                let error = self.retried.borrow();
                 bail!("{received} of {count} had it after {limit:?}; last error: {error:?}");
             }
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -84,7 +85,8 @@ impl ChangeBoard {
 
     /// Times until a receiver had a change, and the median of the times until the last one had it.
     pub(crate) fn figures(&self) -> RowFigures {
-        let (mut all, mut last) = (self.micros.take(), self.last_micros.take());
+        let mut all = self.micros.take();
+        let mut last = self.last_micros.take();
         RowFigures::from([
             ("p50_us", percentile(&mut all, 0.5)),
             ("p99_us", percentile(&mut all, 0.99)),
@@ -103,8 +105,10 @@ mod tests {
 
     #[tokio::test]
     async fn each_receiver_counts_once_per_change() {
-        let (board, limit) = (ChangeBoard::default(), Duration::from_millis(5));
-        let (mut first, mut second) = (0, 0);
+        let board = ChangeBoard::default();
+        let limit = Duration::from_millis(5);
+        let mut first = 0;
+        let mut second = 0;
         for _ in 0..2 {
             board.begin();
             board.receive(&mut first);

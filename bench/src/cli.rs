@@ -299,7 +299,8 @@ impl BenchmarkRunner<'_> {
 
     /// Runs the mesh rows.
     async fn proxies(&self, round: usize) -> Result<()> {
-        let (plan, data) = (self.mesh_benchmark()?, self.data.clone());
+        let plan = self.mesh_benchmark()?;
+        let data = self.data.clone();
         let mut found = |system, row: String, figures| match figures {
             Ok(figures) => self.note(round, system, row, figures),
             Err(error) => self.fail(system, &row, &error),
@@ -309,7 +310,8 @@ impl BenchmarkRunner<'_> {
 
     /// Runs the gateway rows.
     async fn gateways(&self, round: usize, weft: Option<&BenchSystem>) -> Result<()> {
-        let (plan, data) = (self.mesh_benchmark()?, self.data.clone());
+        let plan = self.mesh_benchmark()?;
+        let data = self.data.clone();
         let arguments = self.arguments;
         let weft = weft.map(|system| (system, &arguments.hosts[..]));
         let mut found = |system, row: String, figures| match figures {
@@ -334,7 +336,8 @@ impl BenchmarkRunner<'_> {
 
     /// Runs the fleet rows or the change rows.
     async fn fleet(&self, round: usize, what: BenchmarkGroup, system: &BenchSystem) {
-        let (options, wanted) = (&self.arguments.fleet, &self.arguments.rows);
+        let options = &self.arguments.fleet;
+        let wanted = &self.arguments.rows;
         let mut found = |row: String, figures| match figures {
             Ok(figures) => self.note(round, system.name, row, figures),
             Err(error) => self.fail(system.name, &row, &error),
@@ -450,7 +453,8 @@ impl BenchmarkRunner<'_> {
                 Err(error) => return self.fail(system.name, "three servers", &error),
             };
             let time = Duration::from_secs(u64::from(self.arguments.seconds));
-            let (data, wanted) = (self.data.clone(), &self.arguments.rows);
+            let data = self.data.clone();
+            let wanted = &self.arguments.rows;
             let mut found =
                 |row: String, figures: RowFigures| self.note(round, system.name, row, figures);
             let ended = match what {
@@ -484,12 +488,10 @@ impl BenchmarkRunner<'_> {
 
     /// Runs the rows that start, kill and restart servers.
     async fn troubles(&self, round: usize, system: &BenchSystem) {
-        let (hosts, data, keys, kills) = (
-            &self.arguments.hosts,
-            self.data.clone(),
-            self.arguments.keys,
-            usize::from(self.arguments.kills),
-        );
+        let hosts = &self.arguments.hosts;
+        let data = self.data.clone();
+        let keys = self.arguments.keys;
+        let kills = usize::from(self.arguments.kills);
         let wanted = &self.arguments.rows;
         let minutes = u64::from(self.arguments.minutes);
         let time = Duration::from_secs(u64::from(self.arguments.seconds));

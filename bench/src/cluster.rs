@@ -185,10 +185,8 @@ impl BenchCluster {
             .iter()
             .enumerate()
             .map(|(n, s)| format!("n{}={}", n + 1, url(s.address, 2380)));
-        let (client, peer) = (
-            url(self.servers[number].address, 2379),
-            url(self.servers[number].address, 2380),
-        );
+        let client = url(self.servers[number].address, 2379);
+        let peer = url(self.servers[number].address, 2380);
         let mut command = Command::new(&self.system.binary);
         command
             .args(["--name", &format!("n{}", number + 1), "--data-dir"])

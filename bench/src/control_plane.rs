@@ -51,12 +51,14 @@ pub(crate) async fn proxies(
     rows::register_with(&cluster, leader, &database(0)).await?;
     let agent = cluster.client(leader);
     register_proxies(agent).await?;
-    let (board, count) = (Rc::new(ChangeBoard::default()), usize::from(PROXIES));
+    let board = Rc::new(ChangeBoard::default());
+    let count = usize::from(PROXIES);
     let pid = cluster.pids()[leader];
     let measured = async {
         board.begin();
         for number in 0..PROXIES {
-            let (board, agent) = (Rc::clone(&board), SocketAddr::new(agent.ip(), ENVOY_PORT));
+            let board = Rc::clone(&board);
+            let agent = SocketAddr::new(agent.ip(), ENVOY_PORT);
             spawn_local(async move {
                 let mut seen = 0;
                 // An Envoy connects again, too: the agent may not have its configuration yet.
@@ -137,7 +139,8 @@ async fn follow(number: u16, agent: SocketAddr, board: &ChangeBoard, seen: &mut 
     loop {
         let response = call.receive().await?;
         let field = |number| grpc::contents(&response, number).first().copied();
-        let (kind, nonce) = (field(4).unwrap_or_default(), field(5).unwrap_or_default());
+        let kind = field(4).unwrap_or_default();
+        let nonce = field(5).unwrap_or_default();
         call.send(&[grpc::field(2, kind), grpc::field(6, nonce)].concat())?;
         if kind == ENDPOINTS {
             board.receive(seen);

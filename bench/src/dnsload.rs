@@ -38,7 +38,9 @@ pub(crate) async fn run(load: &LoadSettings, packet: Vec<u8>) -> Result<RowFigur
     let tally = Rc::new(LoadTally::default());
     let local = tokio::task::LocalSet::new();
     for _ in 0..load.connections {
-        let (tally, target, packet) = (Rc::clone(&tally), load.target, packet.clone());
+        let tally = Rc::clone(&tally);
+        let target = load.target;
+        let packet = packet.clone();
         local.spawn_local(async move { drive(target, &tally, packet).await });
     }
     measure(local, &tally, load).await
@@ -86,10 +88,13 @@ pub(crate) fn has_records(answer: &[u8]) -> bool {
 /// Sends the query at a fixed rate, from one socket for each of `load.connections`. Returns once all queries have an answer
 /// or are lost. Must run in a `LocalSet`.
 pub(crate) async fn send(load: OpenLoad, packet: Vec<u8>, tally: Rc<OpenTally>) {
-    let (load, clock) = (Rc::new(load), BenchStopwatch::start());
+    let load = Rc::new(load);
+    let clock = BenchStopwatch::start();
     let mut sockets = JoinSet::new();
     for number in 0..load.connections {
-        let (load, tally, packet) = (Rc::clone(&load), Rc::clone(&tally), packet.clone());
+        let load = Rc::clone(&load);
+        let tally = Rc::clone(&tally);
+        let packet = packet.clone();
         sockets.spawn_local(async move {
             let schedule = RequestSchedule::new(&load, number);
             // Without a socket nothing is sent, which the figures show.
@@ -114,7 +119,8 @@ async fn send_on_time(
     let batch_max = segments.max_gso_segments().min(QUERIES_PER_TURN) * packet.len();
     let mut batch = Vec::with_capacity(batch_max);
     let mut waiting: Vec<Option<Duration>> = vec![None; 1 << 16];
-    let (mut id, mut answer) = (0_u16, [0; 4096]);
+    let mut id = 0_u16;
+    let mut answer = [0; 4096];
     while clock.elapsed() < load.time + ANSWER_LIMIT {
         let now = clock.elapsed();
         batch.clear();
@@ -184,7 +190,8 @@ mod tests {
             ramp: Duration::ZERO,
             time: Duration::from_millis(1),
         };
-        let (packet, tally) = (question("a.bc", 33), Rc::new(OpenTally::default()));
+        let packet = question("a.bc", 33);
+        let tally = Rc::new(OpenTally::default());
         let queries = send(load, packet.clone(), Rc::clone(&tally));
         tokio::task::LocalSet::new().run_until(queries).await;
         assert_eq!(tally.sent_and_refused(), (100, 0));

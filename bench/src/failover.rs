@@ -64,7 +64,8 @@ pub(crate) async fn restart(
     cluster.kill(0);
     let clock = BenchStopwatch::start();
     cluster.start(0)?;
-    let (kind, last) = (cluster.kind, keys - 1);
+    let kind = cluster.kind;
+    let last = keys - 1;
     let mut request = Vec::new();
     kind.get(&mut request, &format!("bench/{last:05}"), ReadMode::Stale);
     until(clock, cluster.client(0), &request, |status, body| {
@@ -74,7 +75,8 @@ pub(crate) async fn restart(
     .context("the first read")?;
     let took = clock.elapsed();
     let pid = *cluster.pids().first().context("the server runs")?;
-    let (memory, cpu) = (procfs::memory(pid)?, procfs::cpu(pid)?);
+    let memory = procfs::memory(pid)?;
+    let cpu = procfs::cpu(pid)?;
     kind.put(&mut request, "bench/again", &value(2));
     until(clock, cluster.client(0), &request, |status, _| {
         status == 200
@@ -130,7 +132,9 @@ pub(crate) async fn failover(
     found: RowSink<'_>,
 ) -> Result<()> {
     let mut cluster = BenchCluster::ready(system, hosts, data).await?;
-    let (mut gaps, mut accepted, mut failed) = (Vec::new(), Vec::new(), 0);
+    let mut gaps = Vec::new();
+    let mut accepted = Vec::new();
+    let mut failed = 0;
     for kill in 0..kills {
         let leader = cluster
             .leader()
@@ -178,10 +182,14 @@ async fn around_a_kill(
 ) -> Result<WriterResults> {
     let written = Arc::new(Mutex::new(WriterResults::default()));
     let clock = BenchStopwatch::start();
-    let (mut tasks, mut killed_at, mut number) = (tokio::task::JoinSet::new(), None, 0u64);
+    let mut tasks = tokio::task::JoinSet::new();
+    let mut killed_at = None;
+    let mut number = 0u64;
     loop {
         let target = cluster.client((leader + 1 + usize::try_from(number % 2)?) % 3);
-        let (kind, key, book) = (cluster.kind, first_key + number, Arc::clone(&written));
+        let kind = cluster.kind;
+        let key = first_key + number;
+        let book = Arc::clone(&written);
         tasks.spawn(async move {
             let mut request = Vec::new();
             kind.put(&mut request, &format!("kill/{key}"), &value(key));
@@ -230,7 +238,8 @@ async fn lost(cluster: &BenchCluster, accepted: &[u64]) -> Result<usize> {
         .await
         .context("no leader after the kills")?;
     let mut connection = BenchConnection::open(cluster.client(leader)).await?;
-    let (mut request, mut lost) = (Vec::new(), 0);
+    let mut request = Vec::new();
+    let mut lost = 0;
     for key in accepted {
         cluster
             .kind

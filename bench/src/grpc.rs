@@ -93,7 +93,8 @@ pub(crate) fn field(number: u8, content: &[u8]) -> Vec<u8> {
 
 /// Contents of all fields with this number that contain a text or another message.
 pub(crate) fn contents(message: &[u8], number: u64) -> Vec<&[u8]> {
-    let (mut rest, mut found) = (message, Vec::new());
+    let mut rest = message;
+    let mut found = Vec::new();
     while let Some(tag) = take_number(&mut rest) {
         let length = match tag & 7 {
             0 => take_number(&mut rest).map(|_| 0),
@@ -118,7 +119,8 @@ pub(crate) fn contents(message: &[u8], number: u64) -> Vec<&[u8]> {
 
 /// Takes a number of variable length.
 fn take_number(rest: &mut &[u8]) -> Option<u64> {
-    let (mut number, mut shift) = (0, 0);
+    let mut number = 0;
+    let mut shift = 0;
     loop {
         let (byte, after) = rest.split_first()?;
         *rest = after;

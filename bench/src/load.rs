@@ -70,10 +70,13 @@ pub(crate) async fn run(
     load: &LoadSettings,
     make: impl Fn(u64, &mut Vec<u8>) + 'static,
 ) -> Result<RowFigures> {
-    let (tally, make) = (Rc::new(LoadTally::default()), Rc::new(make));
+    let tally = Rc::new(LoadTally::default());
+    let make = Rc::new(make);
     let local = tokio::task::LocalSet::new();
     for _ in 0..load.connections {
-        let (tally, make, target) = (Rc::clone(&tally), Rc::clone(&make), load.target);
+        let tally = Rc::clone(&tally);
+        let make = Rc::clone(&make);
+        let target = load.target;
         local.spawn_local(async move { drive(target, &tally, &*make).await });
     }
     measure(local, &tally, load).await
@@ -104,7 +107,8 @@ fn figures(
     own: Duration,
     pids: &[u32],
 ) -> Result<RowFigures> {
-    let (done, failed) = (tally.done.get(), tally.failed.get());
+    let done = tally.done.get();
+    let failed = tally.failed.get();
     if done == 0 {
         let status = tally.refused.get();
         bail!("no operation succeeded, {failed} failed, the last with status {status}");

@@ -67,7 +67,8 @@ pub(crate) async fn members(
 }
 
 async fn one(cluster: &BenchCluster, size: u16, data: &Path) -> Result<RowFigures> {
-    let (server, mut pool) = (cluster.client(0), SimulatedPool::start(size).await?);
+    let server = cluster.client(0);
+    let mut pool = SimulatedPool::start(size).await?;
     let clock = BenchStopwatch::start();
     let join = format!("/v1/agent/join/{}", simulated_pool::address(0));
     BenchConnection::open(server).await?.put(&join, "").await?;
@@ -133,7 +134,8 @@ async fn idle(pid: u32) -> Result<IdleCost> {
 /// Waits until the newest member is in the catalog. The leader registers members in the order of their names.
 async fn wait_for_newest(server: SocketAddr, pool: &SimulatedPool) -> Result<()> {
     let name = simulated_pool::name(pool.count() - 1);
-    let (path, waited) = (format!("/v1/health/node/{name}"), BenchStopwatch::start());
+    let path = format!("/v1/health/node/{name}");
+    let waited = BenchStopwatch::start();
     while gossip_checks(server, &path).await? == 0 {
         let waited = waited.elapsed();
         ensure!(waited < CATALOG_LIMIT, "{name} is not in the catalog");
@@ -145,7 +147,8 @@ async fn wait_for_newest(server: SocketAddr, pool: &SimulatedPool) -> Result<()>
 
 /// Number of `serfHealth` checks in the response.
 async fn gossip_checks(server: SocketAddr, path: &str) -> Result<usize> {
-    let (mut connection, mut request) = (BenchConnection::open(server).await?, Vec::new());
+    let mut connection = BenchConnection::open(server).await?;
+    let mut request = Vec::new();
     http::request(&mut request, "GET", path, b"");
     let response = tokio::time::timeout(CATALOG_LIMIT, connection.exchange(&request)).await;
     let status = response.with_context(|| format!("no response to {path}"))??;

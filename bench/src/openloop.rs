@@ -138,7 +138,8 @@ impl OpenTally {
     }
 
     fn change(&self, at: Duration, change: impl FnOnce(&mut LoadWindow)) {
-        let (index, mut windows) = (window_at(at), self.windows.borrow_mut());
+        let index = window_at(at);
+        let mut windows = self.windows.borrow_mut();
         if windows.len() <= index {
             windows.resize_with(index + 1, LoadWindow::default);
         }
@@ -176,7 +177,8 @@ pub(crate) fn window_at(time: Duration) -> usize {
 
 /// Sends HTTP requests. Returns once all of them have a response or have failed. Must run in a `LocalSet`.
 pub(crate) async fn send(load: OpenLoad, make: MakeRequest, tally: Rc<OpenTally>) {
-    let (load, clock) = (Rc::new(load), BenchStopwatch::start());
+    let load = Rc::new(load);
+    let clock = BenchStopwatch::start();
     let mut clients = JoinSet::new();
     for number in 0..load.connections {
         let client = OpenClient {
@@ -234,7 +236,8 @@ impl OpenClient {
         let began = self.clock.elapsed();
         let connected = TcpStream::connect(self.load.target);
         let connected = tokio::time::timeout(ANSWER_LIMIT, connected).await;
-        let (stream, now) = (connected.ok().and_then(Result::ok), self.clock.elapsed());
+        let stream = connected.ok().and_then(Result::ok);
+        let now = self.clock.elapsed();
         let missed_until = match stream {
             None => now,
             Some(_) if now >= began + SYN_RETRY => now.saturating_sub(self.schedule.delay_max),
@@ -315,7 +318,8 @@ impl OpenClient {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
             Err(error) => return Err(error),
         }
-        let (now, mut from) = (self.clock.elapsed(), 0);
+        let now = self.clock.elapsed();
+        let mut from = 0;
         while let Some((status, length)) = http::first_response(&requests.answer[from..])? {
             let due = requests.waiting.pop_front();
             let due = due.ok_or(io::ErrorKind::InvalidData)?;
@@ -357,7 +361,8 @@ mod tests {
 
     #[test]
     fn late_and_refused_responses_are_not_served() {
-        let (tally, ms) = (OpenTally::default(), Duration::from_millis);
+        let tally = OpenTally::default();
+        let ms = Duration::from_millis;
         for _ in 0..3 {
             tally.count_due(ms(100));
         }
@@ -391,10 +396,11 @@ mod tests {
             connections: 1,
             ..load(target)
         };
-        let (tally, make) = (Rc::new(OpenTally::default()), |out: &mut Vec<u8>| {
+        let tally = Rc::new(OpenTally::default());
+        let make = |out: &mut Vec<u8>| {
             out.clear();
             out.push(b'x');
-        });
+        };
         let clients = send(load, Rc::new(make), Rc::clone(&tally));
         let both = async { tokio::join!(server, clients) };
         tokio::task::LocalSet::new().run_until(both).await;
@@ -412,10 +418,8 @@ mod tests {
         // The socket holds the port, but does not listen.
         let socket = tokio::net::TcpSocket::new_v4().unwrap();
         socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
-        let (load, tally) = (
-            load(socket.local_addr().unwrap()),
-            Rc::new(OpenTally::default()),
-        );
+        let load = load(socket.local_addr().unwrap());
+        let tally = Rc::new(OpenTally::default());
         let clients = send(load, Rc::new(|_| {}), Rc::clone(&tally));
         tokio::task::LocalSet::new().run_until(clients).await;
         assert_eq!(

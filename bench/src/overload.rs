@@ -131,7 +131,8 @@ impl CpuShares {
         if all.count() < 2 {
             bail!("overload needs two CPUs: one of them is for the load generator");
         }
-        let (mut servers, mut generator) = (all, CpuSet::new());
+        let mut servers = all;
+        let mut generator = CpuSet::new();
         servers.unset(last);
         generator.set(last);
         Ok(Self {
@@ -214,7 +215,8 @@ enum RequestTemplate {
 
 impl OverloadTraffic {
     async fn new(cluster: &BenchCluster, kind: OverloadKind, leader: usize) -> Result<Self> {
-        let (target, system) = (cluster.client(leader), cluster.kind);
+        let target = cluster.client(leader);
+        let system = cluster.kind;
         let requests = match kind {
             OverloadKind::Write => numbered(move |n, out| {
                 system.put(out, &scattered_key(n), &rows::value(n));
@@ -261,7 +263,8 @@ impl OverloadTraffic {
 
     /// Starts to send. The task ends when all requests have a response or have failed.
     fn start(&self, load: OpenLoad) -> (Rc<OpenTally>, tokio::task::JoinHandle<()>) {
-        let (tally, requests) = (Rc::new(OpenTally::default()), self.requests.clone());
+        let tally = Rc::new(OpenTally::default());
+        let requests = self.requests.clone();
         let results = Rc::clone(&tally);
         let task = spawn_local(async move {
             match requests {
@@ -282,7 +285,8 @@ impl OverloadTraffic {
 
     /// A rate of requests that is a little more than the servers can serve, so that they are never idle.
     async fn saturating_rate(&self) -> f64 {
-        let (mut rate, mut best) = (FIRST_RATE, 0.0_f64);
+        let mut rate = FIRST_RATE;
+        let mut best = 0.0_f64;
         for _ in 0..STEPS_MAX {
             let served = self.step(rate).await;
             best = best.max(served);
@@ -373,7 +377,8 @@ fn repeated(count: u64, make: impl Fn(u64, &mut Vec<u8>)) -> RequestTemplate {
         make(number, &mut request);
         request
     });
-    let (requests, next) = (requests.collect::<Vec<_>>(), Cell::new(0));
+    let requests = requests.collect::<Vec<_>>();
+    let next = Cell::new(0);
     RequestTemplate::Http(Rc::new(move |out| {
         out.clone_from(&requests[next.get()]);
         next.update(|index| (index + 1) % requests.len());
@@ -428,7 +433,8 @@ async fn watch_health(cluster: &BenchCluster, leader: usize) -> Result<Rc<Health
     let board = Rc::new(HealthBoard::default());
     spawn_local(report_health(target, Rc::clone(&board)));
     for follower in (0..cluster.pids().len()).filter(|server| *server != leader) {
-        let (target, waited) = (cluster.client(follower), BenchStopwatch::start());
+        let target = cluster.client(follower);
+        let waited = BenchStopwatch::start();
         while !are_passing(&http::once(target, "GET", CHECKS, b"").await?.1) {
             if waited.elapsed() > HEALTHY_LIMIT {
                 bail!("the checks did not pass within 20 s");
@@ -515,7 +521,8 @@ mod tests {
 
     fn window(due: usize, took: u32) -> LoadWindow {
         let mut window = LoadWindow::default();
-        (window.due, window.micros) = (due, vec![took; due]);
+        window.due = due;
+        window.micros = vec![took; due];
         window
     }
 

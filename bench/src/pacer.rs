@@ -60,7 +60,8 @@ mod tests {
 
     #[tokio::test]
     async fn ticks_are_never_early_and_none_is_skipped() {
-        let (first, every) = (Duration::from_millis(2), Duration::from_millis(1));
+        let first = Duration::from_millis(2);
+        let every = Duration::from_millis(1);
         let mut pacer = Pacer::start(first, every).unwrap();
         for count in 0..40 {
             let due = pacer.tick().await.unwrap();

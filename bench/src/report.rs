@@ -236,7 +236,8 @@ impl BenchmarkRun {
         let mut parts = Vec::new();
         for growth in limits {
             let values = over_rounds(&self.samples, row, system, growth.figure);
-            let (heading, exponent) = (growth.heading, median(&values));
+            let heading = growth.heading;
+            let exponent = median(&values);
             if exponent > growth.exponent_max {
                 let max = growth.exponent_max;
                 parts.push(format!("**{heading} {exponent:.2}, limit {max}**"));
@@ -262,10 +263,8 @@ impl BenchmarkRun {
         }
         let mut parts = Vec::new();
         for (name, figure, less) in RATIOS {
-            let (ours, theirs) = (
-                over_rounds(&self.samples, row, system, figure),
-                over_rounds(&self.samples, row, peer, figure),
-            );
+            let ours = over_rounds(&self.samples, row, system, figure);
+            let theirs = over_rounds(&self.samples, row, peer, figure);
             if ours.is_empty()
                 || theirs.is_empty()
                 || median(&theirs) == 0.0

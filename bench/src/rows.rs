@@ -77,7 +77,8 @@ pub(crate) async fn idle(cluster: &BenchCluster, found: RowSink<'_>) -> Result<(
 
 /// Writes to the leader over 1, 64 and 256 connections.
 pub(crate) async fn kv(cluster: &BenchCluster, time: Duration, found: RowSink<'_>) -> Result<()> {
-    let (kind, leader) = (cluster.kind, leader(cluster).await?);
+    let kind = cluster.kind;
+    let leader = leader(cluster).await?;
     for connections in [1, 64, 256] {
         let load = LoadSettings {
             target: cluster.client(leader),
@@ -98,7 +99,8 @@ pub(crate) async fn kv(cluster: &BenchCluster, time: Duration, found: RowSink<'_
 
 /// Reads over 64 connections in every consistency mode, from the leader and a follower; and over one connection.
 pub(crate) async fn get(cluster: &BenchCluster, time: Duration, found: RowSink<'_>) -> Result<()> {
-    let (kind, leader) = (cluster.kind, leader(cluster).await?);
+    let kind = cluster.kind;
+    let leader = leader(cluster).await?;
     let follower = (leader + 1) % 3;
     fill(cluster, leader, KEYS, 64).await?;
     for (place, server) in [("leader", leader), ("follower", follower)] {
@@ -165,7 +167,8 @@ pub(crate) async fn fill(
 ) -> Result<()> {
     let mut tasks = tokio::task::JoinSet::new();
     for first in 0..connections {
-        let (kind, target) = (cluster.kind, cluster.client(server));
+        let kind = cluster.kind;
+        let target = cluster.client(server);
         tasks.spawn(async move {
             let mut connection = http::BenchConnection::open(target).await?;
             let mut request = Vec::new();
@@ -326,7 +329,8 @@ fn sync_loop(data: &Path, time: Duration) -> Result<Vec<u32>> {
     let mut file: File = tempfile::tempfile_in(data)?;
     file.write_all(&vec![0; BLOCK * BLOCKS])?;
     file.sync_all()?;
-    let (mut micros, clock) = (Vec::new(), BenchStopwatch::start());
+    let mut micros = Vec::new();
+    let clock = BenchStopwatch::start();
     while clock.elapsed() < time {
         if micros.len() % BLOCKS == 0 {
             file.seek(SeekFrom::Start(0))?;

@@ -173,7 +173,8 @@ async fn one(cluster: &mut BenchCluster, instances: u32, time: Duration) -> Resu
 async fn idle(cluster: &BenchCluster) -> Result<f64> {
     tokio::time::sleep(SETTLE).await;
     let pids = cluster.pids();
-    let (before, clock) = (procfs::cpu_sum(&pids)?, BenchStopwatch::start());
+    let before = procfs::cpu_sum(&pids)?;
+    let clock = BenchStopwatch::start();
     tokio::time::sleep(IDLE_WATCH).await;
     let used = procfs::cpu_sum(&pids)? - before;
     let servers = f64::from(u32::try_from(pids.len())?);
@@ -186,7 +187,8 @@ async fn restart(cluster: &mut BenchCluster, server: usize, instances: u32) -> R
     let clock = BenchStopwatch::start();
     cluster.start(server)?;
     let last = (u64::from(instances) - 1) / PER_SERVICE;
-    let (mut request, all) = (Vec::new(), usize::try_from(PER_SERVICE)?);
+    let mut request = Vec::new();
+    let all = usize::try_from(PER_SERVICE)?;
     let path = format!("/v1/health/service/many-{last}?stale");
     http::request(&mut request, "GET", &path, b"");
     let is_complete = |status: u16, body: &[u8]| {

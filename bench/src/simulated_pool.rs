@@ -60,7 +60,8 @@ impl SimulatedPool {
 
     /// Starts one more member, whose gossip reaches the first real member.
     pub(crate) async fn add_member(&mut self) -> Result<()> {
-        let (socket, mut core) = (listen(self.count).await?, core(self.count)?);
+        let socket = listen(self.count).await?;
+        let mut core = core(self.count)?;
         let state = self.real_member.borrow().clone();
         let state = state.context("no real member has joined")?;
         core.exchange(START, address(0), &state).outcome?;
@@ -150,7 +151,8 @@ async fn send_datagrams(core: &mut GossipCore, socket: &UdpSocket) -> Result<usi
 
 /// Answers the first frame of a state exchange, and returns that frame.
 async fn exchange_states(mut stream: TcpStream, core: &mut GossipCore) -> Result<Vec<u8>> {
-    let (length, mut frame) = (stream.read_u32().await?, Vec::new());
+    let length = stream.read_u32().await?;
+    let mut frame = Vec::new();
     let mut limited = (&mut stream).take(length.into());
     limited.read_to_end(&mut frame).await?;
     let request = open(&frame)?;

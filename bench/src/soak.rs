@@ -63,7 +63,8 @@ pub(crate) async fn soak(
     let rss_before = rss_mib(&cluster)?;
     let writers = tokio::task::LocalSet::new();
     for _ in 0..CONNECTIONS {
-        let (oracle, target) = (Rc::clone(&oracle), cluster.client(leader));
+        let oracle = Rc::clone(&oracle);
+        let target = cluster.client(leader);
         writers.spawn_local(async move { write(target, &oracle).await });
     }
     let clock = BenchStopwatch::start();

@@ -51,7 +51,8 @@ pub(crate) async fn compare(
     let leader = rows::leader(cluster).await?;
     rows::register(cluster, leader, INSTANCES).await?;
     rows::fill(cluster, leader, 1, 1).await?;
-    let (api, dir) = (cluster.client(leader), tempfile::tempdir_in(data)?);
+    let api = cluster.client(leader);
+    let dir = tempfile::tempdir_in(data)?;
     for (name, path) in READS {
         let (status, body) = http::once(api, "GET", path, b"").await?;
         ensure!(status == 200, "{path}: status {status}");

@@ -69,7 +69,8 @@ pub(crate) async fn wait_together(time: Duration) {
 
 /// The share of a CPU that idle processes use within `time`.
 pub(crate) async fn idle_cpu_share(pids: &[u32], time: Duration) -> Result<f64> {
-    let (threads, clock) = (ThreadTimes::of(pids)?, BenchStopwatch::start());
+    let threads = ThreadTimes::of(pids)?;
+    let clock = BenchStopwatch::start();
     wait_together(time).await;
     let share = threads.used_since()?.as_secs_f64() / clock.elapsed().as_secs_f64();
     // The others have to end their measurements before this one sends load.
@@ -96,15 +97,14 @@ pub(crate) async fn measure(
     measuring: &Cell<bool>,
 ) -> Result<MeasuredTime> {
     let slice = TURN.try_with(|_| SLICE).unwrap_or(time);
-    let (mut all, mut before) = (MeasuredTime::default(), warm_up);
+    let mut all = MeasuredTime::default();
+    let mut before = warm_up;
     while all.elapsed < time {
         pass_turn().await;
         load.run_until(tokio::time::sleep(before)).await;
         let threads = ThreadTimes::of(pids)?;
-        let (own, clock) = (
-            ThreadTimes::of(&[std::process::id()])?,
-            BenchStopwatch::start(),
-        );
+        let own = ThreadTimes::of(&[std::process::id()])?;
+        let clock = BenchStopwatch::start();
         measuring.set(true);
         load.run_until(tokio::time::sleep(slice)).await;
         measuring.set(false);

@@ -46,7 +46,8 @@ pub(crate) async fn agents(
     let cluster = BenchCluster::ready(system, hosts, data).await?;
     let leader = rows::leader(&cluster).await?;
     rows::register(&cluster, leader, 10).await?;
-    let (pids, count) = (cluster.pids(), usize::from(AGENTS));
+    let pids = cluster.pids();
+    let count = usize::from(AGENTS);
     let board = Rc::new(ChangeBoard::default());
     let before = rss_kib(&pids)?;
     let measured = async {
@@ -67,7 +68,8 @@ pub(crate) async fn agents(
         board.wait_all(count, OPEN_LIMIT).await?;
         board.reset();
 
-        let (cpu, clock) = (procfs::cpu_sum(&pids)?, BenchStopwatch::start());
+        let cpu = procfs::cpu_sum(&pids)?;
+        let clock = BenchStopwatch::start();
         tokio::time::sleep(IDLE_WATCH).await;
         let idle = (procfs::cpu_sum(&pids)? - cpu).as_secs_f64() / clock.elapsed().as_secs_f64();
         let grown = rss_kib(&pids)? - before;

@@ -190,7 +190,8 @@ pub(crate) async fn cost_of_change(
     registration: impl Fn(u32) -> String,
 ) -> Result<ChangeCost> {
     let leader = rows::leader(cluster).await?;
-    let (target, pids) = (cluster.client(leader), cluster.pids());
+    let target = cluster.client(leader);
+    let pids = cluster.pids();
     let board = Rc::new(WatcherBoard::default());
     board.index.set(index_of(target, path).await?);
     let local = LocalSet::new();
@@ -245,7 +246,8 @@ async fn start_watchers(
             let mut stream = TcpStream::connect(target).await.context("a watcher")?;
             stream.set_nodelay(true)?;
             ask(&mut stream, path, board.index.get()).await?;
-            let (board, path) = (Rc::clone(board), path.clone());
+            let board = Rc::clone(board);
+            let path = path.clone();
             tokio::task::spawn_local(async move {
                 if watch(stream, &path, &board).await.is_err() {
                     board.failed.set(board.failed.get() + 1);
@@ -278,7 +280,8 @@ async fn ask(stream: &mut TcpStream, path: &str, index: u64) -> io::Result<()> {
 
 /// Reads one response to its end. Returns its index and its size.
 async fn answer(stream: &mut TcpStream) -> io::Result<(u64, usize)> {
-    let (mut state, mut bytes): (Option<(u64, ResponseEnd)>, _) = (None, 0);
+    let mut state: Option<(u64, ResponseEnd)> = None;
+    let mut bytes = 0;
     loop {
         stream.readable().await?;
         let step = SCRATCH.with_borrow_mut(|scratch| {

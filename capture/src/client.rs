@@ -172,10 +172,8 @@ impl CaptureClient {
         helper.set_write_timeout(Some(limit))?;
         helper.write_all(&serde_json::to_vec(request)?)?;
         helper.shutdown(Shutdown::Write)?;
-        let (mut response, mut space) = (
-            [0; 4_096],
-            [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))],
-        );
+        let mut response = [0; 4_096];
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(SOCKETS_MAX))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let length = recvmsg(
             &helper,

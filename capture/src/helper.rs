@@ -113,7 +113,8 @@ pub fn serve(config: HelperConfig, log: fn(&str)) -> io::Result<()> {
             .spawn(move || helper.keep_probe_rules(|| socket.generation() == own, log))?;
     }
     for _ in 0..THREADS {
-        let (helper, listener) = (helper.clone(), listener.try_clone()?);
+        let helper = helper.clone();
+        let listener = listener.try_clone()?;
         std::thread::Builder::new().spawn(move || {
             for client in listener.incoming() {
                 // The client notices that it has no response.
@@ -169,7 +170,8 @@ impl<K: HelperKernel> CaptureHelper<K> {
 
     fn answer(&self, client: &UnixStream) -> io::Result<()> {
         client.set_read_timeout(Some(CLIENT_TIMEOUT))?;
-        let (mut request, mut sockets) = (Vec::new(), Vec::new());
+        let mut request = Vec::new();
+        let mut sockets = Vec::new();
         client.take(REQUEST_BYTES_MAX).read_to_end(&mut request)?;
         let response = serde_json::from_slice(&request)
             .map_err(io::Error::from)

@@ -30,7 +30,8 @@ pub(crate) fn veth_peer_indexes() -> io::Result<Vec<u32>> {
         NLM_F_DUMP,
         &[0; LINK_HEADER_BYTES],
     ))?;
-    let (mut found, mut received) = (Vec::new(), vec![0; 32 << 10]);
+    let mut found = Vec::new();
+    let mut received = vec![0; 32 << 10];
     loop {
         let length = socket.read(&mut received)?;
         for (kind, body) in netlink::messages(&received[..length]) {

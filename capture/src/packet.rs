@@ -69,7 +69,8 @@ impl HeldPacket {
 
     /// The ICMP error that the caller's own kernel sends when the called host does not answer.
     pub(crate) fn host_unreachable(&self) -> io::Result<Vec<u8>> {
-        let (mut bytes, original) = (Vec::new(), self.to_bytes()?);
+        let mut bytes = Vec::new();
+        let original = self.to_bytes()?;
         let written = match self.from.ip() {
             IpAddr::V4(own) => PacketBuilder::ipv4(own.octets(), own.octets(), HOP_LIMIT)
                 .icmpv4(Icmpv4Type::DestinationUnreachable(

@@ -290,10 +290,8 @@ pub(crate) fn gate(networks: &[HeldNetwork], admitted: &[u32], logs: bool) -> St
         without_helper.to_owned(),
     ];
     for HeldNetwork { subnet, hold, .. } in networks {
-        let (source, destination) = (
-            address_match("saddr", subnet),
-            address_match("daddr", subnet),
-        );
+        let source = address_match("saddr", subnet);
+        let destination = address_match("daddr", subnet);
         let lease = if *hold == NetworkHold::CallersWhileRenewed {
             "meta l4proto @lease "
         } else {

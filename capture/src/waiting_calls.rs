@@ -43,7 +43,9 @@ pub(crate) fn unanswered() -> BTreeSet<(SocketAddr, SocketAddr)> {
 
 fn waiting_call(line: &str) -> Option<(SocketAddr, SocketAddr)> {
     let mut columns = line.split_whitespace().skip(1);
-    let (from, to, state) = (columns.next()?, columns.next()?, columns.next()?);
+    let from = columns.next()?;
+    let to = columns.next()?;
+    let state = columns.next()?;
     (state == SYN_SENT).then(|| address(from).zip(address(to)))?
 }
 

@@ -105,7 +105,8 @@ fn main() {
     });
     report("apply KV put, publish each 64", took, KEYS);
 
-    let (state, trace) = (kept.0, ReadTrace::off());
+    let state = kept.0;
+    let trace = ReadTrace::off();
     let keys: Vec<_> = (0..KEYS)
         .map(|number| format!("bench/{:06}", (number * 7919) % KEYS))
         .collect();

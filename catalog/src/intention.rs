@@ -569,7 +569,8 @@ mod tests {
             );
         };
         let reason = |catalog: &mut crate::Catalog, destination: &str| {
-            let ((state, _), trace) = (catalog.publish(), crate::ReadTrace::off());
+            let (state, _) = catalog.publish();
+            let trace = crate::ReadTrace::off();
             let caller = CallingService::local("reports");
             let reader = state.read(&trace);
             let decision = reader.intention_decision(caller, destination, DefaultPolicy::Deny);

@@ -36,7 +36,8 @@ impl CatalogState {
 
     /// Records a certificate. Returns false if the table, or the record of the machine, is full.
     pub(crate) fn add_held_leaf(&mut self, node: &str, leaf: &v1::HeldLeaf) -> bool {
-        let (key, now) = (keys::name(node), self.cluster_time());
+        let key = keys::name(node);
+        let now = self.cluster_time();
         let mut leaves = match self.leaf_holders.get(&key) {
             Some(holder) => holder.leaves.clone(),
             None if self.leaf_holders.len() >= MACHINE_RECORDS_MAX => return false,

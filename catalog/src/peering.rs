@@ -405,7 +405,8 @@ pub fn mesh_gateways(state: &CatalogState) -> Vec<String> {
 }
 
 fn wan_address(row: &InstanceRow) -> String {
-    let (node, service) = (&row.node, &row.service);
+    let node = &row.node;
+    let service = &row.service;
     let tagged = service.tagged_addresses.get("wan");
     let tagged = tagged.filter(|wan| !wan.address.is_empty());
     let port = tagged.map_or(0, |wan| wan.port);

@@ -25,8 +25,8 @@ impl CatalogState {
         let next = LogIndex((self.scalars.index + 1).saturating_sub(self.scalars.base));
         let outcome = copy.apply(next, stamped).ok()?;
         let mut after = copy.state().clone();
-        (after.scalars.index, after.scalars.cluster_time) =
-            (self.scalars.index, self.scalars.cluster_time);
+        after.scalars.index = self.scalars.index;
+        after.scalars.cluster_time = self.scalars.cluster_time;
         (after.hash() == self.hash()).then_some(v1::Outcome {
             index: self.scalars.index,
             ..outcome

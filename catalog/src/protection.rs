@@ -272,10 +272,8 @@ mod tests {
                 "edge",
             ),
         ] {
-            let (parsed, state) = (
-                ParsedConfigEntry::parse(&entry).unwrap(),
-                CatalogState::default(),
-            );
+            let parsed = ParsedConfigEntry::parse(&entry).unwrap();
+            let state = CatalogState::default();
             let ignoring = |version| {
                 let ignoring = proxies
                     .iter()

@@ -70,7 +70,8 @@ impl StateChange<'_> {
             return;
         }
         let state = &mut *self.state;
-        let (present, removed) = (&mut state.node_scopes, &mut state.removed_nodes);
+        let present = &mut state.node_scopes;
+        let removed = &mut state.removed_nodes;
         if state.nodes.contains_key(node) {
             move_index(node, self.index, removed, present);
         } else {
@@ -84,7 +85,8 @@ impl StateChange<'_> {
             return;
         }
         let state = &mut *self.state;
-        let (present, removed) = (&mut state.service_scopes, &mut state.removed_services);
+        let present = &mut state.service_scopes;
+        let removed = &mut state.removed_services;
         if state.instances_by_service.contains_key(service) {
             move_index(service, self.index, removed, present);
         } else {
@@ -460,10 +462,8 @@ impl StateChange<'_> {
     // ---- config entries -------------------------------------------------------------------
 
     pub(crate) fn put_config(&mut self, entry: ParsedConfigEntry) {
-        let (kind, name) = (
-            FoldedName::from(entry.kind.as_str()),
-            keys::name(&entry.name),
-        );
+        let kind = FoldedName::from(entry.kind.as_str());
+        let name = keys::name(&entry.name);
         let entry = Arc::new(entry);
         for service in chain::references(&entry) {
             let reference = NameTriple(service, kind.clone(), name.clone());
@@ -500,10 +500,8 @@ impl StateChange<'_> {
 
     fn remove_references(&mut self, before: &ParsedConfigEntry, now: Option<&ParsedConfigEntry>) {
         let kept = now.map(chain::references).unwrap_or_default();
-        let (kind, name) = (
-            FoldedName::from(before.kind.as_str()),
-            keys::name(&before.name),
-        );
+        let kind = FoldedName::from(before.kind.as_str());
+        let name = keys::name(&before.name);
         for service in chain::references(before).difference(&kept) {
             let reference = NameTriple(service.clone(), kind.clone(), name.clone());
             self.state.config_references.remove(&reference);
@@ -519,7 +517,8 @@ impl StateChange<'_> {
         let linked = |entry: Option<&ParsedConfigEntry>| {
             entry.map(mesh::linked_services).unwrap_or_default()
         };
-        let (were, are) = (linked(before), linked(now));
+        let were = linked(before);
+        let are = linked(now);
         let Some(entry) = before.or(now) else { return };
         for service in were.difference(&are) {
             let kind = FoldedName::from(entry.kind.as_str());

@@ -23,7 +23,8 @@ pub(crate) struct StagedRestore {
 
 impl StagedRestore {
     pub(crate) fn new(id: &str, size_bytes: u64, sha256: &str) -> Self {
-        let (id, sha256) = (id.to_owned(), sha256.to_owned());
+        let id = id.to_owned();
+        let sha256 = sha256.to_owned();
         Self {
             id,
             size_bytes,

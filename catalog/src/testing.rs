@@ -15,7 +15,8 @@ impl Catalog {
     /// # Panics
     /// If a server would have to stop.
     pub fn apply_next(&mut self, at_millis: u64, command: Command) -> v1::Outcome {
-        let (index, base) = (self.state().index().get(), self.state().base());
+        let index = self.state().index().get();
+        let base = self.state().base();
         // Nothing is applied yet: the index is 0, and the base is not.
         let log_index = index.saturating_sub(base) + 1;
         let stamped = v1::Stamped {

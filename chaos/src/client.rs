@@ -111,7 +111,8 @@ impl<'a> KvClient<'a> {
     ) -> io::Result<KvResponse> {
         stream.set_nodelay(true)?;
         stream.set_write_timeout(Some(self.left(deadline)?))?;
-        let (host, length) = (self.address, body.len());
+        let host = self.address;
+        let length = body.len();
         let request = format!(
             "{method} {path} HTTP/1.1\r\nhost: {host}\r\ncontent-length: {length}\r\n\r\n{body}"
         );

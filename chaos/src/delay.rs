@@ -68,12 +68,14 @@ impl DelayedLink {
     pub(crate) fn end(self) -> Result<()> {
         match self {
             Self::Netem(server) => {
-                let (name, link) = (namespace(server), link_of(server));
+                let name = namespace(server);
+                let link = link_of(server);
                 run("tc", &format!("-n {name} qdisc del dev eth0 root"))?;
                 Ok(run("tc", &format!("qdisc del dev {link} root"))?)
             }
             Self::Wirefilter(server, programs) => {
-                let (link, near) = (link_of(server), near_bridge(server));
+                let link = link_of(server);
+                let near = near_bridge(server);
                 run("ip", &format!("link set {link} master {SERVERS_BRIDGE}"))?;
                 for mut program in programs {
                     program.kill().context("end a delayed link")?;
@@ -89,7 +91,8 @@ impl DelayedLink {
 }
 
 fn start_netem(server: u8, delay: LinkDelay) -> Result<DelayedLink> {
-    let (name, link) = (namespace(server), link_of(server));
+    let name = namespace(server);
+    let link = link_of(server);
     // The usual limit of 1,000 packets would lose some of a busy server.
     let netem = |ms: u32| format!("root netem limit 100000 delay {ms}ms {}ms", ms / 2);
     let outward = netem(delay.outward_ms);
@@ -102,7 +105,9 @@ fn start_netem(server: u8, delay: LinkDelay) -> Result<DelayedLink> {
 /// The link's bridge, then vde_switch, wirefilter and the servers' bridge. wirefilter cannot open two tap devices, so
 /// vde_switch has one of them.
 fn start_wirefilter(server: u8, delay: LinkDelay) -> Result<DelayedLink> {
-    let (bridge, near, far) = (near_bridge(server), near_tap(server), far_tap(server));
+    let bridge = near_bridge(server);
+    let near = near_tap(server);
+    let far = far_tap(server);
     for line in [
         format!("link add {bridge} type bridge"),
         format!("tuntap add dev {near} mode tap"),
@@ -124,7 +129,8 @@ fn start_wirefilter(server: u8, delay: LinkDelay) -> Result<DelayedLink> {
     let control = Path::new(&socket).join("ctl");
     wait_until("vde_switch", || UnixStream::connect(&control).is_ok())?;
     let range = |way: &str, ms: u32| format!("{way}{ms}+{}", ms / 2);
-    let (outward, inward) = (range("LR", delay.outward_ms), range("RL", delay.inward_ms));
+    let outward = range("LR", delay.outward_ms);
+    let inward = range("RL", delay.inward_ms);
     let ends = format!("{socket}:tap://{far}");
     let filter = start_program("wirefilter", &["-v", &ends, "-d", &outward, "-d", &inward])?;
     // A tap device has a carrier while a program uses it.

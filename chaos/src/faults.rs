@@ -147,7 +147,8 @@ pub(crate) fn inject(
             network.delay(&affected, delay, cluster.clock)?;
             std::thread::sleep(length);
             network.end_delays()?;
-            let (inward, outward) = (delay.inward_ms, delay.outward_ms);
+            let inward = delay.inward_ms;
+            let outward = delay.outward_ms;
             effect.details = format!("{inward} ms in, {outward} ms out");
         }
         FaultKind::Flap => flap(first, cluster, network, length, &mut effect)?,
@@ -187,7 +188,8 @@ fn flap(
 ) -> Result<()> {
     // Elections of an earlier fault do not count.
     cluster.time_to_write();
-    let (clock, first_term) = (cluster.clock, cluster.term());
+    let clock = cluster.clock;
+    let first_term = cluster.term();
     let end = clock.monotonic() + length;
     while clock.monotonic() < end {
         for is_connected in [false, true] {

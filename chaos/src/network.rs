@@ -102,7 +102,8 @@ impl ChaosNetwork {
             ip(&format!("-n {name} link set eth0 address {hardware}"))?;
             // The kernel looks for a neighbour for three seconds only, which is too short for long delays.
             for other in (1..=servers).filter(|other| *other != server) {
-                let (address, hardware) = (server_address(other), hardware_address(other));
+                let address = server_address(other);
+                let hardware = hardware_address(other);
                 ip(&format!(
                     "-n {name} neigh add {address} lladdr {hardware} dev eth0"
                 ))?;

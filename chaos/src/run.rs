@@ -119,7 +119,8 @@ pub fn run(plan: &ChaosPlan, mut progress: impl FnMut(&HistorySummary)) -> Resul
     ensure!(rates.contains(&plan.rate), "the rate must be in {rates:?}");
     let clock = SystemClock::new();
     let network = ChaosNetwork::new(plan.servers)?;
-    let (weft, data) = (&plan.weft, &plan.data);
+    let weft = &plan.weft;
+    let data = &plan.data;
     let cluster = ChaosCluster::start(weft, plan.servers, plan.lease_reads, data, &clock)?;
     let sessions = (0..CLIENTS).map(|_| cluster.create_session());
     let mut run = ChaosRun {
@@ -131,7 +132,8 @@ pub fn run(plan: &ChaosPlan, mut progress: impl FnMut(&HistorySummary)) -> Resul
         rng: StdRng::seed_from_u64(plan.seed),
         next_faults: Vec::new(),
     };
-    let (first_term, begun) = (run.cluster.term(), clock.monotonic());
+    let first_term = run.cluster.term();
+    let begun = clock.monotonic();
     let mut report = ChaosReport::default();
     loop {
         let history = run.judge_history(report.histories + 1)?;
@@ -166,7 +168,8 @@ struct ChaosRun<'a> {
 
 impl<'a> ChaosRun<'a> {
     fn judge_history(&mut self, number: u64) -> Result<HistorySummary> {
-        let (servers, sessions) = (self.cluster.http_addresses(), self.sessions.clone());
+        let servers = self.cluster.http_addresses();
+        let sessions = self.sessions.clone();
         let workload = self.workload(number, &servers, &sessions);
         let mut summary = HistorySummary {
             number,
@@ -258,7 +261,8 @@ impl<'a> ChaosRun<'a> {
                 self.next_faults.shuffle(&mut self.rng);
             }
             if let Some(kind) = self.next_faults.pop() {
-                let (cluster, network) = (&mut self.cluster, &mut self.network);
+                let cluster = &mut self.cluster;
+                let network = &mut self.network;
                 let start = self.clock.monotonic() - begun;
                 let lengths = self.plan.fault_lengths;
                 let effect = inject(kind, cluster, network, lengths, &mut self.rng)?;
@@ -356,7 +360,8 @@ impl HistorySummary {
     fn add_violation(&mut self, key: u64, found: &impl fmt::Display, operations: &[KvOperation]) {
         let mut operations = operations.to_vec();
         operations.sort_by_key(|operation| operation.start);
-        let (number, faults) = (self.number, self.fault_lines());
+        let number = self.number;
+        let faults = self.fault_lines();
         let mut text = format!("key chaos/{number}/{key}: {found}\n\n{faults}");
         text += "\nall operations on this key:\n";
         for operation in &operations {
@@ -366,10 +371,12 @@ impl HistorySummary {
     }
 
     fn fault_lines(&self) -> String {
-        let (number, began) = (self.number, &self.began);
+        let number = self.number;
+        let began = &self.began;
         let mut text = format!("faults of history {number}, which began at {began}:\n");
         for fault in &self.faults {
-            let (start, end) = (fault.start.as_secs_f64(), fault.end.as_secs_f64());
+            let start = fault.start.as_secs_f64();
+            let end = fault.end.as_secs_f64();
             text += &format!("  {start:>9.4} s to {end:>9.4} s  {fault}\n");
         }
         text
@@ -388,7 +395,8 @@ impl fmt::Display for ChaosFault {
 
 impl fmt::Display for HistorySummary {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (operations, unanswered) = (self.operations, self.unanswered);
+        let operations = self.operations;
+        let unanswered = self.unanswered;
         write!(
             f,
             "history {}: {operations} operations, {unanswered} without an answer;",
@@ -397,7 +405,8 @@ impl fmt::Display for HistorySummary {
         for fault in &self.faults {
             write!(f, " {fault}")?;
         }
-        let (violations, undecided) = (self.violations.len(), self.undecided);
+        let violations = self.violations.len();
+        let undecided = self.undecided;
         let gap = self.write_gap;
         write!(
             f,

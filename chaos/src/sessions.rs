@@ -119,7 +119,9 @@ impl SessionHolder<'_> {
 
 impl EndedSession {
     fn violation(&self) -> Option<String> {
-        let (id, renewed, missing) = (&self.id, self.renewed, self.missing);
+        let id = &self.id;
+        let renewed = self.renewed;
+        let missing = self.missing;
         (missing < renewed + SESSION_TTL).then(|| {
             format!(
                 "session {id} with a TTL of {SESSION_TTL:?} was renewed at {renewed:.3?} and had ended at {missing:.3?}"

@@ -90,7 +90,8 @@ impl KvWorkload<'_> {
     /// Waits for changes of a key until its last value arrives.
     pub(crate) fn run_watch(&self, key: u64, client: usize) -> Vec<WatchAnswer> {
         let mut user = KvUser::new(self, client);
-        let (mut answers, mut sent_index) = (Vec::new(), 0);
+        let mut answers = Vec::new();
+        let mut sent_index = 0;
         let mut last_queries = 0;
         let wait = match key {
             0 => SHORT_WATCH_WAIT,

@@ -115,9 +115,7 @@ pub(super) fn print_change(
 }
 
 pub(super) fn path(kind: &str, name: &str) -> Result<String, CliFailure> {
-    let (kind, name) = (
-        super::require_path_segment(kind)?,
-        super::require_path_segment(name)?,
-    );
+    let kind = super::require_path_segment(kind)?;
+    let name = super::require_path_segment(name)?;
     Ok(format!("/v1/config/{kind}/{name}"))
 }

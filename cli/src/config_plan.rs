@@ -45,7 +45,8 @@ pub(super) async fn plan(client: AgentHttpClient, args: &ConfigPlanArgs) -> CliR
     }
     let entries = EntryFromFile::read_all(&client, files).await?;
     let client = client.without_namespace();
-    let (mut plans, mut refused) = (Vec::new(), 0);
+    let mut plans = Vec::new();
+    let mut refused = 0;
     for written in &entries {
         let file = &args.files[written.input];
         let name = entry_name(&written.without_implied_name());

@@ -106,10 +106,8 @@ pub fn run(args: ExposeArgs) -> CliResult {
 }
 
 async fn expose(client: AgentHttpClient, args: &ExposeArgs) -> CliResult {
-    let (service, gateway) = (
-        &client.key(require_path_segment(&args.service)?),
-        &client.key(require_path_segment(&args.ingress_gateway)?),
-    );
+    let service = &client.key(require_path_segment(&args.service)?);
+    let gateway = &client.key(require_path_segment(&args.ingress_gateway)?);
     let client = client.without_namespace();
     let path = config_entry::path("ingress-gateway", gateway)?;
     let response = client

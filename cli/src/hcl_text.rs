@@ -34,7 +34,8 @@ fn write(value: &Value, indent: usize, text: &mut String) {
         text.push_str(&short);
         return;
     }
-    let (outer, inner) = (" ".repeat(indent), " ".repeat(indent + STEP));
+    let outer = " ".repeat(indent);
+    let inner = " ".repeat(indent + STEP);
     match value {
         Value::Array(items) => {
             text.push_str("[\n");

@@ -231,7 +231,8 @@ mod tests {
         };
         let config = crate::agent_config::load_agent_config(&sources).unwrap();
         assert!(config.ui.enabled);
-        let (acl, token) = (config.acl, summary.management_token.unwrap());
+        let acl = config.acl;
+        let token = summary.management_token.unwrap();
         assert!(acl.enabled && acl.token_persistence);
         assert_eq!(acl.default_policy, weft_config::AclDefaultPolicy::Deny);
         let [management, agent] = &acl.initial_tokens[..] else {

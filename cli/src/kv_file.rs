@@ -196,8 +196,10 @@ impl KvFile {
         refuse_duplicate_keys(&text).map_err(refused)?;
         let mut entries: Vec<KvFileEntry> = Vec::new();
         // The position and the line of each key, and the first line of each unknown field.
-        let (mut keys, mut unknown_fields) = (BTreeMap::new(), BTreeMap::new());
-        let (mut line, mut counted) = (1, 0);
+        let mut keys = BTreeMap::new();
+        let mut unknown_fields = BTreeMap::new();
+        let mut line = 1;
+        let mut counted = 0;
         for (position, item) in items.iter().enumerate() {
             // Each item is a slice of the text.
             let offset = item.get().as_ptr().addr() - text.as_ptr().addr();
@@ -284,7 +286,10 @@ fn entry(item: &str, number: usize, prefix: &str) -> Result<(KvFileEntry, Vec<St
         return Err(format!("entry {number} {why}"));
     };
     let quoted = |value: &Value| excerpt(&value.to_string()).into_owned();
-    let (mut key, mut flags, mut value, mut unknown) = (None, None, None, Vec::new());
+    let mut key = None;
+    let mut flags = None;
+    let mut value = None;
+    let mut unknown = Vec::new();
     for (name, field) in fields {
         let place = match name.to_ascii_lowercase().as_str() {
             "key" => &mut key,

@@ -115,7 +115,8 @@ impl TimedProgress {
         }
         if elapsed >= self.next_line {
             self.next_line = elapsed + LINE_EVERY;
-            let (elapsed, total) = (elapsed.as_secs(), self.total.as_secs());
+            let elapsed = elapsed.as_secs();
+            let total = self.total.as_secs();
             note!("{}: {elapsed} of {total} s, {}", self.what, done());
         }
     }

@@ -116,7 +116,8 @@ pub fn run(args: RedirectArgs) -> CliResult {
 }
 
 async fn redirect(client: AgentHttpClient, args: &RedirectArgs) -> CliResult {
-    let (id, client) = (client.key(&args.proxy_id), client.without_namespace());
+    let id = client.key(&args.proxy_id);
+    let client = client.without_namespace();
     if args.cleanup {
         // The agent may not be running any more, so try both possible ids.
         let ids = [id.clone(), format!("{id}-sidecar-proxy")];

@@ -81,7 +81,8 @@ impl TapArgs {
 
 async fn tap(client: AgentHttpClient, args: &TapArgs) -> CliResult {
     let mut signals = ForwardedSignals::listen();
-    let (filter, service) = (args.filter(&client), client.key(&args.service));
+    let filter = args.filter(&client);
+    let service = client.key(&args.service);
     let client = client.without_namespace();
     let mut reader = RequestTapReader::new(&client, filter);
     let mut log = TappedRequests::default();

@@ -168,7 +168,8 @@ fn create_cert(args: TlsCertArgs) -> CliResult {
         ..CertRequest::new(kind, &args.dc, &args.domain)
     };
     let path = |text: &str| PathBuf::from(text.replace("#DOMAIN#", args.domain.trim_matches('.')));
-    let (ca, key) = (path(&args.ca), path(&args.key));
+    let ca = path(&args.ca);
+    let key = path(&args.key);
     if kind == CertKind::Server {
         note!(
             "==> WARNING: a server certificate allows its owner to act as a server and read everything; protect it like the CA key"

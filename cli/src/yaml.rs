@@ -178,7 +178,8 @@ impl YamlReader<'_> {
     }
 
     fn mapping(&mut self, depth: usize) -> Result<HclObject, SyntaxError> {
-        let (mut object, mut merged) = (HclObject::default(), Vec::new());
+        let mut object = HclObject::default();
+        let mut merged = Vec::new();
         while let Some(HclNode { span, value }) = self.next_node(depth)? {
             let key = match value {
                 HclValue::Text(text) => text,

@@ -365,7 +365,8 @@ impl ServerClient {
             CallPayload::Streamed(body) => (std::mem::take(body), true),
         };
         let request = Request::from_parts(call.head.clone(), payload);
-        let (safe, limit) = (call.is_idempotent, call.limit);
+        let safe = call.is_idempotent;
+        let limit = call.limit;
         let mut sender = connection.clone();
         let answering = sender.send(request);
         let answered = self.wait_for_response(connection, answering, safe, limit);

@@ -197,7 +197,8 @@ impl ServerPool {
     }
 
     fn remember_refusal(self: &Arc<Self>, address: &str, why: &Arc<str>) {
-        let (pool, address) = (Arc::clone(self), address.to_owned());
+        let pool = Arc::clone(self);
+        let address = address.to_owned();
         pool.refused.lock().insert(address.clone(), Arc::clone(why));
         tokio::spawn(async move {
             tokio::time::sleep(REFUSED_FOR).await;

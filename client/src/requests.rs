@@ -84,7 +84,9 @@ impl ServerClient {
     pub async fn follow(&self, node: &str) -> Result<DropGuard, RowsError> {
         let mut index = self.rows(node, 0).await?;
         self.inner.node_cache.add_user(node);
-        let (client, node, stop) = (self.clone(), node.to_owned(), CancellationToken::new());
+        let client = self.clone();
+        let node = node.to_owned();
+        let stop = CancellationToken::new();
         let stopped = stop.clone();
         tokio::spawn(async move {
             loop {

@@ -79,7 +79,8 @@ struct Dialer(Arc<TestServers>);
 
 impl ServerDialer for Dialer {
     fn dial(&self, address: &str) -> BoxFuture<'static, DialResult> {
-        let (net, address) = (self.0.clone(), address.to_owned());
+        let net = self.0.clone();
+        let address = address.to_owned();
         Box::pin(async move {
             net.dialed.fetch_add(1, Ordering::Relaxed);
             match net.servers.lock()[&address] {
@@ -97,7 +98,9 @@ impl ServerDialer for Dialer {
 async fn serve(net: Arc<TestServers>, address: String, stream: tokio::io::DuplexStream) {
     let hung_up = tokio_util::sync::CancellationToken::new();
     let service = service_fn(|request: Request<Incoming>| {
-        let (net, address, hung_up) = (net.clone(), address.clone(), hung_up.clone());
+        let net = net.clone();
+        let address = address.clone();
+        let hung_up = hung_up.clone();
         async move {
             let manner = net.servers.lock()[&address];
             if request.uri().path() == crate::liveness::PROBE_PATH {

@@ -155,7 +155,8 @@ fn is_unchanged(known: &v1::Node, wanted: &v1::Node) -> bool {
     if wanted.id.is_empty() {
         wanted.id.clone_from(&known.id);
     }
-    (wanted.create_index, wanted.modify_index) = (known.create_index, known.modify_index);
+    wanted.create_index = known.create_index;
+    wanted.modify_index = known.modify_index;
     wanted == *known
 }
 

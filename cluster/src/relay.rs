@@ -112,7 +112,8 @@ pub fn decode_headers(block: &Bytes) -> Option<HeaderMap> {
     let lines = block.split(|byte| *byte == b'\n');
     for line in lines.filter(|line| !line.is_empty()) {
         let colon = line.iter().position(|byte| *byte == b':')?;
-        let (name, value) = (&line[..colon], block.slice_ref(&line[colon + 1..]));
+        let name = &line[..colon];
+        let value = block.slice_ref(&line[colon + 1..]);
         let value = HeaderValue::from_maybe_shared(value).ok()?;
         let name = decode_name(name)?;
         headers.try_append(name, value).ok()?;

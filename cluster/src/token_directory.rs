@@ -45,7 +45,8 @@ pub fn permission_denied_text(
         _ if is_anonymous => "anonymous token".to_owned(),
         id => format!("token with AccessorID '{id}'"),
     };
-    let (resource, access) = (resource.as_str(), access.as_str());
+    let resource = resource.as_str();
+    let access = access.as_str();
     let mut text = format!("Permission denied: {token} lacks permission '{resource}:{access}'");
     if !name.is_empty() {
         text.push_str(&format!(" on \"{name}\""));

@@ -164,7 +164,8 @@ fn with_api<T>(backend: TestBackend, work: impl AsyncFnOnce(&mut FuzzedApi) -> T
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_time().start_paused(true).build();
     runtime.expect("a runtime").block_on(async {
-        let (backend, cluster) = (Arc::new(backend), Arc::<TestCluster>::default());
+        let backend = Arc::new(backend);
+        let cluster = Arc::<TestCluster>::default();
         let clock: Arc<dyn Clock> = Arc::new(PausedClock(tokio::time::Instant::now()));
         let settings = AccessSettings {
             enabled: true,
@@ -223,7 +224,8 @@ impl FuzzedApi {
     }
 
     async fn check_anonymous(&self, request: Request<Bytes>, text: &str) {
-        let (before, calls) = (self.contents(), self.cluster.requests.lock().len());
+        let before = self.contents();
+        let calls = self.cluster.requests.lock().len();
         // A prepared query may have a token of its own, for all who know its name.
         let may_show = request.uri().path().ends_with("/execute");
         let response = self.send(request).await;
@@ -244,7 +246,8 @@ impl FuzzedApi {
 
     /// Returns the JSON of the response, if it has any.
     async fn check_with_token(&self, request: Request<Bytes>, text: &str) -> Value {
-        let (before, method) = (self.contents(), request.method().clone());
+        let before = self.contents();
+        let method = request.method().clone();
         let Some(response) = self.send(request).await else {
             return Value::Null;
         };

@@ -38,7 +38,8 @@ pub fn hcl(bytes: &[u8]) {
         .into_iter()
         .filter_map(|read| read.as_ref().err())
     {
-        let (start, end) = (error.span.start, error.span.end);
+        let start = error.span.start;
+        let end = error.span.end;
         assert!(start <= end && source.text.is_char_boundary(start));
         assert!(!error.message.is_empty());
     }

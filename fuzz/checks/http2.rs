@@ -80,7 +80,8 @@ async fn requests_in(frames: &[u8]) -> usize {
 
 /// Reads and answers the request of a stream. `false`: it is refused or incomplete.
 async fn is_one_request(mut stream: Http2RequestStream) -> bool {
-    let (mut taken, mut head) = (RequestHead::default(), RequestHead::default());
+    let mut taken = RequestHead::default();
+    let mut head = RequestHead::default();
     let Some(text) = stream.take_request(&mut taken) else {
         // The proxy then parses the text, to answer with the parser's refusal.
         let mut text = BytesMut::new();
@@ -130,7 +131,8 @@ async fn is_one_response(stream: &mut (impl AsyncRead + Unpin)) -> bool {
         upgrade: false,
         chunks: true,
     };
-    let (mut head, mut text) = (ResponseHead::default(), BytesMut::new());
+    let mut head = ResponseHead::default();
+    let mut text = BytesMut::new();
     loop {
         match head.parse(&text, request) {
             Ok(Some(length)) => {

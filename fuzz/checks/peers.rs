@@ -137,7 +137,8 @@ fn check_imported(import: &CatalogState) {
     let trace = ReadTrace::off();
     let read = import.read(&trace);
     for instance in read.all_instances().rows {
-        let (node, service) = (instance.node, instance.service);
+        let node = instance.node;
+        let service = instance.service;
         let tagged = service
             .tagged_addresses
             .values()

@@ -109,7 +109,9 @@ type DechunkedBody = (Vec<u8>, usize);
 /// `None`: the body is incomplete.
 fn dechunked(bytes: &[u8], piece: usize) -> Result<Option<DechunkedBody>, MessageRefusal> {
     let mut parser = BodyParser::new(BodyLength::Chunked);
-    let (mut data, mut from, mut arrived) = (Vec::new(), 0, 0);
+    let mut data = Vec::new();
+    let mut from = 0;
+    let mut arrived = 0;
     loop {
         let input = &bytes[from..arrived];
         match parser.next(input)? {
@@ -129,7 +131,8 @@ fn dechunked(bytes: &[u8], piece: usize) -> Result<Option<DechunkedBody>, Messag
 
 /// With `httparse`, which hyper and many other servers use.
 fn dechunked_by_reference(bytes: &[u8]) -> Option<DechunkedBody> {
-    let (mut data, mut rest) = (Vec::new(), bytes);
+    let mut data = Vec::new();
+    let mut rest = bytes;
     loop {
         let Ok(Status::Complete((line, size))) = httparse::parse_chunk_size(rest) else {
             return None;
@@ -168,7 +171,8 @@ pub fn header_values(bytes: &[u8]) {
     let (trusted, _) = TrustedNetworks::parse(&["10.0.0.0/8".to_owned()]);
     for hops in values("x-forwarded-for") {
         let hops = String::from_utf8_lossy(hops);
-        let (balancer, client) = ([10, 0, 0, 1].into(), client().ip());
+        let balancer = [10, 0, 0, 1].into();
+        let client = client().ip();
         assert_eq!(trusted.client(client, &hops), client);
         assert_eq!(
             trusted.client(balancer, &format!("{hops}, {client}")),
@@ -268,7 +272,8 @@ pub fn first_bytes(bytes: &[u8]) {
     };
     assert!(length <= bytes.len());
     if let Some(client) = client {
-        let (ip, port) = (client.ip(), client.port());
+        let ip = client.ip();
+        let port = client.port();
         let family = if ip.is_ipv4() { 4 } else { 6 };
         let line = format!("PROXY TCP{family} {ip} {ip} {port} 443\r\n");
         let length = line.len();

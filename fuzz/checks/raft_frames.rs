@@ -79,7 +79,8 @@ fn receive(bytes: &[u8], piece_bytes: usize) -> Vec<Kind> {
 fn converted(frame: Kind) -> io::Result<Kind> {
     Ok(match frame {
         Kind::Append(append) => {
-            let (session, request) = (append.session, convert::append_of(append)?);
+            let session = append.session;
+            let request = convert::append_of(append)?;
             let first = request.prev_log_id.map_or(0, |id| id.index + 1);
             for (due, entry) in (first..).zip(&request.entries) {
                 assert_eq!(entry.log_id.index, due);
@@ -87,11 +88,13 @@ fn converted(frame: Kind) -> io::Result<Kind> {
             Kind::Append(convert::append_record(session, request))
         }
         Kind::AppendReply(reply) => {
-            let (session, result) = (reply.session, convert::append_reply_of(reply)?);
+            let session = reply.session;
+            let result = convert::append_reply_of(reply)?;
             Kind::AppendReply(convert::append_reply_record(session, Ok(result)))
         }
         Kind::Vote(vote) => {
-            let (is_pre_vote, request) = (vote.pre_vote, convert::vote_request_of(vote)?);
+            let is_pre_vote = vote.pre_vote;
+            let request = convert::vote_request_of(vote)?;
             Kind::Vote(convert::vote_request_record(&request, is_pre_vote))
         }
         Kind::Transfer(transfer) => {

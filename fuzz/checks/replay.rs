@@ -48,7 +48,8 @@ fn inputs(path: &Path) -> Vec<(String, Vec<u8>)> {
     }
     let mut archive = tar::Archive::new(&content[..]);
     let members = archive.entries().expect("an archive").map(|member| {
-        let (mut member, mut input) = (member.expect("a member"), Vec::new());
+        let mut member = member.expect("a member");
+        let mut input = Vec::new();
         std::io::Read::read_to_end(&mut member, &mut input).expect("its content");
         (name(&member.path().expect("its name")), input)
     });

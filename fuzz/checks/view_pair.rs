@@ -192,7 +192,8 @@ impl ViewPair {
             self.queued
                 .push(ViewFrame::decode(change.frame).expect("a frame"));
         }
-        (self.slice, self.watched) = (slice, watched);
+        self.slice = slice;
+        self.watched = watched;
     }
 
     /// Delivers the queued changes.

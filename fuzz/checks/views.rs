@@ -29,7 +29,8 @@ fn follow_commands(bytes: &[u8]) {
     apply_all(&mut newest_catalog(), bytes, |catalog| {
         add_topics(catalog.state(), &mut topics);
     });
-    let (mut catalog, expressions) = (newest_catalog(), TemplateRegexCache::default());
+    let mut catalog = newest_catalog();
+    let expressions = TemplateRegexCache::default();
     let mut pairs: Vec<ViewPair> = (topics.into_iter().take(TOPICS_MAX))
         .map(|topic| ViewPair::new(topic, catalog.state(), &expressions))
         .collect();
@@ -75,7 +76,8 @@ fn read_frame(frame: ViewFrame) {
 fn add_topics(state: &CatalogState, topics: &mut BTreeSet<ViewTopic>) {
     let trace = ReadTrace::off();
     let read = state.read(&trace);
-    let (mut services, mut addresses) = (Vec::new(), Vec::new());
+    let mut services = Vec::new();
+    let mut addresses = Vec::new();
     for node in read.nodes().rows {
         topics.extend([
             ViewTopic::Nodes,

@@ -25,7 +25,8 @@ struct WireField {
 /// Removes, repeats, moves or changes one message.
 pub fn mutate(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
     let mut messages = split(bytes)?;
-    let (at, to) = (rng.choice(0..messages.len())?, rng.usize(..messages.len()));
+    let at = rng.choice(0..messages.len())?;
+    let to = rng.usize(..messages.len());
     match rng.u8(..12) {
         0 => drop(messages.remove(at)),
         1 => messages.swap(at, to),
@@ -38,7 +39,8 @@ pub fn mutate(bytes: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
 
 /// Inserts up to four messages of `other` into `one`.
 pub fn cross(one: &[u8], other: &[u8], rng: &mut Rng) -> Option<Vec<u8>> {
-    let (mut messages, other) = (split(one)?, split(other)?);
+    let mut messages = split(one)?;
+    let other = split(other)?;
     let from = rng.choice(0..other.len())?;
     let added = other.into_iter().skip(from).take(rng.usize(1..=4));
     let at = rng.usize(..=messages.len());
@@ -101,7 +103,8 @@ fn fields_of(mut rest: &[u8]) -> Option<Vec<WireField>> {
     let mut fields = Vec::new();
     while !rest.is_empty() {
         let key = decode_varint(&mut rest).ok()?;
-        let (number, wire_type) = (key >> 3, key & 7);
+        let number = key >> 3;
+        let wire_type = key & 7;
         let length = match wire_type {
             VARINT => 1 + rest.iter().position(|byte| *byte < 0x80)?,
             FIXED_64 => 8,

@@ -346,7 +346,8 @@ mod tests {
 
     #[test]
     fn the_first_event_reaches_members_that_missed_it() {
-        let (mut one, mut other) = (UserEventLog::new(START), UserEventLog::new(START));
+        let mut one = UserEventLog::new(START);
+        let mut other = UserEventLog::new(START);
         other.merge_exchange_state(one.exchange_state());
         let first = fired(&mut one, 1);
         assert_eq!(other.merge_exchange_state(one.exchange_state()), [first]);

@@ -363,10 +363,8 @@ mod tests {
 
     #[test]
     fn every_mismatch_has_its_reason() {
-        let (one, two) = (
-            GossipKeyring::new(key(1, 32)),
-            GossipKeyring::new(key(2, 32)),
-        );
+        let one = GossipKeyring::new(key(1, 32));
+        let two = GossipKeyring::new(key(2, 32));
         let sealed = framer(Some(one.clone())).seal(b"x").unwrap();
         assert_eq!(framer(Some(two)).open(&sealed), Err(FrameError::Decrypt));
         assert_eq!(framer(None).open(&sealed), Err(FrameError::Sealed));
@@ -402,7 +400,8 @@ mod tests {
 
     #[test]
     fn rotation_is_install_use_remove() {
-        let (old, new) = (key(1, 32), key(2, 32));
+        let old = key(1, 32);
+        let new = key(2, 32);
         let mut ring = GossipKeyring::new(old.clone());
         assert!(ring.use_key(&new).is_err());
         ring.install(new.clone()).unwrap();

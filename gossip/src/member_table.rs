@@ -548,7 +548,8 @@ mod tests {
         table.leave(NOW, &[2; 16], 1, false);
         table.mark_down(NOW, &peer(1, "a", 1));
         table.mark_down(NOW, &peer(2, "b", 1));
-        let (failed_for, left_for) = (Duration::from_secs(10), Duration::from_secs(5));
+        let failed_for = Duration::from_secs(10);
+        let left_for = Duration::from_secs(5);
         assert!(
             table
                 .expired(NOW + Duration::from_secs(4), failed_for, left_for)

@@ -192,7 +192,8 @@ mod tests {
     #[test]
     fn one_delayed_packet_does_not_move_the_coordinate() {
         let mut rng = StdRng::seed_from_u64(6);
-        let (mut node, peer) = (Vivaldi::default(), Coordinate::default());
+        let mut node = Vivaldi::default();
+        let peer = Coordinate::default();
         for _ in 0..100 {
             node.learn([1; 16], &peer, 0.010, &mut rng);
         }

@@ -602,7 +602,8 @@ mod tests {
         }
         assert_ne!(own(&texts[0], "agent ="), own(&texts[1], "agent ="));
 
-        (request.acl, request.force) = (false, true);
+        request.acl = false;
+        request.force = true;
         let summary = init(&request, now).unwrap();
         assert_eq!(summary.management_token, None);
         let text = std::fs::read_to_string(&summary.servers[0].config).unwrap();

@@ -143,7 +143,9 @@ pub fn create_server_signer(
     named: (&Path, &Path),
     now: UnixMillis,
 ) -> Result<PemKeyPair, PkiError> {
-    let (issuer, key, serial) = (pki::issuer(ca, named)?, pki::new_key()?, pki::serial()?);
+    let issuer = pki::issuer(ca, named)?;
+    let key = pki::new_key()?;
+    let serial = pki::serial()?;
     let ends = CertificateFields::read_pem(ca.certificate.as_bytes())
         .map(|fields| fields.not_after.unsigned_abs());
     let left = ends.and_then(|ends| ends.checked_sub(now.get() / 1_000));
@@ -193,8 +195,10 @@ mod tests {
 
     #[test]
     fn a_chain_belongs_to_the_ca_that_has_signed_it_whatever_else_it_contains() {
-        let ((old, chain), (new, other)) = (ca_and_chain(), ca_and_chain());
-        let (roots, padded) = ([new, old], [chain, other].concat());
+        let (old, chain) = ca_and_chain();
+        let (new, other) = ca_and_chain();
+        let roots = [new, old];
+        let padded = [chain, other].concat();
         assert_eq!(issuer_among(&padded, &roots, None), Some(&roots[1]));
         assert_eq!(issuer_among(&padded, &roots[..1], None), None);
         assert_eq!(
@@ -205,7 +209,8 @@ mod tests {
 
     #[test]
     fn a_replaced_ca_stays_trusted_until_it_is_retired_and_never_returns() {
-        let ((old, chain), (new, _)) = (ca_and_chain(), ca_and_chain());
+        let (old, chain) = ca_and_chain();
+        let (new, _) = ca_and_chain();
         let first = with_root(&ClusterCa::default(), &old).unwrap();
         let mut second = with_root(&first, &new).unwrap();
         assert_eq!(trusted_roots(&second), [new.clone(), old.clone()]);

@@ -192,7 +192,8 @@ mod tests {
 
     /// The root of a mesh, and a configuration with a certificate of it for `name`.
     fn cluster(name: &PeeringPortName) -> (String, ServerTls) {
-        let (now, lifetime) = (SystemClock::new().wall(), Duration::from_secs(3_600));
+        let now = SystemClock::new().wall();
+        let lifetime = Duration::from_secs(3_600);
         let root = Authority::create(&name.trust_domain, lifetime, now).unwrap();
         let authority = Authority::load(&root, &name.trust_domain, now).unwrap();
         let id = SpiffeId::Server {

@@ -294,7 +294,8 @@ pub(crate) fn issuer<'a>(
     ca: &PemKeyPair,
     named: (&Path, &Path),
 ) -> Result<Issuer<'a, KeyPair>, PkiError> {
-    let (certificate, key) = (named.0.display().to_string(), named.1.display().to_string());
+    let certificate = named.0.display().to_string();
+    let key = named.1.display().to_string();
     let der = PrivateKeyDer::from_pem_slice(ca.key.reveal().as_bytes())
         .map_err(|_| PkiError::CaKey { path: key.clone() })?;
     let pair = KeyPair::try_from(&der).map_err(|_| PkiError::CaKey { path: key.clone() })?;

@@ -449,7 +449,8 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let data_dir = root.path().join("data");
         std::fs::create_dir(&data_dir).unwrap();
-        let (outside, inside) = (root.path().join("key"), data_dir.join("key"));
+        let outside = root.path().join("key");
+        let inside = data_dir.join("key");
         let linked = root.path().join("linked");
         std::os::unix::fs::symlink(&inside, &linked).unwrap();
         let load = |path: &Path, mode: u32| {

@@ -107,7 +107,8 @@ mod tests {
 
     /// A key from a file with this text.
     fn key(root: &Path, text: &str) -> SealingKey {
-        let (path, data_dir) = (root.join("key"), root.join("data"));
+        let path = root.join("key");
+        let data_dir = root.join("data");
         files::create_directory(&data_dir, 0o700).unwrap();
         files::write(&path, text.as_bytes(), PRIVATE_FILE).unwrap();
         SealingKey::load(&path, &data_dir).unwrap()
@@ -120,7 +121,8 @@ mod tests {
     #[test]
     fn a_clear_file_is_read_and_encrypted_by_the_first_write() {
         let root = tempfile::tempdir().unwrap();
-        let (old, new) = ("o".repeat(32), "n".repeat(32));
+        let old = "o".repeat(32);
+        let new = "n".repeat(32);
         let path = root.path().join("data/tokens.json");
         let open = |key: &SealingKey| SecretFile::new(path.clone(), key);
         let plain = open(&SealingKey::none());

@@ -177,7 +177,8 @@ mod tests {
     fn the_server_key_is_created_once_and_signs() {
         let root = tempfile::tempdir().unwrap();
         let load = || ServerKey::load_or_create(root.path(), &SealingKey::none());
-        let (first, again) = (load().unwrap(), load().unwrap());
+        let first = load().unwrap();
+        let again = load().unwrap();
         assert!(first.is_fresh() && !again.is_fresh());
         assert_eq!(
             (first.public_key(), first.public_key().len()),
@@ -219,7 +220,8 @@ mod tests {
     /// A key from a file, and the directory of that file.
     fn sealing_key() -> (tempfile::TempDir, SealingKey) {
         let root = tempfile::tempdir().unwrap();
-        let (path, data_dir) = (root.path().join("key"), root.path().join("data"));
+        let path = root.path().join("key");
+        let data_dir = root.path().join("data");
         files::create_directory(&data_dir, PRIVATE_DIRECTORY).unwrap();
         files::write(&path, "k".repeat(32).as_bytes(), 0o600).unwrap();
         let key = SealingKey::load(&path, &data_dir).unwrap();
@@ -228,7 +230,8 @@ mod tests {
 
     #[test]
     fn the_key_of_an_earlier_version_stays_and_is_encrypted() {
-        let (root, (_elsewhere, sealing)) = (tempfile::tempdir().unwrap(), sealing_key());
+        let root = tempfile::tempdir().unwrap();
+        let (_elsewhere, sealing) = sealing_key();
         let load = |sealing: &SealingKey| ServerKey::load_or_create(root.path(), sealing);
         let first = load(&SealingKey::none()).unwrap();
         let path = root.path().join("raft/server-key.pem");

@@ -79,7 +79,8 @@ mod tests {
             let made = pki::create_ca(&CaRequest::new(domain), now).unwrap();
             (made.certificate, made.key)
         });
-        let (certificate, key) = (one.0.as_str(), one.1.reveal().as_str());
+        let certificate = one.0.as_str();
+        let key = one.1.reveal().as_str();
         let both = format!("{key}{certificate}");
         for (chain, key, expected) in [
             (certificate, key, Ok(certificate.to_owned())),

@@ -143,10 +143,8 @@ pub async fn fetch(
 
 /// Opens a connection to `target` through a forward proxy (RFC 9110 §9.3.6).
 async fn tunnel(proxy: &Uri, target: &str) -> Result<TcpStream, String> {
-    let (host, port) = (
-        proxy.host().unwrap_or_default().trim_matches(['[', ']']),
-        proxy.port_u16().unwrap_or(80),
-    );
+    let host = proxy.host().unwrap_or_default().trim_matches(['[', ']']);
+    let port = proxy.port_u16().unwrap_or(80);
     let failed = |why: &dyn std::fmt::Display| {
         format!("the proxy {host} port {port} does not connect to {target}: {why}")
     };

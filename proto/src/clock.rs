@@ -76,10 +76,14 @@ impl Clock for SystemClock {
 /// RFC 3339 in UTC with milliseconds: `2026-11-23T09:31:53.250Z`.
 #[must_use]
 pub fn rfc3339(at: UnixMillis) -> String {
-    let (seconds, millis) = (at.get() / 1000, at.get() % 1000);
-    let (days, of_day) = (seconds / 86_400, seconds % 86_400);
+    let seconds = at.get() / 1000;
+    let millis = at.get() % 1000;
+    let days = seconds / 86_400;
+    let of_day = seconds % 86_400;
     let (year, month, day) = civil(days);
-    let (hour, minute, second) = (of_day / 3600, of_day / 60 % 60, of_day % 60);
+    let hour = of_day / 3600;
+    let minute = of_day / 60 % 60;
+    let second = of_day % 60;
     // Formatted by hand because every log line has one: a general formatter takes ten times as long.
     let mut text = *b"0000-00-00T00:00:00.000Z";
     for (from, to, number) in [
@@ -154,7 +158,8 @@ fn offset_millis(zone: &str) -> Option<i64> {
 /// The inverse of [`civil`]; `None` before 1970.
 fn days_until(year: u64, month: u64, day: u64) -> Option<u64> {
     let year = year.checked_sub(u64::from(month <= 2))?;
-    let (era, year_of_era) = (year / 400, year % 400);
+    let era = year / 400;
+    let year_of_era = year % 400;
     let of_year = (153 * ((month + 9) % 12) + 2) / 5 + day.checked_sub(1)?;
     let of_era = year_of_era * 365 + year_of_era / 4 - year_of_era / 100 + of_year;
     (era * 146_097 + of_era).checked_sub(719_468)
@@ -165,7 +170,8 @@ fn civil(days: u64) -> (u64, u64, u64) {
     const DAYS_PER_ERA: u64 = 146_097;
     // From 0000-03-01 to 1970-01-01.
     let shifted = days + 719_468;
-    let (era, of_era) = (shifted / DAYS_PER_ERA, shifted % DAYS_PER_ERA);
+    let era = shifted / DAYS_PER_ERA;
+    let of_era = shifted % DAYS_PER_ERA;
     let year_of_era = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
     let of_year = of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
     let march_month = (5 * of_year + 2) / 153;

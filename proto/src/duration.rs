@@ -125,7 +125,8 @@ fn unit_nanos(unit: &str) -> Option<u64> {
 
 /// Nanoseconds of the digits after the decimal point; digits below one nanosecond are dropped.
 fn fraction_nanos(digits: &str, unit_nanos: u64) -> u64 {
-    let (mut value, mut scale) = (0_u128, 1_u128);
+    let mut value = 0_u128;
+    let mut scale = 1_u128;
     for digit in digits.bytes().take(18) {
         value = value * 10 + u128::from(digit - b'0');
         scale *= 10;

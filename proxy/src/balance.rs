@@ -433,7 +433,8 @@ impl EndpointBalancer {
         now: Duration,
         rng: &mut impl Rng,
     ) -> bool {
-        let (state, outlier) = (&endpoint.state, &self.outlier);
+        let state = &endpoint.state;
+        let outlier = &self.outlier;
         let hop = endpoint.behind.as_ref();
         if hop.is_some_and(|hop| hop.gateway.is_ejected(now)) {
             // The gateway has failed, not the instance.
@@ -490,7 +491,8 @@ impl EndpointBalancer {
 
     /// Compares the endpoints' failure rates if the interval has passed.
     fn compare(&self, now: Duration) -> bool {
-        let (last, interval) = (self.compared_millis.load(Relaxed), self.outlier.interval);
+        let last = self.compared_millis.load(Relaxed);
+        let interval = self.outlier.interval;
         let is_time = !interval.is_zero() && millis(now) >= last + millis(interval);
         let is_ours = is_time
             && self
@@ -526,7 +528,8 @@ impl EndpointBalancer {
             return false;
         }
         let out = self.endpoints.iter().filter(|e| e.state.is_ejected(now));
-        let (out, all) = (out.count() as u64, self.endpoints.len() as u64);
+        let out = out.count() as u64;
+        let all = self.endpoints.len() as u64;
         let most = (all * u64::from(self.outlier.max_percent) / 100).max(1);
         if out >= most {
             return false;

@@ -55,11 +55,10 @@ mod tests {
 
     #[test]
     fn bytes_are_counted_from_the_side_of_the_caller() {
-        let (outbound, inbound) = (UncollectedBytes::default(), UncollectedBytes::default());
-        let (mut caller, called) = (
-            ByteCounter::new(outbound.clone(), false),
-            ByteCounter::new(inbound.clone(), true),
-        );
+        let outbound = UncollectedBytes::default();
+        let inbound = UncollectedBytes::default();
+        let mut caller = ByteCounter::new(outbound.clone(), false);
+        let called = ByteCounter::new(inbound.clone(), true);
         called.add_local(3, 5);
         assert_eq!(inbound.take(), (5, 3));
         caller.set_inbound(called);

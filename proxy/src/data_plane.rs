@@ -145,7 +145,8 @@ impl DataPlane {
     /// dropped.
     #[must_use]
     pub fn with_line_queue(mut self, outbox: Arc<LineQueue>) -> Self {
-        (self.outbox, self.is_observed) = (outbox, true);
+        self.outbox = outbox;
+        self.is_observed = true;
         self
     }
 
@@ -222,7 +223,8 @@ impl DataPlane {
         snapshot: &ProxySnapshot,
         services: Vec<Arc<MeshService>>,
     ) -> Arc<RunningConfig> {
-        let (index, taps) = (snapshot.index, &*snapshot.taps);
+        let index = snapshot.index;
+        let taps = &*snapshot.taps;
         let round = self.trusted.as_ref().map_or(0, |trusted| trusted.round);
         let last = self.given_last.as_ref().map(|(_, last)| &last.taps);
         let same = last.filter(|last| ActiveTap::are_of(last, taps)).cloned();

@@ -155,7 +155,8 @@ impl RoundTripProbe {
     pub(crate) fn begin(&mut self, now: Instant) -> bool {
         let is_due = !self.is_waiting() && self.samples < Self::SAMPLES;
         if is_due {
-            (self.sent_at, self.samples) = (Some(now), self.samples + 1);
+            self.sent_at = Some(now);
+            self.samples = self.samples + 1;
         }
         is_due
     }
@@ -179,7 +180,8 @@ mod tests {
             (80_000, 900_000, WindowFit::Wide),
             (300, 300, WindowFit::Enough),
         ] {
-            let (mut window, began) = (ReceiveWindow::new(ORDINARY_BYTES), Instant::now());
+            let mut window = ReceiveWindow::new(ORDINARY_BYTES);
+            let began = Instant::now();
             let round_trip = Some(Duration::from_micros(round_trip_micros));
             assert_eq!(window.half_read(began, round_trip), WindowFit::Enough);
             assert_eq!(

@@ -299,7 +299,8 @@ mod tests {
         Rc<RelayHandle>,
         JoinHandle<ConnectionOutcome>,
     ) {
-        let ((one, a), (b, other)) = (pair().await, pair().await);
+        let (one, a) = pair().await;
+        let (b, other) = pair().await;
         let relay_handle = RelayHandle::new(Rc::new(Cell::new(0)));
         let relay = ConnectionRelay::new(
             AppSocket::from(a),

@@ -94,7 +94,8 @@ impl TestMesh {
 /// The ends of a link without a limit of its rate, on which bytes take `delay` in each direction.
 pub(crate) fn long_link(delay: Duration) -> (DuplexStream, DuplexStream) {
     let [(one, near), (other, far)] = [(); 2].map(|()| tokio::io::duplex(1 << 20));
-    let (near, far) = (tokio::io::split(near), tokio::io::split(far));
+    let near = tokio::io::split(near);
+    let far = tokio::io::split(far);
     for (mut from, mut to) in [(near.0, far.1), (far.0, near.1)] {
         let (sent, mut under_way) = tokio::sync::mpsc::channel(1 << 16);
         tokio::spawn(async move {

@@ -450,7 +450,8 @@ mod tests {
     /// Frames decoded from `bytes` in pieces of `piece` bytes, with the payload of DATA frames combined.
     fn read(bytes: &[u8], piece: usize) -> Result<Vec<String>, WireError> {
         let mut decoder = FrameDecoder::default();
-        let (mut seen, mut data): (Vec<String>, Vec<u8>) = (Vec::new(), Vec::new());
+        let mut seen: Vec<String> = Vec::new();
+        let mut data: Vec<u8> = Vec::new();
         for mut input in bytes.chunks(piece) {
             while let Some(frame) = decoder.next(&mut input)? {
                 match frame {

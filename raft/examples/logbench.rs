@@ -99,14 +99,14 @@ fn reopen(dir: &Path) -> io::Result<()> {
     }
     drop(log);
     for _ in 0..ROUNDS {
-        let (began, cpu_before) = (clock.monotonic(), cpu());
+        let began = clock.monotonic();
+        let cpu_before = cpu();
         let log = WriteAheadLog::open_dir(dir, WalOptions::default())?;
-        let (took, cpu_took) = (clock.monotonic() - began, cpu() - cpu_before);
-        let (entries, ms, cpu_ms) = (
-            log.usage().entries,
-            took.as_secs_f64() * 1e3,
-            cpu_took.as_secs_f64() * 1e3,
-        );
+        let took = clock.monotonic() - began;
+        let cpu_took = cpu() - cpu_before;
+        let entries = log.usage().entries;
+        let ms = took.as_secs_f64() * 1e3;
+        let cpu_ms = cpu_took.as_secs_f64() * 1e3;
         println!("reopen wal with {entries} entries: {ms:.1} ms, {cpu_ms:.1} ms CPU");
     }
     std::fs::remove_dir_all(dir)
@@ -184,10 +184,12 @@ fn run(
     let clock = SystemClock::new();
     let body = Bytes::from(vec![7; BODY_BYTES]);
     let (done, acks) = mpsc::channel();
-    let (mut next, mut purged) = (0, 0);
+    let mut next = 0;
+    let mut purged = 0;
     let mut latencies = Vec::new();
     let mut under_way = 0;
-    let (cpu_before, syncs_before) = (cpu(), syncs());
+    let cpu_before = cpu();
+    let syncs_before = syncs();
     while clock.monotonic() < time || under_way > 0 {
         while under_way < flight && clock.monotonic() < time {
             let entries = (next..next + batch)
@@ -201,7 +203,8 @@ fn run(
                     body: body.clone(),
                 })
                 .collect();
-            let (done, began) = (done.clone(), clock.monotonic());
+            let done = done.clone();
+            let began = clock.monotonic();
             log.append(
                 entries,
                 Box::new(move |outcome| done.send((outcome, began)).unwrap_or(())),
@@ -254,7 +257,8 @@ fn control(dir: &Path, batch: u64, flight: usize, time: Duration) -> io::Result<
     let clock = SystemClock::new();
     let per_write = batch * flight as u64;
     let data = vec![7; BODY_BYTES * usize::try_from(per_write).map_err(io::Error::other)?];
-    let (mut at, mut entries) = (0, 0);
+    let mut at = 0;
+    let mut entries = 0;
     let mut latencies = Vec::new();
     let cpu_before = cpu();
     while clock.monotonic() < time {

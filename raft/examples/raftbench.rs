@@ -178,7 +178,9 @@ async fn cluster(
 ) -> Result<(Vec<RaftNode>, Vec<JoinHandle<()>>), Box<dyn std::error::Error>> {
     let scratch = scratch(options);
     let clock: Arc<dyn Clock> = Arc::new(SystemClock::new());
-    let (mut nodes, mut peers, mut listeners) = (Vec::new(), Vec::new(), Vec::new());
+    let mut nodes = Vec::new();
+    let mut peers = Vec::new();
+    let mut listeners = Vec::new();
     for n in 1..=3_u8 {
         let id = RaftId(uuid::Uuid::from_u128(u128::from(n)));
         let dir = scratch.join(n.to_string());
@@ -242,8 +244,11 @@ async fn load(leader: &RaftNode, options: &Options, seconds: u64) -> (Vec<Durati
     let start = clock.monotonic();
     let mut clients = Vec::new();
     for _ in 0..options.clients {
-        let (leader, clock, ended) = (leader.clone(), clock.clone(), ended.clone());
-        let (body, reads) = (body.clone(), options.reads);
+        let leader = leader.clone();
+        let clock = clock.clone();
+        let ended = ended.clone();
+        let body = body.clone();
+        let reads = options.reads;
         clients.push(tokio::spawn(async move {
             let mut took = Vec::new();
             while !ended.load(Ordering::Relaxed) {

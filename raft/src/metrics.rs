@@ -117,10 +117,10 @@ impl RaftMetrics {
         let log_writes =
             Family::<ByRole, Histogram, fn() -> Histogram>::new_with_constructor(seconds);
         let log_writes_by = |role| log_writes.get_or_create_owned(&ByRole { role });
-        let (log_writes_leader, log_writes_follower) =
-            (log_writes_by("leader"), log_writes_by("follower"));
-        let (rpc_append, rpc_heartbeat) =
-            (by(PeerRequestKind::Append), by(PeerRequestKind::Heartbeat));
+        let log_writes_leader = log_writes_by("leader");
+        let log_writes_follower = log_writes_by("follower");
+        let rpc_append = by(PeerRequestKind::Append);
+        let rpc_heartbeat = by(PeerRequestKind::Heartbeat);
         Self {
             commit_duration: seconds(),
             apply_duration: seconds(),

@@ -672,8 +672,12 @@ impl RaftNodeStartup {
     }
 
     async fn build(self, stop: RaftStopHandle) -> Result<RaftNode, RaftStartError> {
-        let (config, store, clock) = (self.config, self.store, self.clock);
-        let (transport, metrics, progress) = (self.transport, self.metrics, self.progress);
+        let config = self.config;
+        let store = self.store;
+        let clock = self.clock;
+        let transport = self.transport;
+        let metrics = self.metrics;
+        let progress = self.progress;
         let log = LogAdapter::new(
             store.clone(),
             config.payload_max_bytes,

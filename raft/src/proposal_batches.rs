@@ -162,7 +162,8 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn the_first_proposals_are_not_held() {
         let (queue, mut batcher) = ProposalQueue::new();
-        let (mut writes, mut batches) = (Vec::new(), Vec::new());
+        let mut writes = Vec::new();
+        let mut batches = Vec::new();
         for _ in 0..BATCHES_IN_FLIGHT {
             writes.extend(start(&queue, 1).await);
             let mut batch = Vec::new();
@@ -189,7 +190,8 @@ mod tests {
         assert_eq!(poll_immediate(next).await, Some(true), "20 of 40");
         assert_eq!(second.len(), 20);
 
-        let (_alone, begun) = (start(&queue, 1).await, Instant::now());
+        let _alone = start(&queue, 1).await;
+        let begun = Instant::now();
         assert!(batcher.next_batch(&mut third).await);
         assert_eq!((third.len(), begun.elapsed()), (1, HOLD_MAX));
 

@@ -152,9 +152,8 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn only_work_with_its_own_timeout_outlasts_that_of_openraft() {
-        let (limit, work) = (Duration::from_secs(1), || {
-            tokio::time::sleep(Duration::from_secs(2))
-        });
+        let limit = Duration::from_secs(1);
+        let work = || tokio::time::sleep(Duration::from_secs(2));
         assert!(
             RaftRuntime::timeout(limit, with_own_timeout(work()))
                 .await

@@ -264,7 +264,8 @@ mod tests {
         let change = watch::Sender::new(0);
         let waiters: Vec<_> = (0..20)
             .map(|number| {
-                let (mut changed, order) = (change.subscribe(), order.clone());
+                let mut changed = change.subscribe();
+                let order = order.clone();
                 process.spawn(async move {
                     for _ in 0..5 {
                         changed.changed().await.unwrap();

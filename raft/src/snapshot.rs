@@ -317,7 +317,8 @@ impl IncomingSnapshot {
 
     /// Syncs content and manifest. The snapshot keeps its temporary name.
     pub(crate) fn finish(&mut self, meta: &SnapshotMeta) -> io::Result<SnapshotContent> {
-        let (size_bytes, sha256) = (self.size_bytes, self.sha256());
+        let size_bytes = self.size_bytes;
+        let sha256 = self.sha256();
         match &mut self.sink {
             SnapshotSink::Memory(bytes) => {
                 Ok(SnapshotContent::Memory(Bytes::from(std::mem::take(bytes))))

@@ -90,10 +90,8 @@ impl StateMachineAdapter {
         let Some(last) = batch.last else {
             return Ok(());
         };
-        let (others, membership) = (
-            std::mem::take(&mut batch.raft_entry_responders),
-            batch.membership.take(),
-        );
+        let others = std::mem::take(&mut batch.raft_entry_responders);
+        let membership = batch.membership.take();
         self.apply_entries(batch, last.index + 1).await?;
         for responder in others {
             responder.send(OpaqueBytes::default());
@@ -182,7 +180,8 @@ impl RaftStateMachine<Types> for StateMachineAdapter {
         meta: &SnapshotMeta,
         snapshot: SnapshotContent,
     ) -> io::Result<()> {
-        let (snapshots, kept) = (self.snapshots.clone(), meta.clone());
+        let snapshots = self.snapshots.clone();
+        let kept = meta.clone();
         // On disk first: if the server fails before the state is restored, its next start restores it.
         let stored = on_thread("weft-snapshot", move || snapshots.publish(kept, snapshot)).await?;
         let next = meta.last_log_id.as_ref().map_or(0, |id| id.index + 1);
@@ -223,7 +222,8 @@ impl RaftSnapshotBuilder<Types> for FrozenStateWriter {
     ) -> io::Result<openraft::alias::SnapshotOf<Types, SnapshotContent>> {
         let frozen = self.frozen.get_mut().take();
         let frozen = frozen.ok_or_else(|| io::Error::other("a snapshot builder builds once"))??;
-        let (snapshots, meta) = (self.snapshots.clone(), self.meta.clone());
+        let snapshots = self.snapshots.clone();
+        let meta = self.meta.clone();
         let start = self.clock.monotonic();
         let built = on_thread("weft-snapshot", move || {
             snapshots.write(meta, |to| frozen.write(to))
@@ -351,7 +351,8 @@ mod tests {
 
     #[tokio::test]
     async fn few_light_entries_are_applied_here_and_everything_else_on_the_thread() {
-        let (notes, here) = (Notes::default(), std::thread::current().id());
+        let notes = Notes::default();
+        let here = std::thread::current().id();
         let machine = machine(&notes);
         let mut first = 0;
         for (bodies, expected_here) in [
@@ -385,7 +386,8 @@ mod tests {
 
     #[tokio::test]
     async fn many_bytes_are_not_light() {
-        let (notes, here) = (Notes::default(), std::thread::current().id());
+        let notes = Notes::default();
+        let here = std::thread::current().id();
         let machine = machine(&notes);
         let (mut batch, next) = batch(0, &["l"]);
         batch.bytes = INLINE_BYTES_MAX + 1;

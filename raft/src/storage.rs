@@ -204,7 +204,8 @@ impl RaftLogStorage<Types> for LogAdapter {
             .into_iter()
             .map(|entry| to_log_entry(&entry))
             .collect();
-        let (writes, clock) = (self.metrics.log_writes(), Arc::clone(&self.clock));
+        let writes = self.metrics.log_writes();
+        let clock = Arc::clone(&self.clock);
         let begun = clock.monotonic();
         self.store.append(
             entries,

@@ -62,7 +62,8 @@ pub(crate) fn report(
     pending: &PendingCoordinates,
     coordinate: v1::Coordinate,
 ) -> Result<(), WriteFailure> {
-    let (state, trace) = (server.state(), ReadTrace::off());
+    let state = server.state();
+    let trace = ReadTrace::off();
     let unknown = state.read(&trace).node(&coordinate.node).rows.is_none();
     if unknown || pending.put(coordinate) {
         return Ok(());

@@ -83,7 +83,8 @@ impl Forwarder {
     }
 
     fn channel(&self, address: &str) -> Channel {
-        let (transport, address) = (self.transport.clone(), address.to_owned());
+        let transport = self.transport.clone();
+        let address = address.to_owned();
         // The URI is only a placeholder: the connector dials `address` and does TLS itself.
         Endpoint::from_static("http://weft.invalid")
             .timeout(self.timeout)
@@ -93,7 +94,8 @@ impl Forwarder {
             .http2_keep_alive_interval(Duration::from_secs(10))
             .keep_alive_timeout(Duration::from_secs(5))
             .connect_with_connector_lazy(tower::service_fn(move |_uri: http::Uri| {
-                let (transport, address) = (transport.clone(), address.clone());
+                let transport = transport.clone();
+                let address = address.clone();
                 async move {
                     dial_afresh(|| transport.dial_rpc(&address))
                         .await
@@ -146,7 +148,8 @@ impl Forwarder {
     ) -> Result<v1::ReadIndexReply, PeerCallError> {
         let is_late = async { self.replace_older_channel(address, silence.await) };
         let call = || self.read_index_once(address, request.clone());
-        let (first, second) = (call(), call());
+        let first = call();
+        let second = call();
         hedged(first, is_late, second).await
     }
 

@@ -31,7 +31,8 @@ pub(crate) fn call_members<T>(
     call: impl AsyncFnOnce(ServerRpcClient) -> Result<tonic::Response<T>, tonic::Status> + Clone,
 ) -> impl Stream<Item = (RaftId, T)> {
     let calls = members.iter().map(|member| {
-        let (call, address) = (call.clone(), server.transport.address_of(&member.peer));
+        let call = call.clone();
+        let address = server.transport.address_of(&member.peer);
         let id = member.peer.id;
         async move {
             let answer = server.forwarder.call(&address, CALL_TIMEOUT, call).await;
@@ -82,7 +83,8 @@ impl ServerCore {
 
     /// Reads the clocks of the voters, unless that was done within `age`. Returns whether those of a quorum are known.
     async fn compare_clocks(&self, age: Duration) -> bool {
-        let (status, clock) = (self.raft.status(), &self.agreed_clock);
+        let status = self.raft.status();
+        let clock = &self.agreed_clock;
         let voters = status.members.iter().filter(|member| member.voter).count();
         if clock.is_compared(voters, age) {
             return true;
@@ -92,7 +94,8 @@ impl ServerCore {
             .filter(|member| member.voter)
             .collect();
         let mut replies = pin!(greet_members(self, &others));
-        let (mut times, mut agreeing) = (Vec::new(), 0);
+        let mut times = Vec::new();
+        let mut agreeing = 0;
         // Once a majority agrees, no other reply changes the result, and a dead server would take seconds.
         while agreeing < others.len().div_ceil(2)
             && let Some((_, hello)) = replies.next().await
@@ -108,7 +111,8 @@ impl ServerCore {
 
 /// Keeps comparing the clocks, and reports when this server's is wrong.
 pub(crate) async fn watch_clock(server: Arc<ServerCore>) {
-    let (clock, mut was_wrong) = (&server.agreed_clock, false);
+    let clock = &server.agreed_clock;
+    let mut was_wrong = false;
     loop {
         let age = if clock.is_wrong() {
             Duration::ZERO
@@ -120,7 +124,8 @@ pub(crate) async fn watch_clock(server: Arc<ServerCore>) {
         server.metrics.clock_wrong.set(is_wrong.into());
         match (std::mem::replace(&mut was_wrong, is_wrong), is_wrong) {
             (false, true) => {
-                let (own, majority) = (rfc3339(clock.own_wall()), rfc3339(server.clock.wall()));
+                let own = rfc3339(clock.own_wall());
+                let majority = rfc3339(server.clock.wall());
                 tracing::error!(reason = "clock.skew", clock.own = %own, clock.majority = %majority, "this server's clock disagrees with the majority; correct the clock");
             }
             (true, false) => tracing::info!("this server's clock is no longer known to be wrong"),

@@ -178,7 +178,8 @@ impl ObservationRounds {
         query: v1::ObserveRequest,
     ) -> Result<v1::ObserveReply, ObservationRefusal> {
         let selected = self.store.select(&query)?;
-        let (state, metrics) = (self.server.state(), self.store.metrics.clone());
+        let state = self.server.state();
+        let metrics = self.store.metrics.clone();
         // Adding up the traffic of a thousand nodes takes too long for the threads that serve other requests.
         let building =
             tokio::task::spawn_blocking(move || build_reply(selected, &query, &state, &metrics));

@@ -86,7 +86,8 @@ impl ReadIndexRounds {
         let before = last.take().map(|round| round.outcome);
         let before = before.filter(|outcome| outcome.strong_count() > Some(1));
         let has_begun = Arc::new(AtomicBool::new(false));
-        let (begins, run) = (has_begun.clone(), self.run.clone());
+        let begins = has_begun.clone();
+        let run = self.run.clone();
         let round = async move {
             if let Some(before) = before {
                 let _ = before.await;
@@ -135,7 +136,8 @@ mod tests {
         let begun = Arc::new(AtomicU64::new(0));
         let gate = Arc::new(tokio::sync::Semaphore::new(0));
         let run: RunReadIndex = {
-            let (begun, gate) = (begun.clone(), gate.clone());
+            let begun = begun.clone();
+            let gate = gate.clone();
             Arc::new(move || {
                 let round = begun.fetch_add(1, Ordering::SeqCst) + 1;
                 let gate = gate.clone();

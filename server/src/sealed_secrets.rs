@@ -148,7 +148,8 @@ impl ServerCore {
             None => self
                 .seal_secret(&secret_purpose(entry.kind, &entry.name), key)
                 .map_err(|why| {
-                    let (kind, name) = (entry.kind.as_str(), &entry.name);
+                    let kind = entry.kind.as_str();
+                    let name = &entry.name;
                     WriteFailure::Stopped(format!(
                         "the key in {kind} {name} cannot be sealed: {why}"
                     ))

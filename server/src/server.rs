@@ -177,7 +177,8 @@ impl Server {
     #[must_use]
     pub fn limit_usage(&self) -> [LimitUsage; 3] {
         let core = &self.parts.core;
-        let (used, limits) = (&core.metrics.subscribe, &core.config.views);
+        let used = &core.metrics.subscribe;
+        let limits = &core.config.views;
         let count = |value: i64| usize::try_from(value).unwrap_or_default();
         [
             CapacityLimit::ServerAgents.usage(count(used.streams.get()), limits.streams),

@@ -79,7 +79,8 @@ impl CatalogReplica {
     /// A key in the newest state.
     #[must_use]
     pub fn entry(&self, key: &[u8]) -> Option<Arc<v1::KvEntry>> {
-        let (state, trace) = (self.state(), ReadTrace::off());
+        let state = self.state();
+        let trace = ReadTrace::off();
         state.read(&trace).kv_get(key).rows.cloned()
     }
 
@@ -176,15 +177,19 @@ impl ReplicaDuties {
         (members, removed): (&[Arc<GossipMember>], &[Arc<GossipMember>]),
         datacenter: &str,
     ) {
-        let (replica, status) = (&self.replica, raft.status());
-        let (state, now, wall) = (replica.state(), replica.clock.monotonic(), replica.wall());
+        let replica = &self.replica;
+        let status = raft.status();
+        let state = replica.state();
+        let now = replica.clock.monotonic();
+        let wall = replica.wall();
         self.quorum.observe(now, status.leader.is_some());
         if self
             .leadership
             .take_if(|(term, _)| *term != status.term)
             .is_some()
         {
-            (self.grace, self.timers_started_in) = (FailureGrace::new(FAILURE_GRACE), None);
+            self.grace = FailureGrace::new(FAILURE_GRACE);
+            self.timers_started_in = None;
         }
         if !status.is_leader() {
             return;

@@ -198,8 +198,10 @@ impl Server {
     }
 
     fn spawn(&self, listener: TcpListener, health: Arc<Mutex<ServerHealth>>) {
-        let (parts, core) = (&self.parts, &self.parts.core);
-        let (transport, raft) = (core.transport.clone(), core.raft.clone());
+        let parts = &self.parts;
+        let core = &self.parts.core;
+        let transport = core.transport.clone();
+        let raft = core.raft.clone();
         let acceptor = core.transport.acceptor(
             listener,
             core.config.rpc_handshake_timeout,
@@ -227,7 +229,8 @@ impl Server {
         let (rpc_tx, rpc_rx) = mpsc::channel(RPC_BACKLOG);
         let raft = core.raft.clone();
         // Calls of client agents are API load, so they run on the API's runtime.
-        let (general, agents) = (tokio::runtime::Handle::current(), parts.agents.clone());
+        let general = tokio::runtime::Handle::current();
+        let agents = parts.agents.clone();
         let views = self.subscriptions();
         let agents = move |stream, greeting, refused: futures::future::BoxFuture<'static, ()>| {
             let served = agents::serve(agents.clone(), views.clone(), stream, greeting);
@@ -235,7 +238,8 @@ impl Server {
                 tokio::select! { () = served => {}, () = refused => {} }
             });
         };
-        let (general, parts) = (tokio::runtime::Handle::current(), parts.clone());
+        let general = tokio::runtime::Handle::current();
+        let parts = parts.clone();
         let enrol = move |stream| {
             let enrolment = parts.enrolment.get().cloned();
             general.spawn(enrolment::serve(enrolment, stream));
@@ -288,8 +292,10 @@ impl Server {
         tokio::spawn(self.supervised("server RPC", rpc));
         let formation = membership::run(parts.membership.clone());
         tokio::spawn(self.supervised("formation", formation));
-        let (ca, observations) = (parts.ca.clone(), parts.observations.clone());
-        let (acme, peerings) = (parts.acme.clone(), parts.peerings.clone());
+        let ca = parts.ca.clone();
+        let observations = parts.observations.clone();
+        let acme = parts.acme.clone();
+        let peerings = parts.peerings.clone();
         let duties = leader::run(core.clone(), ca, observations, acme, peerings, health);
         tokio::spawn(self.supervised("leader's duties", duties));
         tokio::spawn(self.supervised("housekeeping", housekeeping(core.clone())));

@@ -384,7 +384,8 @@ mod tests {
             key_list_policy: false,
         };
         let clock = Arc::new(WallClock::default());
-        let (published, datacenter) = (published.clone(), "dc1".to_owned());
+        let published = published.clone();
+        let datacenter = "dc1".to_owned();
         let reader =
             TokenPermissionReader::new(Some(defaults), datacenter, published, clock.clone());
         (reader, clock)

@@ -24,7 +24,8 @@ impl ServerCore {
     /// The command that makes the key in the state agree with the configuration and with the current servers; `None`: it does.
     pub(crate) fn secrets_key_change(&self) -> Option<Command> {
         let state = self.state();
-        let (stored, configured) = (state.acl_secrets_key(), self.config.acl.readable_secrets);
+        let stored = state.acl_secrets_key();
+        let configured = self.config.acl.readable_secrets;
         let is_wanted = configured.unwrap_or(!stored.is_empty() || !state.acl_initialized());
         if state.cluster_version() < TOKEN_SECRETS_MIN_VERSION || (!is_wanted && stored.is_empty())
         {

@@ -113,10 +113,8 @@ impl ServerCore {
 pub(crate) async fn run(server: &ServerCore) {
     let mut announced = None;
     while server.state().cluster_version() < CLUSTER_VERSION_MAX {
-        let (version, members) = (
-            server.state().cluster_version(),
-            server.member_versions().await,
-        );
+        let version = server.state().cluster_version();
+        let members = server.member_versions().await;
         let status = status_of(version, &members, server.config.upgrade_finalize_after);
         let is_due = status
             .finalize_at

@@ -52,7 +52,8 @@ impl WriteBatches {
             batch.len() == 1
         };
         if is_first {
-            let (batches, forwarder) = (Arc::clone(&self.0), forwarder.clone());
+            let batches = Arc::clone(&self.0);
+            let forwarder = forwarder.clone();
             let address = address.to_owned();
             // In a task of its own, because the first caller may give up.
             tokio::spawn(async move {

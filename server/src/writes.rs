@@ -213,7 +213,8 @@ impl ServerCore {
         }
         let address = self.leader_address().ok_or(WriteFailure::NoLeader)?;
         // The leader sets them. This server may have done so before, when it was the leader.
-        (stamped.at_millis, stamped.term) = (0, 0);
+        stamped.at_millis = 0;
+        stamped.term = 0;
         let encoded = Bytes::from(stamped.encode_to_vec());
         self.replace_suspect_channel(&address);
         let is_shared = may_share_call(self.state().cluster_version(), stamped, encoded.len());

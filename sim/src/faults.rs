@@ -233,7 +233,8 @@ impl FaultRun {
     fn heal(&mut self) {
         self.world.network.loss = 0.02;
         for host in &mut self.world.hosts {
-            (host.side, host.loss) = (0, 0.0);
+            host.side = 0;
+            host.loss = 0.0;
         }
     }
 
@@ -257,10 +258,8 @@ impl FaultRun {
                 .collect();
             if shown != truth {
                 let of = |(n, running): (&u64, &(u64, String))| (*n, running.clone());
-                let (shown, truth): (BTreeSet<_>, BTreeSet<_>) = (
-                    shown.iter().map(of).collect(),
-                    truth.iter().map(of).collect(),
-                );
+                let shown: BTreeSet<_> = shown.iter().map(of).collect();
+                let truth: BTreeSet<_> = truth.iter().map(of).collect();
                 return Some(format!(
                     "{n} shows {:?}, and lacks {:?}",
                     shown.difference(&truth).collect::<Vec<_>>(),

@@ -148,7 +148,8 @@ impl SimulatedFleet {
     }
 
     fn state_size(&mut self) -> anyhow::Result<FleetStateSize> {
-        let (state, mut bytes) = (self.catalog.state(), Vec::new());
+        let state = self.catalog.state();
+        let mut bytes = Vec::new();
         snapshot::write(state, &mut bytes)?;
         Ok(FleetStateSize {
             snapshot_bytes: bytes.len(),
@@ -235,8 +236,8 @@ impl SimulatedFleet {
         let mut config =
             GossipCoreConfig::new(&node_name(host), &tags["id"], DATACENTER, address(host));
         let share = |limit: usize| (limit * self.size as usize).div_ceil(FULL_FLEET);
-        (config.members_max, config.departed_max) =
-            (share(config.members_max), share(config.departed_max));
+        config.members_max = share(config.members_max);
+        config.departed_max = share(config.departed_max);
         config.tags = tags;
         let member = SimulatedAgent::start(config, self.world.now(), self.world.rng.random());
         self.world.add(address(host), member);

@@ -126,7 +126,9 @@ fn joins_and_failures(args: &SimArguments, rows: &mut String) -> anyhow::Result<
         ),
         "≤ 3 KB/s",
     );
-    let (mut joins, mut known, mut last) = (Vec::new(), Vec::new(), Vec::new());
+    let mut joins = Vec::new();
+    let mut known = Vec::new();
+    let mut last = Vec::new();
     for _ in 0..args.samples {
         joins.push(scenario::join(&mut world, |_| {}).context("a join did not complete")?);
         let victim = scenario::random_agent(&mut world);

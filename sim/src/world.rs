@@ -318,7 +318,8 @@ impl<N: SimulatedNode> World<N> {
     }
 
     fn wake(&mut self, n: usize) {
-        let (now, local) = (self.now, self.time_at(n));
+        let now = self.now;
+        let local = self.time_at(n);
         let host = &mut self.hosts[n];
         if host.wakes_at.is_some_and(|at| at <= now) {
             host.wakes_at = None;
@@ -342,7 +343,8 @@ impl<N: SimulatedNode> World<N> {
         let Some(n) = self.host_numbers.get(&to).copied() else {
             return;
         };
-        let (now, local) = (self.now, self.time_at(n));
+        let now = self.now;
+        let local = self.time_at(n);
         let side = self.host_numbers.get(&from).map(|n| self.hosts[*n].side);
         let is_cut = self.is_cut(from, to);
         let host = &mut self.hosts[n];
@@ -384,7 +386,8 @@ impl<N: SimulatedNode> World<N> {
             && self.hosts[*back].node.is_some()
             && !self.is_cut(from, to)
             && !self.is_cut(to, from);
-        let (now, local) = (self.now, self.time_at(n));
+        let now = self.now;
+        let local = self.time_at(n);
         let host = &mut self.hosts[n];
         if host.node.is_none() || !reached {
             return;
@@ -422,7 +425,8 @@ impl<N: SimulatedNode> World<N> {
         self.largest_datagram = self.largest_datagram.max(data.len());
         let host = &mut self.hosts[n];
         host.sent += data.len() as u64 + DATAGRAM_OVERHEAD;
-        let (from, loss) = (host.address, host.loss);
+        let from = host.address;
+        let loss = host.loss;
         let there = self
             .host_numbers
             .get(&to)
@@ -460,7 +464,8 @@ impl<N: SimulatedNode> World<N> {
     fn frame(&mut self, n: usize, to: SocketAddr, data: Vec<u8>) {
         let host = &mut self.hosts[n];
         host.sent += weight(&data);
-        let (from, loss) = (host.address, host.loss.max(self.network.loss).min(0.9));
+        let from = host.address;
+        let loss = host.loss.max(self.network.loss).min(0.9);
         // One round trip for the handshake or an acknowledgement, then the frame.
         let mut at = self.now + self.random_delay() + self.random_delay() + self.random_delay();
         while loss > 0.0 && self.rng.random_bool(loss) {

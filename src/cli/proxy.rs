@@ -110,7 +110,8 @@ async fn config(client: AgentHttpClient, args: &ProxyConfigArgs) -> CliResult {
 
 /// One line per removed (`-`) or added (`+`) value, with its path.
 fn difference(before: &Value, now: &Value) -> Vec<String> {
-    let (mut old, mut new) = (BTreeMap::new(), BTreeMap::new());
+    let mut old = BTreeMap::new();
+    let mut new = BTreeMap::new();
     flatten(before, String::new(), &mut old);
     flatten(now, String::new(), &mut new);
     let places: BTreeSet<&String> = old.keys().chain(new.keys()).collect();

@@ -385,7 +385,8 @@ impl RecoveryReport {
     }
 
     fn object(&self, done: Option<&str>, refused: Option<&str>) -> Value {
-        let (place, counts) = (&self.place, &self.place.counts);
+        let place = &self.place;
+        let counts = &self.place.counts;
         let members = self.members.iter().map(|m| {
             json!({"name": m.name, "id": m.id, "address": m.address, "voter": m.voter, "state": m.state, "detail": m.detail})
         });
@@ -406,7 +407,9 @@ impl RecoveryReport {
     }
 
     fn table(&self) -> CliResult {
-        let (place, survey, counts) = (&self.place, &self.place.survey, &self.place.counts);
+        let place = &self.place;
+        let survey = &self.place.survey;
+        let counts = &self.place.counts;
         output::line(format!(
             "Server   {}, Raft id {}, state in {}",
             place.node, place.raft_id, place.data_dir

@@ -76,8 +76,9 @@ fn parse(
 ) -> Result<SidecarCommand, CliFailure> {
     let mut bootstrap =
         variable("NOMAD_SECRETS_DIR").map(|secrets| secrets.join("envoy_bootstrap.json"));
-    let (mut level, mut threads, mut drain_time) =
-        (MinimumLogLevel::Info, NonZeroUsize::MIN, DRAIN_TIME);
+    let mut level = MinimumLogLevel::Info;
+    let mut threads = NonZeroUsize::MIN;
+    let mut drain_time = DRAIN_TIME;
     let mut ignored = Vec::new();
     let mut words = arguments.iter().map(String::as_str).peekable();
     while let Some(word) = words.next() {

@@ -182,7 +182,9 @@ fn examples(command: &clap::Command) -> Vec<String> {
 
 /// The words of each command in a shell line, without redirections.
 fn simple_commands(line: &str) -> Vec<Vec<String>> {
-    let (mut all, mut words, mut word) = (Vec::new(), Vec::new(), None::<String>);
+    let mut all = Vec::new();
+    let mut words = Vec::new();
+    let mut word = None::<String>;
     let mut rest = line.chars().peekable();
     let mut quote = None;
     while let Some(c) = rest.next() {

@@ -344,7 +344,8 @@ impl AccessControl {
                 .map(|(key, token)| (*key, token.fingerprint()))
                 .collect::<Vec<_>>()
         };
-        let (mut stop, mut has_warned) = (std::pin::pin!(stop), false);
+        let mut stop = std::pin::pin!(stop);
+        let mut has_warned = false;
         let mut written = summary(&checks.resolver.cache.known());
         loop {
             let is_stopped =
@@ -352,7 +353,8 @@ impl AccessControl {
                     .await
                     .is_ok();
             let known = checks.resolver.cache.known();
-            let (current, file) = (summary(&known), file.clone());
+            let current = summary(&known);
+            let file = file.clone();
             if current != written {
                 match tokio::task::spawn_blocking(move || {
                     file.write(&stored_tokens::encode(&known))
@@ -362,7 +364,10 @@ impl AccessControl {
                     Ok(Err(error)) if !std::mem::replace(&mut has_warned, true) => {
                         tracing::warn!(%error, "cannot store the permissions of tokens; after a restart without servers they will be missing")
                     }
-                    Ok(Ok(())) => (written, has_warned) = (current, false),
+                    Ok(Ok(())) => {
+                        written = current;
+                        has_warned = false;
+                    }
                     _ => {}
                 }
             }

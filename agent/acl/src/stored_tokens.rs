@@ -53,7 +53,8 @@ pub(crate) fn encode(tokens: &[(TokenKey, Arc<TokenAuthorizer>)]) -> Vec<u8> {
                 stored.rules.len() as u64 - 1
             })
         });
-        let (secret_hash, rules) = (key.map(Vec::from).unwrap_or_default(), rules.collect());
+        let secret_hash = key.map(Vec::from).unwrap_or_default();
+        let rules = rules.collect();
         stored.tokens.push(StoredToken {
             secret_hash,
             token: Some(token),
@@ -105,13 +106,11 @@ mod tests {
             }],
             ..Default::default()
         };
-        let (pool, defaults) = (
-            PolicyPool::default(),
-            AclDefaults {
-                allow: false,
-                key_list_policy: false,
-            },
-        );
+        let pool = PolicyPool::default();
+        let defaults = AclDefaults {
+            allow: false,
+            key_list_policy: false,
+        };
         let tokens = [None, Some([7; 32])].map(|key| {
             (
                 key,

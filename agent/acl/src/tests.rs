@@ -159,10 +159,8 @@ struct TestAgent {
 
 impl TestAgent {
     fn new(settings: AccessSettings) -> Self {
-        let (clock, directory) = (
-            Arc::<ManualClock>::default(),
-            Arc::<TestDirectory>::default(),
-        );
+        let clock = Arc::<ManualClock>::default();
+        let directory = Arc::<TestDirectory>::default();
         // Time 0 stands for "never" in several places.
         clock.advance(Duration::from_secs(1_000));
         Self {
@@ -508,7 +506,8 @@ async fn with_acls_disabled_everything_is_allowed_and_nothing_is_noted() {
         assert!(!access.is_enabled());
         let authorizer = access.authorizer("anything").await.unwrap();
         assert!(allows(&*authorizer, AclResource::Operator, "", true));
-        let (resource, read) = (AclResource::Operator, AclAccess::Read);
+        let resource = AclResource::Operator;
+        let read = AclAccess::Read;
         access.note_default(&*authorizer, resource, b"", read, None);
         assert!(access.report().is_empty());
     }
@@ -524,7 +523,8 @@ async fn the_report_and_metrics_have_no_secrets() {
     agent.directory.put("s3cret", "ci");
     let authorizer = agent.access.authorizer("s3cret").await.unwrap();
     assert!(agent.access.authorizer("wr0ng").await.is_err());
-    let (service, write) = (AclResource::Service, AclAccess::Write);
+    let service = AclResource::Service;
+    let write = AclAccess::Write;
     let source = Some([10, 0, 0, 7].into());
     agent
         .access
@@ -680,8 +680,10 @@ fn unknown_keys_stay_in_the_tokens_file() {
 
 #[test]
 fn with_a_sealing_key_the_tokens_file_has_no_secret() {
-    let (root, data_dir) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
-    let (key_file, file) = (root.path().join("key"), tokens_file(&data_dir));
+    let root = tempfile::tempdir().unwrap();
+    let data_dir = tempfile::tempdir().unwrap();
+    let key_file = root.path().join("key");
+    let file = tokens_file(&data_dir);
     weft_identity::files::write(&key_file, "k".repeat(32).as_bytes(), 0o600).unwrap();
     let key = SealingKey::load(&key_file, data_dir.path()).unwrap();
     // Consul's file is taken over, and every later change is encrypted, too.

@@ -24,7 +24,8 @@ impl Default for AuditMetrics {
     fn default() -> Self {
         let events = Family::<AuditResultLabel, Counter>::default();
         let with = |result| events.get_or_create_owned(&AuditResultLabel { result });
-        let (allowed, denied) = (with("allowed"), with("denied"));
+        let allowed = with("allowed");
+        let denied = with("denied");
         Self {
             events,
             allowed,

@@ -188,7 +188,8 @@ mod tests {
 
     #[test]
     fn events_beyond_the_limit_are_counted_where_they_are_missing() {
-        let (queue, mut batch) = (AuditQueue::default(), Vec::new());
+        let queue = AuditQueue::default();
+        let mut batch = Vec::new();
         let pushed = push(&queue, 18);
         // Each event has a little more than a MiB, so the sixteenth does not fit.
         assert_eq!(pushed[..11], [QueuePush::Accepted; 11]);
@@ -208,7 +209,8 @@ mod tests {
 
     #[test]
     fn a_backlog_ends_when_the_queue_is_empty() {
-        let (queue, mut batch) = (AuditQueue::default(), Vec::new());
+        let queue = AuditQueue::default();
+        let mut batch = Vec::new();
         assert!(!queue.end_backlog());
         push(&queue, 13);
         assert!(queue.is_backlog());
@@ -220,7 +222,8 @@ mod tests {
 
     #[test]
     fn large_queues_are_taken_in_parts() {
-        let (queue, mut batch) = (AuditQueue::default(), Vec::new());
+        let queue = AuditQueue::default();
+        let mut batch = Vec::new();
         for number in 0..BATCH_EVENTS_MAX + 5 {
             queue.push(Duration::ZERO, sample_event(&number.to_string()));
         }

@@ -84,7 +84,9 @@ xds(update_max_per_second)
 /// Dotted paths of all keys; a section comes before its contents.
 fn paths() -> Vec<String> {
     let spaced = KEYS.replace('(', " ( ").replace(')', " ) ");
-    let (mut out, mut open, mut last) = (Vec::new(), Vec::new(), "");
+    let mut out = Vec::new();
+    let mut open = Vec::new();
+    let mut last = "";
     for word in spaced.split_whitespace() {
         match word {
             "(" => open.push(last),

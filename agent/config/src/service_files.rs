@@ -39,7 +39,8 @@ pub struct ServiceFiles {
 /// # Errors
 /// All errors of all files. A file without a service is an error, too.
 pub fn service_files(paths: &[PathBuf]) -> Result<ServiceFiles, AgentConfigProblems> {
-    let (mut found, mut errors) = (ServiceFiles::default(), Vec::new());
+    let mut found = ServiceFiles::default();
+    let mut errors = Vec::new();
     for path in paths {
         let before = (errors.len(), found.services.len());
         let mut merged = MergedConfig::default();

@@ -91,7 +91,8 @@ mod tests {
         let in_order = |order: fn(u16) -> [u8; 2]| -> Vec<u8> {
             units.iter().flat_map(|unit| order(*unit)).collect()
         };
-        let (little, big) = (in_order(u16::to_le_bytes), in_order(u16::to_be_bytes));
+        let little = in_order(u16::to_le_bytes);
+        let big = in_order(u16::to_be_bytes);
         for bytes in [
             text.as_bytes().to_vec(),
             [&[0xff, 0xfe][..], &little[..]].concat(),

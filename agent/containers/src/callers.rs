@@ -60,7 +60,8 @@ impl CallerResolver<'_> {
         text: &str,
     ) -> Result<(BTreeSet<String>, Option<String>), String> {
         let service = ServiceName::parse_in(project, text);
-        let (own, in_default) = (service.key().into_owned(), service.name().to_owned());
+        let own = service.key().into_owned();
+        let in_default = service.name().to_owned();
         let is_bare = text == in_default;
         if service.is_in_default() || service.namespace() == WILDCARD {
             return Ok(([own].into(), None));

@@ -167,7 +167,8 @@ impl DeclarationWriter {
         self.results.send_if_modified(|results| {
             std::mem::replace(&mut results.placements, self.placements.clone()) != self.placements
         });
-        let (mut problems, mut running) = (BTreeMap::new(), BTreeSet::new());
+        let mut problems = BTreeMap::new();
+        let mut running = BTreeSet::new();
         for claim in host.claims.iter().filter(|claim| claim.is_running) {
             if running.insert(&claim.service)
                 && let Err(why) = self.place(ServiceName::parse(&claim.service)).await
@@ -189,7 +190,9 @@ impl DeclarationWriter {
     }
 
     async fn place(&mut self, service: ServiceName<'_>) -> Result<(), String> {
-        let (key, namespace, name) = (service.key(), service.namespace(), service.name());
+        let key = service.key();
+        let namespace = service.namespace();
+        let name = service.name();
         if self.prepared.contains(&*key) {
             return Ok(());
         }

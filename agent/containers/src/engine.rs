@@ -201,10 +201,9 @@ impl ContainerSource for ContainerEngine {
         let options = DownloadFromContainerOptions {
             path: "/etc/resolv.conf".to_owned(),
         };
-        let (mut parts, mut archive) = (
-            std::pin::pin!(self.0.download_from_container(&container.id, Some(options))),
-            Vec::new(),
-        );
+        let mut parts =
+            std::pin::pin!(self.0.download_from_container(&container.id, Some(options)));
+        let mut archive = Vec::new();
         while let Some(part) = parts
             .next()
             .await
@@ -265,10 +264,8 @@ fn running(inspected: ContainerInspectResponse) -> Option<RunningContainer> {
     let state = inspected
         .state
         .filter(|state| state.running == Some(true) && state.restarting != Some(true))?;
-    let (config, settings) = (
-        inspected.config.unwrap_or_default(),
-        inspected.network_settings.unwrap_or_default(),
-    );
+    let config = inspected.config.unwrap_or_default();
+    let settings = inspected.network_settings.unwrap_or_default();
     let networks: BTreeMap<_, _> = settings.networks.unwrap_or_default().into_iter().collect();
     let ipv4 = networks
         .values()

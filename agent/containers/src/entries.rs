@@ -292,7 +292,8 @@ fn operations(
     listener: Option<&str>,
     stored: &EntriesOfService,
 ) -> Vec<Value> {
-    let ((key, value), declared) = (META_MARK, &wanted.declared);
+    let (key, value) = META_MARK;
+    let declared = &wanted.declared;
     let namespace = ServiceName::parse(service).namespace();
     let mut operations = Vec::new();
     let mut push =
@@ -454,7 +455,8 @@ fn changed_sources(
     }
     sources.extend(wanted.into_iter().map(|(key, action)| {
         let mut source = reference(&key, namespace);
-        (source["Action"], source["Description"]) = (action.into(), LABELS_MARK.into());
+        source["Action"] = action.into();
+        source["Description"] = LABELS_MARK.into();
         source
     }));
     Some(sources)

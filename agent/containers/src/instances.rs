@@ -287,7 +287,8 @@ impl InstancePlanner {
         former: &mut BTreeMap<IpAddr, AddressOwner>,
         token: &str,
     ) -> Result<PlannedContainer, String> {
-        let (container, services) = (one.container, one.services.as_ref()?);
+        let container = one.container;
+        let services = one.services.as_ref()?;
         let owner = one.claim().map(ServiceName::namespace);
         let mut planned = PlannedContainer::default();
         for service in services {

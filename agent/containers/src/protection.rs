@@ -221,7 +221,8 @@ impl ContainerProtection {
     }
 
     fn gate(&self, containers: &[Container], bridges: &[BridgeNetwork]) -> HostGate {
-        let (mut in_mesh, mut admitted) = (BTreeSet::new(), Vec::new());
+        let mut in_mesh = BTreeSet::new();
+        let mut admitted = Vec::new();
         for container in containers {
             let asks = asks_for_mesh(&container.labels);
             in_mesh.extend(container.networks.iter().filter(|_| asks));

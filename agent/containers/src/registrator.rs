@@ -35,7 +35,8 @@ pub(crate) fn parse(
             settings.insert(name.to_owned(), value.clone());
         }
     }
-    let (tcp, udp) = (offered(&running.ports), offered(&running.udp_ports));
+    let tcp = offered(&running.ports);
+    let udp = offered(&running.udp_ports);
     let mut ports: BTreeSet<_> = tcp
         .iter()
         .map(|port| (false, *port))

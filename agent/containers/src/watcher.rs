@@ -172,8 +172,9 @@ impl ContainerWatcher {
                     return with_cause(&error);
                 }
                 if is_full {
-                    (self.read_at, self.engine_error, next_full_read) =
-                        (Some(now), None, now + FULL_READ_INTERVAL);
+                    self.read_at = Some(now);
+                    self.engine_error = None;
+                    next_full_read = now + FULL_READ_INTERVAL;
                 }
             }
             let pause = self
@@ -249,7 +250,8 @@ impl ContainerWatcher {
         self.bridges = bridges;
         let now = self.config.clock.monotonic();
         for container in &self.containers {
-            let (was, is) = (before.get(&container.id), container.running.as_ref());
+            let was = before.get(&container.id);
+            let is = container.running.as_ref();
             if was.map(|state| &state.addresses) != is.map(|state| &state.addresses)
                 || (is.is_some() && changed.contains(&container.id))
             {
@@ -371,7 +373,10 @@ impl ContainerWatcher {
                 };
                 match registered {
                     Ok(instance) => _ = self.registered.insert(id.clone(), instance),
-                    Err(why) => (one.refusal, one.capture) = (Some(why), None),
+                    Err(why) => {
+                        one.refusal = Some(why);
+                        one.capture = None;
+                    }
                 }
             }
         }
@@ -383,7 +388,8 @@ impl ContainerWatcher {
         definition: &ServiceDefinition,
         was: Option<RegisteredInstance>,
     ) -> Result<RegisteredInstance, String> {
-        let (local, id) = (&self.config.local, &definition.service.id);
+        let local = &self.config.local;
+        let id = &definition.service.id;
         let existing = local.registration(id);
         let is_complete = existing
             .as_ref()

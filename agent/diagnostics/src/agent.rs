@@ -313,11 +313,9 @@ fn address(facts: &CheckFacts) -> CheckResult {
     if addresses.lost.is_empty() {
         return Ok(CheckVerdict::passed());
     }
-    let (node, lost, present) = (
-        facts.node_name()?,
-        listed(&addresses.lost),
-        listed(&addresses.present),
-    );
+    let node = facts.node_name()?;
+    let lost = listed(&addresses.lost);
+    let present = listed(&addresses.present);
     let text = format!(
         "{node} no longer has the address {lost}, which its agent advertises or listens on"
     );
@@ -385,8 +383,10 @@ pub(crate) fn later_starting_instances(facts: &CheckFacts) -> Option<BTreeSet<St
 }
 
 fn checks(facts: &CheckFacts) -> CheckResult {
-    let (services, inactive) = (facts.rows(SERVICES), inactive_instances(facts));
-    let (services, inactive) = (services?, inactive?);
+    let services = facts.rows(SERVICES);
+    let inactive = inactive_instances(facts);
+    let services = services?;
+    let inactive = inactive?;
     if inactive.contains("") {
         return Err(CheckVerdict::skipped("the node is in maintenance"));
     }
@@ -406,7 +406,9 @@ fn checks(facts: &CheckFacts) -> CheckResult {
         return Ok(CheckVerdict::Passed(listed(&inactive)));
     }
     let problems = failing.iter().map(|check| {
-        let (name, status, service) = (&check.name, &check.status, &check.service_name);
+        let name = &check.name;
+        let status = &check.status;
+        let service = &check.service_name;
         match check.service_id.as_str() {
             "" => CheckProblem::new(format!("the node check {name:?} is {status}")),
             instance => CheckProblem::new(format!("the check {name:?} of {instance} is {status}"))
@@ -448,7 +450,8 @@ fn inodes(facts: &CheckFacts) -> CheckResult {
 /// Warns if too little is free. `names`: the fields with the free amount and with the total.
 fn free_share(what: &str, all: &Value, names: (&str, &str)) -> CheckResult {
     let number = |name: &str| all[name].as_f64().unwrap_or_default();
-    let (free, total) = (number(names.0), number(names.1));
+    let free = number(names.0);
+    let total = number(names.1);
     if total == 0.0 {
         return Err(CheckVerdict::skipped("the system does not report it"));
     }
@@ -473,10 +476,8 @@ fn used_share(what: &str, used: f64, limit: f64) -> CheckVerdict {
 }
 
 fn open_files(facts: &CheckFacts) -> CheckResult {
-    let (open, limit) = (
-        facts.metric("process_open_fds")?,
-        facts.metric("process_max_fds")?,
-    );
+    let open = facts.metric("process_open_fds")?;
+    let limit = facts.metric("process_max_fds")?;
     Ok(used_share("open files", open, limit))
 }
 
@@ -534,8 +535,10 @@ pub(crate) fn is_loopback(row: &Value, field: &str) -> bool {
 /// Services with a loopback address in a cluster of several machines. With a sidecar that others can reach, only local
 /// programs need the service's own address.
 fn loopback_services(facts: &CheckFacts) -> CheckResult {
-    let (services, members) = (facts.rows(SERVICES), facts.rows(MEMBERS));
-    let (services, members) = (services?, members?);
+    let services = facts.rows(SERVICES);
+    let members = facts.rows(MEMBERS);
+    let services = services?;
+    let members = members?;
     if is_loopback(&facts.response(SELF)?["Member"], "Addr") || members.len() < 2 {
         return Err(CheckVerdict::skipped("the cluster is on one machine"));
     }
@@ -549,7 +552,8 @@ fn loopback_services(facts: &CheckFacts) -> CheckResult {
         is_loopback(service, "Address") && !proxied.contains(id)
     });
     let hidden = hidden.map(|service| {
-        let (id, address) = (field_text(service, "ID"), field_text(service, "Address"));
+        let id = field_text(service, "ID");
+        let address = field_text(service, "Address");
         CheckProblem::new(format!(
             "{id} is registered at {address}, which other machines cannot reach"
         ))

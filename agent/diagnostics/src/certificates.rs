@@ -313,12 +313,14 @@ fn files(facts: &CheckFacts) -> CheckResult {
         .into_iter()
         .map(|(path, in_use)| ((path.clone(), in_use), LocalTest::Certificate(path)));
     let now = i64::try_from(facts.now.get() / 1_000).unwrap_or(i64::MAX);
-    let (mut expired, mut ending) = (Vec::new(), Vec::new());
+    let mut expired = Vec::new();
+    let mut ending = Vec::new();
     for ((path, in_use), validity) in facts.test_all(tests)? {
         // A file that cannot be read here may be readable for the agent.
         let Ok(validity) = validity else { continue };
         let time = |name: &str| validity[name].as_i64().unwrap_or_default();
-        let (begin, end) = (time("NotBefore"), time("NotAfter"));
+        let begin = time("NotBefore");
+        let end = time("NotAfter");
         let left = in_use.map_or(end, |in_use| in_use.max(end)) - now;
         let time = rounded_duration(Duration::from_secs(left.unsigned_abs()));
         if left < 0 {
@@ -347,16 +349,12 @@ fn gateways(facts: &CheckFacts) -> CheckResult {
     });
     let now = facts.now.get();
     fail_if_marked(served.filter_map(|(proxy, certificate)| {
-        let (begin, end) = (
-            certificate["BeginsMillis"].as_u64()?,
-            certificate["ExpiresMillis"].as_u64()?,
-        );
+        let begin = certificate["BeginsMillis"].as_u64()?;
+        let end = certificate["ExpiresMillis"].as_u64()?;
         let notice = (end.saturating_sub(begin) / FILE_MIN_PART.unsigned_abs())
             .min((FILE_MIN_DAYS * SECONDS_PER_DAY).unsigned_abs() * 1_000);
-        let (source, verb) = (
-            field_text(certificate, "Source"),
-            if end < now { "expired" } else { "expires" },
-        );
+        let source = field_text(certificate, "Source");
+        let verb = if end < now { "expired" } else { "expires" };
         let text = format!(
             "the gateway {} serves the {source}, which {verb} {}",
             field_text(proxy, "ID"),

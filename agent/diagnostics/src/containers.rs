@@ -18,7 +18,8 @@ pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
 
 /// Skips advice for clusters on a mesh for the containers of one host, which no other machine can join.
 pub(crate) fn skip_on_single_host(facts: &CheckFacts) -> Result<(), CheckVerdict> {
-    let (about, report) = (facts.response(SELF), facts.response(CONTAINERS));
+    let about = facts.response(SELF);
+    let report = facts.response(CONTAINERS);
     let address = about
         .ok()
         .and_then(|about| about["Member"]["Addr"].as_str()?.parse::<IpAddr>().ok());

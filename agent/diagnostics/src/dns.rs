@@ -53,10 +53,8 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
 /// Address of the agent's DNS server, and the name of its own node there.
 fn own_server(facts: &CheckFacts) -> Result<(String, String), CheckVerdict> {
     let config = &facts.response(SELF)?["DebugConfig"];
-    let (node, domain) = (
-        field_text(config, "NodeName"),
-        field_text(config, "DNSDomain"),
-    );
+    let node = field_text(config, "NodeName");
+    let domain = field_text(config, "DNSDomain");
     let listeners = config["DNSAddrs"].as_array().into_iter().flatten();
     let mut datagrams = listeners.filter_map(|at| at.as_str()?.strip_prefix("udp://"));
     let server = datagrams.next();

@@ -204,12 +204,13 @@ fn subsets(facts: &CheckFacts) -> CheckResult {
         for (route, share) in
             routes.flat_map(|route| items(route, "Shares").map(move |share| (route, share)))
         {
-            let (service, subset) = (field_text(share, "Service"), field_text(share, "Subset"));
+            let service = field_text(share, "Service");
+            let subset = field_text(share, "Subset");
             let is_empty = |list: &str| items(share, list).next().is_none();
             let is_lost = is_empty("Instances") && is_empty("Failover");
             if is_lost && !subset.is_empty() && !down.contains(service.as_str()) {
-                let (percent, matches) =
-                    (field_text(share, "Percent"), field_text(route, "Matches"));
+                let percent = field_text(share, "Percent");
+                let matches = field_text(route, "Matches");
                 let problem = CheckProblem::new(format!(
                     "the subset {subset} of {service} has no instance, but gets {percent} % of the requests for {name} ({matches})"
                 ));
@@ -258,7 +259,8 @@ fn status(facts: &CheckFacts) -> CheckResult {
             ("Conflicted", "True") => "has a conflict",
             _ => return None,
         };
-        let (kind, name) = (field_text(entry, "Kind"), field_text(entry, "Name"));
+        let kind = field_text(entry, "Kind");
+        let name = field_text(entry, "Name");
         let text = format!(
             "{kind} {name} {fault}: {} ({})",
             field_text(condition, "Message"),

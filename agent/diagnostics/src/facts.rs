@@ -223,7 +223,9 @@ impl CheckFacts {
         let missing = std::mem::take(self.missing.get_mut());
         self.now = clock.wall();
         self.is_complete = missing.paths.is_empty() && missing.tests.is_empty();
-        let (silence, locked, scope) = (self.silence(), self.access_error().cloned(), self.scope);
+        let silence = self.silence();
+        let locked = self.access_error().cloned();
+        let scope = self.scope;
         let responses = missing.paths.into_iter().map(|path| {
             // Without a usable token, lists would be empty instead of refused.
             let silence = silence

@@ -205,7 +205,8 @@ fn unanswered_probe(member: &Value) -> Option<String> {
 }
 
 fn member_problem(member: &Value, text: &str) -> CheckProblem {
-    let (name, address) = (field_text(member, "Name"), field_text(member, "Addr"));
+    let name = field_text(member, "Name");
+    let address = field_text(member, "Addr");
     CheckProblem::new(format!("{name} ({address}) {text}"))
         .about("node", &name)
         .suspecting("node", &name)
@@ -359,7 +360,8 @@ fn addresses(facts: &CheckFacts) -> CheckResult {
         return Err(CheckVerdict::skipped("the cluster is on one machine"));
     }
     let hidden = hidden.into_iter().map(|member| {
-        let (name, address) = (field_text(member, "Name"), field_text(member, "Addr"));
+        let name = field_text(member, "Name");
+        let address = field_text(member, "Addr");
         CheckProblem::new(format!(
             "{name} advertises {address}, which other machines cannot reach"
         ))
@@ -384,11 +386,10 @@ fn flapping(facts: &CheckFacts) -> CheckResult {
 }
 
 fn tcp(facts: &CheckFacts) -> CheckResult {
-    let (failures, members) = (
-        facts.events("weft_gossip_sync_failures_total"),
-        facts.rows(MEMBERS),
-    );
-    let (failures, members) = (failures?, members?);
+    let failures = facts.events("weft_gossip_sync_failures_total");
+    let members = facts.rows(MEMBERS);
+    let failures = failures?;
+    let members = members?;
     let successes = facts
         .events("weft_gossip_syncs_total")?
         .only_if(|successes| !successes.occurred_within(EXCHANGE_TIME))?;

@@ -29,7 +29,8 @@ pub(crate) struct KnownServices {
 impl KnownServices {
     /// Reads the names. The overview has all services, also those that the token may not read.
     pub(crate) fn read(facts: &CheckFacts) -> Result<Self, CheckVerdict> {
-        let (overview, entries) = (facts.response(OVERVIEW), facts.rows(ENTRIES));
+        let overview = facts.response(OVERVIEW);
+        let entries = facts.rows(ENTRIES);
         let removed = removals(facts).unwrap_or_default().into_values();
         let removed = removed.filter(|removal| removal.age(facts) < MISSING_TIME);
         let services = overview?["Services"].as_array().into_iter().flatten();

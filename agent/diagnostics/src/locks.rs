@@ -34,7 +34,8 @@ pub(crate) const CLUSTER_CHECKS: &[AgentCheck] = &[
 
 /// Sessions with whether their node has failed.
 fn sessions(facts: &CheckFacts) -> Result<Vec<(&Value, bool)>, CheckVerdict> {
-    let (sessions, checks) = (facts.rows(SESSIONS), facts.rows(CRITICAL_CHECKS));
+    let sessions = facts.rows(SESSIONS);
+    let checks = facts.rows(CRITICAL_CHECKS);
     let failed = checks?.into_iter();
     let failed = failed.filter(|check| check["CheckID"] == MEMBER_CHECK);
     let failed: BTreeSet<String> = failed.map(|check| field_text(check, "Node")).collect();
@@ -67,7 +68,8 @@ fn failed_nodes(facts: &CheckFacts) -> CheckResult {
             *has_failed && (ttl.is_zero() || ttl > TTL_MAX)
         });
     let left = left.map(|(session, _)| {
-        let (subject, node) = (describe_session(session), field_text(session, "Node"));
+        let subject = describe_session(session);
+        let node = field_text(session, "Node");
         CheckProblem::new(format!(
             "{subject} of the failed node {node} still holds its locks"
         ))
@@ -93,7 +95,8 @@ fn endless(facts: &CheckFacts) -> CheckResult {
             !has_failed && ttl(session).is_zero() && !has_checks(session)
         });
     let endless = endless.map(|(session, _)| {
-        let (subject, node) = (describe_session(session), field_text(session, "Node"));
+        let subject = describe_session(session);
+        let node = field_text(session, "Node");
         CheckProblem::new(format!(
             "{subject} of {node} has no TTL and no checks, so it never expires"
         ))

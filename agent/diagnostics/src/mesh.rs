@@ -44,7 +44,8 @@ pub(crate) const COMMAND_CHECKS: &[AgentCheck] = &[DiagnosticCheck {
     hint: "check again in a second; weft monitor shows settings that a proxy does not support",
     evaluate: |facts| {
         for_each_proxy(facts, CheckVerdict::Warning, |proxy| {
-            let (wanted, applied) = (proxy["Index"].as_u64()?, proxy["AppliedIndex"].as_u64()?);
+            let wanted = proxy["Index"].as_u64()?;
+            let applied = proxy["AppliedIndex"].as_u64()?;
             Some(if applied < wanted {
                 format!("uses configuration {applied}, but the newest is {wanted}")
             } else {
@@ -206,10 +207,8 @@ fn for_each_proxy(
 
 /// Only callers that present a certificate count, so that probes and scans do not. Gateways have checks of their own.
 fn turned_away(facts: &CheckFacts) -> CheckResult {
-    let (refused, proxies) = (
-        facts.events("weft_proxy_handshakes_refused_total"),
-        own_proxies(facts),
-    );
+    let refused = facts.events("weft_proxy_handshakes_refused_total");
+    let proxies = own_proxies(facts);
     let sidecars = proxies?
         .into_iter()
         .filter(|proxy| proxy["GatewayAddresses"].is_null());
@@ -247,10 +246,8 @@ fn restarts(facts: &CheckFacts) -> CheckResult {
 }
 
 fn replaced(facts: &CheckFacts) -> CheckResult {
-    let (failures, proxies) = (
-        facts.events("weft_proxy_process_not_replaced_total"),
-        facts.rows(PROXIES),
-    );
+    let failures = facts.events("weft_proxy_process_not_replaced_total");
+    let proxies = facts.rows(PROXIES);
     let Some(process) = proxies?.into_iter().find_map(|proxy| proxy.get("Process")) else {
         return Ok(CheckVerdict::passed());
     };
@@ -283,7 +280,8 @@ fn problems(facts: &CheckFacts) -> CheckResult {
             .map(move |one| (proxy, one))
     });
     fail_if_marked(found.map(|(proxy, one)| {
-        let (reason, service) = (field_text(one, "Reason"), field_text(proxy, "Service"));
+        let reason = field_text(one, "Reason");
+let service = field_text(proxy, "Service");
         if is_left_to_envoy(facts, one) {
             let text = format!(
                 "{}: an Envoy that rejects the agent's certificate probably still runs this proxy, with its last configuration ({reason}: {})",
@@ -438,7 +436,8 @@ fn upstreams(facts: &CheckFacts) -> CheckResult {
 
 /// One problem for each service with an upstream without endpoints, however many proxies it has.
 pub(crate) fn upstreams_of(facts: &CheckFacts, proxies: &[&Value]) -> CheckResult {
-    let (mut problems, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut problems = Vec::new();
+    let mut seen = BTreeSet::new();
     for proxy in proxies {
         for name in empty_upstreams(proxy).collect::<BTreeSet<_>>() {
             if !seen.insert((field_text(proxy, "Service"), name.clone()))

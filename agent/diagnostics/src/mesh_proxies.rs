@@ -82,7 +82,8 @@ fn expiring(facts: &CheckFacts) -> CheckResult {
     let expiring = proxies(facts)?.into_iter().filter_map(|proxy| {
         let end = proxy["LeafExpiresMillis"].as_u64()?;
         let left = Duration::from_millis(end.checked_sub(facts.now.get())?);
-        let (subject, text) = (describe_proxy(proxy), rounded_duration(left));
+        let subject = describe_proxy(proxy);
+        let text = rounded_duration(left);
         (left < LEAF_MIN).then(|| format!("the certificate of {subject} expires in {text}"))
     });
     pass_if_empty(expiring.collect(), CheckVerdict::Warning)
@@ -90,14 +91,16 @@ fn expiring(facts: &CheckFacts) -> CheckResult {
 
 /// Upstreams without an endpoint. In `weft check`, those of this agent have the check `mesh.upstreams`.
 fn upstreams(facts: &CheckFacts) -> CheckResult {
-    let (node, mut proxies) = (facts.node_name()?, proxies(facts)?);
+    let node = facts.node_name()?;
+    let mut proxies = proxies(facts)?;
     proxies.retain(|proxy| facts.scope != CheckScope::Command || proxy["Node"] != node.as_str());
     upstreams_of(facts, &proxies)
 }
 
 /// Finds endpoints on loopback that no proxy on the calling machine serves.
 fn loopback(facts: &CheckFacts) -> CheckResult {
-    let (about, proxies) = (facts.response(SELF), proxies(facts));
+    let about = facts.response(SELF);
+    let proxies = proxies(facts);
     if is_loopback(&about?["Member"], "Addr") {
         return Err(CheckVerdict::skipped("the cluster is on one machine"));
     }
@@ -115,7 +118,8 @@ fn loopback(facts: &CheckFacts) -> CheckResult {
                 let is_local = endpoint.starts_with("127.") || endpoint.starts_with("[::1]");
                 let listener = port(endpoint).map(|port| (field_text(proxy, "Node"), port));
                 if is_local && listener.is_none_or(|listener| !listeners.contains(&listener)) {
-                    let (name, subject) = (field_text(upstream, "Name"), describe_proxy(proxy));
+                    let name = field_text(upstream, "Name");
+                    let subject = describe_proxy(proxy);
                     lost.insert(format!("{subject} cannot reach {name} at {endpoint}"));
                 }
             }

@@ -86,7 +86,8 @@ fn findings(facts: &CheckFacts, status: &str) -> CheckResult {
         .push(field_text(row, "Node"));
     }
     let found = merged.into_values().map(|mut one| {
-        let (nodes, finding) = (listed(&one.nodes), &mut one.finding);
+        let nodes = listed(&one.nodes);
+        let finding = &mut one.finding;
         if !finding.hint.contains("# on ") {
             finding.hint = format!("{} {}", finding.hint, shell_comment(&format!("on {nodes}")));
         }

@@ -21,8 +21,10 @@ pub(crate) const CHECKS: &[AgentCheck] = &[DiagnosticCheck {
 }];
 
 fn own_tokens(facts: &CheckFacts) -> CheckResult {
-    let (tokens, about) = (facts.rows(OWN_TOKENS), facts.response(SELF));
-    let (tokens, node) = (tokens?, field_text(&about?["Config"], "NodeName"));
+    let tokens = facts.rows(OWN_TOKENS);
+    let about = facts.response(SELF);
+    let tokens = tokens?;
+    let node = field_text(&about?["Config"], "NodeName");
     if tokens.is_empty() {
         return Err(CheckVerdict::skipped("ACLs are not enabled"));
     }
@@ -46,7 +48,8 @@ fn own_tokens(facts: &CheckFacts) -> CheckResult {
 
 /// The problem of a row of [`OWN_TOKENS`], with the command that replaces the token.
 pub(crate) fn problem(token: &Value, node: &str, fault: &str) -> CheckProblem {
-    let (usage, service) = (field_text(token, "Use"), field_text(token, "Service"));
+    let usage = field_text(token, "Use");
+    let service = field_text(token, "Service");
     let replace = |grants: &str| {
         format!(
             "weft acl token create {grants} | sed -n 's/^SecretID: *//p' | weft acl set-agent-token {usage} -"

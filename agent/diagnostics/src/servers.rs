@@ -301,7 +301,8 @@ fn healthy(facts: &CheckFacts) -> CheckResult {
     let ill = ill
         .filter(|server| server["Healthy"] != true)
         .map(|server| {
-            let (name, status) = (field_text(server, "Name"), field_text(server, "NodeStatus"));
+            let name = field_text(server, "Name");
+let status = field_text(server, "NodeStatus");
             let contact = field_text(server, "LastContact");
             CheckProblem::new(format!("the server {name} is unhealthy: it is unreachable or lags behind the leader (last contact {contact} ago; gossip status: {status})"))
 .with_remedy(ShellCommand::new("journalctl -u weft").comment(format_args!("on {name}"))).about("node", &name).suspecting("node", &name) });
@@ -428,7 +429,8 @@ fn disk(facts: &CheckFacts) -> CheckResult {
 
 /// Names of servers that run, but are no Raft peers.
 fn admitted(facts: &CheckFacts) -> CheckResult {
-    let (peers, members) = (servers(facts), facts.rows(MEMBERS));
+    let peers = servers(facts);
+    let members = facts.rows(MEMBERS);
     let peers: BTreeSet<&str> = peers?
         .into_iter()
         .filter_map(|peer| peer["Name"].as_str())

@@ -143,10 +143,8 @@ impl<'a> UnhealthyService<'a> {
 
 /// Whether a start, stop or restart explains that a service has no endpoints at the moment.
 pub(crate) fn is_being_deployed(facts: &CheckFacts, name: &str) -> bool {
-    let (timelines, removals) = (
-        CheckTimelines::read(facts).unwrap_or_default(),
-        removals(facts).unwrap_or_default(),
-    );
+    let timelines = CheckTimelines::read(facts).unwrap_or_default();
+    let removals = removals(facts).unwrap_or_default();
     let unhealthy = UnhealthyService::read_all(facts).unwrap_or_default();
     match unhealthy.iter().find(|service| {
         service
@@ -201,10 +199,8 @@ fn maintenance(facts: &CheckFacts) -> CheckResult {
     let down = UnhealthyService::read_all(facts)?;
     let problems = down.iter().filter_map(|service| {
         let check = service.maintenance()?;
-        let (node, instance) = (
-            &check.node,
-            ServiceName::new(&check.namespace, &check.service_id).key(),
-        );
+        let node = &check.node;
+        let instance = ServiceName::new(&check.namespace, &check.service_id).key();
         let disable = ShellCommand::new("weft maint -disable").comment(format_args!("on {node}"));
         let (subject, remedy) = if check.service_id.is_empty() {
             (format!("the node {node}"), disable)
@@ -254,7 +250,8 @@ fn timeouts(facts: &CheckFacts) -> CheckResult {
 
 /// A problem of a check of `service`, or of a node.
 fn check_problem(check: &HealthCheckRow, service: &str, text: &str) -> CheckProblem {
-    let (name, node) = (&check.name, &check.node);
+    let name = &check.name;
+    let node = &check.node;
     let problem = if check.service_name.is_empty() {
         CheckProblem::new(format!("the check {name:?} of the node {node} {text}"))
             .about("node", node)

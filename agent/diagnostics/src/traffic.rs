@@ -80,7 +80,8 @@ fn call_problem(
     all: &[RecentCall],
     text: String,
 ) -> CheckProblem {
-    let (source, destination) = (&*call.source, &*call.destination);
+    let source = &*call.source;
+    let destination = &*call.destination;
     let reason = sample.map_or("", |sample| &sample.reason);
     let problem = CheckProblem::new(text);
     if !is_service(destination) {
@@ -141,10 +142,8 @@ fn call_problem(
 }
 
 fn failing(facts: &CheckFacts) -> CheckResult {
-    let (calls, anomalies) = (
-        RecentCall::all(facts),
-        ReportedAnomaly::all(facts).unwrap_or_default(),
-    );
+    let calls = RecentCall::all(facts);
+    let anomalies = ReportedAnomaly::all(facts).unwrap_or_default();
     let calls = calls?;
     fail_if_marked(calls.iter().filter(|call| is_failing(call)).map(|call| {
         let share = if call.always_fails() {

@@ -27,7 +27,8 @@ pub(crate) const CHECKS: &[AgentCheck] = &[
             let refused =
                 refused.filter(|view| view["Refused"].as_str().is_some_and(|why| !why.is_empty()));
             let refused = refused.map(|view| {
-                let (kind, name) = (field_text(view, "Kind"), field_text(view, "Name"));
+                let kind = field_text(view, "Kind");
+                let name = field_text(view, "Name");
                 format!(
                     "a server refuses the view {kind} {name}: {}",
                     field_text(view, "Refused")

@@ -81,7 +81,8 @@ pub(crate) async fn addresses(
     let client = CloudHttpClient::for_api(context)?;
     let zones = zones(query)?;
     let filter = filter(query);
-    let (mut found, mut next) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut next = String::new();
     for _ in 0..PAGES_MAX {
         let fields = form_encoded(&[
             ("filter", filter.as_str()),

@@ -86,7 +86,8 @@ pub(crate) async fn addresses(
     let access = KubernetesAccess::find(context, query)?;
     let namespace = query.get("namespace").unwrap_or("default");
     let is_on_host = query.is_on("host_network", false);
-    let (mut found, mut next) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut next = String::new();
     for _ in 0..PAGES_MAX {
         let fields = form_encoded(&[
             (

@@ -131,13 +131,12 @@ async fn aws_uses_the_credentials_of_pods_and_of_roles_in_profiles() {
             line => unexpected(line),
         }
     });
-    let (token, url) = (
-        cloud.file("token", "of-the-pod\n"),
-        format!("{}/pod", cloud.url),
-    );
+    let token = cloud.file("token", "of-the-pod\n");
+    let url = format!("{}/pod", cloud.url);
     let profiles = "[profile join]\nrole_arn = r\nsource_profile = base\n[profile base]\naws_access_key_id = BASE\naws_secret_access_key = s";
     let config = cloud.file("config", profiles);
-    let (token, config) = (token.to_str().unwrap(), config.to_str().unwrap());
+    let token = token.to_str().unwrap();
+    let config = config.to_str().unwrap();
     for (environment, key) in [
         (
             [

@@ -193,7 +193,8 @@ impl ResponseBuilder<'_> {
         ttl: Duration,
         out: &mut ResponseSections,
     ) {
-        let (mut seen, mut extras) = (SeenValues::default(), SeenValues::default());
+        let mut seen = SeenValues::default();
+        let mut extras = SeenValues::default();
         for one in order {
             if out.answers.len() >= self.max_records {
                 out.has_more = true;
@@ -287,7 +288,8 @@ impl ResponseBuilder<'_> {
     /// The registered address of an instance. If it belongs to the other IP version than the query, the tagged address
     /// of the right one is used, if any.
     fn registered_address<'s>(&self, one: &WeightedInstance<'s>) -> RegisteredAddress<'s> {
-        let (node, service) = (one.node, one.service);
+        let node = one.node;
+        let service = one.service;
         let on_node = service.address.is_empty();
         let wan = self
             .wan_address(service)

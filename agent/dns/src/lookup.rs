@@ -232,7 +232,9 @@ fn instances<'a>(
     port: Option<&str>,
     rules: &LookupRules<'_>,
 ) -> LookupResult<'a> {
-    let (mut known, mut tagged, mut ported) = (false, false, false);
+    let mut known = false;
+    let mut tagged = false;
+    let mut ported = false;
     let mut is_parent = false;
     let mut serving = Vec::new();
     for row in rows {
@@ -422,10 +424,8 @@ fn reverse_names<'a>(
     trace: &'a ReadTrace,
 ) -> LookupResult<'a> {
     let read = state.read(trace);
-    let (mut nodes, mut services) = (
-        read.nodes_by_address(ip).rows,
-        read.services_by_address(ip).rows,
-    );
+    let mut nodes = read.nodes_by_address(ip).rows;
+    let mut services = read.services_by_address(ip).rows;
     let virtual_service = read.virtual_service(ip).rows;
     let is_known = !nodes.is_empty() || !services.is_empty() || virtual_service.is_some();
     nodes.retain(|node| rules.reader.shows_node(&node.name));
@@ -434,8 +434,10 @@ fn reverse_names<'a>(
         .iter()
         .map(|node| format!("{}.node.{}.{}.", node.name, rules.datacenter, rules.domain));
     let full_name = |service: ServiceName<'_>, kind: &str| {
-        let (name, namespace) = (service.name(), service.namespace());
-        let (datacenter, domain) = (rules.datacenter, rules.domain);
+        let name = service.name();
+        let namespace = service.namespace();
+        let datacenter = rules.datacenter;
+        let domain = rules.domain;
         if service.is_in_default() {
             format!("{name}.{kind}.{datacenter}.{domain}.")
         } else {

@@ -297,18 +297,21 @@ pub(crate) fn encode(
         set_scope(edns, query_edns, true);
     }
     let max_bytes = via.max_bytes(question.edns.as_ref().map(Edns::max_payload));
-    let (whole, more) = (sections.answers.len(), sections.has_more);
+    let whole = sections.answers.len();
+    let more = sections.has_more;
     let limit = style
         .limit(via, max_bytes)
         .map_or(whole, |limit| limit.min(whole));
     reply.authorities = sections.authorities;
-    (reply.answers, reply.additionals) = (sections.answers, sections.additionals);
+    reply.answers = sections.answers;
+    reply.additionals = sections.additionals;
     // Most responses fit, so additional records need not be matched to their answers.
     let all = (limit == whole).then(|| writer::write(&reply, style.compress, max_bytes));
     let (bytes, kept) = match all.flatten() {
         Some(bytes) => (bytes, whole),
         None => {
-            let (answers, additionals) = (take(&mut reply.answers), take(&mut reply.additionals));
+            let answers = take(&mut reply.answers);
+            let additionals = take(&mut reply.additionals);
             ResponseTruncator::new(answers, additionals, limit, style.compress)
                 .encode_most(&mut reply, max_bytes)?
         }
@@ -409,7 +412,9 @@ impl ResponseTruncator {
 
     /// Finds the largest number of answers that fits, by binary search.
     fn largest(&self, reply: &mut Message, max_bytes: usize) -> Option<(Vec<u8>, usize)> {
-        let (mut best, mut low, mut high) = (None, 0, self.answers.len() + 1);
+        let mut best = None;
+        let mut low = 0;
+        let mut high = self.answers.len() + 1;
         while low < high {
             let keep = usize::midpoint(low, high);
             match self.encode_first(reply, keep, max_bytes) {

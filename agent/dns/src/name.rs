@@ -235,7 +235,8 @@ fn namespace_position(labels: &[&str]) -> Option<usize> {
         .iter()
         .rposition(|label| *label == "ns")?
         .checked_sub(1)?;
-    let (before, after) = (&labels[..at], &labels[at + 2..]);
+    let before = &labels[..at];
+    let after = &labels[at + 2..];
     // In `db.ns.service`, `db` is a tag. In `db.service.ns`, `ns` is a datacenter.
     let follows_kind = !after.iter().any(|label| KINDS.contains(label))
         && (!KINDS.contains(&labels[at])

@@ -87,7 +87,8 @@ impl<'a> DnsPermissions<'a> {
         if token.is_imported {
             return token.authorizer.reads_imported(resource);
         }
-        let (name, access) = (name.as_bytes(), AclAccess::Read);
+        let name = name.as_bytes();
+        let access = AclAccess::Read;
         let decision = token.authorizer.allows(resource, name, access);
         if decision.allowed && decision.by_default {
             let client = Some(token.client);

@@ -322,10 +322,8 @@ async fn by_tcp(address: SocketAddr, packet: &[u8]) -> io::Result<(Vec<u8>, Mess
 
 /// Decodes `bytes` if it is a response with the same id and question as the query in `packet`.
 fn matching_response(packet: &[u8], bytes: &[u8]) -> Option<Message> {
-    let (query, response) = (
-        Message::from_vec(packet).ok()?,
-        Message::from_vec(bytes).ok()?,
-    );
+    let query = Message::from_vec(packet).ok()?;
+    let response = Message::from_vec(bytes).ok()?;
     let is_match = response.metadata.id == query.metadata.id
         && response.metadata.message_type == MessageType::Response
         && (response.queries.is_empty()
@@ -508,7 +506,8 @@ mod tests {
                 .unwrap();
         }
         let seen = seen.lock();
-        let (ids, ports) = (seen.0.len(), seen.1.len());
+        let ids = seen.0.len();
+        let ports = seen.1.len();
         assert!(ids > 45 && ports > 25, "{ids} ids, {ports} ports");
     }
 
@@ -516,7 +515,8 @@ mod tests {
     fn looping_queries_are_refused() {
         let recursion = recursion();
         let options = options(&["10.0.0.1:53".parse().unwrap()]);
-        let (round, other) = ([10, 0, 0, 1].into(), [10, 0, 0, 2].into());
+        let round = [10, 0, 0, 1].into();
+        let other = [10, 0, 0, 2].into();
         let query = question("host.example.");
         let admit = |client| recursion.admit(&options, client, &query);
         let held: Vec<_> = (0..LOOPING_QUERIES_MAX)

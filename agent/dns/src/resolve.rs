@@ -92,7 +92,8 @@ impl EncodedResponse {
         sections: ResponseSections,
         via: DnsTransport,
     ) -> Option<Self> {
-        let (empty_cause, exists) = (sections.empty_cause, sections.exists);
+        let empty_cause = sections.empty_cause;
+        let exists = sections.exists;
         let (bytes, is_truncated) = message::encode(question, sections, via, compiled.style())?;
         Some(Self {
             bytes,
@@ -334,7 +335,8 @@ impl DnsResolver {
             return false;
         }
         let token = QueriedToken::Agent(self.access.token(TokenSlot::Dns));
-        let (service, read) = (AclResource::Service, AclAccess::Read);
+        let service = AclResource::Service;
+        let read = AclAccess::Read;
         let known = token.known_authorizer(&self.access);
         known.is_some_and(|token| !token.allows(service, name.as_bytes(), read).allowed)
     }

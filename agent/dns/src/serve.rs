@@ -157,12 +157,14 @@ async fn serve_udp(
             let Ok((bytes, from)) = socket.try_receive(&mut packet) else {
                 break;
             };
-            let (via, client) = (via_udp(from.address), from.address.ip().to_canonical());
+            let via = via_udp(from.address);
+            let client = from.address.ip().to_canonical();
             match resolver.answer(&packet[..bytes], via, client, &mut rng) {
                 QueryOutcome::Reply(reply) => replies.push((reply, from)),
                 QueryOutcome::NoReply => {}
                 QueryOutcome::Pending(later) => {
-                    let (resolver, socket) = (Arc::clone(&resolver), Arc::clone(&socket));
+                    let resolver = Arc::clone(&resolver);
+                    let socket = Arc::clone(&socket);
                     tokio::spawn(async move {
                         if let Some(reply) = resolver.finish(*later).await {
                             socket.send(&mut vec![(reply, from)]).await;
@@ -234,10 +236,8 @@ async fn serve_tcp(
             }
         };
         number += 1;
-        let (resolver, rng) = (
-            resolver.clone(),
-            SmallRng::seed_from_u64(seed.wrapping_add(number)),
-        );
+        let resolver = resolver.clone();
+        let rng = SmallRng::seed_from_u64(seed.wrapping_add(number));
         tokio::spawn(async move {
             let _permit = permit;
             // An error ends only this client's connection.

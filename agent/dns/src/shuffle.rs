@@ -128,7 +128,8 @@ mod tests {
 
     /// The ports of `count` instances, shuffled with `seed`.
     fn ports(count: u16, seed: Option<u64>) -> Vec<u16> {
-        let (node, service) = (Arc::new(Node::default()), Arc::new(Service::default()));
+        let node = Arc::new(Node::default());
+        let service = Arc::new(Service::default());
         let all = (0..count).map(|port| WeightedInstance {
             node: &node,
             service: &service,

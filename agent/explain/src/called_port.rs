@@ -304,7 +304,8 @@ impl ClusterRecords {
             )));
         };
         let mut endpoints = BTreeSet::new();
-        let (mut pods, mut outside_pods) = (0, 0);
+        let mut pods = 0;
+        let mut outside_pods = 0;
         for pod in &self.routing.pods {
             if let Some(target) = pod
                 .services

@@ -181,7 +181,8 @@ fn other_datacenter(facts: &DnsFacts<'_>, datacenter: &str) -> ExplainStep {
 
 /// A name in the catalog that is imported from a peer.
 fn imported(facts: &DnsFacts<'_>, peer: &str, target: &QueriedName) -> Vec<ExplainStep> {
-    let (import, trace) = (facts.cluster.reader.imported(peer), ReadTrace::off());
+    let import = facts.cluster.reader.imported(peer);
+    let trace = ReadTrace::off();
     let reader = import.read(&trace);
     if let QueriedName::Service { name, .. } = target
         && reader.health_rows(name).next().is_none()
@@ -257,7 +258,8 @@ fn domain<'a>(facts: &DnsFacts<'a>) -> &'a str {
 /// The DNS name of a service, such as `db.service.shop.ns.consul`. `kind`: `service`, `connect`, `ingress` or `virtual`.
 fn name_of(facts: &DnsFacts<'_>, key: &str, kind: &str) -> String {
     let service = facts.cluster.reader.service_name(key);
-    let (name, domain) = (service.name(), domain(facts));
+    let name = service.name();
+    let domain = domain(facts);
     if service.is_in_default() {
         format!("{name}.{kind}.{domain}")
     } else {

@@ -29,7 +29,8 @@ const SKEW_MIN_MILLIS: u64 = 30_000;
 /// What is wrong with the clock of a node, compared with that of its server.
 #[must_use]
 pub fn clock_fault(report: &v1::NodeReport) -> Option<String> {
-    let (node, ahead) = (&report.node_name, report.clock_ahead_millis);
+    let node = &report.node_name;
+    let ahead = report.clock_ahead_millis;
     let size =
         weft_proto::duration::format(std::time::Duration::from_secs(ahead.unsigned_abs() / 1_000));
     let side = if ahead > 0 { "ahead of" } else { "behind" };

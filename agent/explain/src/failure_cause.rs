@@ -10,7 +10,8 @@ use weft_proto::v1;
 /// Why a request or connection has failed; empty if it has not.
 #[must_use]
 pub fn failure_cause(request: &v1::ObservedRequest) -> String {
-    let (reason, status) = (request.reason.as_str(), request.status);
+    let reason = request.reason.as_str();
+    let status = request.status;
     if request.source == CLIENTS {
         return client_failure(reason, &request.detail);
     }

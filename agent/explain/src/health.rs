@@ -93,7 +93,8 @@ fn subject(
     service: &ServicePresence<'_>,
     instance: &InstanceHealth<'_>,
 ) -> String {
-    let (id, node) = (&instance.service.id, &instance.node.name);
+    let id = &instance.service.id;
+    let node = &instance.node.name;
     let mut others = service.instances.iter();
     let is_shared = others.any(|other| other.service.id == *id && other.node.name != *node);
     if is_shared && (cluster.shows_node)(node) {

@@ -116,7 +116,8 @@ fn blocked(
     let observed = facts
         .proxy(proxy.node(), proxy.id())
         .filter(|_| fault.reason == "proxy.listen")?;
-    let (node, port) = (facts.node_name(proxy.node()), proxy.row.service.port);
+    let node = facts.node_name(proxy.node());
+    let port = proxy.row.service.port;
     let text = format!("{}, although it listens at {}", fault.text, observed.listen);
     let remedy = format!(
         "allow TCP to port {port} in the firewall of {node}, and check the address of {}",
@@ -131,7 +132,8 @@ pub(crate) fn of_external_proxy(
     facts: &ClusterFacts<'_>,
     proxy: &RegisteredProxy<'_>,
 ) -> Option<InstanceFault> {
-    let (id, node) = (proxy.id(), facts.node_name(proxy.node()));
+    let id = proxy.id();
+    let node = facts.node_name(proxy.node());
     let run_by = &facts
         .proxy(proxy.node(), id)
         .filter(|observed| !observed.reports())?

@@ -199,8 +199,8 @@ impl<'a> ObservedTraffic<'a> {
             is_cancelled || (!is_specific && failure.ended_millis() + QUIET_MILLIS < last_success)
         };
         self.failure = latest(recent).filter(|failure| !is_over(failure));
-        (self.last_success, self.success_age) =
-            (Some(last_success), now.saturating_sub(last_success));
+        self.last_success = Some(last_success);
+        self.success_age = now.saturating_sub(last_success);
         let is_fresh = self.is_success_fresh();
         self.is_well = is_fresh && self.failure.is_none();
         self.is_mostly_well = is_fresh && streak < STREAK_MIN;
@@ -252,10 +252,8 @@ impl<'a> ObservedTraffic<'a> {
             .filter(|attempt| !attempt.request.reason.is_empty())
             .count();
         if self.is_tcp && self.is_probe_complete() {
-            (self.is_well, self.is_mostly_well) = (
-                self.failure.is_none(),
-                self.failure.is_none() || self.is_mostly_well,
-            );
+            self.is_well = self.failure.is_none();
+            self.is_mostly_well = self.failure.is_none() || self.is_mostly_well;
         } else if faults > 0 && !self.succeeds_meanwhile {
             self.is_well = false;
             self.is_mostly_well =
@@ -303,12 +301,15 @@ impl<'a> ObservedTraffic<'a> {
     pub(crate) fn forget_failures(&mut self) {
         let ended = self.failure.map_or(0, |failure| failure.ended_millis());
         self.requests = self.requests.saturating_sub(self.failures);
-        (self.failures, self.failure, self.failing_proxy) = (0, None, None);
+        self.failures = 0;
+        self.failure = None;
+        self.failing_proxy = None;
         let is_reached = self.is_well || self.is_tcp && self.is_probe_complete();
         let has_successes = self
             .last_success
             .map_or(is_reached, |at| self.is_success_fresh() && at > ended);
-        (self.is_well, self.is_mostly_well) = (has_successes, has_successes);
+        self.is_well = has_successes;
+        self.is_mostly_well = has_successes;
         self.has_outdated_failures = true;
     }
 
@@ -316,7 +317,8 @@ impl<'a> ObservedTraffic<'a> {
     pub(crate) fn forget_successes(&mut self) {
         self.is_outdated = self.requests > self.failures;
         self.requests = self.failures;
-        (self.is_well, self.is_mostly_well) = (false, false);
+        self.is_well = false;
+        self.is_mostly_well = false;
     }
 }
 
@@ -393,7 +395,8 @@ impl CalledPair<'_> {
             .filter(|failure| failure.request.reason == latest.request.reason);
         let mut times: Vec<u64> = alike.map(ObservedFailure::ended_millis).collect();
         times.sort_unstable();
-        let (first, last) = (*times.first()?, *times.last()?);
+        let first = *times.first()?;
+        let last = *times.last()?;
         let longest_pause = times.windows(2).map(|pair| pair[1] - pair[0]).max()?;
         let has_success_between =
             self.counts(facts)

@@ -125,7 +125,8 @@ fn keep_sample<'a>(rows: &mut Vec<InstanceHealth<'a>>) -> Vec<InstanceHealth<'a>
     let is_critical =
         |row: &InstanceHealth<'_>| row.checks.iter().any(|check| check.status == "critical");
     let (critical, healthy): (Vec<_>, Vec<_>) = rows.drain(..).partition(is_critical);
-    let (mut critical, mut healthy) = (critical.into_iter(), healthy.into_iter());
+    let mut critical = critical.into_iter();
+    let mut healthy = healthy.into_iter();
     while critical.len() + healthy.len() > 0 {
         rows.extend(critical.next().into_iter().chain(healthy.next()));
     }

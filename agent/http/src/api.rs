@@ -198,7 +198,8 @@ impl HttpApi {
 
     /// Logs the route in place of the path, and never the query string: it may contain a token.
     pub(super) fn log_failure(&self, failure: &ApiError, route: Option<&str>) {
-        let (status, route) = (failure.status.as_u16(), route.unwrap_or("-"));
+        let status = failure.status.as_u16();
+        let route = route.unwrap_or("-");
         if !failure.status.is_server_error() {
             tracing::debug!(http.status = status, http.route = route, reason = %failure.reason, error = %self.without_secrets(&failure.text), "request refused");
             return;

@@ -62,9 +62,11 @@ pub(super) struct ApiRouter {
 impl ApiRouter {
     pub(super) fn new(api: Arc<HttpApi>) -> Self {
         let router = build(|routes| {
-            let (api, routes) = (Arc::clone(&api), routes.map(Arc::new));
+            let api = Arc::clone(&api);
+            let routes = routes.map(Arc::new);
             service_fn(move |request: Request<Body>| {
-                let (api, routes) = (Arc::clone(&api), routes.clone());
+                let api = Arc::clone(&api);
+                let routes = routes.clone();
                 // Boxed here, because axum moves the future several times, and it is large.
                 Box::pin(async move {
                     let (head, source) = split_request(request);
@@ -385,7 +387,8 @@ async fn dispatch(
         return routes.other_method(&head.method);
     };
     facts.route = Some(index);
-    let (route, is_forwarded) = (&routed.route, source.forwarded_by.is_some());
+    let route = &routed.route;
+    let is_forwarded = source.forwarded_by.is_some();
     let client = source.connection.client;
     let parsed = api.parse_query(route, &head, summary);
     facts.note_path_name(route, path, parsed.as_ref().ok().map(|(_, named)| named));

@@ -120,7 +120,8 @@ impl HttpApi {
 
     /// What the page needs to know before its first request, as JSON.
     fn ui_settings(&self, ui: &UiSettings) -> String {
-        let (info, access) = (&self.deps.info, &self.deps.access);
+        let info = &self.deps.info;
+        let access = &self.deps.access;
         let is_open = !access.is_enabled() || access.defaults().allow;
         let mut json = JsonWriter::with_capacity(256);
         json.object(|json| {

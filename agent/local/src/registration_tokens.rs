@@ -114,10 +114,8 @@ mod tests {
             are_required: true,
         };
         let own = local("own", RegistrationSource::File);
-        let (file, api) = (
-            local("", RegistrationSource::File),
-            local("", RegistrationSource::Api),
-        );
+        let file = local("", RegistrationSource::File);
+        let api = local("", RegistrationSource::Api);
         for (tokens, node, of_file, of_api) in [
             (tokens("a", "f", "d"), "a", "f", "d"),
             (tokens("", "", "d"), "d", "d", "d"),

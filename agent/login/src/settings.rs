@@ -237,7 +237,8 @@ fn address(
     url: &str,
     ca_certificates: &str,
 ) -> Result<Option<ProviderAddress>, LoginError> {
-    let (address, certificates) = (reader.text(url)?, reader.text(ca_certificates)?);
+    let address = reader.text(url)?;
+    let certificates = reader.text(ca_certificates)?;
     if !address.is_empty() {
         let parsed = match url {
             "JWKSURL" => ProviderAddress::of_key_set(&address, &certificates),

@@ -207,7 +207,8 @@ impl GatewayCompiler {
             upstreams: Vec::new(),
             problems,
         };
-        let (mut gateway_ports, mut needs_leaf_since) = (Vec::new(), None);
+        let mut gateway_ports = Vec::new();
+        let mut needs_leaf_since = None;
         let binding = reader.binding(kind, &service.name);
         match &binding {
             GatewayBinding::Unknown => {}
@@ -240,7 +241,8 @@ impl GatewayCompiler {
             }
         }
         let mut gateway_rates = filters::complete(&mut ports, service, known.reserved_ports);
-        let (mut upstreams, mut problems) = (ports.upstreams, ports.problems);
+        let mut upstreams = ports.upstreams;
+        let mut problems = ports.problems;
         problems.extend(reader.certificate_problems());
         problems.extend(refusing_services(&known, &reader));
         let providers = token_providers(&upstreams, &reader, known.keys, &mut problems);

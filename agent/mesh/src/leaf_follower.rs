@@ -137,7 +137,8 @@ async fn follow(
     known: Arc<Mutex<BTreeMap<String, LeafResult>>>,
     changed: Arc<Notify>,
 ) {
-    let (mut after, mut backoff) = (0, BACKOFF);
+    let mut after = 0;
+    let mut backoff = BACKOFF;
     loop {
         let got = if owner == service {
             leaves.get(&service, after, WAIT).await

@@ -257,10 +257,8 @@ impl NodeMesh {
         first: SidecarReport,
     ) -> Result<SidecarConnection, String> {
         let rounds = self.state.requests.rounds.subscribe();
-        let (id, name) = (
-            hello.proxy_id.clone(),
-            format!("weft {} as a sidecar task", hello.version),
-        );
+        let id = hello.proxy_id.clone();
+        let name = format!("weft {} as a sidecar task", hello.version);
         self.state.requests.claims.begin_envoy(&id, &name, true)?;
         let connection = SidecarConnection::new(self.state.clone(), hello, service, first);
         self.ports_released(&id, rounds).await;

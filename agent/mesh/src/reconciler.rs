@@ -212,7 +212,8 @@ impl MeshReconciler {
                 woken.clone(),
             )
         };
-        let (of_services, of_gateways) = (hostnames(), hostnames());
+        let of_services = hostnames();
+        let of_gateways = hostnames();
         Self {
             state,
             runtime,
@@ -556,7 +557,8 @@ impl MeshReconciler {
         made: &mut CompiledMesh,
     ) -> (Vec<(v1::Service, ProxyRegistration)>, BTreeSet<String>) {
         let mut read = Vec::new();
-        let (mut doubtful, pods) = (BTreeSet::new(), self.local.pods());
+        let mut doubtful = BTreeSet::new();
+        let pods = self.local.pods();
         proxies.retain(|id, service| {
             self.inputs.catalog.take_unconfirmed();
             let merged = self.inputs.with_requested_upstreams(

@@ -149,7 +149,8 @@ impl StandaloneProxy {
             self.leaf = None;
             self.intentions.index = None;
         }
-        (self.service, self.registration) = (service, registration);
+        self.service = service;
+        self.registration = registration;
         Ok(())
     }
 
@@ -616,7 +617,8 @@ fn entry(
     }
     let mut entry = ParsedConfigEntry::parse(&body)
         .map_err(|why| AgentResponseError::form("intentions", &why))?;
-    (entry.create_index, entry.modify_index) = (index, index);
+    entry.create_index = index;
+    entry.modify_index = index;
     Ok(Some(Arc::new(entry)))
 }
 
@@ -629,7 +631,8 @@ struct InstanceRecord {
 
 impl InstanceRecord {
     fn of(row: &Value) -> Self {
-        let (node, service) = (&row["Node"], &row["Service"]);
+        let node = &row["Node"];
+        let service = &row["Service"];
         let number = |value: &Value| u32::try_from(value.as_u64().unwrap_or_default());
         let weight = |name: &str| match &service["Weights"][name] {
             Value::Null => 1,

@@ -89,7 +89,8 @@ fn upstream_chain(
     key: &ChainKey,
     fetch: &mut ChainEntryReader<'_>,
 ) -> DiscoveryChain {
-    let (name, protocol) = (service, key.protocol.as_str());
+    let name = service;
+    let protocol = key.protocol.as_str();
     match &key.place {
         ClusterPlace::Local => resolver::resolve(name, protocol, "dc1", fetch),
         ClusterPlace::Datacenter(at) if at == "dc2" => {
@@ -196,7 +197,8 @@ fn compiled(entries: &Value, proxy: &Value) -> Vec<String> {
     let (plan, problems) = proxy::plan_with_notices(known, &place);
     let inbound = plan.inbound.iter().map(|inbound| {
         let to = address(&inbound.application);
-        let (connect, max) = (inbound.connect_timeout, inbound.max_connections);
+        let connect = inbound.connect_timeout;
+        let max = inbound.max_connections;
         format!("{} to {to} connect {connect:?} max {max}", inbound.bind)
     });
     let upstreams = plan.upstreams.iter().map(|upstream| {
@@ -207,7 +209,8 @@ fn compiled(entries: &Value, proxy: &Value) -> Vec<String> {
         });
         let branches: Vec<_> = branches.collect();
         let routes = upstream.routes.iter().map(route);
-        let (at, max) = (address(&upstream.bind), upstream.max_connections);
+        let at = address(&upstream.bind);
+        let max = upstream.max_connections;
         let routes: String = routes.collect();
         format!("{at} to {} max {max}{routes}", branches.join(" or "))
     });
@@ -258,7 +261,8 @@ fn route(plan: &RoutePlan) -> String {
         )
     });
     let splits: String = splits.collect();
-    let (test, retries) = (&plan.test, &plan.retries);
+    let test = &plan.test;
+    let retries = &plan.retries;
     let path = format!("{}{}", test.path_exact, test.path_prefix);
     let retries = match retries.most {
         0 => String::new(),
@@ -507,10 +511,8 @@ fn a_route_has_its_policies() {
     let fault = json!({"Fault": {"Until": "2026-11-23T09:30:00Z",
         "Abort": {"GRPCStatus": "UNAVAILABLE", "Percentage": 0.5}}});
     let mirror = json!({"Mirror": {"Service": "spare", "Percent": 5}});
-    let (one, two) = (
-        "db:1+2+3 connect 5s",
-        "db:1+2+3 connect 5s or spare:5 connect 5s",
-    );
+    let one = "db:1+2+3 connect 5s";
+    let two = "db:1+2+3 connect 5s or spare:5 connect 5s";
     for (entries, branches, routes, problem) in [
         (
             json!([http, splitter]),
@@ -577,7 +579,8 @@ fn the_gateway_mode_decides_how_another_cluster_is_reached() {
     let defaults =
         json!({"Kind": "proxy-defaults", "Name": "global", "MeshGateway": {"Mode": "local"}});
     let own = json!({"Kind": "service-defaults", "Name": "web", "MeshGateway": {"Mode": "remote"}});
-    let (none, all) = (json!([]), json!([defaults]));
+    let none = json!([]);
+    let all = json!([defaults]);
     let both = json!([defaults, own]);
     for (entries, place, mode, expected) in [
         (&none, json!({"Datacenter": "dc1"}), "local", "spare:5"),

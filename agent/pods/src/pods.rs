@@ -211,7 +211,8 @@ fn registrations(
     pod: &PodOrigin,
 ) -> Vec<Value> {
     let key = ServiceName::parse(&service.name);
-    let (namespace, own) = (key.namespace(), key.name());
+    let namespace = key.namespace();
+    let own = key.name();
     if mesh.is_gateway {
         let config = json!({"builtin_proxy": true, "bind_address": "0.0.0.0"});
         return vec![
@@ -230,10 +231,8 @@ fn registrations(
     });
     if pod.is_caller {
         let upstreams = mesh.upstreams.iter().map(|upstream| {
-            let (mut body, called) = (
-                json!(upstream),
-                ServiceName::parse(&upstream.destination_name),
-            );
+            let mut body = json!(upstream);
+            let called = ServiceName::parse(&upstream.destination_name);
             // Without a namespace, it would be in the pod's own.
             if !(called.is_in_default() && key.is_in_default()) {
                 body["DestinationName"] = called.name().into();

@@ -156,7 +156,8 @@ async fn follow_prefix(
     parse: &(dyn Fn(ReadKeys<'_>) -> PodRecordChange + Sync),
     changes: &mpsc::Sender<PodRecordChange>,
 ) {
-    let (mut index, mut known) = (0, Vec::new());
+    let mut index = 0;
+    let mut known = Vec::new();
     loop {
         let listed = store.list(prefix, index).await;
         let is_whole = index == 0;

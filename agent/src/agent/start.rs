@@ -131,7 +131,8 @@ impl RunningAgent {
         };
         let join_addresses = JoinAddresses::new(&base.config.join, base.clock.clone());
         let (parts, running, storing) = start_cluster_parts(&base, &join_addresses, health).await?;
-        let (dns_metrics, watch_metrics) = (DnsMetrics::default(), WatchMetrics::default());
+        let dns_metrics = DnsMetrics::default();
+        let watch_metrics = WatchMetrics::default();
         {
             let mut registry = base.registry.lock();
             parts.register_metrics(&mut registry);
@@ -331,7 +332,9 @@ async fn start_role(
     join_addresses: &JoinAddresses,
     audit: Option<&Arc<AuditLog>>,
 ) -> anyhow::Result<AgentRole> {
-    let (config, tls, clock) = (&base.config, &base.tls, base.clock.clone());
+    let config = &base.config;
+    let tls = &base.tls;
+    let clock = base.clock.clone();
     if !config.server {
         let role = client_role::create_client_role(config, &base.id, tls, base.seed, clock);
         return Ok(AgentRole::Client(role));
@@ -665,18 +668,17 @@ fn start_joining(
     tokio::sync::watch::Receiver<bool>,
     tokio::sync::mpsc::Receiver<String>,
 ) {
-    let (
-        config,
-        ClusterParts {
-            gossip,
-            datacenters,
-            ..
-        },
-    ) = (&base.config, parts);
+    let config = &base.config;
+    let ClusterParts {
+        gossip,
+        datacenters,
+        ..
+    } = parts;
     let wan_addresses = JoinAddresses::new(&config.join_wan, base.clock.clone());
     let (give_up, given_up) = tokio::sync::mpsc::channel(1);
     if let Some(pool) = datacenters.pool() {
-        let (pool, join) = (pool.clone(), config.join_wan.clone());
+        let pool = pool.clone();
+        let join = config.join_wan.clone();
         tokio::spawn(async move {
             let joining = join::retry_join(pool, join, "WAN", &wan_addresses, true);
             // The agent runs on: its own cluster needs no other one.
@@ -687,7 +689,8 @@ fn start_joining(
     }
     let (set_joined, joined) = tokio::sync::watch::channel(false);
     tokio::spawn({
-        let (gossip, join) = (gossip.clone(), config.join.clone());
+        let gossip = gossip.clone();
+        let join = config.join.clone();
         let forms_alone = config.bootstrap == BootstrapSetting::SingleServer;
         let client_of = (!config.server).then(|| config.datacenter.clone());
         async move {

@@ -155,7 +155,8 @@ impl ObservationReporter {
         // A reconciliation confirms that the proxies are up to date, also if nothing has changed for a while.
         self.mesh.settle(0).await;
         // Before the traffic, so that it covers the time of each probe.
-        let (probes, found) = (findings.probes.finished(), findings.found.lock().clone());
+        let probes = findings.probes.finished();
+        let found = findings.found.lock().clone();
         let observing = self.mesh.observe(&*self.clock, to.clock, &to.position);
         let (report, position) = observing.await;
         let mut report = v1::NodeReport {
@@ -173,7 +174,8 @@ impl ObservationReporter {
             report.findings.retain(|other| other.id != finding.id);
             report.findings.push(finding);
         }
-        let (settled_index, steps) = (report.settled_index, report.steps.len());
+        let settled_index = report.settled_index;
+        let steps = report.steps.len();
         match self.sink.report(report).await {
             Ok(()) => {
                 tracing::debug!(
@@ -286,7 +288,8 @@ impl ReportSchedule {
     fn note_failure(&mut self, now: Duration) {
         let has_hurried = |at| now.saturating_sub(at) < REPORT_INTERVAL;
         if !self.hurried.is_some_and(has_hurried) {
-            (self.hurried, self.has_updates) = (Some(now), true);
+            self.hurried = Some(now);
+            self.has_updates = true;
         }
     }
 

@@ -53,7 +53,8 @@ impl RequestedFindings {
         clock: Arc<dyn Clock>,
         registry: &mut Registry,
     ) -> Self {
-        let (problems, is_known) = (Family::default(), Gauge::default());
+        let problems = Family::default();
+        let is_known = Gauge::default();
         registry.register(
             "weft_check_findings",
             "Problems that weft check finds on this agent, and on the leader those of the cluster, by check and status: warning, critical",
@@ -98,8 +99,9 @@ impl RequestedFindings {
                 .as_ref()
                 .is_none_or(tokio::task::JoinHandle::is_finished)
             {
-                let (facts, clock, latest) =
-                    (self.facts.clone(), self.clock.clone(), latest.clone());
+                let facts = self.facts.clone();
+                let clock = self.clock.clone();
+                let latest = latest.clone();
                 *task = Some(tokio::spawn(async move {
                     let found = weft_diagnostics::findings(&*facts, &*clock, scope).await;
                     latest

@@ -51,7 +51,8 @@ pub(crate) async fn publish(
     clock: Arc<dyn Clock>,
     reconnect: impl Fn(),
 ) {
-    let (mut published, mut issuers) = (None, BTreeSet::new());
+    let mut published = None;
+    let mut issuers = BTreeSet::new();
     loop {
         let own = Some((context.issuer(), context.roots()));
         let servers = pools.iter().flat_map(|pool| Vec::clone(&pool.servers()));
@@ -69,7 +70,8 @@ pub(crate) async fn publish(
                 pool.set_tag(TAG, Some(own_tag(&context))).await;
             }
         }
-        (published, issuers) = (own, now);
+        published = own;
+        issuers = now;
         tokio::time::sleep(clock.until_tick(CHECK_INTERVAL)).await;
     }
 }

@@ -56,7 +56,8 @@ impl ClusterCaManager {
         // While the log is replayed, the state is older than the files.
         self.server.barrier().await?;
         let mut applied = self.applied.lock();
-        let (state, now) = (self.server.state(), self.server.clock().wall());
+        let state = self.server.state();
+        let now = self.server.clock().wall();
         let Some(record) = state.cluster_ca() else {
             return Ok(());
         };
@@ -165,11 +166,9 @@ impl ClusterCaManager {
         record: &ClusterCa,
         signer: &PemKeyPair,
     ) -> anyhow::Result<()> {
-        let (own, key, root) = (
-            identity.certificate()?,
-            identity.public_key()?,
-            certificates([&record.root]),
-        );
+        let own = identity.certificate()?;
+        let key = identity.public_key()?;
+        let root = certificates([&record.root]);
         anyhow::ensure!(
             certificates([&signer.certificate]).len() == 1 && signer.certificate != record.root,
             "SignerCert must be one intermediate of the CA"

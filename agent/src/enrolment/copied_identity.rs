@@ -63,7 +63,8 @@ impl CopiedIdentity {
     /// Removes the other node's id, which would conflict with that node in gossip, and its leaf certificates, which a
     /// revocation of this node would miss.
     pub(super) fn remove_credentials(&self) -> anyhow::Result<()> {
-        let (leaves, node_id) = (self.data_dir.join("leaves"), self.data_dir.join("node-id"));
+        let leaves = self.data_dir.join("leaves");
+        let node_id = self.data_dir.join("node-id");
         let results = [
             (std::fs::remove_dir_all(&leaves), leaves),
             (std::fs::remove_file(&node_id), node_id),

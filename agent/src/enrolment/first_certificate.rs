@@ -82,10 +82,8 @@ pub fn enrolled(
         return Ok(None);
     }
     files::create_directory(data_dir, 0o700)?;
-    let (files, clock) = (
-        IdentityFiles::below(data_dir, &sealing_key(config)?),
-        SystemClock::new(),
-    );
+    let files = IdentityFiles::below(data_dir, &sealing_key(config)?);
+    let clock = SystemClock::new();
     let has_identity = is_enrolled && is_valid_within(&files, &clock, RENEWAL_GRACE);
     let copied = CopiedIdentity::find(&files, request, machine, config)?;
     let has_identity = has_identity && copied.is_none();
@@ -240,7 +238,8 @@ async fn request_from_servers(
         build: env!("CARGO_PKG_VERSION").to_owned(),
         ..v1::EnrolRequest::default()
     };
-    let (mut last, mut untrusted_server) = (String::new(), None);
+    let mut last = String::new();
+    let mut untrusted_server = None;
     for round in 0..rounds {
         if round > 0 {
             weft_config::stderr::note!("no certificate yet ({last}); retrying");

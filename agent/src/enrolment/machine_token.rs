@@ -80,7 +80,8 @@ impl MachineToken {
 
     /// Runs for ever if there is a token.
     pub(super) async fn follow(&self, access: &AccessControl, local: LocalRegistration) {
-        let (secret, mut pause) = (self.secret.reveal(), FIRST_CHECK_PAUSE);
+        let secret = self.secret.reveal();
+        let mut pause = FIRST_CHECK_PAUSE;
         if secret.is_empty() {
             return;
         }

@@ -130,7 +130,8 @@ impl CertificateRenewal {
     }
 
     async fn keep_renewed(&self, stop: &CancellationToken) {
-        let (mut failures, mut followed) = (0, BTreeSet::new());
+        let mut failures = 0;
+        let mut followed = BTreeSet::new();
         loop {
             let tags = tokio::select! {
                 () = stop.cancelled() => return,
@@ -139,7 +140,8 @@ impl CertificateRenewal {
             };
             match self.renew().await {
                 Ok(()) => {
-                    (failures, followed) = (0, tags);
+                    failures = 0;
+                    followed = tags;
                     tracing::info!(node.name = %self.node, "the agent's certificate was renewed");
                     if self.time_until_renewal().is_zero() {
                         // A new certificate can only be due if a clock is wrong; another one would not help.
@@ -273,10 +275,8 @@ impl CertificateRenewal {
     }
 
     fn keep(&self, enrolled: &v1::Enrolled) -> anyhow::Result<()> {
-        let (chain, roots) = (
-            certificates([&enrolled.certificate_chain]),
-            certificates([&enrolled.ca]),
-        );
+        let chain = certificates([&enrolled.certificate_chain]);
+        let roots = certificates([&enrolled.ca]);
         // The files would otherwise prevent the next start.
         issuer_among(&chain, &roots, Some(self.clock.wall()))
             .context("the new certificate is not valid by this machine's clock")?;

@@ -115,7 +115,8 @@ impl ServerCertificateRenewal {
 
     /// Asks each other server; `None` if none can sign.
     async fn request(&self, public_key: Vec<u8>, datacenter: &str) -> Option<String> {
-        let (context, own) = (self.ca.tls.rpc_context()?, self.gossip.local());
+        let context = self.ca.tls.rpc_context()?;
+        let own = self.gossip.local();
         let request = v1::EnrolRequest {
             node: own.name.clone(),
             datacenter: datacenter.to_owned(),

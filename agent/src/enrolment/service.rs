@@ -252,7 +252,8 @@ impl EnrolmentService {
             .await
             .map_err(io::Error::other)?;
         let request: v1::EnrolRequest = wire::receive(&mut stream).await?;
-        let (node, build) = (request.node.clone(), request.build.clone());
+        let node = request.node.clone();
+        let build = request.build.clone();
         let renewal = request.secret.is_empty();
         let answer = match self.check_request(request, facts.as_ref()).await {
             Ok(enrolled) => {
@@ -358,7 +359,8 @@ impl EnrolmentService {
         {
             return Err(refused);
         }
-        let (state, node) = (self.server.state(), &request.node);
+        let state = self.server.state();
+        let node = &request.node;
         // A renewal has recorded a successor that a restore had lost, so its time of joining no longer matters.
         if let Some(refusal) = state.certificate_refusal(node, key_hash, 0) {
             let text = match refusal {

@@ -87,7 +87,8 @@ impl RotatingFile {
             self.path.with_file_name(format!("{stem}-{stamp}{ext}")),
         )?;
         self.file = append_to(&self.path)?;
-        (self.written, self.opened) = (0, self.clock.monotonic());
+        self.written = 0;
+        self.opened = self.clock.monotonic();
         self.prune();
         Ok(())
     }

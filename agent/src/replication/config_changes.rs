@@ -52,7 +52,8 @@ pub(super) fn config_changes(
         ));
     }
     let deleted = others.into_values().map(|entry| {
-        let (kind, name) = (entry.kind.clone(), entry.name.clone());
+        let kind = entry.kind.clone();
+        let name = entry.name.clone();
         command(ConfigEntryVerb::Delete, kind, name, String::new())
     });
     changes.extend(deleted);

@@ -131,14 +131,18 @@ impl PrimaryFollower {
 
     async fn follow(&self, subject: ReplicationSubject) {
         let primary = &self.source.servers.name;
-        let (mut index, mut backoff, mut logged) = (0, BACKOFF, None);
+        let mut index = 0;
+        let mut backoff = BACKOFF;
+        let mut logged = None;
         loop {
             match self.follow_once(subject, index).await {
                 Ok(next) => {
                     if index == 0 {
                         tracing::info!(replication.subject = subject.name(), datacenter = %primary, "replicating from the primary datacenter");
                     }
-                    (index, backoff, logged) = (next, BACKOFF, None);
+                    index = next;
+                    backoff = BACKOFF;
+                    logged = None;
                     self.monitor.succeeded(subject, next);
                     self.report(true);
                     tokio::time::sleep(ROUND_PAUSE).await;
@@ -200,7 +204,8 @@ impl PrimaryFollower {
         next: u64,
     ) -> Result<(), String> {
         let (here, namespaces) = {
-            let (state, trace) = (self.server.state(), ReadTrace::off());
+            let state = self.server.state();
+            let trace = ReadTrace::off();
             let namespaces = state.read(&trace).namespaces().rows.into_iter();
             let namespaces: Vec<_> = namespaces.map(|row| v1::Namespace::clone(row)).collect();
             (state.read(&trace).shared_config_entries().rows, namespaces)
@@ -235,7 +240,8 @@ impl PrimaryFollower {
     /// Whether this datacenter has worked by itself so far: its mesh has a root of its own. Then `primary_datacenter` may
     /// only be left over from a time when it had no effect.
     fn is_independent(&self) -> bool {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let ca = state.read(&trace).mesh_ca().rows;
         let mut roots = ca.into_iter().flat_map(|ca| &ca.roots);
         roots.any(|root| root.active && weft_catalog::is_own_root(root))
@@ -252,7 +258,8 @@ impl PrimaryFollower {
         if self.is_independent()
             && let Some(lost) = lost()
         {
-            let (own, primary) = (&self.datacenter, &self.source.servers.name);
+            let own = &self.datacenter;
+            let primary = &self.source.servers.name;
             return Err(format!(
                 "this datacenter has been running independently, and would lose its {lost}: write the same data in {primary:?} first. To delete the data here, or to stay independent, set primary_datacenter = {own:?}"
             ));
@@ -298,7 +305,8 @@ impl PrimaryFollower {
     }
 
     fn compare_acl(&self, mut wanted: v1::AclRows) -> Result<Vec<v1::AclCommand>, String> {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let reader = state.read(&trace);
         let mut here = reader.shared_acl().rows;
         if !self.follows_tokens {
@@ -327,7 +335,9 @@ impl PrimaryFollower {
     /// Writes changes one after another. One that others must precede is refused first, and written after them.
     async fn write_all(&self, mut changes: Vec<Command>) -> Result<(), String> {
         while !changes.is_empty() {
-            let (count, mut refused, mut reason) = (changes.len(), Vec::new(), String::new());
+            let count = changes.len();
+            let mut refused = Vec::new();
+            let mut reason = String::new();
             for command in changes {
                 if let Some(why) = self.write(command.clone()).await? {
                     refused.push(command);

@@ -75,7 +75,8 @@ impl ReplicationMonitor {
     /// Everything up to `index` of the primary datacenter is here.
     pub(super) fn succeeded(&self, subject: ReplicationSubject, index: u64) {
         self.change(subject, |progress, now| {
-            (progress.index, progress.last_success_millis) = (index, now);
+            progress.index = index;
+            progress.last_success_millis = now;
         });
     }
 

@@ -189,7 +189,8 @@ impl AgentRole {
                 role.client.set_agent_token(Arc::new(token));
             }
             Self::Server(server, _) => server.attach_default_report(move |used| {
-                let (resource, name) = (used.resource, used.name.as_bytes());
+                let resource = used.resource;
+                let name = used.name.as_bytes();
                 access.note_default(used.authorizer, resource, name, used.access, used.source);
             }),
         }

@@ -136,7 +136,8 @@ struct AgentDialer {
 
 impl ServerDialer for AgentDialer {
     fn dial(&self, address: &str) -> BoxFuture<'static, DialResult> {
-        let (transport, address) = (self.transport.clone(), address.to_owned());
+        let transport = self.transport.clone();
+        let address = address.to_owned();
         let own = self.gossip.get().map(|gossip| gossip.local());
         let access = self.access.as_ref().and_then(|access| access.get());
         let offered = access.and_then(AccessControl::offered_token);
@@ -188,7 +189,8 @@ async fn update_servers(gossip: Arc<Gossip>, client: ServerClient, datacenter: S
 
 /// Registers this node's services again whenever it has followed new servers into another cluster, until gossip ends.
 pub(crate) async fn follow_cluster(gossip: Arc<Gossip>, local: LocalState) {
-    let (mut events, mut known) = (gossip.events(), gossip.local());
+    let mut events = gossip.events();
+    let mut known = gossip.local();
     while events.next().await.is_some() {
         let own = gossip.local();
         if own.is_foreign_to(known.cluster()) {

@@ -377,7 +377,8 @@ impl ClusterOperator for ServerBackend {
         let peers = self.server.raft_peers().peers;
         let configuration = peers.iter().map(|peer| {
             let suffrage = if peer.voter { "Voter" } else { "Nonvoter" };
-            let (id, address) = (&peer.raft_id, &peer.address);
+            let id = &peer.raft_id;
+            let address = &peer.address;
             format!("{{Suffrage:{suffrage} ID:{id} Address:{address}}}")
         });
         let configuration = configuration.collect::<Vec<_>>().join(" ");

@@ -193,7 +193,8 @@ mod tests {
     impl TestAgent {
         fn new() -> Self {
             let root = tempfile::tempdir().unwrap();
-            let (data_dir, key_file) = (root.path().join("data"), root.path().join("key"));
+            let data_dir = root.path().join("data");
+            let key_file = root.path().join("key");
             files::create_directory(&data_dir.join("serf"), 0o700).unwrap();
             let text = format!(
                 "bind_addr = \"127.0.0.1\" data_dir = {data_dir:?} sealing_key_file = {key_file:?}"

@@ -136,7 +136,8 @@ async fn until_answered<T, F>(request: impl Fn() -> F) -> Result<T, VaultSealing
 where
     F: Future<Output = Result<T, VaultError>>,
 {
-    let (mut backoff, mut shown) = (BACKOFF, "");
+    let mut backoff = BACKOFF;
+    let mut shown = "";
     loop {
         let why = match request().await {
             Ok(done) => return Ok(done),

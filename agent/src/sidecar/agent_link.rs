@@ -63,7 +63,8 @@ impl AgentLink {
 
     /// Keeps a stream open for as long as `events` has a receiver.
     pub(super) async fn follow(self, events: mpsc::Sender<AgentEvent>) {
-        let (mut backoff, mut logged) = (RECONNECT_BACKOFF, String::new());
+        let mut backoff = RECONNECT_BACKOFF;
+        let mut logged = String::new();
         while !events.is_closed() {
             let mut had_update = false;
             let why = match self.stream(&events, &mut had_update).await {

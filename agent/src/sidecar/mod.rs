@@ -81,10 +81,8 @@ async fn serve(
     link: AgentLink,
     clock: Arc<dyn Clock>,
 ) -> anyhow::Result<()> {
-    let (mut interrupt, mut terminate) = (
-        SignalListener::new(Signal::INT)?,
-        SignalListener::new(Signal::TERM)?,
-    );
+    let mut interrupt = SignalListener::new(Signal::INT)?;
+    let mut terminate = SignalListener::new(Signal::TERM)?;
     let status = Arc::new(SidecarStatus::new(&bootstrap.labels));
     for (address, paths) in bootstrap.status_ports {
         let listener = TcpListener::bind(address).await;

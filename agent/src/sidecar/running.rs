@@ -68,7 +68,9 @@ impl RunningSidecar {
     pub(super) async fn receive(&mut self, event: AgentEvent) {
         match event {
             AgentEvent::Connected(agent) => {
-                (self.agent, self.plan_number, self.has_changes) = (Some(agent), 0, true);
+                self.agent = Some(agent);
+                self.plan_number = 0;
+                self.has_changes = true;
                 let hello = v1::SidecarHello {
                     has_plan: self.plan.is_some(),
                     ..self.hello.clone()
@@ -87,7 +89,8 @@ impl RunningSidecar {
     }
 
     async fn take_plan(&mut self, number: u64, plan: &[u8]) {
-        (self.plan_number, self.has_changes) = (number, true);
+        self.plan_number = number;
+        self.has_changes = true;
         match ProxySnapshot::decode(plan) {
             Ok(plan) => {
                 self.records.follow(&plan);

@@ -171,7 +171,8 @@ impl WatchTask {
     }
 
     async fn call_handler(&self, update: &WatchUpdate) {
-        let (kind, handler) = (self.follower.plan().kind(), &self.definition.handler);
+        let kind = self.follower.plan().kind();
+        let handler = &self.definition.handler;
         let result = handler::call(handler, update).await;
         let outcome = if result.is_ok() { "ok" } else { "failed" };
         self.metrics

@@ -84,10 +84,8 @@ async fn post(request: &HttpCheck, update: &WatchUpdate) -> Result<String, Strin
         link_local: true,
         ..CheckConnector::default()
     };
-    let (limit, sending) = (
-        request.schedule.timeout,
-        http_exchange(&request, OUTPUT_MAX_BYTES, &reach),
-    );
+    let limit = request.schedule.timeout;
+    let sending = http_exchange(&request, OUTPUT_MAX_BYTES, &reach);
     match tokio::time::timeout(limit, sending).await {
         Ok((CheckStatus::Passing, text)) => Ok(text),
         Ok((_, text)) => Err(text),

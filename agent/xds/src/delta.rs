@@ -513,7 +513,8 @@ mod tests {
     fn endpoints_follow_their_changed_cluster_before_it_is_acknowledged() {
         let mut session = settled("a=1 b=1");
         let mut changed = resources("a=1 b=1");
-        (changed.clusters, changed.routes) = (map("a=1 b=2"), map("a=2 b=1"));
+        changed.clusters = map("a=1 b=2");
+        changed.routes = map("a=2 b=1");
         session.set_resources(&changed);
         let (text, clusters_accepted) = next(&mut session).unwrap();
         assert_eq!(text, "clusters b");

@@ -73,7 +73,8 @@ impl EnvoyControlPlane {
             .filter(|hello| hello.version.len().max(hello.run_id.len()) <= HELLO_TEXT_MAX);
         let hello = hello
             .ok_or_else(|| Status::invalid_argument("the first message has no valid hello"))?;
-        let (id, had_plan) = (hello.proxy_id.clone(), hello.has_plan);
+        let id = hello.proxy_id.clone();
+        let had_plan = hello.has_plan;
         let rights = self.authorize(&id, token).await.inspect_err(|refused| {
             // A task outlives its registration by the job's shutdown delay.
             if !(had_plan && refused.code() == Code::NotFound) {

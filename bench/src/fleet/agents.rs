@@ -75,7 +75,8 @@ impl FleetServers {
         }
         let name = format!("agent{number}");
         let data = self.cluster.folder().join(&name);
-        let (file, log) = (data.with_extension("json"), data.with_extension("log"));
+        let file = data.with_extension("json");
+        let log = data.with_extension("log");
         let servers: Vec<_> = self.cluster.addresses().collect();
         let settings = json!({"data_dir": data, "retry_join": servers, "services": services, "disable_update_check": true});
         std::fs::write(&file, settings.to_string())?;

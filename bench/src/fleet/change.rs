@@ -91,9 +91,11 @@ pub(crate) async fn rows(
     let small = ServiceCluster::ready(system, 1, 300, data).await?;
     let large = ServiceCluster::ready(system, 2, 3_000, data).await?;
     sleep(options.settle_time()).await;
-    let (small_meter, large_meter) = (small.meter()?, large.meter()?);
+    let small_meter = small.meter()?;
+    let large_meter = large.meter()?;
     sleep(options.window()).await;
-    let (small_idle, large_idle) = (small_meter.stop()?, large_meter.stop()?);
+    let small_idle = small_meter.stop()?;
+    let large_idle = large_meter.stop()?;
     for row in rows {
         let interval = match row.resource {
             // At the interval of the disk rows, the cost of a change is lost in the noise of the idle cost.
@@ -105,7 +107,8 @@ pub(crate) async fn rows(
         small.warm_up(row)?;
         large.warm_up(row)?;
         sleep(DISK_INTERVAL).await;
-        let (small_meter, large_meter) = (small.meter()?, large.meter()?);
+        let small_meter = small.meter()?;
+        let large_meter = large.meter()?;
         tokio::try_join!(small.send_changes(row, count, interval), async {
             sleep(interval / 2).await;
             large.send_changes(row, count, interval).await
@@ -231,7 +234,8 @@ impl ServiceCluster {
 
     /// Number of updates that have arrived so far, by their receiver.
     fn update_counters(&self) -> Result<RowFigures> {
-        let (dns, mesh) = (self.dns_agent.api, self.mesh_agent.api);
+        let dns = self.dns_agent.api;
+        let mesh = self.mesh_agent.api;
         Ok(RowFigures::from([
             ("DNS agent", dns.counter("weft_view_changes_total")?),
             ("mesh agent", mesh.counter("weft_view_changes_total")?),

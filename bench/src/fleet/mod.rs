@@ -162,7 +162,8 @@ impl RunningFleet {
     /// Each second, one instance enters or leaves maintenance mode.
     fn changes(&self, seconds: u32) -> Result<RowFigures> {
         self.cost_of(|| {
-            let (clock, mut due) = (BenchStopwatch::start(), Duration::ZERO);
+            let clock = BenchStopwatch::start();
+            let mut due = Duration::ZERO;
             for agent in self.agents.iter().cycle().take(seconds as usize / 2) {
                 for enable in [true, false] {
                     let target =
@@ -225,7 +226,8 @@ impl RunningFleet {
         let servers = UsageMeter::start(self.servers.cluster.pids())?;
         let agents = UsageMeter::start(self.agent_pids()?)?;
         action()?;
-        let (servers, agents) = (servers.stop()?, agents.stop()?);
+        let servers = servers.stop()?;
+        let agents = agents.stop()?;
         let count = self.agents.len() as f64;
         Ok(RowFigures::from([
             (
@@ -255,7 +257,8 @@ impl RunningFleet {
         let target = format!("/v1/health/service/{EVERYWHERE}?passing");
         wait_until_ok(|| {
             let healthy: Vec<Value> = serde_json::from_value(self.servers.api().get(&target)?)?;
-            let (count, expected) = (healthy.len(), self.agents.len());
+            let count = healthy.len();
+            let expected = self.agents.len();
             ensure!(
                 count == expected,
                 "{count} instances are healthy, expected {expected}"

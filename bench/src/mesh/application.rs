@@ -236,7 +236,8 @@ pub(super) async fn run(
     | MeshLoad::Bulk { connections: count }) = load;
     let mut callers = Vec::new();
     for number in 0..count {
-        let (tally, target) = (Rc::clone(&tally), target.clone());
+        let tally = Rc::clone(&tally);
+        let target = target.clone();
         callers.push(local.spawn_local(async move {
             if let Err(error) = call(load, number, &target, &tally).await {
                 tally.failed.borrow_mut().get_or_insert(error);
@@ -244,7 +245,8 @@ pub(super) async fn run(
         }));
     }
     let measured = turns::measure(&local, (WARM_UP, time), pids, &tally.measuring).await?;
-    let (used, took) = (measured.cpu, measured.elapsed);
+    let used = measured.cpu;
+    let took = measured.elapsed;
     tally.over.set(true);
     for caller in callers {
         local.run_until(caller).await?;

@@ -109,7 +109,8 @@ impl Http2Caller {
         if answer.status() != StatusCode::OK {
             bail!("{answer:?}");
         }
-        let (mut received, mut mark) = (0, 0);
+        let mut received = 0;
+        let mut mark = 0;
         let mut body = answer.into_body();
         while let Some(piece) = body.data().await {
             let piece = piece?;

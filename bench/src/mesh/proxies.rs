@@ -181,7 +181,8 @@ pub(super) struct ProxyPair {
 impl ProxyPair {
     /// Starts both proxies, and waits until a call succeeds.
     pub(super) async fn ready(kind: BenchProxyKind, site: &ProxyTestbed) -> Result<Self> {
-        let (entry, between) = (kind.address(20_001), kind.address(20_002));
+        let entry = kind.address(20_001);
+        let between = kind.address(20_002);
         for address in [entry, between] {
             TcpListener::bind(address).with_context(|| format!("{address} is in use"))?;
         }
@@ -434,11 +435,9 @@ fn in_version(speech: ApplicationProtocol, mut cluster: serde_json::Value) -> se
 }
 
 fn haproxy(site: &ProxyTestbed, entry: SocketAddr, between: SocketAddr) -> Result<Vec<Command>> {
-    let (root, web, db) = (
-        site.path("root.pem"),
-        site.path("web.both"),
-        site.path("db.both"),
-    );
+    let root = site.path("root.pem");
+    let web = site.path("web.both");
+    let db = site.path("db.both");
     let sides = [
         (
             "haproxy-db.cfg",

@@ -364,7 +364,8 @@ mod tests {
     #[test]
     fn only_files_of_the_named_directories_are_opened_and_never_the_hosts_network() {
         let dir = tempfile::tempdir().unwrap();
-        let (allowed, outside) = (dir.path().join("netns"), dir.path().join("other"));
+        let allowed = dir.path().join("netns");
+        let outside = dir.path().join("other");
         std::fs::create_dir(&allowed).unwrap();
         for file in [&allowed.join("web"), &allowed.join("default"), &outside] {
             std::fs::write(file, "").unwrap();

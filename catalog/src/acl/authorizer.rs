@@ -147,7 +147,8 @@ impl Authorizer for TokenAuthorizer {
     }
 
     fn reads_keys_below(&self, prefix: &[u8]) -> (bool, bool) {
-        let (rules, read) = (self.rules.about(AclResource::Key), AclAccess::Read);
+        let rules = self.rules.about(AclResource::Key);
+        let read = AclAccess::Read;
         let covering = self
             .decision(AclResource::Key, rules.longest_prefix(prefix), read)
             .allowed;

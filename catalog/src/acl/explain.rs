@@ -100,7 +100,8 @@ fn applies(rule: &v1::AclRule, resource: AclResource, name: &[u8], access: AclAc
     let Some((about, prefix, label)) = subject(rule) else {
         return false;
     };
-    let (label, name) = (label.as_bytes(), resource.fold_name(name));
+    let label = label.as_bytes();
+    let name = resource.fold_name(name);
     let (namespace, name) = split_name(resource, &name);
     let is_covered =
         NamespaceBlock::of(rule).map_or(is_default(namespace), |block| block.covers(namespace));

@@ -199,7 +199,8 @@ pub trait Authorizer: Send + Sync {
 
     /// Whether some, and whether all, of the keys with this prefix may be read, whichever exist.
     fn reads_keys_below(&self, _prefix: &[u8]) -> (bool, bool) {
-        let (key, read) = (AclResource::Key, AclAccess::Read);
+        let key = AclResource::Key;
+        let read = AclAccess::Read;
         (self.allows_any(key, read), self.allows_all(key, read))
     }
 

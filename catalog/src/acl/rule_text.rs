@@ -28,7 +28,8 @@ fn text(rule: &v1::AclRule, spacing: BlockSpacing) -> String {
         return inner;
     }
     let kind = if rule.namespace_prefix { "_prefix" } else { "" };
-    let ([open, _, close], inner) = (spacing, inner.replace('\n', "\n\t"));
+    let [open, _, close] = spacing;
+    let inner = inner.replace('\n', "\n\t");
     format!(
         "namespace{kind} {} {{{open}{inner}{close}}}",
         hcl_string(&rule.namespace)
@@ -39,7 +40,8 @@ fn text_without_namespace(rule: &v1::AclRule, [open, between, close]: BlockSpaci
     let Some(resource) = AclResource::of_rule(rule.resource()) else {
         return String::new();
     };
-    let (name, access) = (resource.as_str(), access_text(rule.access()));
+    let name = resource.as_str();
+    let access = access_text(rule.access());
     if !resource.has_label() {
         return format!("{name} = \"{access}\"");
     }

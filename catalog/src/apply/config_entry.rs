@@ -53,7 +53,8 @@ pub(crate) fn batch(
         .iter()
         .filter_map(|command| command.entry.as_ref())
     {
-        let (kind, name) = (kind_of(row)?, keys::name(&row.name));
+        let kind = kind_of(row)?;
+        let name = keys::name(&row.name);
         let view = ProposedConfig {
             entries: &copy.config,
             references: &copy.config_references,

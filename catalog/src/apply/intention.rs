@@ -27,10 +27,8 @@ pub(crate) fn command(
     change: &mut StateChange<'_>,
     command: &v1::IntentionCommand,
 ) -> CatalogCommandResult {
-    let (kind, name) = (
-        Kind::ServiceIntentions.as_str(),
-        keys::name(&command.destination),
-    );
+    let kind = Kind::ServiceIntentions.as_str();
+    let name = keys::name(&command.destination);
     let before = change.state.config.get(&NamePairRef(kind, &name)).cloned();
     let json = match (&before, &command.change) {
         (None, Some(Change::Put(entry))) => Some(entry.clone()),
@@ -107,10 +105,8 @@ impl StoredSource {
     }
 
     fn inherit(&mut self, old: &Self) -> Option<()> {
-        let (own, old): (Members<'_>, Members<'_>) = (
-            serde_json::from_str(&self.json).ok()?,
-            serde_json::from_str(&old.json).ok()?,
-        );
+        let own: Members<'_> = serde_json::from_str(&self.json).ok()?;
+        let old: Members<'_> = serde_json::from_str(&old.json).ok()?;
         let mut json = self.json.strip_suffix('}')?.to_owned();
         for key in KEPT_KEYS.into_iter().filter(|key| !own.contains_key(key)) {
             json.extend(old.get(key).map(|value| format!(",\"{key}\":{value}")));

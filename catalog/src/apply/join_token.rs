@@ -184,7 +184,8 @@ fn use_for_group(
     group: &v1::JoinGroup,
     redeem: &v1::JoinTokenRedeem,
 ) -> Result<Option<v1::JoinToken>, v1::Refusal> {
-    let (node, prefix) = (&redeem.node, &group.node_prefix);
+    let node = &redeem.node;
+    let prefix = &group.node_prefix;
     if redeem.credentials.is_none() {
         return Err(conflict(
             "join.later",

@@ -140,7 +140,8 @@ fn renew(
     now: UnixMillis,
     command: &v1::MachineRenew,
 ) -> Result<(), v1::Refusal> {
-    let (state, node) = (&*change.state, &command.node);
+    let state = &*change.state;
+    let node = &command.node;
     let credentials = command.credentials.clone().unwrap_or_default();
     let joined_millis = command.grant.as_ref().map_or(0, revocation::joined_millis);
     let is_successor = state.is_unrecorded_successor(node, joined_millis);
@@ -300,7 +301,8 @@ fn keep_newest(change: &mut StateChange<'_>, record: &mut v1::MachineRecord, cou
 
 /// Stores the record of a machine that is there, and puts its suspended tokens back into effect.
 fn put_present(change: &mut StateChange<'_>, mut record: v1::MachineRecord) {
-    (record.absent_since_millis, record.departed) = (0, false);
+    record.absent_since_millis = 0;
+    record.departed = false;
     for identity in &mut record.identities {
         // If there is no room, the next renewal tries again.
         identity.suspended_token.take_if(|token| {
@@ -351,10 +353,8 @@ fn change_services(
     command: &v1::MachineServicesChange,
 ) -> Result<(), v1::Refusal> {
     let node = &command.node;
-    let (added, removed) = (
-        command.add.clone().unwrap_or_default(),
-        command.remove.clone().unwrap_or_default(),
-    );
+    let added = command.add.clone().unwrap_or_default();
+    let removed = command.remove.clone().unwrap_or_default();
     let Some(mut newest) = change.state.machine_token(node).cloned() else {
         return Err(not_found(
             "machine.unknown",

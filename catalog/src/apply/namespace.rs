@@ -59,7 +59,8 @@ fn set(change: &mut StateChange<'_>, mut row: v1::Namespace) -> CatalogCommandRe
     let key = keys::name(&row.name);
     match change.state.namespaces.get(&key) {
         Some(before) => {
-            (row.create_index, row.modify_index) = (before.create_index, before.modify_index);
+            row.create_index = before.create_index;
+            row.modify_index = before.modify_index;
             if row == **before {
                 return Ok(applied(true));
             }
@@ -162,15 +163,14 @@ pub(crate) fn check_key(
     if state.is_import {
         return Ok(());
     }
-    let (name, read) = (
-        ServiceName::from_key(namespace, key),
-        ServiceName::parse(key),
-    );
+    let name = ServiceName::from_key(namespace, key);
+    let read = ServiceName::parse(key);
     if name.is_in_default() {
         if read.is_in_default() || !state.has_namespace(read.namespace()) {
             return Ok(());
         }
-        let (namespace, short) = (read.namespace(), read.name());
+        let namespace = read.namespace();
+        let short = read.name();
         return Err(invalid(
             "namespace.name_taken",
             format!(

@@ -86,9 +86,11 @@ fn put(
     }
     let mut row = wanted.clone();
     row.name = name.to_string();
-    (row.create_index, row.modify_index) = (change.index, change.index);
+    row.create_index = change.index;
+    row.modify_index = change.index;
     if let Some(known) = known {
-        (row.create_index, row.modify_index) = (known.create_index, known.modify_index);
+        row.create_index = known.create_index;
+        row.modify_index = known.modify_index;
         if row == *known {
             return Ok(applied(true));
         }
@@ -343,9 +345,11 @@ fn put_instance(
 /// Unlike a registration, this does not rename a node: its instances are replaced service by service.
 fn put_node(change: &mut StateChange<'_>, key: &FoldedName, wanted: &v1::Node) {
     let mut node = wanted.clone();
-    (node.create_index, node.modify_index) = (change.index, change.index);
+    node.create_index = change.index;
+    node.modify_index = change.index;
     if let Some(known) = change.state.nodes.get(key) {
-        (node.create_index, node.modify_index) = (known.create_index, known.modify_index);
+        node.create_index = known.create_index;
+        node.modify_index = known.modify_index;
         if node == **known {
             return;
         }

@@ -82,7 +82,8 @@ fn set(
         ));
     }
     let mut query = query.clone();
-    (query.create_index, query.modify_index) = (created, change.index);
+    query.create_index = created;
+    query.modify_index = change.index;
     change.put_query(query);
     Ok(unit())
 }

@@ -241,12 +241,14 @@ fn write_node(
         if node.id.is_empty() {
             node.id.clone_from(&before.id);
         }
-        (node.create_index, node.modify_index) = (before.create_index, before.modify_index);
+        node.create_index = before.create_index;
+        node.modify_index = before.modify_index;
         if node == **before {
             return Ok(());
         }
     }
-    (node.create_index, node.modify_index) = (created, change.index);
+    node.create_index = created;
+    node.modify_index = change.index;
     change.put_node(node);
     Ok(())
 }
@@ -323,7 +325,8 @@ pub(crate) fn put_service(
     let id = keys::name(&service.id);
     service.create_index = change.index;
     if let Some(before) = change.state.services.get(&NamePairRef(node, &id)) {
-        (service.create_index, service.modify_index) = (before.create_index, before.modify_index);
+        service.create_index = before.create_index;
+        service.modify_index = before.modify_index;
         if service == **before {
             return Ok(());
         }
@@ -370,7 +373,8 @@ pub(crate) fn put_check(
     let id = keys::name(&check.id);
     check.create_index = change.index;
     if let Some(before) = change.state.checks.get(&NamePairRef(node, &id)) {
-        (check.create_index, check.modify_index) = (before.create_index, before.modify_index);
+        check.create_index = before.create_index;
+        check.modify_index = before.modify_index;
         if check == **before {
             return Ok(());
         }
@@ -396,7 +400,8 @@ fn complete(
     if check.status.is_empty() {
         "critical".clone_into(&mut check.status);
     }
-    (check.service_name, check.service_tags) = (String::new(), Vec::new());
+    check.service_name = String::new();
+    check.service_tags = Vec::new();
     check.namespace.clear();
     if !check.service_id.is_empty() {
         let id = keys::fold(&check.service_id);
@@ -405,7 +410,8 @@ fn complete(
             .services
             .get(&NamePairRef(node, &id))
             .ok_or_else(missing_service)?;
-        (check.service_name, check.service_tags) = (service.name.clone(), service.tags.clone());
+        check.service_name = service.name.clone();
+        check.service_tags = service.tags.clone();
         check.namespace.clone_from(&service.namespace);
     }
     Ok(check)

@@ -295,10 +295,8 @@ fn install(
     restored.removed_services.clear();
     restored.mesh_scopes.clear();
     restored.lock_delays.clear();
-    let (now, term) = (
-        UnixMillis(restored.scalars.cluster_time),
-        restored.scalars.leader_term,
-    );
+    let now = UnixMillis(restored.scalars.cluster_time);
+    let term = restored.scalars.leader_term;
     *change.state = restored;
     change.index = index;
     change.touched.touch_everything();

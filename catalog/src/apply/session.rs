@@ -45,7 +45,8 @@ pub(crate) fn create(
         "release".clone_into(&mut session.behavior);
     }
     session.lock_delay_millis = session.lock_delay_millis.min(LOCK_DELAY_MILLIS_MAX);
-    (session.create_index, session.modify_index) = (change.index, change.index);
+    session.create_index = change.index;
+    session.modify_index = change.index;
     session.renewed_at_millis = now.get();
     session.renewal_epoch = 1;
     change.put_session(session.clone(), true);

@@ -130,7 +130,8 @@ pub fn plan_canary(
             .subsets
             .extend(created.map(|subset| (name.clone(), subset)));
     }
-    (canary.target, canary.baseline) = (target.destination, baseline.destination);
+    canary.target = target.destination;
+    canary.baseline = baseline.destination;
     if let Some(splitter) = splitter_of(reader, service) {
         canary.set_splitter_before(splitter);
     }
@@ -413,7 +414,8 @@ fn remaining_subset(
             (subset.clone(), Some(subset))
         }
     };
-    let (is_new, is_other) = (selection(&selected), selection(&subset));
+    let is_new = selection(&selected);
+    let is_other = selection(&subset);
     if rows.iter().any(|row| is_new(row) && is_other(row)) {
         let text = format!(
             "the subset {name} of service-resolver/{service} also selects instances of {new}: change its Filter, so that each instance is in only one subset"

@@ -263,7 +263,8 @@ fn a_version_without_requests_or_healthy_instances_is_not_promoted() {
     world.pass(60 * MINUTE);
     let canary = world.canary();
     let step = CanaryTraffic::step_at(world.now);
-    let (trace, traffic) = (ReadTrace::off(), CanaryTraffic::default());
+    let trace = ReadTrace::off();
+    let traffic = CanaryTraffic::default();
     let reader = world.catalog.state().read(&trace);
     for (traffic, expected) in [
         (None, CanaryWait::Reports),

@@ -151,7 +151,8 @@ impl<'a> ProbedEntry<'a> {
     }
 
     fn change(self, state: &CatalogState) -> Option<RecordChange> {
-        let (before, after) = (self.before, config_entry(state, self.kind, &self.name));
+        let before = self.before;
+        let after = config_entry(state, self.kind, &self.name);
         let hashes = [before.as_ref(), after].map(|entry| entry.map(|entry| entry.hash()));
         // A private key may have been sealed for other servers.
         let is_same_content = hashes[0].is_some() && hashes[0] == hashes[1];
@@ -194,7 +195,8 @@ fn ca_changes(before: Option<&v1::MeshCa>, after: Option<&v1::MeshCa>) -> Vec<Re
         let root = row.roots.iter().find(|root| root.active);
         root.map(|root| root.id.clone()).unwrap_or_default()
     };
-    let (was, is) = (before.map(active).unwrap_or_default(), active(after));
+    let was = before.map(active).unwrap_or_default();
+    let is = active(after);
     let mut changes = Vec::new();
     if was != is {
         changes.push(RecordChange::CaRoot {

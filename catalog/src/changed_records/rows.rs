@@ -82,7 +82,8 @@ impl ChangedRows {
         merge_rows(&mut self.services);
         merge_rows(&mut self.checks);
         for row in &self.nodes {
-            let (before, after) = (row.before.clone(), row.after.clone());
+            let before = row.before.clone();
+            let after = row.after.clone();
             to.push(RecordChange::Node { before, after });
         }
         for row in self.services.drain(..) {

@@ -176,7 +176,8 @@ impl ApiGateway {
         if let Some(frontend) = &self.frontend_tls {
             frontend.validate()?;
         }
-        let (mut names, mut ports) = (BTreeSet::new(), BTreeMap::new());
+        let mut names = BTreeSet::new();
+        let mut ports = BTreeMap::new();
         for listener in &self.listeners {
             if !names.insert(listener.name.as_str()) {
                 return Err(ConfigEntryError::invalid(format!(

@@ -171,7 +171,8 @@ impl IngressListener {
         if is_wildcard(&first.name) && self.protocol == "tcp" {
             return refuse("Wildcard service name is only valid for protocol = 'http'".into());
         }
-        let (mut names, mut hosts) = (BTreeSet::new(), BTreeSet::new());
+        let mut names = BTreeSet::new();
+        let mut hosts = BTreeSet::new();
         for service in &self.services {
             if service.name.is_empty() {
                 return refuse("Service name cannot be blank".into());

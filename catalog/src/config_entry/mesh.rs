@@ -139,7 +139,8 @@ pub(crate) fn check_tls(
             .position(|known| *known == version)
             .unwrap_or(0)
     };
-    let (low, high) = (rank(min), rank(max));
+    let low = rank(min);
+    let high = rank(max);
     // The first two entries choose the version automatically and have no order.
     if low > 1 && high > 1 && low > high {
         return Err(ConfigEntryError::invalid(format!(

@@ -444,7 +444,8 @@ impl ParsedConfigEntry {
         let body = ConfigEntryBody::read(kind, &value, &mut EntryReadContext::new(false))?;
         let json = row.json.as_str().into();
         let mut entry = Self::with_canonical_json(kind, row.name.clone(), body, json, &value);
-        (entry.create_index, entry.modify_index) = (row.create_index, row.modify_index);
+        entry.create_index = row.create_index;
+        entry.modify_index = row.modify_index;
         entry.acme = row.acme.clone().map(Arc::new);
         Ok(entry)
     }
@@ -579,7 +580,8 @@ impl ParsedConfigEntry {
 
     /// The entry with other indexes.
     pub(crate) fn at(mut self, create_index: u64, modify_index: u64) -> Self {
-        (self.create_index, self.modify_index) = (create_index, modify_index);
+        self.create_index = create_index;
+        self.modify_index = modify_index;
         self
     }
 

@@ -246,10 +246,8 @@ mod tests {
     /// The stored form and the response, after checking that both are read as the same entry again.
     fn forms(written: &Value) -> (Value, Value) {
         let entry = ParsedConfigEntry::parse(written).unwrap();
-        let (stored, shown) = (
-            serde_json::from_str(entry.json()).unwrap(),
-            response(&entry),
-        );
+        let stored = serde_json::from_str(entry.json()).unwrap();
+        let shown = response(&entry);
         assert_eq!(entry.notices(), []);
         for again in [
             ParsedConfigEntry::parse(&stored),

@@ -57,7 +57,8 @@ impl SplitWeight {
     /// The percentage as decimal text: `33.33`, `90`.
     #[must_use]
     pub fn text(self) -> String {
-        let (whole, part) = (self.hundredths / 100, self.hundredths.unsigned_abs() % 100);
+        let whole = self.hundredths / 100;
+        let part = self.hundredths.unsigned_abs() % 100;
         let sign = if self.hundredths < 0 && whole == 0 {
             "-"
         } else {

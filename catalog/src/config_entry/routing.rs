@@ -271,7 +271,8 @@ fn check_route(place: &str, route: &ServiceRoute) -> Result<(), ConfigEntryError
     }
     destination.check_filters(place, rewritable)?;
     // A negative RequestTimeout or IdleTimeout turns it off.
-    let (one, all) = (destination.per_try_timeout, destination.request_timeout);
+    let one = destination.per_try_timeout;
+    let all = destination.request_timeout;
     not_negative(&format!("{place} PerTryTimeout"), one)?;
     if all.nanos > 0 && one.nanos >= all.nanos {
         return Err(ConfigEntryError::invalid(format!(

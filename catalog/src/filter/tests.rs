@@ -156,7 +156,8 @@ fn a_list_of_records_supports_only_is_empty() {
 
 #[test]
 fn each_form_has_its_own_selectors() {
-    let (node, service) = (node(), service());
+    let node = node();
+    let service = service();
     let checks = [check_of("a", "passing"), check_of("b", "critical")];
     check(
         &*node,

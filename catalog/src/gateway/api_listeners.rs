@@ -158,7 +158,8 @@ impl<'a> ApiGatewayListeners<'a> {
                 continue;
             }
             let conflict = if first.protocol != one.listener.protocol {
-                let (name, protocol) = (&first.name, &first.protocol);
+                let name = &first.name;
+                let protocol = &first.protocol;
                 format!(
                     "port {port} is also used by listener {name:?}, whose protocol is {protocol}"
                 )
@@ -301,7 +302,8 @@ fn client_authority(
     let Some(reference) = validation.ca_certificates.first() else {
         return Err("CACertificateRefs names no certificate, so no client can connect".to_owned());
     };
-    let (kind, name) = (&reference.kind, &reference.name);
+    let kind = &reference.kind;
+    let name = &reference.name;
     let parsed = Kind::parse(kind).ok().filter(|kind| {
         let kinds = [Kind::FileSystemCertificate, Kind::InlineCertificate];
         kinds.contains(kind)
@@ -340,7 +342,8 @@ fn certificate(
     reference: &ConfigEntryReference,
     facts: &dyn GatewayFacts,
 ) -> Result<(Kind, String), String> {
-    let (kind, name) = (&reference.kind, &reference.name);
+    let kind = &reference.kind;
+    let name = &reference.name;
     let parsed = Kind::parse(kind).ok();
     let parsed = parsed.filter(|kind| kind.is_certificate());
     let state = parsed.map(|kind| (kind, facts.certificate(kind, name)));

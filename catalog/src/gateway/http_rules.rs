@@ -166,7 +166,8 @@ fn rules_for_segments(mut below: BoundRule) -> Vec<BoundRule> {
     if path.is_empty() {
         return vec![below];
     }
-    (itself.matching.path_exact, itself.matching.path_prefix) = (path, String::new());
+    itself.matching.path_exact = path;
+    itself.matching.path_prefix = String::new();
     vec![itself, below]
 }
 

@@ -90,7 +90,8 @@ struct IngressBinder<'a> {
 impl IngressBinder<'_> {
     /// The hosts of a listener, and what is wrong with services that it cannot serve.
     fn hosts(&self, listener: &IngressListener) -> (Vec<BoundHost>, Vec<String>) {
-        let (mut hosts, mut problems) = (BTreeMap::new(), Vec::new());
+        let mut hosts = BTreeMap::new();
+        let mut problems = Vec::new();
         for service in &listener.services {
             let is_wildcard = is_wildcard(&service.name);
             let names = if is_wildcard {

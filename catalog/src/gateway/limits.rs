@@ -66,7 +66,8 @@ const fn set(limit: u32) -> Option<u32> {
 impl ServiceLimits {
     /// Fills what is not set from the gateway's `Defaults`.
     pub(super) fn or(self, defaults: &Self) -> Self {
-        let (own, general) = (self.limits, defaults.limits);
+        let own = self.limits;
+        let general = defaults.limits;
         let passive_health_check = match (self.passive_health_check, &defaults.passive_health_check)
         {
             (Some(own), Some(general)) => Some(merge_checks(own, general)),

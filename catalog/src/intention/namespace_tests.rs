@@ -34,8 +34,8 @@ fn entry(name: &str, all: &[Intention<'_>]) -> Result<ParsedConfigEntry, ConfigE
                     name: "corp".to_owned(),
                     verify_claims: Vec::new(),
                 }];
-                (source.action, body.jwt) =
-                    ("allow".to_owned(), Some(JwtRequirement { providers }));
+                source.action = "allow".to_owned();
+                body.jwt = Some(JwtRequirement { providers });
             }
             action => source.action = action.to_owned(),
         }

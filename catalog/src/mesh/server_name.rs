@@ -19,7 +19,8 @@ pub fn internal_server_name(
     domain: impl Display,
 ) -> String {
     let service = ServiceName::parse(service);
-    let (name, namespace) = (service.name(), service.namespace());
+    let name = service.name();
+    let namespace = service.namespace();
     let dot = if subset.is_empty() { "" } else { "." };
     format!("{subset}{dot}{name}.{namespace}.{datacenter}.internal.{domain}")
 }
@@ -28,7 +29,8 @@ pub fn internal_server_name(
 #[must_use]
 pub fn external_server_name(service: &str, peer: &str, domain: impl Display) -> String {
     let service = ServiceName::parse(service);
-    let (name, namespace) = (service.name(), service.namespace());
+    let name = service.name();
+    let namespace = service.namespace();
     format!("{name}.{namespace}.default.{peer}.external.{domain}")
 }
 

@@ -132,7 +132,8 @@ impl AclGrants<'_> {
             }
         }
         for policy in self.templated_policies {
-            let (template, variable) = (&policy.template_name, &policy.variable_name);
+            let template = &policy.template_name;
+            let variable = &policy.variable_name;
             let is_service =
                 ["builtin/service", "builtin/api-gateway"].contains(&template.as_str());
             let rules = if self.is_from_login && is_service {

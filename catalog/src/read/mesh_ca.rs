@@ -26,9 +26,11 @@ impl<'a> StateReader<'a> {
 pub fn without_keys(row: &MeshCa) -> MeshCa {
     let mut seen = row.clone();
     for root in &mut seen.roots {
-        let (created, modified) = (root.create_index, root.modify_index);
+        let created = root.create_index;
+        let modified = root.modify_index;
         *root = public_part(root);
-        (root.create_index, root.modify_index) = (created, modified);
+        root.create_index = created;
+        root.modify_index = modified;
     }
     // The row's own index also changes with keys, which are not included here.
     seen.modify_index = seen.roots_modify_index.max(seen.config_modify_index);

@@ -270,7 +270,8 @@ impl<'a> StateReader<'a> {
         id: &str,
     ) -> IndexedResult<Option<InstanceHealth<'a>>> {
         let index = self.note_node(node);
-        let (node, id) = (keys::fold(node), keys::fold(id));
+        let node = keys::fold(node);
+        let id = keys::fold(id);
         let key = NamePairRef(&node, &id);
         let service = self.state.services.get(&key);
         let row = service.and_then(|service| {

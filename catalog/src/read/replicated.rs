@@ -17,7 +17,8 @@ impl StateReader<'_> {
     #[must_use]
     pub fn shared_config_entries(&self) -> IndexedResult<Vec<v1::ConfigEntry>> {
         let kinds = Kind::ALL.iter().copied().filter(|kind| kind.is_shared());
-        let (mut index, mut rows) = (0, Vec::new());
+        let mut index = 0;
+        let mut rows = Vec::new();
         for kind in kinds {
             let entries = self.config_entries(kind);
             index = index.max(entries.index.get());
@@ -30,8 +31,10 @@ impl StateReader<'_> {
     /// tables.
     #[must_use]
     pub fn shared_acl(&self) -> IndexedResult<v1::AclRows> {
-        let (policies, roles) = (self.acl_policies(), self.acl_roles());
-        let (methods, rules) = (self.acl_auth_methods(), self.acl_binding_rules());
+        let policies = self.acl_policies();
+        let roles = self.acl_roles();
+        let methods = self.acl_auth_methods();
+        let rules = self.acl_binding_rules();
         let tokens = self.acl_tokens();
         let indexes = [
             policies.index,

@@ -75,7 +75,8 @@ impl StateChange<'_> {
         match entry.kind {
             Kind::ServiceDefaults => {
                 let service = keys::name(&entry.name);
-                let (were, are) = (hosts(before), hosts(now));
+                let were = hosts(before);
+                let are = hosts(now);
                 for host in were.difference(&are) {
                     let host = NamePair(host.clone(), service.clone());
                     self.state.destination_hosts.remove(&host);
@@ -92,7 +93,8 @@ impl StateChange<'_> {
                 let linked = |entry: Option<&ParsedConfigEntry>| {
                     entry.map(linked_services).unwrap_or_default()
                 };
-                let (were, are) = (linked(before), linked(now));
+                let were = linked(before);
+                let are = linked(now);
                 let changed = were.symmetric_difference(&are).cloned();
                 self.update_gateway_addresses(changed);
             }

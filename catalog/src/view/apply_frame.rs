@@ -51,7 +51,9 @@ impl CatalogState {
         if frame.base != 0 && frame.base != self.view_fingerprint() {
             return Err(ViewError::Base);
         }
-        let (numbers, more, expected) = (frame.numbers(), frame.more, frame.fingerprint);
+        let numbers = frame.numbers();
+        let more = frame.more;
+        let expected = frame.fingerprint;
         let mut change = StateChange {
             state: &mut state,
             touched: &mut touched,
@@ -284,10 +286,8 @@ fn remove(change: &mut StateChange<'_>, frame: &ViewFrame) -> Result<(), ViewErr
         _ => 2,
     });
     for gone in gone {
-        let (first, second) = (
-            FoldedName::from(&*gone.first),
-            FoldedName::from(&*gone.second),
-        );
+        let first = FoldedName::from(&*gone.first);
+        let second = FoldedName::from(&*gone.second);
         match gone.kind() {
             RowKind::Unspecified => return Err(ViewError::Row("of a newer version")),
             RowKind::Node => change.drop_node(&first),

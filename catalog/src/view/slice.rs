@@ -325,8 +325,11 @@ impl ViewRowCollector<'_> {
 
     /// Moves the references from the sources of the previous slice to the collected ones.
     fn replace_sources(&mut self, before: &ViewSources) {
-        let (now, slice, none) = (&self.sources, &mut self.slice, &self.none);
-        let (schema, empty) = (slice.schema.clone(), InstanceGroup::new());
+        let now = &self.sources;
+        let slice = &mut self.slice;
+        let none = &self.none;
+        let schema = slice.schema.clone();
+        let empty = InstanceGroup::new();
         let ended = before
             .groups
             .keys()

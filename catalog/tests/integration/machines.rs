@@ -75,7 +75,8 @@ impl Fleet {
     /// The reason id of the refusal, or `ok`. The next command is applied to a snapshot of the result.
     fn apply(&mut self, command: Command) -> String {
         let outcome = self.catalog.apply_next(self.now, command);
-        let (hash, mut bytes) = (self.catalog.state().hash(), Vec::new());
+        let hash = self.catalog.state().hash();
+        let mut bytes = Vec::new();
         snapshot::write(self.catalog.state(), &mut bytes).unwrap();
         self.catalog = Catalog::read_snapshot(&mut &bytes[..]).unwrap();
         assert_eq!(self.catalog.state().hash(), hash);

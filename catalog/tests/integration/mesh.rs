@@ -321,7 +321,8 @@ fn a_host_outside_has_an_address_while_a_gateway_leads_to_it() {
     let mut world = World::default();
     let version = |version| Command::ClusterVersion(v1::ClusterVersion { version });
     let address = |world: &World| {
-        let (state, trace) = (world.catalog.state(), ReadTrace::off());
+        let state = world.catalog.state();
+        let trace = ReadTrace::off();
         let read = state.read(&trace);
         let found = read.destination_of_host("api.Bank.example.").rows?;
         assert_eq!((found.service, found.port), ("Bank", 443));
@@ -355,7 +356,8 @@ fn a_host_outside_has_an_address_while_a_gateway_leads_to_it() {
     assert_eq!(address(&restored), Some(first));
     world.entry(v1::ConfigEntryVerb::Delete, to_bank);
     assert_eq!(address(&world), None);
-    let (state, trace) = (world.catalog.state(), ReadTrace::off());
+    let state = world.catalog.state();
+    let trace = ReadTrace::off();
     let known = state.read(&trace).destinations().rows;
     let known: Vec<_> = known.iter().map(|one| (one.service, one.address)).collect();
     assert_eq!(known, [("Bank", None)]);

@@ -214,7 +214,8 @@ fn an_agent_of_format_4_gets_its_view_without_the_field_that_it_does_not_know() 
         ([].into(), ""),
         (RecordSchema::own_last_fields(), "fingerprint"),
     ] {
-        let (schema, expressions) = (RecordSchema::of_agent(&last_fields), Default::default());
+        let schema = RecordSchema::of_agent(&last_fields);
+        let expressions = Default::default();
         let (slice, _) = ViewSlice::for_schema(
             catalog.state(),
             &ViewTopic::MeshCa,

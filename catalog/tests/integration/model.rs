@@ -215,7 +215,8 @@ fn bytes_of(state: &CatalogState) -> Vec<u8> {
 #[test]
 fn the_same_log_gives_the_same_state_and_a_snapshot_gives_it_back() {
     for seed in 1..=40_u64 {
-        let (mut one, mut two) = (Catalog::new(), Catalog::new());
+        let mut one = Catalog::new();
+        let mut two = Catalog::new();
         let mut rng = CommandRng(seed.wrapping_mul(0x0005_deec_e66d));
         for index in 1..=150 {
             let command = stamped_with_acl(&mut rng, index);
@@ -340,10 +341,12 @@ impl Model {
 
 #[test]
 fn keys_and_sessions_do_what_a_map_would_do() {
-    let (mut acquired, mut delayed) = (0, 0);
+    let mut acquired = 0;
+    let mut delayed = 0;
     for seed in 1..=60_u64 {
         let mut rng = CommandRng(seed.wrapping_mul(0xd1b5_4a32_d192_ed03));
-        let (mut catalog, mut model) = (Catalog::new(), Model::default());
+        let mut catalog = Catalog::new();
+        let mut model = Model::default();
         let node = v1::Node {
             name: "n1".into(),
             address: "10.0.0.1".into(),

@@ -197,7 +197,8 @@ fn an_import_is_what_the_peer_exports() {
     });
     let exported: BTreeMap<String, u64> = exported.collect();
     assert_eq!(imported_services(west.state(), "east"), exported);
-    let (trace, state) = (ReadTrace::off(), west.state().imported("EAST"));
+    let trace = ReadTrace::off();
+    let state = west.state().imported("EAST");
     let read = state.read(&trace);
     assert_eq!(read.health_service("web").rows.len(), 1);
     // Only `web` has a sidecar proxy. Its virtual address in east means nothing here.

@@ -111,10 +111,8 @@ impl Log {
 }
 
 fn kv(verb: KvVerb, key: &str, value: &str, session: &str, modify_index: u64) -> v1::KvCommand {
-    let (key, value) = (
-        key.as_bytes().to_vec().into(),
-        value.as_bytes().to_vec().into(),
-    );
+    let key = key.as_bytes().to_vec().into();
+    let value = value.as_bytes().to_vec().into();
     let entry = v1::KvEntry {
         key,
         value,
@@ -489,10 +487,8 @@ fn a_transaction_happens_wholly_or_not_at_all() {
 fn a_replica_that_computed_something_else_stops() {
     let mut log = Log::new();
     log.kv(KvVerb::Set, "a", "x", "");
-    let (at_index, hash) = (
-        log.catalog.state().index().get(),
-        log.catalog.state().hash(),
-    );
+    let at_index = log.catalog.state().index().get();
+    let hash = log.catalog.state().hash();
     log.kv(KvVerb::Set, "b", "x", "");
     let state_hash = |hash| v1::Stamped {
         command: Some(Command::StateHash(v1::StateHash {

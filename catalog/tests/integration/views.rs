@@ -68,7 +68,8 @@ fn command(rng: &mut CommandRng, index: u64) -> v1::Stamped {
 
 #[test]
 fn a_view_answers_what_the_full_state_answers() {
-    let (mut skipped, mut deltas) = (0, 0);
+    let mut skipped = 0;
+    let mut deltas = 0;
     for seed in 1..=25_u64 {
         let mut rng = CommandRng(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let expressions = TemplateRegexCache::default();

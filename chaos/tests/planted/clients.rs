@@ -95,7 +95,8 @@ impl Simulation {
     }
 
     fn next_request(&mut self, client: usize, key: usize) -> KvRequest {
-        let (value, session) = (self.next_value, client);
+        let value = self.next_value;
+        let session = client;
         self.next_value += 1;
         let index = if self.rng.random_ratio(1, 5) {
             0

@@ -77,10 +77,8 @@ mod tests {
 
     #[test]
     fn rules_may_be_saved_as_windows_does_it() {
-        let (file, text) = (
-            tempfile::NamedTempFile::new().unwrap(),
-            "\u{feff}acl = \"read\"",
-        );
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let text = "\u{feff}acl = \"read\"";
         for bytes in [
             text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
             text.as_bytes().to_vec(),

@@ -148,7 +148,8 @@ fn describe(template: &AclTemplateDescription, meta: bool) -> String {
 }
 
 async fn preview(client: AgentHttpClient, args: &TemplatedPolicyPreviewArgs) -> CliResult {
-    let (name, file) = (args.name.as_deref(), args.file.as_deref());
+    let name = args.name.as_deref();
+    let file = args.file.as_deref();
     let policies = templated_policies(name, file, &args.variables)?;
     let [policy] = &policies[..] else {
         let text = "Can only preview a single templated policy at a time.";

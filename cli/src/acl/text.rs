@@ -55,7 +55,8 @@ impl RecordText {
     }
 
     fn value(&mut self, name: &str, value: impl Display) {
-        let (name, width) = (format!("{name}:"), self.width);
+        let name = format!("{name}:");
+        let width = self.width;
         self.line(format_args!("{name:width$}{value}"));
     }
 

@@ -196,7 +196,9 @@ struct ApplyRun<'a> {
 
 impl ApplyRun<'_> {
     async fn attempt(&mut self) -> CliResult {
-        let (options, format, name) = (self.options, self.client.format(), self.set.label());
+        let options = self.options;
+        let format = self.client.format();
+        let name = self.set.label();
         let plan =
             ApplyPlan::request(&self.client, &self.declared, &self.set, options.prune).await?;
         self.show(&plan)?;

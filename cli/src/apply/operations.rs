@@ -142,7 +142,8 @@ impl WritePlanner<'_> {
         for source in writable_sources(old) {
             let item = ItemKey::of_source(old, &source);
             if let Some(at) = added.iter().position(|(key, _)| *key == item) {
-                let (block, previous) = (added.remove(at).1, OwnerMark::of_item(old, &source));
+                let block = added.remove(at).1;
+                let previous = OwnerMark::of_item(old, &source);
                 if previous.is_none() {
                     self.writes.warnings.push(format!(
                         "{item} already exists; {:?} takes ownership of it",

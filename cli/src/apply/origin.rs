@@ -44,8 +44,8 @@ pub(super) fn repository(location: &str) -> Option<&str> {
 
 /// The file name of `other`, if it is in the same directory as `location`.
 pub(super) fn sibling_name<'a>(location: &str, other: &'a str) -> Option<&'a str> {
-    let ((directory, own), (other_directory, name)) =
-        (location.rsplit_once('/')?, other.rsplit_once('/')?);
+    let (directory, own) = location.rsplit_once('/')?;
+    let (other_directory, name) = other.rsplit_once('/')?;
     // The root of a repository has an empty name, and no siblings.
     (directory == other_directory && !own.is_empty() && !name.is_empty()).then_some(name)
 }

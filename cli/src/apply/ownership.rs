@@ -211,7 +211,8 @@ impl<'a> SetOwnership<'a> {
                 }
             }
         }
-        let (mut marks, mut recognized) = (Vec::new(), BTreeMap::new());
+        let mut marks = Vec::new();
+        let mut recognized = BTreeMap::new();
         for (at, input) in set.inputs.iter().enumerate() {
             let blocks = declared.blocks.iter().filter(|block| block.input == at);
             let items = blocks
@@ -248,7 +249,8 @@ impl<'a> SetOwnership<'a> {
         if let Some(relation) = self.recognized.get(mark) {
             return *relation;
         }
-        let (mut is_sibling, mut is_removed) = (false, false);
+        let mut is_sibling = false;
+        let mut is_removed = false;
         for (own, input) in self.marks.iter().zip(&self.set.inputs) {
             if let Some(name) = own
                 .location()
@@ -315,7 +317,8 @@ fn recognize(
         return is_related.then_some(OwnerRelation::Same);
     }
     let kept = new.intersection(&old).count();
-    let (added, removed) = (new.len() - kept, old.len() - kept);
+    let added = new.len() - kept;
+    let removed = old.len() - kept;
     let is_similar = kept > added + removed || (added == 0 && kept == removed && !counts_global);
     (is_similar && mark.origin != MarkOrigin::Unknown).then_some(OwnerRelation::Similar)
 }

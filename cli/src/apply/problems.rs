@@ -102,7 +102,8 @@ pub(super) fn locate(
     body: &HclNode,
     header: &SourceSpan,
 ) -> Vec<AgentConfigProblem> {
-    let (mut text, fields) = (error.to_string(), fields(body, ""));
+    let mut text = error.to_string();
+    let fields = fields(body, "");
     // An `intention` block is validated as the only source of an entry.
     if !fields.iter().any(|field| field.path == "sources") {
         text = text

@@ -347,7 +347,8 @@ mod tests {
             std::fs::write(&path, format!("{name}\n")).unwrap();
             path
         };
-        let (flag_file, env_file) = (file("flag-file"), file("env-file"));
+        let flag_file = file("flag-file");
+        let env_file = file("env-file");
         let env = [
             ("WEFT_HTTP_TOKEN", "env"),
             ("CONSUL_HTTP_TOKEN_FILE", env_file.to_str().unwrap()),

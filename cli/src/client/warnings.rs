@@ -50,7 +50,8 @@ mod tests {
 
     #[test]
     fn a_repeated_request_does_not_repeat_its_warnings() {
-        let (mut headers, mut printed) = (HeaderMap::new(), BTreeSet::new());
+        let mut headers = HeaderMap::new();
+        let mut printed = BTreeSet::new();
         headers.append(WARNINGS_HEADER, "first".parse().unwrap());
         assert_eq!(new_warnings(&headers, &mut printed), ["first"]);
         headers.append(WARNINGS_HEADER, "second".parse().unwrap());

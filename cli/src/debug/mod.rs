@@ -185,10 +185,8 @@ fn time(name: &str, text: &str) -> Result<Duration, CliFailure> {
     if (DURATION_MIN..=DURATION_MAX).contains(&time) {
         return Ok(time);
     }
-    let (least, most) = (
-        duration::format(DURATION_MIN),
-        duration::format(DURATION_MAX),
-    );
+    let least = duration::format(DURATION_MIN);
+    let most = duration::format(DURATION_MAX);
     Err(CliFailure::usage(format!(
         "{name} must be between {least} and {most}"
     )))
@@ -354,10 +352,8 @@ impl DebugCapture<'_> {
                     .await
             }
             CaptureTarget::Raft => {
-                let (servers, state) = (
-                    "/v1/operator/raft/configuration",
-                    "/v1/operator/autopilot/state",
-                );
+                let servers = "/v1/operator/raft/configuration";
+                let state = "/v1/operator/autopilot/state";
                 self.fetch(target, servers, "raft.json").await?;
                 self.fetch(target, state, "autopilot.json").await
             }
@@ -406,10 +402,8 @@ impl DebugCapture<'_> {
         clock: &SystemClock,
         signals: &mut ForwardedSignals,
     ) -> Result<bool, CliFailure> {
-        let (metrics, logs) = (
-            self.recording.wants(CaptureTarget::Metrics),
-            self.recording.wants(CaptureTarget::Logs),
-        );
+        let metrics = self.recording.wants(CaptureTarget::Metrics);
+        let logs = self.recording.wants(CaptureTarget::Logs);
         if !metrics && !logs {
             return Ok(false);
         }

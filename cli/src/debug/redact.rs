@@ -180,7 +180,8 @@ fn end_of_quote(text: &str, quote: char, slashes: usize) -> usize {
 
 /// Position of the closing bracket; brackets in quotes do not count.
 fn end_of_bracket(text: &str) -> usize {
-    let (mut depth, mut quoted) = (1, false);
+    let mut depth = 1;
+    let mut quoted = false;
     for (at, c) in text.char_indices() {
         match c {
             '"' => quoted = !quoted,

@@ -222,10 +222,8 @@ async fn service_or_unknown(client: AgentHttpClient, name: &str) -> CliResult {
 }
 
 async fn call(client: AgentHttpClient, args: &ExplainCallArgs) -> CliResult {
-    let (source, destination) = (
-        pod::service(&client, &args.source, true).await?,
-        pod::service(&client, &args.destination, false).await?,
-    );
+    let source = pod::service(&client, &args.source, true).await?;
+    let destination = pod::service(&client, &args.destination, false).await?;
     let client = client.without_namespace();
     let mut query = vec![
         ("source", source.as_str()),

@@ -66,7 +66,8 @@ fn cells(line: &str) -> Option<Vec<&str>> {
 }
 
 fn rows() -> impl Iterator<Item = ReasonTableRow<'static>> {
-    let (mut area, mut heads) = ("", Vec::new());
+    let mut area = "";
+    let mut heads = Vec::new();
     ERRORS_PAGE.lines().filter_map(move |line| {
         if let Some(heading) = line.strip_prefix("## ") {
             area = heading;

@@ -437,7 +437,8 @@ impl IntentionPairArgs {
     /// Replaces the names of the services by their keys. Returns the client for them.
     fn use_keys(&mut self, client: &AgentHttpClient) -> AgentHttpClient {
         if let Some(destination) = &mut self.destination {
-            (self.source, *destination) = (client.key(&self.source), client.key(destination));
+            self.source = client.key(&self.source);
+            *destination = client.key(destination);
         }
         client.without_namespace()
     }

@@ -249,7 +249,8 @@ impl LockContender<'_> {
 
     /// Returns when the lock is lost, or when its state has been unknown for too long.
     pub(super) async fn until_lost(&self) {
-        let (mut index, mut failures) = (String::from("0"), 0);
+        let mut index = String::from("0");
+        let mut failures = 0;
         loop {
             match self.watch(&index).await {
                 Ok(seen) if self.holds_lock(seen.pair.as_ref()) => {

@@ -170,7 +170,8 @@ impl PendingLogin<'_> {
     /// Answers one request. Returns the outcome of the login if the request was the browser's return.
     async fn serve(&self, stream: TcpStream) -> Option<LoginOutcome> {
         let outcome = RefCell::new(None);
-        let (login, decided) = (self, &outcome);
+        let login = self;
+        let decided = &outcome;
         let service = service_fn(move |request: Request<Incoming>| async move {
             let (page, outcome) = login.answer(&request).await;
             if outcome.is_some() {
@@ -212,7 +213,8 @@ impl PendingLogin<'_> {
 
     /// Exchanges the provider's code for a token.
     async fn finish(&self, code: &str) -> LoginOutcome {
-        let (state, nonce) = (&self.state, self.nonce);
+        let state = &self.state;
+        let nonce = self.nonce;
         let end =
             json!({"AuthMethod": self.method, "State": state, "Code": code, "ClientNonce": nonce});
         post(self.client, "/v1/acl/oidc/callback", &end).await

@@ -113,7 +113,8 @@ impl ConsulArchive {
 }
 
 fn verified_state(source: impl Read) -> io::Result<Vec<u8>> {
-    let (mut state, mut sums) = (Vec::new(), String::new());
+    let mut state = Vec::new();
+    let mut sums = String::new();
     let mut archive = tar::Archive::new(GzDecoder::new(source));
     for entry in archive.entries()? {
         let entry = entry?;

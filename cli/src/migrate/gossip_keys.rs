@@ -112,7 +112,8 @@ mod tests {
                 "POST new, POST next, PUT new, DELETE old",
             ),
         ] {
-            let (ours, theirs) = (pool(json!({"old": 3})), pool(theirs));
+            let ours = pool(json!({"old": 3}));
+            let theirs = pool(theirs);
             let changes: Vec<_> = ours
                 .changes_to(&theirs)
                 .iter()

@@ -157,7 +157,8 @@ mod tests {
         let member = |build: &str, status: u8| {
             serde_json::from_value(json!({"Status": status, "Tags": {"build": build}})).unwrap()
         };
-        let (alive, left) = (1, 3);
+        let alive = 1;
+        let left = 3;
         for (build, status, expected) in [
             ("2.0.1+ent:0a1b2c3d", alive, OutsideMesh),
             ("1.8.7:", alive, NoServices),

@@ -342,7 +342,8 @@ impl RecordKind {
                 .position(|kind| record.summary.kind == *kind)
         });
         loop {
-            let (count, mut refusals) = (pending.len(), RecordRefusals::new());
+            let count = pending.len();
+            let mut refusals = RecordRefusals::new();
             for (id, record) in &pending {
                 refusals.extend(
                     self.write(weft, id, record, known.contains_key(*id))

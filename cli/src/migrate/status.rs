@@ -75,10 +75,8 @@ pub(super) fn run(args: &MigrateStatusArgs) -> CliResult {
                 .map(|node| ("consul", node))
                 .chain(moved.iter().map(|node| ("weft", node)))
             {
-                let (role, agent) = (
-                    if node.is_server { "server" } else { "client" },
-                    if node.is_alive() { "alive" } else { "failed" },
-                );
+                let role = if node.is_server { "server" } else { "client" };
+                let agent = if node.is_alive() { "alive" } else { "failed" };
                 rows.push(row([
                     &node.name(),
                     program,

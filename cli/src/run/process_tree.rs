@@ -28,7 +28,8 @@ impl ProcessTree {
                 process.parent = Some(root);
             }
         }
-        let (mut found, mut parents) = (Vec::new(), vec![root]);
+        let mut found = Vec::new();
+        let mut parents = vec![root];
         while let Some(parent) = parents.pop() {
             for child in others.extract_if(.., |process| process.parent == Some(parent)) {
                 parents.push(child.pid);

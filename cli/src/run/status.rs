@@ -88,7 +88,8 @@ impl<'a> MeshStatusReporter<'a> {
         {
             return;
         }
-        let (name, id) = (&self.service.args.service, &self.service.id);
+        let name = &self.service.args.service;
+        let id = &self.service.id;
         match (&status, self.service.args.port) {
             (MeshStatus::InMesh, Some(_)) => {
                 note!("weft run: {name} is in the mesh (instance {id})")
@@ -161,7 +162,8 @@ impl<'a> MeshStatusReporter<'a> {
     }
 
     fn report_proxy(&mut self, proxy: &HeartbeatResponse) {
-        let (name, unavailable) = (&self.service.args.service, &proxy.unavailable_upstreams);
+        let name = &self.service.args.service;
+        let unavailable = &proxy.unavailable_upstreams;
         for problem in proxy
             .problems
             .iter()

@@ -122,7 +122,8 @@ impl SetupPlan {
         content: impl Into<Vec<u8>>,
         installed: &InstalledFiles,
     ) {
-        let (path, content) = (path.into(), content.into());
+        let path = path.into();
+        let content = content.into();
         let action = match installed.get(&path) {
             None => FileAction::Create,
             Some(existing) if existing == content => FileAction::Unchanged,

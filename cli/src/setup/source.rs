@@ -210,7 +210,8 @@ fn server_files(directory: &Path, config: &RuntimeConfig) -> io::Result<Vec<Path
     let mut files = Vec::new();
     for entry in std::fs::read_dir(directory)? {
         let entry = entry?;
-        let (path, name) = (entry.path(), entry.file_name());
+        let path = entry.path();
+        let name = entry.file_name();
         let name = name.to_string_lossy();
         let is_certificate =
             name.ends_with(".pem") && path != ca_key && !name.starts_with(&operator_prefix);

@@ -152,7 +152,8 @@ fn server_configuration_refers_to_the_installed_files() {
     let root = machine.directory.path();
     let installed = InstalledFiles::read(root).unwrap();
     let config = future_config(root, &installed, &SetupSource::Installed).unwrap();
-    let (tls, signer) = (config.tls.internal_rpc, config.enrolment.signer.unwrap());
+    let tls = config.tls.internal_rpc;
+    let signer = config.enrolment.signer.unwrap();
     let files = [
         tls.ca_file,
         tls.cert_file,

@@ -257,7 +257,8 @@ impl StatusReport {
                 self.restrict(part, "ACLs may hide nodes or services from this token");
             }
             if inventory.nodes.is_empty() {
-                (self.traffic, self.findings) = (None, None);
+                self.traffic = None;
+                self.findings = None;
                 return;
             }
         }

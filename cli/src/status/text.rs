@@ -370,7 +370,8 @@ job      healthy   1/1        0           -       -";
         assert_eq!(report.condition(), ClusterCondition::Healthy);
         report.findings = Some(vec![finding(true)]);
         assert_eq!(report.condition(), ClusterCondition::Unhealthy);
-        (report.findings, report.leader) = (None, None);
+        report.findings = None;
+        report.leader = None;
         assert_eq!(report.condition(), ClusterCondition::Unhealthy);
     }
 }

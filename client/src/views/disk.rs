@@ -179,7 +179,8 @@ impl ViewStore {
             changes: Some(Vec::new()),
             changes_bytes: 0,
         });
-        (pending.view, pending.state) = (Arc::downgrade(view), state);
+        pending.view = Arc::downgrade(view);
+        pending.state = state;
         pending.changes_bytes += change.as_ref().map_or(0, Bytes::len);
         match (&mut pending.changes, change) {
             (Some(changes), Some(change)) if pending.changes_bytes <= PENDING_BYTES_MAX => {

@@ -99,7 +99,8 @@ impl CatalogViews {
     /// How much of `views.max` and `views.max_bytes` is in use.
     #[must_use]
     pub fn limit_usage(&self) -> [LimitUsage; 2] {
-        let (views, config) = (self.inner.all(), &self.inner.config);
+        let views = self.inner.all();
+        let config = &self.inner.config;
         let bytes = views.iter().map(|view| view.bytes()).sum();
         [
             CapacityLimit::Views.usage(views.len(), config.max),
@@ -120,7 +121,9 @@ impl Collector for ViewCollector {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> Result<(), fmt::Error> {
         let inner = &self.0.inner;
         let now = inner.now();
-        let (mut states, mut oldest, mut bytes) = ([0_i64; 3], 0, 0_i64);
+        let mut states = [0_i64; 3];
+        let mut oldest = 0;
+        let mut bytes = 0_i64;
         for view in inner.all() {
             bytes += i64::try_from(view.bytes()).unwrap_or(0);
             let standing = view.standing(now, &inner.contact);

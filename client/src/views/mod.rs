@@ -428,10 +428,8 @@ impl CatalogViewsInner {
     /// Removes idle views, and others while the size limit is exceeded.
     fn remove_unused(&self, now: i64) {
         let millis = |time: Duration| i64::try_from(time.as_millis()).unwrap_or(i64::MAX);
-        let (some, none) = (
-            millis(self.config.idle_ttl),
-            millis(self.config.missing_idle_ttl),
-        );
+        let some = millis(self.config.idle_ttl);
+        let none = millis(self.config.missing_idle_ttl);
         let mut table = self.table.write();
         let mut work = self.work.lock();
         table.retain(|_, view| {

@@ -276,7 +276,8 @@ impl<'a> ViewSession<'a> {
         let half = u64::try_from(STREAM_AGE.as_millis() / 2).unwrap_or(0);
         let age = STREAM_AGE + Duration::from_millis(self.rng.random_range(0..=half));
         let mut old = std::pin::pin!(tokio::time::sleep(age));
-        let (mut received_at, mut tidied_at) = (Instant::now(), Instant::now());
+        let mut received_at = Instant::now();
+        let mut tidied_at = Instant::now();
         let mut timer = std::pin::pin!(tokio::time::sleep(TIDY_AFTER_MAX));
         loop {
             if tidied_at.elapsed() >= TIDY_AFTER_MIN {
@@ -456,7 +457,8 @@ impl<'a> ViewSession<'a> {
         let Ok(frame) = ViewFrame::decode(bytes.clone()) else {
             return self.request_from_scratch(id, "a frame cannot be decoded");
         };
-        let (whole, more) = (frame.whole, frame.more);
+        let whole = frame.whole;
+        let more = frame.more;
         if let Some(taken) = seat.parts.take().filter(|_| !whole) {
             return match taken.with_view_frame(frame) {
                 Ok((taken, _)) if more => seat.parts = Some(taken),

@@ -243,7 +243,8 @@ fn instances(seen: &ViewSnapshot, service: &str) -> usize {
 async fn unknown_until_whole_then_followed_and_missing_is_known_too() {
     let mut world = World::new(ViewsConfig::default());
     world.register("n1", "web");
-    let (web, none) = (ViewTopic::service("web"), ViewTopic::service("none"));
+    let web = ViewTopic::service("web");
+    let none = ViewTopic::service("none");
     assert!(world.views.look(&web).is_none());
     let mut server = world.serve().await;
     let id = server.topic().await.id;
@@ -312,7 +313,8 @@ async fn a_view_ages_without_servers_survives_a_restart_and_is_resumed() {
     };
     let mut world = World::new(config.clone());
     world.register("n1", "web");
-    let (web, other) = (ViewTopic::service("web"), ViewTopic::service("other"));
+    let web = ViewTopic::service("web");
+    let other = ViewTopic::service("other");
     assert!(world.views.look(&web).is_none());
     let mut server = world.serve().await;
     let id = server.topic().await.id;
@@ -338,7 +340,8 @@ async fn a_view_ages_without_servers_survives_a_restart_and_is_resumed() {
         "no server serves this agent's views at the moment"
     );
     // Keep the servers' catalog for the restarted agent.
-    let (catalog, index) = (world.catalog.clone(), world.index);
+    let catalog = world.catalog.clone();
+    let index = world.index;
     let now = world.hands.0.load(Ordering::SeqCst);
     world.end().await;
 
@@ -349,7 +352,8 @@ async fn a_view_ages_without_servers_survives_a_restart_and_is_resumed() {
     )
     .unwrap();
     let mut world = World::at(config, now + 10_000);
-    (world.catalog, world.index) = (catalog, index);
+    world.catalog = catalog;
+    world.index = index;
     assert!(!dir.path().join("views").join("bad.view").exists());
     let seen = world.views.look(&web).unwrap();
     assert_eq!(instances(&seen, "web"), 1);
@@ -449,7 +453,8 @@ async fn a_sync_waits_for_the_server_and_returns_its_refusal() {
     let mut server = world.serve().await;
     let id = server.topic().await.id;
     let waiting = tokio::spawn({
-        let (views, web) = (world.views.clone(), web.clone());
+        let views = world.views.clone();
+        let web = web.clone();
         async move { views.wait(&web, WAIT).await }
     });
     server.say(Reply::Refused(v1::SubscribeRefused {

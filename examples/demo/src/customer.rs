@@ -13,16 +13,20 @@ const REST_BEFORE: Duration = Duration::from_secs(2);
 const ORDERS_PER_SUMMARY: u32 = 300;
 
 pub(crate) async fn order_forever(web: &str) -> Result<()> {
-    let (mut orders, mut failed, mut is_open) = (0_u32, 0_u32, false);
+    let mut orders = 0_u32;
+    let mut failed = 0_u32;
+    let mut is_open = false;
     loop {
         let is_well = get(web, "/order")
             .await
             .is_ok_and(|answer| answer.status == 200);
         is_open |= is_well;
-        (orders, failed) = (orders + 1, failed + u32::from(!is_well));
+        orders = orders + 1;
+        failed = failed + u32::from(!is_well);
         if orders == ORDERS_PER_SUMMARY {
             println!("{orders} orders in the last minute, {failed} failed");
-            (orders, failed) = (0, 0);
+            orders = 0;
+            failed = 0;
         }
         tokio::time::sleep(if is_open { REST } else { REST_BEFORE }).await;
     }

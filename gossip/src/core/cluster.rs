@@ -81,7 +81,8 @@ impl GossipCore {
 
     /// Whether a member with these tags belongs to another cluster.
     pub(super) fn is_foreign(&self, tags: &MemberTags) -> bool {
-        let (ours, theirs) = (tag(&self.tags, CLUSTER_TAG), tag(tags, CLUSTER_TAG));
+        let ours = tag(&self.tags, CLUSTER_TAG);
+        let theirs = tag(tags, CLUSTER_TAG);
         !ours.is_empty() && !theirs.is_empty() && ours != theirs
     }
 
@@ -163,7 +164,8 @@ impl GossipCore {
             .table
             .records()
             .filter(|record| record.member.is_server());
-        let (mut own, mut is_any_alive) = (BTreeSet::new(), false);
+        let mut own = BTreeSet::new();
+        let mut is_any_alive = false;
         for record in servers {
             let is_alive = record.member.status == GossipMemberStatus::Alive;
             if record.member.cluster().is_empty() && is_alive {
@@ -183,7 +185,8 @@ impl GossipCore {
 
     /// Whether `cluster` has taken the place of this member's own, as far as `members` show.
     fn is_successor(&self, now: Duration, cluster: &str, members: &[LiveMember<'_>]) -> bool {
-        let (ours, memory) = (tag(&self.tags, CLUSTER_TAG), &self.clusters);
+        let ours = tag(&self.tags, CLUSTER_TAG);
+        let memory = &self.clusters;
         if ours.is_empty() || cluster.is_empty() {
             return false;
         }

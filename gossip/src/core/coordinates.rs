@@ -120,7 +120,9 @@ impl GossipCore {
         else {
             return;
         };
-        let (id, took, place) = (peer.id, took.as_secs_f64(), *place);
+        let id = peer.id;
+        let took = took.as_secs_f64();
+        let place = *place;
         self.probe = None;
         let counts = &mut self.coordinate_counts;
         match self.vivaldi.learn(id, &place, took, &mut self.rng) {

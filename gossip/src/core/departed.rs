@@ -46,7 +46,8 @@ impl GossipCore {
     /// Removes the members that departed first, while there are too many.
     pub(super) fn remove_excess_departed(&mut self) {
         self.forget_unlisted();
-        let (now, held) = (self.effects.now, self.swim.iter_membership_state().len());
+        let now = self.effects.now;
+        let held = self.swim.iter_membership_state().len();
         let crowding = held.saturating_sub(self.crowded_above());
         self.departed.is_at_limit =
             held.saturating_sub(self.swim.num_members()) >= self.config.departed_max;

@@ -66,7 +66,8 @@ impl GossipCore {
     pub(super) fn tags_notice(&self, id: &NodeId) -> Option<GossipNotice> {
         let own = self.swim.identity();
         if *id == own.id {
-            let (incarnation, version) = (own.incarnation, self.tags_version);
+            let incarnation = own.incarnation;
+            let version = self.tags_version;
             return Some(GossipNotice::Tags {
                 id: *id,
                 incarnation,
@@ -119,7 +120,8 @@ impl GossipCore {
     }
 
     pub(super) fn apply_notice(&mut self, notice: GossipNotice) {
-        let (now, own) = (self.effects.now, self.swim.identity().clone());
+        let now = self.effects.now;
+        let own = self.swim.identity().clone();
         match notice {
             GossipNotice::Tags {
                 id,

@@ -78,7 +78,8 @@ impl GossipCore {
     /// servers, by which a client agent recognizes the successors of its own.
     pub(super) fn state_for_strangers(&self, now: Duration, datacenter: &str) -> SyncState {
         let mut state = self.sync_state(now);
-        let (own, is_neighbor) = (state.rows[0].peer.id, datacenter == self.config.datacenter);
+        let own = state.rows[0].peer.id;
+        let is_neighbor = datacenter == self.config.datacenter;
         let is_live_server =
             |row: &StateRow| row.status == WireStatus::Alive && is_server(&row.tags);
         state
@@ -165,7 +166,8 @@ impl GossipCore {
             tags,
         } = row;
         let active = matches!(status, WireStatus::Alive | WireStatus::Leaving);
-        let (now, down_for) = (self.effects.now, Duration::from_secs(down_seconds));
+        let now = self.effects.now;
+        let down_for = Duration::from_secs(down_seconds);
         // Before it is admitted: it must not count towards the limit.
         if !active
             && peer.id != self.swim.identity().id
@@ -260,10 +262,8 @@ fn supersedes(known: &foca::Member<SwimIdentity>, update: &foca::Member<SwimIden
     if known.id() != update.id() {
         return !known.id().win_addr_conflict(update.id());
     }
-    let (newer, same) = (
-        update.incarnation() > known.incarnation(),
-        update.incarnation() == known.incarnation(),
-    );
+    let newer = update.incarnation() > known.incarnation();
+    let same = update.incarnation() == known.incarnation();
     match (known.state(), update.state()) {
         (State::Down, _) => false,
         (_, State::Down) => true,

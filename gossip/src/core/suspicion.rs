@@ -309,13 +309,14 @@ impl GossipCore {
             else {
                 continue;
             };
-            let (suspect, incarnations) =
-                (member_id.clone(), (member_id.incarnation, *incarnation));
+            let suspect = member_id.clone();
+            let incarnations = (member_id.incarnation, *incarnation);
             let nacks = self.failure_detector.round.as_ref();
             let nacks = nacks
                 .filter(|r| r.peer.id == suspect.id)
                 .map_or(0, |r| r.nacks.len());
-            let (now, own) = (self.effects.now, self.swim.identity().id);
+            let now = self.effects.now;
+            let own = self.swim.identity().id;
             let suspicion = self.suspicion_of(suspect.id, incarnations);
             if suspicion.incarnations != incarnations {
                 continue; // refuted already
@@ -445,7 +446,8 @@ impl GossipCore {
 
     /// Drops suspicions that were refuted or confirmed, and probe results of members that are gone.
     pub(super) fn prune_suspicions(&mut self) {
-        let (table, swim) = (&self.table, &self.swim);
+        let table = &self.table;
+        let swim = &self.swim;
         self.failure_detector
             .probed
             .retain(|id, _| table.get(id).is_some());

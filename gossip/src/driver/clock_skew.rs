@@ -146,9 +146,11 @@ mod tests {
 
     #[test]
     fn servers_and_all_other_live_members_are_queried_in_turn() {
-        let (mut members, mut table) = (pool(), ClockSkewTable::default());
+        let mut members = pool();
+        let mut table = ClockSkewTable::default();
         members[9] = member(9, GossipMemberStatus::Failed);
-        let (mut servers, mut others) = (BTreeSet::new(), BTreeSet::new());
+        let mut servers = BTreeSet::new();
+        let mut others = BTreeSet::new();
         for _ in 0..98 {
             for queried in [&mut servers, &mut others] {
                 queried.insert(table.next(&members, &members[..3], "7").unwrap().id.clone());

@@ -243,7 +243,8 @@ mod tests {
             assert!(copy.yields_to(&original), "{copy:?}");
             assert!(!original.yields_to(&copy), "{copy:?}");
         }
-        let (one, other) = (process(true, 10, 1), process(true, 10, 2));
+        let one = process(true, 10, 1);
+        let other = process(true, 10, 2);
         assert_ne!(one.yields_to(&other), other.yields_to(&one));
     }
 

@@ -129,7 +129,9 @@ impl RecentRefusals {
         ];
         let counts = refused.map(|(count, _)| count.get());
         if now >= self.begun + RECENT_PERIOD {
-            (self.begun, self.earlier, self.before) = (now, self.before, counts);
+            self.begun = now;
+            self.earlier = self.before;
+            self.before = counts;
         }
         for ((count, (_, lately)), earlier) in counts.into_iter().zip(refused).zip(self.earlier) {
             lately.set(count.saturating_sub(earlier));
@@ -325,7 +327,8 @@ impl GossipEventLoop {
         let Some(commands) = self.commands.upgrade() else {
             return LoopControl::Stop(None);
         };
-        let (refused, clock) = (Arc::clone(&self.exchange_warnings), Arc::clone(&self.clock));
+        let refused = Arc::clone(&self.exchange_warnings);
+        let clock = Arc::clone(&self.clock);
         let published = Arc::clone(&self.published);
         tokio::spawn(async move {
             let _permit = permit;
@@ -345,7 +348,8 @@ impl GossipEventLoop {
         if std::mem::take(&mut self.is_known_outdated) {
             let known = self.current_known();
             if known.is_worth_saving(&self.known, now.saturating_sub(self.known_saved_at)) {
-                (self.known, self.known_saved_at) = (known, now);
+                self.known = known;
+                self.known_saved_at = now;
                 self.save_known().await;
             } else {
                 self.is_known_outdated = known != self.known;
@@ -431,7 +435,8 @@ impl GossipEventLoop {
         let Some(commands) = self.commands.upgrade() else {
             return;
         };
-        let (published, port) = (Arc::clone(&self.published), self.port);
+        let published = Arc::clone(&self.published);
+        let port = self.port;
         tokio::spawn(async move {
             let _permit = permit;
             let peers = match resolve(&name, port).await {
@@ -456,14 +461,16 @@ impl GossipEventLoop {
     /// Measures the clock difference to one other member in a separate task.
     fn measure_clock_skew(&mut self) {
         let own = self.core.local().id;
-        let (members, servers) = (self.published.members.load(), self.published.servers.load());
+        let members = self.published.members.load();
+        let servers = self.published.servers.load();
         let Some(member) = self.clocks.next(&members, &servers, &own) else {
             return;
         };
         let Some(commands) = self.commands.upgrade() else {
             return;
         };
-        let (framer, clock) = (self.published.framer.load_full(), Arc::clone(&self.clock));
+        let framer = self.published.framer.load_full();
+        let clock = Arc::clone(&self.clock);
         tokio::spawn(async move {
             let peer = member.socket_address();
             if let Some(skew) = clock_skew::measure(peer, &framer, clock.as_ref()).await {
@@ -690,7 +697,8 @@ impl GossipEventLoop {
 
     /// `events`: those since the last call.
     fn publish_members(&self, events: &[MemberEvent]) {
-        let (members, servers) = (self.core.members(), self.published.servers.load_full());
+        let members = self.core.members();
+        let servers = self.published.servers.load_full();
         let mut changed = events.iter().flat_map(MemberEvent::members);
         if changed.any(|m| m.is_server() || servers.iter().any(|server| server.id == m.id)) {
             self.published
@@ -734,7 +742,8 @@ mod tests {
 
     #[test]
     fn recent_refusals_drop_to_zero_after_two_periods() {
-        let (metrics, mut lately) = (GossipMetrics::default(), RecentRefusals::default());
+        let metrics = GossipMetrics::default();
+        let mut lately = RecentRefusals::default();
         let mut shown = Vec::new();
         for second in (0..300).step_by(5) {
             if (100..=150).contains(&second) {

@@ -74,7 +74,8 @@ pub(super) async fn serve_connection(
             return write(&mut stream, peer, &now, published).await;
         }
         if first.first() == Some(&duplicate_id::ID_QUERY) {
-            let (own, members) = (published.local.load(), published.members.load());
+            let own = published.local.load();
+            let members = published.members.load();
             let answer = duplicate_id::respond_to_query(&first, &published.process, &own, &members);
             let answer = answer.ok_or(GossipError::Frame {
                 peer,

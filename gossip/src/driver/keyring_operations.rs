@@ -99,7 +99,8 @@ impl Gossip {
     /// `needed`: a member without this key counts as an error.
     async fn ask_all(&self, action: KeyAction, key: &str, needed: Option<&str>) -> KeyReport {
         let members = self.members();
-        let (excluded, local) = (self.published.without_keys.load_full(), self.local());
+        let excluded = self.published.without_keys.load_full();
+        let local = self.local();
         let active: Vec<Arc<GossipMember>> = members
             .iter()
             .filter(|m| m.status.is_active())
@@ -113,11 +114,14 @@ impl Gossip {
             nodes: active.len(),
             ..KeyReport::default()
         };
-        let (permits, own) = (Arc::new(Semaphore::new(REQUESTS_AT_ONCE)), self.local());
+        let permits = Arc::new(Semaphore::new(REQUESTS_AT_ONCE));
+        let own = self.local();
         let mut calls = JoinSet::new();
         for member in active {
-            let (permits, published) = (Arc::clone(&permits), Arc::clone(&self.published));
-            let (key, here) = (key.to_owned(), member.id == own.id);
+            let permits = Arc::clone(&permits);
+            let published = Arc::clone(&self.published);
+            let key = key.to_owned();
+            let here = member.id == own.id;
             calls.spawn(async move {
                 let _permit = permits.acquire_owned().await;
                 let answer = if here {

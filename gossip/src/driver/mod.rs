@@ -306,7 +306,8 @@ impl Gossip {
     /// Sets the id of this server's cluster. `replaces`: a cluster whose client agents follow this one if their servers are
     /// gone; empty: none.
     pub async fn set_cluster(&self, cluster: &str, replaces: &str) {
-        let (cluster, replaces) = (cluster.to_owned(), replaces.to_owned());
+        let cluster = cluster.to_owned();
+        let replaces = replaces.to_owned();
         // If the task has ended, this node is in no pool.
         let _ = self
             .commands

@@ -84,11 +84,9 @@ async fn full_pool(nodes: &[&Gossip]) {
 
 #[tokio::test]
 async fn three_nodes_join_leave_fail_and_forget() {
-    let (a, b, c) = (
-        node(1, Some(KEY_ONE)).await,
-        node(2, Some(KEY_ONE)).await,
-        node(3, Some(KEY_ONE)).await,
-    );
+    let a = node(1, Some(KEY_ONE)).await;
+    let b = node(2, Some(KEY_ONE)).await;
+    let c = node(3, Some(KEY_ONE)).await;
     for joiner in [&b, &c] {
         let outcome = joiner.join(&at(&a)).await;
         assert_eq!(outcome.contacted, 1, "{outcome:?}");
@@ -139,11 +137,9 @@ async fn three_nodes_join_leave_fail_and_forget() {
 
 #[tokio::test]
 async fn wrong_and_missing_keys_are_refused_with_the_reason() {
-    let (a, wrong, none) = (
-        node(1, Some(KEY_ONE)).await,
-        node(2, Some(KEY_TWO)).await,
-        node(3, None).await,
-    );
+    let a = node(1, Some(KEY_ONE)).await;
+    let wrong = node(2, Some(KEY_TWO)).await;
+    let none = node(3, None).await;
     for stranger in [&wrong, &none] {
         let outcome = stranger.join(&at(&a)).await;
         assert_eq!(outcome.contacted, 0);
@@ -194,14 +190,16 @@ async fn the_known_file_leads_back_after_a_restart_elsewhere() {
         config.known_path = Some(path.to_owned());
         config
     };
-    let (a, b) = (node(1, None).await, start(with_file(&path)).await);
+    let a = node(1, None).await;
+    let b = start(with_file(&path)).await;
     assert_eq!(b.join(&at(&a)).await.contacted, 1);
     let seed = a.bound().to_string();
     until("saved", || {
         std::fs::read_to_string(&path).is_ok_and(|text| text.contains(&seed))
     })
     .await;
-    let (was, incarnation) = (b.bound(), b.local().incarnation);
+    let was = b.bound();
+    let incarnation = b.local().incarnation;
     b.shutdown().await;
     let b = start(with_file(&path)).await;
     assert!(b.local().incarnation > incarnation);
@@ -220,7 +218,8 @@ async fn the_known_file_leads_back_after_a_restart_elsewhere() {
 #[tokio::test]
 async fn events_begin_with_the_snapshot_and_a_slow_consumer_is_resynced() {
     let a = node(1, None).await;
-    let (mut early, mut slow) = (a.events(), a.events());
+    let mut early = a.events();
+    let mut slow = a.events();
     assert!(matches!(early.next().await, Some(MemberEvent::Resync(all)) if all.len() == 1));
     assert!(matches!(slow.next().await, Some(MemberEvent::Resync(_))));
     let b = node(2, None).await;
@@ -232,7 +231,8 @@ async fn events_begin_with_the_snapshot_and_a_slow_consumer_is_resynced() {
             .unwrap();
     }
     // The stream ends at the current state, after a resync on the way.
-    let (mut resynced, mut last) = (false, String::new());
+    let mut resynced = false;
+    let mut last = String::new();
     while last != "1099" {
         match slow.next().await.unwrap() {
             MemberEvent::Resync(all) => {
@@ -270,7 +270,8 @@ async fn skipped_events_are_in_the_list_and_later_ones_arrive() {
 
 #[tokio::test]
 async fn the_list_of_servers_follows_joins_roles_and_removals() {
-    let (a, b) = (node(1, None).await, node(2, None).await);
+    let a = node(1, None).await;
+    let b = node(2, None).await;
     assert_eq!(a.servers(), a.members());
     assert_eq!(b.join(&at(&a)).await.contacted, 1);
     until("both are servers", || a.servers().len() == 2).await;
@@ -328,7 +329,8 @@ async fn the_end_of_the_task_is_noticed() {
 
 #[tokio::test]
 async fn events_reach_every_consumer_of_every_member() {
-    let (a, b) = (node(1, Some(KEY_ONE)).await, node(2, Some(KEY_ONE)).await);
+    let a = node(1, Some(KEY_ONE)).await;
+    let b = node(2, Some(KEY_ONE)).await;
     assert_eq!(b.join(&at(&a)).await.contacted, 1);
     full_pool(&[&a, &b]).await;
     let mut streams = [a.user_events(), a.user_events(), b.user_events()];
@@ -361,11 +363,9 @@ async fn keys_are_rotated_everywhere_and_survive_a_restart() {
         config.keyring_path = Some(directory.path().join(format!("{n}/serf/local.keyring")));
         config
     };
-    let (a, b, c) = (
-        start(with_file(1)).await,
-        start(with_file(2)).await,
-        start(with_file(3)).await,
-    );
+    let a = start(with_file(1)).await;
+    let b = start(with_file(2)).await;
+    let c = start(with_file(3)).await;
     for joiner in [&b, &c] {
         assert_eq!(joiner.join(&at(&a)).await.contacted, 1);
     }
@@ -434,7 +434,8 @@ async fn keys_are_not_listed_without_a_valid_key() {
 #[tokio::test]
 async fn silent_and_malformed_connections_are_counted_and_closed() {
     use tokio::io::AsyncWriteExt as _;
-    let (a, b) = (node(1, Some(KEY_ONE)).await, node(2, Some(KEY_ONE)).await);
+    let a = node(1, Some(KEY_ONE)).await;
+    let b = node(2, Some(KEY_ONE)).await;
     let mut silent = Vec::new();
     for _ in 0..80 {
         silent.push(tokio::net::TcpStream::connect(a.bound()).await.unwrap());

@@ -332,7 +332,8 @@ impl Authority {
             .remaining_lifetime(now)?
             .min(seconds_until(parsed.validity().not_after.timestamp(), now));
         let dated = pki::params_for("", pki::serial()?, lifetime, now);
-        (params.not_before, params.not_after) = (dated.not_before, dated.not_after);
+        params.not_before = dated.not_before;
+        params.not_after = dated.not_after;
         params.serial_number = dated.serial_number;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = root_usages();
@@ -442,7 +443,8 @@ impl Authority {
         }
         params.use_authority_key_identifier_extension = true;
         params.key_identifier_method = key_id(public_key);
-        let (not_before, not_after) = (params.not_before, params.not_after);
+        let not_before = params.not_before;
+        let not_after = params.not_after;
         let certificate = params.signed_by(&key, &self.issuer)?;
         Ok(SignedLeafCertificate {
             certificate: certificate.pem(),
@@ -546,7 +548,8 @@ pub fn common_name(id: &SpiffeId) -> String {
     match id {
         SpiffeId::Service { service, .. } => {
             let service = ServiceName::parse(service);
-            let (name, mut namespace) = (short(service.name()), short(service.namespace()));
+            let name = short(service.name());
+            let mut namespace = short(service.namespace());
             // A common name has at most 64 characters (RFC 5280, appendix A.1), of which the other parts take 21.
             namespace.truncate(43 - name.len());
             format!("{name}.svc.{namespace}.{domain}.consul")

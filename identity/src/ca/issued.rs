@@ -153,10 +153,8 @@ pub fn backdating(issuer: &str, now: UnixMillis) -> Duration {
 ///
 /// Errors: the issuer still signs such certificates, for this long.
 pub fn cut_off_time(issuer: &str, now: UnixMillis) -> Result<UnixMillis, Duration> {
-    let (end, now) = (
-        start_of(issuer) + BACKDATED,
-        Duration::from_millis(now.get()),
-    );
+    let end = start_of(issuer) + BACKDATED;
+    let now = Duration::from_millis(now.get());
     if now < end {
         return Err(end - now);
     }

@@ -287,7 +287,8 @@ impl fmt::Display for SpiffeId {
                 ..
             } => {
                 let service = ServiceName::parse(service);
-                let (namespace, name) = (service.namespace(), service.name());
+                let namespace = service.namespace();
+                let name = service.name();
                 write!(f, "/ns/{namespace}/dc/{datacenter}/svc/{name}")
             }
             Self::Agent {

@@ -387,7 +387,8 @@ mod tests {
     async fn an_agent_is_known_by_its_node_and_cannot_pass_for_a_server() {
         let house = TestClusterFiles::new();
         let agent = house.agent(&house.signer);
-        let (agent, server) = (house.material(&agent), house.material(&house.server));
+        let agent = house.material(&agent);
+        let server = house.material(&house.server);
         let facts = house.meet(agent.clone(), server.clone()).await.unwrap();
         assert_eq!(facts.dns_names[0], "web-1.client.dc1.consul");
         assert!(!facts.is_server("dc1", "consul"));
@@ -412,7 +413,8 @@ mod tests {
         let chain = format!("{}{}", forged.certificate, pems.certificate);
         files::write(&files.0, chain.as_bytes(), 0o600).unwrap();
         files::write(&files.1, forged.key.reveal().as_bytes(), 0o600).unwrap();
-        let (forged, server) = (house.material(&files), house.material(&house.server));
+        let forged = house.material(&files);
+        let server = house.material(&house.server);
         house
             .meet(forged.clone(), server.clone())
             .await
@@ -424,7 +426,8 @@ mod tests {
     async fn an_expired_certificate_is_accepted_only_for_its_renewal_and_not_for_ever() {
         const DAY_MILLIS: u64 = 86_400_000;
         let days_ago = |days: u64| UnixMillis(now().get() - days * DAY_MILLIS);
-        let (house, stranger) = (TestClusterFiles::new(), TestClusterFiles::new());
+        let house = TestClusterFiles::new();
+        let stranger = TestClusterFiles::new();
         let server = TlsContext::load(house.material(&house.server), now()).unwrap();
         let grant = v1::MachineGrant {
             accessor_id: "a".repeat(300),

@@ -107,7 +107,8 @@ impl KeySet {
 /// The keys of a set that verify signatures, as written and ready for use.
 fn usable_keys(json: &[u8]) -> Result<Vec<(JsonWebKey, VerificationKey)>, String> {
     let raw: Value = serde_json::from_slice(json).map_err(|error| {
-        let (line, column) = (error.line(), error.column());
+        let line = error.line();
+        let column = error.column();
         format!("it is not a JSON Web Key Set: invalid JSON in line {line}, column {column}")
     })?;
     let keys = raw.get("keys").and_then(Value::as_array);

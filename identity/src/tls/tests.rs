@@ -102,12 +102,11 @@ async fn refused(caller: &TlsContext, called: &TlsContext, by_caller: &str, by_c
 #[tokio::test]
 async fn servers_know_each_other() {
     let house = TestCertificates::new();
-    let (one, two) = (
-        house.cert(CertKind::Server, "dc1"),
-        house.cert(CertKind::Server, "dc1"),
-    );
+    let one = house.cert(CertKind::Server, "dc1");
+    let two = house.cert(CertKind::Server, "dc1");
     let (near, far) = meet(&context(&one), &context(&two)).await.unwrap();
-    let (near, far) = (near.unwrap(), far.unwrap());
+    let near = near.unwrap();
+    let far = far.unwrap();
     assert!(near.is_server("dc1", "consul") && far.is_server("dc1", "consul"));
     assert_eq!(near, context(&two).own_certificate().unwrap());
     assert_ne!(near.fingerprint, far.fingerprint);
@@ -122,11 +121,10 @@ async fn servers_know_each_other() {
 
 #[tokio::test]
 async fn another_ca_is_refused_by_both_sides() {
-    let (ours, theirs) = (TestCertificates::new(), TestCertificates::new());
-    let (one, two) = (
-        context(&ours.cert(CertKind::Server, "dc1")),
-        context(&theirs.cert(CertKind::Server, "dc1")),
-    );
+    let ours = TestCertificates::new();
+    let theirs = TestCertificates::new();
+    let one = context(&ours.cert(CertKind::Server, "dc1"));
+    let two = context(&theirs.cert(CertKind::Server, "dc1"));
     refused(&one, &two, "not signed by a CA in", "").await;
     let blind = TlsSettings {
         verify_outgoing: false,
@@ -249,7 +247,8 @@ async fn reload_takes_the_new_and_keeps_the_old_when_it_is_bad() {
 
 #[tokio::test]
 async fn a_ca_directory_may_hold_the_old_and_the_new() {
-    let (old, new) = (TestCertificates::new(), TestCertificates::new());
+    let old = TestCertificates::new();
+    let new = TestCertificates::new();
     let directory = tempfile::tempdir().unwrap();
     for (name, house) in [("old.pem", &old), ("new.crt", &new)] {
         std::fs::copy(
@@ -305,7 +304,8 @@ fn errors_name_key_file_and_remedy() {
         std::fs::write(&path, bytes).unwrap();
         Some(path)
     };
-    let (cert, key) = (good.cert_file.clone(), good.key_file.clone());
+    let cert = good.cert_file.clone();
+    let key = good.key_file.clone();
     let check_at = |at: UnixMillis, material: TlsSettings, words: &[&str]| {
         let error = TlsContext::load(material, at).unwrap_err().to_string();
         for word in words {

@@ -191,10 +191,8 @@ fn verify_directly(
         .filter(|root| root.name_constraints.is_none());
     let is_trusted = unconstrained.any(|root| {
         let has_signed = || {
-            let (signed, signature) = (
-                certificate.tbs_certificate.as_ref(),
-                &certificate.signature_value.data,
-            );
+            let signed = certificate.tbs_certificate.as_ref();
+            let signature = &certificate.signature_value.data;
             // The name of a root lacks the tag and length that the issuer's has.
             certificate.issuer().as_raw().ends_with(&root.subject)
                 && is_signed_by(

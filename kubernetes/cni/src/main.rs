@@ -258,7 +258,8 @@ mod tests {
     #[test]
     fn the_end_of_an_earlier_sandbox_leaves_the_newer_one() {
         let dir = tempfile::tempdir().unwrap();
-        let (first, second) = (call(dir.path(), "weft", "a"), call(dir.path(), "weft", "b"));
+        let first = call(dir.path(), "weft", "a");
+        let second = call(dir.path(), "weft", "b");
         second.add().unwrap();
         first.delete();
         let file = second.sandbox_file().unwrap();

@@ -116,7 +116,8 @@ impl VaultClient {
         let about = self.json(VaultRequest::new(LOOKUP, None)).await?;
         let seconds = |value: &Value| Duration::from_secs(value.as_u64().unwrap_or_default());
         let about = &about["data"];
-        let (mut left, granted) = (seconds(&about["ttl"]), seconds(&about["creation_ttl"]));
+        let mut left = seconds(&about["ttl"]);
+        let granted = seconds(&about["creation_ttl"]);
         let mut validity = TokenValidity {
             check_after: Duration::MAX,
             ends_at: None,
@@ -268,10 +269,8 @@ impl VaultClient {
             }
             VaultCredentials::Login(login) => login,
         };
-        let (path, body) = (
-            format!("auth/{}/login", login.mount_path),
-            login.body().map_err(unusable)?,
-        );
+        let path = format!("auth/{}/login", login.mount_path);
+        let body = login.body().map_err(unusable)?;
         let response = self
             .send(VaultRequest::new(&path, Some(&body)), None)
             .await?;
@@ -365,7 +364,8 @@ impl VaultClient {
             .filter_map(Value::as_str);
         let words: Vec<&str> = errors.flat_map(str::split_whitespace).collect();
         let message: String = words.join(" ").chars().take(MESSAGE_CHARS_MAX).collect();
-        let (address, status) = (&self.settings.address, response.status());
+        let address = &self.settings.address;
+        let status = response.status();
         let fault = match status {
             _ if message.contains("is sealed") => {
                 return VaultError::new(

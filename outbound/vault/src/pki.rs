@@ -211,10 +211,8 @@ impl VaultPki {
                 return Err(VaultError::new(VaultFault::Refused, text));
             }
             Ok(_) => {
-                let (path, limit) = (
-                    format!("sys/mounts/{}/tune", mount.path),
-                    json!({"max_lease_ttl": seconds(wanted.lifetime)}),
-                );
+                let path = format!("sys/mounts/{}/tune", mount.path);
+                let limit = json!({"max_lease_ttl": seconds(wanted.lifetime)});
                 let request = VaultRequest {
                     namespace: &mount.namespace,
                     ..VaultRequest::new(&path, Some(&limit))
@@ -250,7 +248,8 @@ impl VaultPki {
         if let Some(parameters) = parameters.as_object_mut() {
             parameters.retain(|name, _| !name.starts_with("key_"));
         }
-        (parameters["csr"], parameters["max_path_length"]) = (csr.into(), 0.into());
+        parameters["csr"] = csr.into();
+        parameters["max_path_length"] = 0.into();
         parameters["not_before_duration"] = seconds(backdated).into();
         let signed = self
             .write(self.root_mount()?, "root/sign-intermediate", &parameters)

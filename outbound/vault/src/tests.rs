@@ -91,7 +91,8 @@ async fn sign(client: &VaultClient) -> Result<Bytes, &'static str> {
 #[tokio::test]
 async fn a_refused_token_is_replaced_by_a_login_but_not_at_once_again() {
     let (vault, client) = ScriptedVault::client(approle());
-    let (ok, forbidden) = ((200, Value::Null), (403, Value::Null));
+    let ok = (200, Value::Null);
+    let forbidden = (403, Value::Null);
     vault.answers(&[
         login("a"),
         ok.clone(),

@@ -63,7 +63,8 @@ impl TransitKey {
 
     /// Errors: [`VaultError`]; [`VaultFault::Refused`] if this key cannot decrypt it.
     pub async fn decrypt(&self, ciphertext: &str) -> Result<Secret<Vec<u8>>, VaultError> {
-        let (path, body) = (self.path("decrypt"), json!({"ciphertext": ciphertext}));
+        let path = self.path("decrypt");
+        let body = json!({"ciphertext": ciphertext});
         let answer = self
             .client
             .json(VaultRequest::new(&path, Some(&body)))

@@ -60,7 +60,8 @@ pub fn namespace(object: &JsonObject<'_>, otherwise: &str) -> Result<String, Dec
 /// that names none.
 pub fn register(object: &JsonObject<'_>, requested: &str) -> Result<v1::Register, DecodeError> {
     let mut node = node_with_meta(object, "NodeMeta")?;
-    (node.create_index, node.modify_index) = (0, 0);
+    node.create_index = 0;
+    node.modify_index = 0;
     let requested = namespace(object, requested)?;
     let service = object
         .object("Service")?
@@ -282,7 +283,8 @@ fn definition(object: &JsonObject<'_>) -> Result<String, DecodeError> {
 /// The body of `/catalog/deregister`.
 pub fn deregister(object: &JsonObject<'_>, requested: &str) -> Result<v1::Deregister, DecodeError> {
     let namespace = namespace(object, requested)?;
-    let (service_id, check_id) = (object.text("ServiceID")?, object.text("CheckID")?);
+    let service_id = object.text("ServiceID")?;
+    let check_id = object.text("CheckID")?;
     // Removing the node would also remove the services of other namespaces.
     if !namespace.is_empty() && service_id.is_empty() && check_id.is_empty() {
         return Err(object.bad_value(
@@ -485,11 +487,9 @@ mod tests {
         let body = json!({"Node": "n", "Address": "a", "NodeMeta": {"k": "v"}, "Service": {"Service": "pg"},
             "Check": {"Name": "c", "Definition": {"http": "http://x/<", "IntervalDuration": 10_000_000_000_u64}}});
         let register = register(&JsonObject::root(&body).unwrap(), "").unwrap();
-        let (node, service, check) = (
-            register.node.unwrap(),
-            register.service.unwrap(),
-            &register.checks[0],
-        );
+        let node = register.node.unwrap();
+        let service = register.service.unwrap();
+        let check = &register.checks[0];
         assert_eq!(
             (node.meta.get("k").unwrap().as_str(), service.id.as_str()),
             ("v", "pg")

@@ -23,7 +23,8 @@ impl v1::Service {
     pub fn move_to_namespace(&mut self, namespace: &str) -> Result<(), InvalidNamespace> {
         if !namespace.is_empty() {
             namespace.clone_into(&mut self.namespace);
-            (self.id, self.name) = (key_in(namespace, &self.id), key_in(namespace, &self.name));
+            self.id = key_in(namespace, &self.id);
+            self.name = key_in(namespace, &self.name);
         }
         let Some(mut proxy) = self.proxy_with_namespaces() else {
             return Ok(());

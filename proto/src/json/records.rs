@@ -339,7 +339,8 @@ mod tests {
 
     #[test]
     fn records_of_a_peer_name_it() {
-        let (node, check) = (v1::Node::default(), v1::Check::default());
+        let node = v1::Node::default();
+        let check = v1::Check::default();
         let service = v1::Service::default();
         let written = |peer: &str| {
             [

@@ -150,7 +150,8 @@ impl JsonWriter {
     pub fn number(&mut self, value: u64) {
         self.separate();
         let mut digits = [0_u8; 20];
-        let (mut at, mut rest) = (digits.len(), value);
+        let mut at = digits.len();
+        let mut rest = value;
         loop {
             at -= 1;
             digits[at] = b'0' + u8::try_from(rest % 10).unwrap_or(0);
@@ -276,14 +277,17 @@ impl JsonWriter {
 #[must_use]
 pub fn pretty(compact: &[u8]) -> Vec<u8> {
     let mut out = Vec::with_capacity(compact.len() * 2);
-    let (mut depth, mut in_string, mut escaped) = (0_usize, false, false);
+    let mut depth = 0_usize;
+    let mut in_string = false;
+    let mut escaped = false;
     let mut at = 0;
     while at < compact.len() {
         let byte = compact[at];
         at += 1;
         if in_string {
             out.push(byte);
-            (in_string, escaped) = (escaped || byte != b'"', !escaped && byte == b'\\');
+            in_string = escaped || byte != b'"';
+            escaped = !escaped && byte == b'\\';
             continue;
         }
         match byte {

@@ -333,7 +333,8 @@ fn serve(dir: &str, services: impl Fn(&Material) -> Vec<Arc<MeshService>>) {
 /// Runs a caller that is configured by snapshots, as an agent does it.
 fn many(dir: &str, first: SocketAddr, count: u16, endpoints: &[&str]) {
     let dir = Path::new(dir);
-    let (trust, leaf) = (trust(dir), leaf(dir, "web"));
+    let trust = trust(dir);
+    let leaf = leaf(dir, "web");
     let upstream = |number: u16, endpoint: SocketAddr| UpstreamPlan {
         name: format!("db-{number}").into(),
         bind: TcpOrUnixAddress::Tcp(SocketAddr::new(first.ip(), first.port() + number)),

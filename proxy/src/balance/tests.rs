@@ -29,8 +29,10 @@ fn fail(balancer: &EndpointBalancer, endpoint: &Endpoint, now: Duration) -> bool
 
 /// Number of picks per endpoint, by the last octet of its address.
 fn picks(balancer: &EndpointBalancer, times: u32, hold: bool) -> BTreeMap<u8, u32> {
-    let (mut rng, mut cursor) = (SmallRng::seed_from_u64(1), RoundRobinCursor::default());
-    let (mut counts, mut held) = (BTreeMap::new(), Vec::new());
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut cursor = RoundRobinCursor::default();
+    let mut counts = BTreeMap::new();
+    let mut held = Vec::new();
     for _ in 0..times {
         let endpoint = balancer
             .pick(&mut cursor, &[], SECOND, None, &mut rng)
@@ -65,7 +67,8 @@ fn a_round_gives_each_its_weight() {
 #[test]
 fn a_heavy_one_has_no_long_run_of_turns() {
     let balancer = balancer(&[5, 5], BalancingPolicy::RoundRobin);
-    let (mut rng, mut cursor) = (SmallRng::seed_from_u64(1), RoundRobinCursor::default());
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut cursor = RoundRobinCursor::default();
     let mut turns = Vec::new();
     for _ in 0..20 {
         let picked = balancer
@@ -88,10 +91,8 @@ fn chance_follows_weight_and_load_is_evened_out() {
         BalancingPolicy::LeastLoad,
     ] {
         let counts = picks(&balancer(&[1; 10], policy), 1_000, true);
-        let (least, most) = (
-            counts.values().min().unwrap(),
-            counts.values().max().unwrap(),
-        );
+        let least = counts.values().min().unwrap();
+        let most = counts.values().max().unwrap();
         assert!(most - least <= 6, "{policy:?}: {counts:?}");
     }
 }
@@ -231,11 +232,9 @@ fn a_tried_endpoint_is_not_picked_again() {
         BalancingPolicy::Random,
     ] {
         let balancer = balancer(&[1, 1, 1], policy);
-        let (mut rng, mut cursor, mut tried) = (
-            SmallRng::seed_from_u64(1),
-            RoundRobinCursor::default(),
-            Vec::new(),
-        );
+        let mut rng = SmallRng::seed_from_u64(1);
+        let mut cursor = RoundRobinCursor::default();
+        let mut tried = Vec::new();
         while let Some(endpoint) = balancer.pick(&mut cursor, &tried, SECOND, None, &mut rng) {
             assert!(!tried.contains(&endpoint.key()));
             tried.push(endpoint.key());
@@ -246,7 +245,8 @@ fn a_tried_endpoint_is_not_picked_again() {
 
 #[test]
 fn a_hashed_request_keeps_its_endpoint_when_others_are_removed() {
-    let (mut rng, mut cursor) = (SmallRng::seed_from_u64(1), RoundRobinCursor::default());
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut cursor = RoundRobinCursor::default();
     let all = balancer(&[1, 1, 2, 1], BalancingPolicy::Hash);
     let fewer = balancer(&[1, 1, 2], BalancingPolicy::Hash);
     let mut counts = BTreeMap::<SocketAddr, u32>::new();
@@ -255,7 +255,8 @@ fn a_hashed_request_keeps_its_endpoint_when_others_are_removed() {
             let picked = balancer.pick(&mut cursor, &[], SECOND, Some(number), &mut rng);
             picked.unwrap().address
         };
-        let (before, after) = (at(&all), at(&fewer));
+        let before = at(&all);
+        let after = at(&fewer);
         *counts.entry(before).or_default() += 1;
         assert!(before == after || before == all.endpoints()[3].address);
     }
@@ -269,7 +270,8 @@ fn a_hashed_request_keeps_its_endpoint_when_others_are_removed() {
 #[test]
 fn one_whose_failures_stand_out_is_left_out() {
     let balancer = balancer(&[1; 10], BalancingPolicy::LeastLoad);
-    let (mut out, mut rng) = (0, SmallRng::seed_from_u64(1));
+    let mut out = 0;
+    let mut rng = SmallRng::seed_from_u64(1);
     for second in 0..25 {
         for (n, endpoint) in balancer.endpoints().iter().enumerate() {
             endpoint
@@ -355,7 +357,8 @@ fn a_new_endpoint_gets_its_share_little_by_little() {
             let balancer = EndpointBalancer::new(endpoints.to_vec(), policy, outlier);
             balancer.with_slow_start(SECOND * 100)
         };
-        let (mut rng, mut cursor) = (SmallRng::seed_from_u64(1), RoundRobinCursor::default());
+        let mut rng = SmallRng::seed_from_u64(1);
+        let mut cursor = RoundRobinCursor::default();
         let mut share = |balancer: &EndpointBalancer, now: Duration| {
             let newest = all.endpoints()[4].address;
             let picks = (0..10_000).filter(|_| {
@@ -397,7 +400,8 @@ fn instances_behind_gateways_are_balanced_separately_and_a_dead_gateway_is_avoid
     });
     let policy = BalancingPolicy::Random;
     let balancer = EndpointBalancer::new(endpoints.into(), policy, OutlierDetection::default());
-    let (mut rng, mut cursor) = (SmallRng::seed_from_u64(1), RoundRobinCursor::default());
+    let mut rng = SmallRng::seed_from_u64(1);
+    let mut cursor = RoundRobinCursor::default();
     let mut pick = |tried: &[EndpointKey], now| {
         let picked = balancer.pick(&mut cursor, tried, now, None, &mut rng);
         picked.cloned()

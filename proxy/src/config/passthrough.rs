@@ -124,7 +124,8 @@ impl PassthroughRoute {
                 is_plaintext: false,
             }
         });
-        let (policy, outlier) = (BalancingPolicy::default(), OutlierDetection::default());
+        let policy = BalancingPolicy::default();
+        let outlier = OutlierDetection::default();
         let instances = plan.endpoints.iter();
         Self {
             destination: plan.destination.clone(),

@@ -70,7 +70,8 @@ impl EndpointStates {
         plan: &EndpointPlan,
         known: Option<&Endpoint>,
     ) -> Endpoint {
-        let (service, port) = (&target.service, target.port.as_ref());
+        let service = &target.service;
+        let port = target.port.as_ref();
         let (state, behind) = match (known, &plan.instance) {
             (Some(known), _) => (known.state.clone(), known.behind.clone()),
             (None, None) => (self.at(service, port, plan.address), None),

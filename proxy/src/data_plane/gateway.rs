@@ -102,7 +102,8 @@ impl<'a> GatewayBuilder<'a> {
         let mut groups: Vec<Vec<&GatewayListenerPlan>> = Vec::new();
         for listener in &plan.listeners {
             if listener.tls.is_some() != use_tls {
-                let (name, port) = (&listener.name, plan.bind.port());
+                let name = &listener.name;
+                let port = plan.bind.port();
                 let detail = format!(
                     "listener {name} is not served: another listener has port {port} too, and only one of them uses TLS"
                 );
@@ -177,7 +178,8 @@ impl<'a> GatewayBuilder<'a> {
         for host in plans.iter().flat_map(|plan| &plan.hosts) {
             let mut upstreams = self.outbounds.iter();
             let Some(upstream) = upstreams.find(|known| known.name == host.upstream) else {
-                let (name, hostname) = (&plan.name, &host.hostname);
+                let name = &plan.name;
+                let hostname = &host.hostname;
                 let detail = format!("listener {name} has no upstream for host {hostname}");
                 self.fault("gateway.host", &detail);
                 continue;

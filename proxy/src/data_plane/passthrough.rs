@@ -22,7 +22,8 @@ impl DataPlane {
             if let Some(same) = before.filter(is_same) {
                 return Some(same.clone());
             }
-            let (name, outbox) = ((service.id.as_str(), &service.name), self.outbox.clone());
+            let name = (service.id.as_str(), &service.name);
+            let outbox = self.outbox.clone();
             let before = before.map(|before| &**before);
             Some(Arc::new(PassthroughGateway::new(
                 name, plan, outbox, before,

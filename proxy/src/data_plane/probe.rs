@@ -94,11 +94,9 @@ pub fn probe_upstream(
         .unwrap_or_default();
     for attempt in &mut attempts {
         attempt.outbound = true;
-        (attempt.source, attempt.destination, attempt.instance) = (
-            service.name.to_string(),
-            destination.to_owned(),
-            service.id.clone(),
-        );
+        attempt.source = service.name.to_string();
+        attempt.destination = destination.to_owned();
+        attempt.instance = service.id.clone();
     }
     v1::ProbeResult {
         attempts,

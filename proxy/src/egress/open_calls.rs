@@ -47,7 +47,8 @@ impl OpenOutsideCalls {
         own: SocketAddr,
         to: SocketAddr,
     ) -> OpenOutsideCall {
-        let (key, hops) = ((own, to), self.hops(caller, to).saturating_add(1));
+        let key = (own, to);
+        let hops = self.hops(caller, to).saturating_add(1);
         self.0.lock().insert(key, hops);
         OpenOutsideCall {
             all: self.clone(),
@@ -76,7 +77,8 @@ mod tests {
     fn passed_calls(calls: &Arc<OpenOutsideCalls>, ports: &[u16]) -> usize {
         let source = |port| SocketAddr::from(([172, 18, 0, 3], port));
         let open = ports.iter().zip(40_000..).map_while(|(port, from)| {
-            let (caller, to) = (Some(source(from)), ([192, 0, 2, 2], *port).into());
+            let caller = Some(source(from));
+            let to = ([192, 0, 2, 2], *port).into();
             (!calls.is_loop(caller, to)).then(|| calls.insert(caller, source(from + 1), to))
         });
         // The connections stay open until all calls are made.

@@ -413,10 +413,8 @@ fn grpc_decision(
 ) -> Result<AuthorizationDecision, String> {
     let code = answer.header("grpc-status");
     if (answer.status, code) != (200, Some("0")) {
-        let (code, why) = (
-            code.unwrap_or("none"),
-            answer.header("grpc-message").unwrap_or_default(),
-        );
+        let code = code.unwrap_or("none");
+        let why = answer.header("grpc-message").unwrap_or_default();
         return Err(format!(
             "it returned status {} and the gRPC status {code} {why}",
             answer.status
@@ -528,7 +526,8 @@ impl ServiceAnswer {
             headers: headers.collect(),
             body: Vec::new(),
         };
-        let (mut parser, mut rest) = (BodyParser::new(head.length), &bytes[length..]);
+        let mut parser = BodyParser::new(head.length);
+        let mut rest = &bytes[length..];
         loop {
             match parser.next(rest).ok()? {
                 BodyPiece::Data(data) => {

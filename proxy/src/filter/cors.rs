@@ -96,7 +96,8 @@ fn matches(allowed: &str, origin: &str) -> bool {
     if allowed == "*" {
         return true;
     }
-    let (allowed, origin) = (allowed.to_ascii_lowercase(), origin.to_ascii_lowercase());
+    let allowed = allowed.to_ascii_lowercase();
+    let origin = origin.to_ascii_lowercase();
     let Some((before, after)) = allowed.split_once('*') else {
         return allowed == origin;
     };

@@ -104,7 +104,8 @@ impl FaultInjector {
 
 impl From<&RouteFaultPlan> for control::RouteFaultMessage {
     fn from(plan: &RouteFaultPlan) -> Self {
-        let (delay, abort) = (plan.delay, plan.abort);
+        let delay = plan.delay;
+        let abort = plan.abort;
         Self {
             until_millis: plan.until.get(),
             condition_json: plan.test.json(),
@@ -168,7 +169,8 @@ mod tests {
 
     /// Number of delayed and of aborted requests among 100,000.
     fn drawn(plan: &RouteFaultPlan, mark: &'static str) -> (u32, u32) {
-        let (fault, mut rng) = (FaultInjector::new(plan), SmallRng::seed_from_u64(5));
+        let fault = FaultInjector::new(plan);
+        let mut rng = SmallRng::seed_from_u64(5);
         let request = RequestAttributes {
             method: "GET",
             path: "/",

@@ -40,7 +40,8 @@ impl HeaderChanges {
                 .filter(|(name, value)| good(name, value))
                 .collect::<Vec<_>>()
         };
-        let (set, add) = (pairs(&headers.set), pairs(&headers.add));
+        let set = pairs(&headers.set);
+        let add = pairs(&headers.add);
         let names = headers.remove.iter().map(|name| name.to_ascii_lowercase());
         let remove = names.filter(|name| good(name, "")).collect();
         let changes = Self { set, add, remove };

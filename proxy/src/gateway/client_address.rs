@@ -15,7 +15,8 @@ impl TrustedNetworks {
     /// Parses networks (`10.0.0.0/8`) and single addresses. Also returns the texts that are neither.
     #[must_use]
     pub fn parse(texts: &[String]) -> (Self, Vec<&str>) {
-        let (mut networks, mut invalid) = (Vec::new(), Vec::new());
+        let mut networks = Vec::new();
+        let mut invalid = Vec::new();
         for text in texts {
             match parse_network(text) {
                 Some(network) => networks.push(network),

@@ -142,7 +142,8 @@ mod tests {
         let four = [203, 0, 113, 1, 10, 0, 0, 1, 0x12, 0x34, 0, 80];
         let with_values = [&four[..], &[4, 0, 1, 0]].concat();
         let mut six = [0; 36];
-        (six[15], six[33]) = (1, 9);
+        six[15] = 1;
+        six[33] = 9;
         let cases: &[(&[u8], Option<&str>)] = &[
             (
                 b"PROXY TCP4 203.0.113.1 10.0.0.1 4660 80\r\n",

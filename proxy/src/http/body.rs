@@ -205,7 +205,8 @@ impl BodyParser {
 
 /// Writes the line before a chunk with this number of bytes to the end of `line`, and returns it.
 pub fn chunk_size_line(bytes: usize, line: &mut [u8; SIZE_LINE_MAX]) -> &[u8] {
-    let (mut at, mut left) = (SIZE_LINE_MAX - 2, bytes);
+    let mut at = SIZE_LINE_MAX - 2;
+    let mut left = bytes;
     line[at..].copy_from_slice(b"\r\n");
     loop {
         at -= 1;

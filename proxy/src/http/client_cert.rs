@@ -43,7 +43,8 @@ impl ClientCertificate {
             });
             names.join(",")
         };
-        let (uris, dns_names) = (list(uris), list(dns_names));
+        let uris = list(uris);
+        let dns_names = list(dns_names);
         let principal = match uris
             .split(',')
             .chain(dns_names.split(','))

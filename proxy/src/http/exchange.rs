@@ -331,7 +331,9 @@ where
         write_error: None,
         read_error: None,
     };
-    let (mut begin, mut whole, mut idle) = (None, None, None);
+    let mut begin = None;
+    let mut whole = None;
+    let mut idle = None;
     let mut upload = UploadWatch::default();
     let mut moved = exchange.moved();
     let result = poll_fn(|cx| {
@@ -371,7 +373,8 @@ where
                 return Poll::Ready(Err(exchange.late(begin.is_some() && begin == first)));
             }
             if upload.record(exchange.upstream.io.unread_bytes()) {
-                (begin, idle) = (None, None);
+                begin = None;
+                idle = None;
             }
         }
     })
@@ -632,7 +635,8 @@ where
         let mut flow = MessageTransfer::new(text, length);
         flow.chunked &= self.request_summary.chunks;
         if encoder.is_some() {
-            (flow.body, flow.encoder) = (BodyParser::new(received_length), encoder);
+            flow.body = BodyParser::new(received_length);
+            flow.encoder = encoder;
         }
         self.response = Some(flow);
         Poll::Ready(Ok(()))

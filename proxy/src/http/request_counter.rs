@@ -70,7 +70,8 @@ impl RequestCounter {
                 match head.parse(input) {
                     Ok(None) if self.parses < PARSES_MAX => return None,
                     Ok(Some(length)) => {
-                        (*requests, self.parses) = (*requests + 1, 0);
+                        *requests = *requests + 1;
+                        self.parses = 0;
                         (RequestPosition::Body(BodyParser::new(head.length)), length)
                     }
                     _ => (RequestPosition::NotHttp, 0),
@@ -96,7 +97,8 @@ impl RequestCounter {
                 let stream = u32::from_be_bytes(stream);
                 // Trailers have the id of an earlier request.
                 if kind == HEADERS_FRAME && stream > *last_stream {
-                    (*requests, *last_stream) = (*requests + 1, stream);
+                    *requests = *requests + 1;
+                    *last_stream = stream;
                 }
                 *payload_left = u32::from_be_bytes([0, a, b, c]) as usize;
                 return Some(FRAME_HEADER_BYTES);

@@ -607,7 +607,9 @@ mod tests {
             let split = |number| route.share(Some(number), &mut rng).unwrap().id;
             numbers.iter().copied().map(split).collect::<Vec<_>>()
         };
-        let (old, new, spare) = (split_id("old", 0), split_id("new", 0), split_id("spare", 0));
+        let old = split_id("old", 0);
+        let new = split_id("new", 0);
+        let spare = split_id("spare", 0);
         let share = |clients: &[u64], id| clients.iter().filter(|one| **one == id).count();
         let before = chosen(&[("old", 9_900), ("new", 100)]);
         assert!((140..260).contains(&share(&before, new)));
@@ -650,7 +652,8 @@ mod tests {
             field: &field,
         };
         let source = Some(IpAddr::from([10, 0, 0, 1]));
-        let (mut given, mut rng) = (Vec::new(), SmallRng::seed_from_u64(1));
+        let mut given = Vec::new();
+        let mut rng = SmallRng::seed_from_u64(1);
         let number = hash_request(on, &request, source, &mut given, &mut rng);
         // The same cookie can select the split and the instance.
         let again = hash_request(on, &request, source, &mut given, &mut rng);

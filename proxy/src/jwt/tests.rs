@@ -94,7 +94,8 @@ fn reason(result: &Result<VerifiedTokens, TokenRefusal>) -> &'static str {
 
 #[test]
 fn a_token_needs_the_providers_signature_and_valid_standard_claims() {
-    let (key, other) = (TestKey::new("k1", "ES256"), TestKey::new("k1", "ES256"));
+    let key = TestKey::new("k1", "ES256");
+    let other = TestKey::new("k1", "ES256");
     let unknown = TestKey::new("k2", "ES256");
     let verifier = RequestTokenVerifier::new(&[corp(&[&key])]);
     let sign = |changes: Value| key.sign(&claims(&changes));
@@ -264,7 +265,8 @@ fn all_algorithms_with_a_public_key_are_verified() {
 
 #[test]
 fn a_known_token_is_refused_when_it_expires_and_when_the_keys_change() {
-    let (old, new) = (TestKey::new("k1", "EdDSA"), TestKey::new("k1", "EdDSA"));
+    let old = TestKey::new("k1", "EdDSA");
+    let new = TestKey::new("k1", "EdDSA");
     let lines = format!("authorization: Bearer {}", old.sign(&claims(&json!({}))));
     let cache = &mut VerifiedTokenCache::default();
     let mut ask = |keys: &TestKey, now| {
@@ -376,7 +378,8 @@ fn tokens_are_found_at_the_providers_locations() {
 
 #[test]
 fn one_provider_of_a_requirement_is_enough_and_all_requirements_count() {
-    let (corp_key, bank_key) = (TestKey::new("k1", "EdDSA"), TestKey::new("k1", "EdDSA"));
+    let corp_key = TestKey::new("k1", "EdDSA");
+    let bank_key = TestKey::new("k1", "EdDSA");
     let bank = JwtProviderPlan {
         name: "bank".to_owned(),
         issuer: "https://bank.example".to_owned(),
@@ -410,7 +413,8 @@ fn one_provider_of_a_requirement_is_enough_and_all_requirements_count() {
 
 #[test]
 fn a_token_waits_for_the_newest_keys_once() {
-    let (known, new) = (TestKey::new("k1", "EdDSA"), TestKey::new("k2", "EdDSA"));
+    let known = TestKey::new("k1", "EdDSA");
+    let new = TestKey::new("k2", "EdDSA");
     let lines = format!(
         "authorization: Bearer {}",
         new.sign(&claims(&json!({"iat": NOW})))

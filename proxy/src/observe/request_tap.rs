@@ -211,7 +211,8 @@ mod tests {
 
     #[test]
     fn the_same_taps_need_no_new_state() {
-        let (one, two) = (tap(|_| ()), tap(|tap| tap.per_second = 1));
+        let one = tap(|_| ());
+        let two = tap(|tap| tap.per_second = 1);
         let taps = ActiveTap::new(&[one.clone(), two.clone()]);
         assert!(ActiveTap::are_of(&taps, &[one.clone(), two.clone()]));
         assert!(!ActiveTap::are_of(&taps, &[two, one.clone()]));

@@ -41,7 +41,8 @@ pub struct RequestSpan<'a, 'r> {
 impl RequestSpan<'_, '_> {
     // Writing to a vector cannot fail.
     pub(super) fn write(&self, line: &mut Vec<u8>) {
-        let (context, record) = (self.context, self.record);
+        let context = self.context;
+        let record = self.record;
         let _ = write!(
             line,
             r#"{{"traceId":"{:032x}","spanId":"{:016x}","kind":{},"#,
@@ -88,7 +89,8 @@ impl RequestSpan<'_, '_> {
 
     /// Returns the name of the span.
     fn put_http(&self, attributes: &mut SpanAttributes<'_>) -> String {
-        let (record, request) = (self.record, self.request);
+        let record = self.record;
+        let request = self.request;
         let is_known = METHODS.contains(&request.method);
         attributes.text(
             "http.request.method",

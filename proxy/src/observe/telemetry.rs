@@ -733,7 +733,8 @@ mod tests {
             counts.paths.count("GET", "/a");
             counts.clone()
         };
-        let (before, now) = (answer(), answer());
+        let before = answer();
+        let now = answer();
         assert_eq!(now.paths.rows().next(), Some(("GET", "/a", 2)));
         // The second difference is that after a restart of the proxies.
         for difference in [now.since(&before), before.since(&now)] {

@@ -560,7 +560,8 @@ mod tests {
             query: "token=x",
             field: &|_| Vec::new(),
         };
-        let (began, ended) = (Duration::from_secs(1), Duration::from_millis(1_005));
+        let began = Duration::from_secs(1);
+        let ended = Duration::from_millis(1_005);
         tracer.end(&RequestSpan {
             context,
             kind: SpanKind::Client,

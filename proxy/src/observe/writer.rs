@@ -143,7 +143,8 @@ impl RecordLimit {
     pub(crate) fn admit(&self, now: u64, per_second: u32) -> Option<u64> {
         let mut second = self.0.lock();
         if second.number != now {
-            (second.number, second.written) = (now, 0);
+            second.number = now;
+            second.written = 0;
         }
         if second.written >= per_second {
             second.skipped += 1;

@@ -584,6 +584,7 @@ fn entry(row: Option<v1::ConfigEntry>) -> io::Result<Option<Arc<ParsedConfigEntr
         serde_json::from_str(&row.json).map_err(|why| invalid_value("config entry", &why))?;
     let mut entry =
         ParsedConfigEntry::parse(&value).map_err(|why| invalid_value("config entry", &why))?;
-    (entry.create_index, entry.modify_index) = (row.create_index, row.modify_index);
+    entry.create_index = row.create_index;
+    entry.modify_index = row.modify_index;
     Ok(Some(Arc::new(entry)))
 }

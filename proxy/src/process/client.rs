@@ -156,7 +156,8 @@ impl ProxyProcessClient {
             memo: memo.clone(),
             valid_until,
         };
-        let (mut lists, mut rest) = (std::mem::take(&mut self.sent), snapshot.clone());
+        let mut lists = std::mem::take(&mut self.sent);
+        let mut rest = snapshot.clone();
         let endpoints = lists.extract_changes(&mut rest);
         let mut response = None;
         if !endpoints.is_empty() {
@@ -200,7 +201,8 @@ impl ProxyProcessClient {
         else {
             return Err(unexpected_response());
         };
-        let (retiring, usage) = (counted.retiring, counted.usage);
+        let retiring = counted.retiring;
+        let usage = counted.usage;
         Ok((counted.into(), retiring, usage))
     }
 

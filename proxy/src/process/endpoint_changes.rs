@@ -26,7 +26,8 @@ impl LongEndpointLists {
         &mut self,
         snapshot: &mut ProxySnapshot,
     ) -> BTreeMap<String, EndpointChanges> {
-        let (before, mut changes) = (std::mem::take(&mut self.0), BTreeMap::new());
+        let before = std::mem::take(&mut self.0);
+        let mut changes = BTreeMap::new();
         let is_long = |list: &EndpointSet| list.len() >= LONG_LIST_MIN;
         visit_lists(snapshot, is_long, |place, list| {
             self.0.insert(place.clone(), list.clone());

@@ -388,10 +388,8 @@ impl ProxyServer {
         &mut self,
         changes: ApplyChangesRequest,
     ) -> Option<(u64, Vec<SnapshotFault>)> {
-        let (apply, lists) = (
-            changes.apply?,
-            LongEndpointLists::of(&self.applied.as_ref()?.snapshot),
-        );
+        let apply = changes.apply?;
+        let lists = LongEndpointLists::of(&self.applied.as_ref()?.snapshot);
         let snapshot = lists.restore(apply.snapshot?.try_into().ok()?, changes.endpoints)?;
         Some(
             self.apply_snapshot(snapshot, apply.memo, apply.valid_until)
@@ -449,7 +447,8 @@ impl ProxyServer {
         } else {
             self.leaving.push(former)
         }
-        (self.is_draining, self.has_drain_limit) = (false, false);
+        self.is_draining = false;
+        self.has_drain_limit = false;
     }
 
     /// Metrics of all proxies in this process.

@@ -243,7 +243,8 @@ impl ProxyServer {
         let taken = taken.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         match taken {
             Ok(link) => {
-                (self.successor, self.is_replaced) = (child, true);
+                self.successor = child;
+                self.is_replaced = true;
                 Ok(link)
             }
             Err(why) => {

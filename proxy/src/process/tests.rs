@@ -60,7 +60,8 @@ fn snapshot() -> ProxySnapshot {
     let json =
         r#"{"Kind":"service-intentions","Name":"db","Sources":[{"Name":"web","Action":"allow"}]}"#;
     let mut entry = ParsedConfigEntry::parse(&serde_json::from_str(json).unwrap()).unwrap();
-    (entry.create_index, entry.modify_index) = (3, 9);
+    entry.create_index = 3;
+    entry.modify_index = 9;
     let service = ServicePlan {
         exposed: Default::default(),
         gateway_rates: Default::default(),

@@ -108,7 +108,8 @@ impl ContainerCall {
         tried: &[EndpointKey],
     ) -> Option<InstanceChoice<'a>> {
         let called = config.service(self.instance.as_ref()?)?;
-        let (inbound, container) = (called.inbound.as_ref()?, &called.container()?.plan);
+        let inbound = called.inbound.as_ref()?;
+        let container = &called.container()?.plan;
         let (target, failover) = branch.targets.split_first()?;
         if !container.addresses.contains(&self.to.ip())
             || target.balancer.policy() != BalancingPolicy::default()

@@ -61,7 +61,8 @@ impl ContainerListeners {
         config: &RunningConfig,
         given: &mut Vec<PassedListener>,
     ) -> Vec<ListenerFailure> {
-        let (mut before, mut failures) = (std::mem::take(&mut self.open), Vec::new());
+        let mut before = std::mem::take(&mut self.open);
+        let mut failures = Vec::new();
         let mut holders = std::mem::take(&mut self.holders);
         for service in &config.services {
             let Some(container) = service
@@ -70,7 +71,8 @@ impl ContainerListeners {
             else {
                 continue;
             };
-            let (namespace, ports) = (&container.plan.namespace, wanted_ports(service));
+            let namespace = &container.plan.namespace;
+            let ports = wanted_ports(service);
             if self.answers_names && service.gateway_ports.is_empty() {
                 let key = (namespace.clone(), service.id.clone());
                 let start = || {
@@ -154,7 +156,8 @@ impl ContainerListeners {
                 }
                 Err(error) => return Err(error),
             };
-            let (shard, socket) = (self.shard.clone(), listener.clone());
+            let shard = self.shard.clone();
+            let socket = listener.clone();
             let task = spawn_local(async move {
                 loop {
                     match listener.accept().await {
@@ -190,7 +193,8 @@ impl ContainerListeners {
 
 /// The port for calls comes last: the helper takes it as the sign that all are open.
 fn wanted_ports(service: &MeshService) -> ContainerPorts {
-    let (id, mut ports) = (&service.id, Vec::new());
+    let id = &service.id;
+    let mut ports = Vec::new();
     if service.pod().is_some() && service.inbound.is_none() {
         return service
             .gateway_ports

@@ -61,7 +61,8 @@ pub(super) async fn serve(shard: Rc<ProxyShard>, id: Arc<str>, socket: Rc<UdpSoc
         id,
         last_answers: RefCell::default(),
     });
-    let (limit, mut received) = (ConcurrencyLimit::new(QUERIES_MAX), vec![0; QUERY_BYTES_MAX]);
+    let limit = ConcurrencyLimit::new(QUERIES_MAX);
+    let mut received = vec![0; QUERY_BYTES_MAX];
     loop {
         let (length, client) = match socket.recv_from(&mut received).await {
             Ok(datagram) => datagram,
@@ -79,7 +80,9 @@ pub(super) async fn serve(shard: Rc<ProxyShard>, id: Arc<str>, socket: Rc<UdpSoc
         let (Some(container), Some(permit)) = (container, limit.try_acquire()) else {
             continue;
         };
-        let (names, socket, query) = (names.clone(), socket.clone(), received[..length].to_vec());
+        let names = names.clone();
+        let socket = socket.clone();
+        let query = received[..length].to_vec();
         // A process that has been replaced ends when it has no work left.
         let work = names.shard.connections.count_connection();
         spawn_boxed(async move {
@@ -323,14 +326,16 @@ impl ContainerNames {
         container: &CapturedContainer,
         wanted: &ServiceQuery,
     ) -> Option<FoundService> {
-        let (config, own) = (self.shard.context.config(), container.plan.project.as_ref());
+        let config = self.shard.context.config();
+        let own = container.plan.project.as_ref();
         let found = |namespace: &str, address| FoundService {
             namespace: namespace.to_owned(),
             virtual_address: Some(address),
             is_fallback: false,
         };
         let here = config.services.iter().find_map(|local| {
-            let (name, plan) = (ServiceName::parse(&local.name), &local.container()?.plan);
+            let name = ServiceName::parse(&local.name);
+            let plan = &local.container()?.plan;
             let is_meant = wanted.means(own, (name, plan.project.as_ref()));
             Some(found(
                 name.namespace(),
@@ -349,10 +354,8 @@ impl ContainerNames {
 
     /// The virtual address at which the container has called the service of this name in `namespace`.
     fn called_address(&self, wanted: &ServiceQuery, namespace: &str) -> Option<Ipv4Addr> {
-        let (config, key) = (
-            self.shard.context.config(),
-            key_in(namespace, &wanted.service),
-        );
+        let config = self.shard.context.config();
+        let key = key_in(namespace, &wanted.service);
         let own = config.service(&self.id).filter(|_| wanted.is_local())?;
         own.called_address(&key)
     }

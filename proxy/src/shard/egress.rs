@@ -51,7 +51,8 @@ impl ProxyShard {
         let denies_others = policy.as_ref().is_none_or(|one| one.plan.denies_others);
         let is_denied = denies_others && !is_observed;
         let find = |host: &str| policy.as_ref()?.destination(&service.name, host, to.port());
-        let (ip, mut received) = (to.ip().to_string(), BytesMut::new());
+        let ip = to.ip().to_string();
+        let mut received = BytesMut::new();
         let has_names = || {
             policy
                 .as_ref()
@@ -155,7 +156,8 @@ impl ProxyShard {
         early: Option<TcpStream>,
         (caller, to, ends): (Option<SocketAddr>, SocketAddr, ConnectionAddresses<'_>),
     ) {
-        let (pair, began) = (outside(service), self.context.clock.monotonic());
+        let pair = outside(service);
+        let began = self.context.clock.monotonic();
         let connected = match early {
             Some(stream) => Ok(stream),
             None => connect_outside(service, to)

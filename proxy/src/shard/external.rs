@@ -80,8 +80,8 @@ impl ProxyShard {
                         tried.extend(same.map(EndpointKey::from));
                     }
                     let is_ejected = {
-                        let (balancer, mut rng) =
-                            (&external.balancer, self.context.rng.borrow_mut());
+                        let balancer = &external.balancer;
+                        let mut rng = self.context.rng.borrow_mut();
                         let failure = EndpointFailure::Gateway;
                         balancer.record_failure(&instance, failure, now, &mut *rng)
                     };

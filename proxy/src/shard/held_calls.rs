@@ -109,7 +109,8 @@ impl CallHolder {
     }
 
     fn hold(self: &Rc<Self>, call: HeldPacket) {
-        let (from, to) = (call.from, call.to);
+        let from = call.from;
+        let to = call.to;
         let has_room = self.held.borrow().len() < HELD_MAX;
         if !self.held.borrow_mut().insert((from, to)) {
             return;
@@ -121,7 +122,8 @@ impl CallHolder {
             .service(&self.id)
             .filter(|_| has_room)
             .cloned();
-        let (holder, work) = (self.clone(), self.shard.connections.count_connection());
+        let holder = self.clone();
+        let work = self.shard.connections.count_connection();
         spawn_boxed(async move {
             let refusal = match &service {
                 Some(service) => holder.refusal(service, &call).await,
@@ -164,7 +166,8 @@ impl CallHolder {
         let (Some(captured), Some(container)) = (&service.captured, service.container()) else {
             return Ok(());
         };
-        let (context, to) = (&self.shard.context, call.to);
+        let context = &self.shard.context;
+        let to = call.to;
         let meaning = || CalledAddress::of(&context.config(), service, to.ip());
         if let Some(CalledAddress::Instance(called)) = meaning() {
             self.wait_until_settled(&called, to).await;
@@ -246,7 +249,8 @@ impl CallHolder {
         container: &CapturedContainer,
         call: &HeldPacket,
     ) -> io::Result<()> {
-        let (from, to) = (call.from, call.to);
+        let from = call.from;
+        let to = call.to;
         let passes = self
             .shard
             .context
@@ -330,7 +334,9 @@ impl CallHolder {
         }
         let mut queries = JoinSet::new();
         for (target, endpoint, port) in elsewhere {
-            let (shard, service, target) = (self.shard.clone(), service.clone(), target.clone());
+            let shard = self.shard.clone();
+            let service = service.clone();
+            let target = target.clone();
             queries.spawn_local(async move {
                 shard
                     .query_listener(&service, &target, &endpoint, port.as_deref())

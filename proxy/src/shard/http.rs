@@ -370,9 +370,11 @@ impl ParsedRequest {
 
     /// The values of a header, separated by commas. Allocates only if there are several.
     fn joined_values(&self, name: &str) -> Option<Cow<'_, [u8]>> {
-        let (mut last, mut count) = (&[][..], 0);
+        let mut last = &[][..];
+        let mut count = 0;
         self.find_value(name, |value| {
-            (last, count) = (value, count + 1);
+            last = value;
+            count = count + 1;
             false
         });
         match count {

@@ -161,7 +161,8 @@ impl ProxyShard {
         caller: &Rc<AuthenticatedCaller>,
     ) -> AcceptStream {
         let shard = Rc::downgrade(self);
-        let (last, caller) = (RefCell::new(service.clone()), caller.clone());
+        let last = RefCell::new(service.clone());
+        let caller = caller.clone();
         Box::new(move |tunnel, stream| {
             let Some(shard) = shard.upgrade() else {
                 return tunnel.refuse(stream, ResetReason::Drained);
@@ -174,7 +175,8 @@ impl ProxyShard {
             let Some(service) = caller.guard(&shard.context.config(), &service).cloned() else {
                 return tunnel.refuse(stream, ResetReason::NoPort);
             };
-            let (tunnel, caller) = (tunnel.clone(), caller.clone());
+            let tunnel = tunnel.clone();
+            let caller = caller.clone();
             let open = shard.connections.count_connection();
             spawn_boxed(async move {
                 shard.serve_stream(&service, &caller, tunnel, stream).await;

@@ -136,7 +136,8 @@ impl ShardListeners {
             let winner = roles.iter().position(|role| Some(role) == has);
             let winner = roles.swap_remove(winner.unwrap_or_default());
             failures.extend(roles.iter().map(|role| {
-                let (loser, winner) = (role.proxy(), winner.proxy());
+                let loser = role.proxy();
+                let winner = winner.proxy();
                 let at = shown(&address);
                 ListenerFailure {
                     proxy: loser.clone(),

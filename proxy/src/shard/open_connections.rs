@@ -239,7 +239,8 @@ impl OpenConnections {
 
     /// Enforces timeouts, and removes connections that have ended.
     pub(super) fn check_timeouts(&self) {
-        let (config, now) = (self.context.config().clone(), self.context.tick.get());
+        let config = self.context.config().clone();
+        let now = self.context.tick.get();
         self.outgoing
             .borrow_mut()
             .retain(|connection| connection.check_timeouts(now));
@@ -509,7 +510,8 @@ impl OpenConnections {
         if self.has_requests() {
             return;
         }
-        let (calls, accepted) = (self.outgoing.borrow(), self.incoming.borrow());
+        let calls = self.outgoing.borrow();
+        let accepted = self.incoming.borrow();
         let calls = calls.iter().filter_map(|call| match &call.what {
             OutgoingHandle::Requests(relay_handle) => relay_handle.upgrade(),
             OutgoingHandle::Relay(..) | OutgoingHandle::Stream(..) => None,

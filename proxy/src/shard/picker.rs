@@ -69,7 +69,8 @@ impl EndpointPicker {
         tried: &[EndpointKey],
         hash: Option<u64>,
     ) -> Option<Endpoint> {
-        let (now, balancer) = (self.context.clock.monotonic(), &external.balancer);
+        let now = self.context.clock.monotonic();
+        let balancer = &external.balancer;
         let mut cursors = self.cursors.borrow_mut();
         let cursor = cursors.entry(name.clone()).or_default();
         let picked = balancer.pick(
@@ -89,10 +90,8 @@ impl EndpointPicker {
         endpoint: &Endpoint,
         reason: &str,
     ) {
-        let (now, mut rng) = (
-            self.context.clock.monotonic(),
-            self.context.rng.borrow_mut(),
-        );
+        let now = self.context.clock.monotonic();
+        let mut rng = self.context.rng.borrow_mut();
         let failure = EndpointFailure::Gateway;
         if target
             .balancer
@@ -124,7 +123,8 @@ impl EndpointPicker {
         failure: Option<EndpointFailure>,
     ) {
         let now = self.context.clock.monotonic();
-        let (balancer, mut rng) = (&target.balancer, self.context.rng.borrow_mut());
+        let balancer = &target.balancer;
+        let mut rng = self.context.rng.borrow_mut();
         if balancer.record_response(endpoint, failure, now, &mut *rng) {
             self.note_ejection(&target.service, endpoint, "proxy.outlier");
         }

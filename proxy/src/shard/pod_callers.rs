@@ -37,16 +37,15 @@ impl ProxyShard {
             return;
         };
         let _ = stream.set_nodelay(true);
-        let (address, wanted) = (stream.peer_addr().ok(), captured::destination(&stream));
+        let address = stream.peer_addr().ok();
+        let wanted = captured::destination(&stream);
         let is_permissive = inbound.plaintext == PlaintextPolicy::Accept;
-        let (limit, mut received) = (
-            if is_permissive {
-                PERMISSIVE_TIMEOUT
-            } else {
-                inbound.handshake_timeout
-            },
-            BytesMut::new(),
-        );
+        let limit = if is_permissive {
+            PERMISSIVE_TIMEOUT
+        } else {
+            inbound.handshake_timeout
+        };
+        let mut received = BytesMut::new();
         let reading = async { Ok(read_host(&mut stream, &mut received, limit).await) };
         let name = match self.handshakes.in_time(limit * 2, reading).await {
             Ok(name) => name,

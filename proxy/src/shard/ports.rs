@@ -91,7 +91,9 @@ mod tests {
 
     #[test]
     fn shards_share_a_port_and_processes_do_not() {
-        let (ours, theirs, address) = (SharedPorts::default(), SharedPorts::default(), free());
+        let ours = SharedPorts::default();
+        let theirs = SharedPorts::default();
+        let address = free();
         let first = ours.open(address, false).unwrap();
         let second = ours.open(address, false).unwrap();
         let refused = theirs.open(address, false).unwrap_err();
@@ -104,7 +106,9 @@ mod tests {
 
     #[test]
     fn a_port_that_was_handed_over_is_ours() {
-        let (before, after, address) = (SharedPorts::default(), SharedPorts::default(), free());
+        let before = SharedPorts::default();
+        let after = SharedPorts::default();
+        let address = free();
         let handed_over = before.open(address, false).unwrap();
         let share = after.take(address);
         assert!(after.open(address, false).is_ok());

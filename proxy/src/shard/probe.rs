@@ -51,7 +51,8 @@ pub(crate) struct ProbedEndpoint {
 impl ProbedEndpoint {
     /// How far a call gets, and why no further. Call it within a `LocalSet`.
     pub(crate) async fn probe(self) -> v1::ObservedRequest {
-        let (upstream, mut progress) = (self.address.to_string(), ExchangeProgress::NotConnected);
+        let upstream = self.address.to_string();
+        let mut progress = ExchangeProgress::NotConnected;
         let cause = self
             .try_call(&mut progress)
             .await
@@ -121,7 +122,9 @@ async fn connect_many(address: SocketAddr) -> Result<TcpStream, RefusalCause> {
     let mut attempts: JoinSet<_> = (0..CONNECTIONS)
         .map(|_| timeout(CONNECT_TIMEOUT, TcpStream::connect(address)))
         .collect();
-    let (mut open, mut error, mut lost) = (None, None, 0);
+    let mut open = None;
+    let mut error = None;
+    let mut lost = 0;
     while let Some(Ok(attempt)) = attempts.join_next().await {
         match attempt {
             Ok(Ok(stream)) => open = Some(stream),

@@ -114,7 +114,8 @@ fn a_port_that_is_taken_is_a_failure_of_its_proxy_only() {
 fn an_allowed_service_is_reached_and_a_denied_one_is_not() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (Node::new(&mesh), Node::new(&mesh));
+        let near = Node::new(&mesh);
+        let far = Node::new(&mesh);
         let db = far
             .called(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
@@ -144,7 +145,8 @@ fn a_named_port_is_reached_or_the_call_is_refused() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for is_older in [false, true] {
-            let (mut near, mut far) = (Node::new(&mesh), Node::new(&mesh));
+            let mut near = Node::new(&mesh);
+            let mut far = Node::new(&mesh);
             far.protocols = is_older.then_some(&[crate::wire::ALPN]);
             let admin = TcpOrUnixAddress::Tcp(application("admin:").await);
             far.ports = [("admin".to_owned(), admin)].into();
@@ -170,7 +172,8 @@ fn a_named_port_is_reached_or_the_call_is_refused() {
         node.ports = [("admin".to_owned(), admin)].into();
         node.called(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
-        let (nowhere, here) = (free().await, Some("db-proxy"));
+        let nowhere = free().await;
+        let here = Some("db-proxy");
         for (port, expected) in [("admin", "admin:x"), ("z", "")] {
             node.port = Some(port.into());
             let web = node
@@ -186,7 +189,8 @@ fn a_named_port_is_reached_or_the_call_is_refused() {
 fn an_intention_that_changes_ends_open_connections_and_no_others() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (Node::new(&mesh), Node::new(&mesh));
+        let near = Node::new(&mesh);
+        let far = Node::new(&mesh);
         let app = application("db:").await;
         let both = r#"[{"Name":"web","Action":"allow"},{"Name":"api","Action":"allow"}]"#;
         let db = far.called(&mesh, "db", app, both).await;
@@ -305,11 +309,11 @@ fn endpoints_that_know_no_tunnel_are_called_one_by_one() {
 #[test]
 fn an_endpoint_with_another_identity_is_refused_with_the_reason() {
     run(async {
-        let (mesh, other) = (
-            TestMesh::new(CLUSTER),
-            TestMesh::new("99999999-2222-3333-4444-555555555555"),
-        );
-        let (near, far, stranger) = (Node::new(&mesh), Node::new(&mesh), Node::new(&other));
+        let mesh = TestMesh::new(CLUSTER);
+        let other = TestMesh::new("99999999-2222-3333-4444-555555555555");
+        let near = Node::new(&mesh);
+        let far = Node::new(&mesh);
+        let stranger = Node::new(&other);
         let app = application("db:").await;
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
         // The endpoint is db, but billing was called.
@@ -353,7 +357,8 @@ fn a_port_probe_is_not_counted() {
 fn another_endpoint_is_tried_and_the_lack_of_any_is_reported() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (Node::new(&mesh), Node::new(&mesh));
+        let near = Node::new(&mesh);
+        let far = Node::new(&mesh);
         let db = far
             .called(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
@@ -376,7 +381,9 @@ fn another_endpoint_is_tried_and_the_lack_of_any_is_reported() {
 fn a_connection_goes_to_another_instance_if_the_application_does_not_listen() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, dead, live) = (Node::new(&mesh), Node::new(&mesh), Node::new(&mesh));
+        let near = Node::new(&mesh);
+        let dead = Node::new(&mesh);
+        let live = Node::new(&mesh);
         let unserved = dead.called(&mesh, "db", free().await, ALLOW_WEB).await;
         let served = live
             .called(&mesh, "db", application("db:").await, ALLOW_WEB)
@@ -401,7 +408,8 @@ fn a_connection_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
         let mesh = TestMesh::new(CLUSTER);
         let (near, mut new, old) = (Node::new(&mesh), Node::new(&mesh), Node::new(&mesh));
         new.has_intentions = false;
-        let (new_app, old_app) = (application("new:").await, application("old:").await);
+        let new_app = application("new:").await;
+        let old_app = application("old:").await;
         let unserved = new.called(&mesh, "db", new_app, ALLOW_WEB).await;
         let served = old.called(&mesh, "db", old_app, ALLOW_WEB).await;
         let web = near.caller(&mesh, "web", "db", &[unserved, served]).await;
@@ -421,7 +429,9 @@ fn a_connection_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
 fn an_application_that_accepts_and_closes_is_not_taken_for_one_that_does_not_listen() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, closing, live) = (Node::new(&mesh), Node::new(&mesh), Node::new(&mesh));
+        let near = Node::new(&mesh);
+        let closing = Node::new(&mesh);
+        let live = Node::new(&mesh);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let app = listener.local_addr().unwrap();
         tokio::spawn(async move { while listener.accept().await.is_ok() {} });
@@ -443,7 +453,8 @@ fn an_application_that_accepts_and_closes_is_not_taken_for_one_that_does_not_lis
 fn a_new_leaf_is_used_at_once_and_open_connections_go_on() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (Node::new(&mesh), Node::new(&mesh));
+        let near = Node::new(&mesh);
+        let far = Node::new(&mesh);
         let app = application("db:").await;
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
         let old = near.caller(&mesh, "web", "db", &[db]).await;
@@ -465,7 +476,8 @@ fn a_new_leaf_is_used_at_once_and_open_connections_go_on() {
 fn a_drained_proxy_takes_nothing_new_and_ends_with_its_last_connection() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (Node::new(&mesh), Node::new(&mesh));
+        let near = Node::new(&mesh);
+        let far = Node::new(&mesh);
         let db = far
             .called(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
@@ -494,7 +506,8 @@ async fn limited(
     mesh: &TestMesh,
     change: impl FnOnce(&mut InboundListener),
 ) -> (Node, Node, SocketAddr, SocketAddr) {
-    let (near, far) = (Node::new(mesh), Node::new(mesh));
+    let near = Node::new(mesh);
+    let far = Node::new(mesh);
     let (mut service, _) = far.service(mesh, "db");
     let bind = free().await;
     let mut inbound = InboundListener {
@@ -590,7 +603,8 @@ fn an_upstream_at_a_path_follows_its_mode() {
     use std::os::unix::fs::PermissionsExt as _;
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (Node::new(&mesh), Node::new(&mesh));
+        let near = Node::new(&mesh);
+        let far = Node::new(&mesh);
         let db = far
             .called(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;

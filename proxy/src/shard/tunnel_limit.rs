@@ -126,7 +126,9 @@ mod tests {
         let id = |datacenter| {
             SpiffeId::parse(&format!("spiffe://11111111-2222-3333-4444-555555555555.consul/ns/default/dc/{datacenter}/svc/web")).unwrap()
         };
-        let (limit, caller, called) = (TunnelLimit::default(), id(datacenter), id("dc1"));
+        let limit = TunnelLimit::default();
+        let caller = id(datacenter);
+        let called = id("dc1");
         let permits = (0..70_000).filter_map(|number: u32| {
             let address = Some(Ipv4Addr::from(number % addresses).into());
             let chain = [(number % certificates).to_be_bytes().repeat(8).into()];

@@ -109,7 +109,8 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for OutsideTlsStream<Io> {
     ) -> Poll<io::Result<usize>> {
         let this = self.get_mut();
         let mut filled = parts.iter().filter(|part| !part.is_empty());
-        let (first, second) = (filled.next(), filled.next());
+        let first = filled.next();
+        let second = filled.next();
         let first: &[u8] = match first {
             Some(part) => part,
             None => &[],

@@ -153,7 +153,8 @@ mod tests {
     const HEAD: [u8; 5] = [23, 3, 3, 0, 99];
 
     fn secrets(algorithm: &str) -> ConnectionTrafficSecrets {
-        let (key, iv) = ([7; 32].into(), [9; 12].into());
+        let key = [7; 32].into();
+        let iv = [9; 12].into();
         match algorithm {
             "chacha20" => ConnectionTrafficSecrets::Chacha20Poly1305 { key, iv },
             "aes256" => ConnectionTrafficSecrets::Aes256Gcm { key, iv },

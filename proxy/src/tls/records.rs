@@ -188,7 +188,8 @@ impl<Io> RecordLayer<Io> {
         keys: TrafficKeys,
         held: BytesMut,
     ) -> io::Result<Self> {
-        let (read, write) = (&secrets.rx, &secrets.tx);
+        let read = &secrets.rx;
+        let write = &secrets.tx;
         Ok(Self {
             io,
             reading: DirectionKey::new(read.0, &read.1)?,
@@ -351,7 +352,8 @@ impl<Io: AsyncRead + Unpin> AsyncRead for RecordLayer<Io> {
         let most = (into.remaining() - 1) / RECORD_BYTES * SEALED_RECORD_BYTES;
         with_sealed(|raw| {
             let most = most.min(raw.len());
-            let (mut from, mut to) = (0, this.held.len());
+            let mut from = 0;
+            let mut to = this.held.len();
             raw[..to].copy_from_slice(&this.held);
             this.held.clear();
             let outcome = loop {

@@ -68,7 +68,8 @@ async fn talk(io: impl AsyncRead + AsyncWrite, text: &[u8]) -> Vec<u8> {
 async fn talk_reading(io: impl AsyncRead + AsyncWrite, text: &[u8], room: usize) -> Vec<u8> {
     let (mut reading, mut writing) = tokio::io::split(io);
     let saying = async {
-        let (mut rest, mut length) = (text, 1);
+        let mut rest = text;
+        let mut length = 1;
         while !rest.is_empty() {
             let (piece, after) = rest.split_at(length.min(rest.len()));
             writing.write_all(piece).await.unwrap();
@@ -112,7 +113,8 @@ async fn rustls_talks(mut io: TlsStream<TcpStream>, text: &[u8]) -> Vec<u8> {
 fn either_side_understands_rustls_over_many_keys() {
     run(async {
         let sides = Sides::new();
-        let (here, there) = (text(1), text(2));
+        let here = text(1);
+        let there = text(2);
 
         let (calling, called) = pair().await;
         let caller = async {
@@ -173,7 +175,8 @@ fn key_exchange_is_post_quantum_and_falls_back_without_a_round_trip() {
                 TlsConnector::from(client.unwrap()).connect(name(), near),
                 TlsAcceptor::from(server.tunnel_server).accept(far),
             );
-            let (connected, _accepted) = (connected.unwrap(), accepted.unwrap());
+            let connected = connected.unwrap();
+            let _accepted = accepted.unwrap();
             let (_, session) = connected.get_ref();
             let group = session.negotiated_key_exchange_group().unwrap();
             assert_eq!(group.name(), expected);
@@ -200,7 +203,8 @@ fn clients_outside_the_mesh_use_either_version() {
         let server = Arc::new(server);
         let mut roots = rustls::RootCertStore::empty();
         roots.add(made.cert.der().clone()).unwrap();
-        let (here, there) = (text(1), text(2));
+        let here = text(1);
+        let there = text(2);
         for (version, has_own_records) in [
             (&rustls::version::TLS13, true),
             (&rustls::version::TLS12, false),
@@ -313,7 +317,8 @@ fn a_modified_record_is_rejected() {
             near.shutdown().await.unwrap();
             let sent = change(near.into_io());
             let mut far = far.over(&sent[..]);
-            let (mut received, mut buffer) = (0, vec![0; SCRATCH_BYTES]);
+            let mut received = 0;
+            let mut buffer = vec![0; SCRATCH_BYTES];
             let outcome = loop {
                 match far.read(&mut buffer).await {
                     Ok(0) => break Ok(received),

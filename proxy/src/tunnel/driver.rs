@@ -193,7 +193,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> TunnelDriver<Io> {
             }
             if let TunnelFrame::Data { stream, bytes } = frame {
                 // Frames and reads have different boundaries. One write for all data of a stream saves system calls.
-                let (mut parts, mut count) = ([IoSlice::new(bytes); PARTS_MAX], 1);
+                let mut parts = [IoSlice::new(bytes); PARTS_MAX];
+                let mut count = 1;
                 next = loop {
                     match self.decoder.next(&mut input) {
                         Ok(Some(TunnelFrame::Data {
@@ -234,7 +235,8 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> TunnelDriver<Io> {
         let queued = state.out.len();
         let flushed = self.flush(&mut state, cx);
         if queued > 0 {
-            let (written, round_trip) = (queued - state.out.len(), state.round_trip.shortest());
+            let written = queued - state.out.len();
+            let round_trip = state.round_trip.shortest();
             state
                 .send_queue
                 .wrote(written, flushed.is_pending(), round_trip, Instant::now);
@@ -310,7 +312,10 @@ impl TunnelState {
                 self.measure_round_trip();
             }
             TunnelFrame::Pong(_) => {}
-            TunnelFrame::GoAway(_) => (self.draining, self.peer_opens_no_more) = (true, true),
+            TunnelFrame::GoAway(_) => {
+                self.draining = true;
+                self.peer_opens_no_more = true;
+            }
         }
         Ok(None)
     }

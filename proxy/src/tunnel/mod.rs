@@ -430,7 +430,8 @@ impl Tunnel {
     pub fn end(&self, reason: ResetReason) {
         self.reset_streams(reason);
         let mut state = self.state.borrow_mut();
-        (state.draining, state.peer_opens_no_more) = (true, true);
+        state.draining = true;
+        state.peer_opens_no_more = true;
         wire::encode(TunnelFrame::GoAway(reason), &mut state.out);
         state.wake_driver();
     }

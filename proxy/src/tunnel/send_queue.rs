@@ -64,7 +64,9 @@ impl SendQueueLimit {
             } else if fitting < self.bytes / 2 && self.was_blocked {
                 self.bytes = (self.bytes / 2).max(RECORD_BYTES);
             }
-            (self.since, self.written, self.was_blocked) = (now, 0, false);
+            self.since = now;
+            self.written = 0;
+            self.was_blocked = false;
         }
         self.was_blocked |= is_blocked;
     }

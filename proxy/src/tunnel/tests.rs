@@ -34,7 +34,8 @@ impl World {
         let (a, b) = tokio::io::duplex(64 * 1024);
         let tick = tick();
         let accept = move |tunnel: &Tunnel, id: u32| {
-            let (tunnel, serve) = (tunnel.clone(), serve.clone());
+            let tunnel = tunnel.clone();
+            let serve = serve.clone();
             tokio::task::spawn_local(async move {
                 let (ours, theirs) = pair().await;
                 tokio::task::spawn_local(serve(theirs));
@@ -412,7 +413,8 @@ fn in_an_outage_requests_fail_soon_and_idle_streams_wait() {
 #[test]
 fn a_small_message_passes_a_bulk_transfer_that_waits() {
     let (tunnel, _driver) = Tunnel::new((), TunnelSide::Opener, tick());
-    let (mut bulk, mut small) = (tunnel.open_pipe().unwrap(), tunnel.open_pipe().unwrap());
+    let mut bulk = tunnel.open_pipe().unwrap();
+    let mut small = tunnel.open_pipe().unwrap();
     let is_taken = |pipe: &mut StreamPipe, size| {
         Pin::new(pipe)
             .poll_write(&mut Context::from_waker(Waker::noop()), &vec![0; size])

@@ -293,7 +293,8 @@ impl LogFrontend {
         let mut inner = self.healthy()?;
         check_follows(inner.tail.state.last, &entries)?;
         if let (Some(head), Some(tail)) = (entries.first(), entries.last()) {
-            let (first, count) = (head.position.index, entries.len() as u64);
+            let first = head.position.index;
+            let count = entries.len() as u64;
             inner.tail.append(first, tail.position);
             inner.unplaced.push_back(UnlocatedAppend {
                 first,
@@ -684,7 +685,9 @@ impl LogQueueWriter {
             }
             return Err(e);
         }
-        let (mut calls, mut entries, mut bytes) = (0, 0, 0);
+        let mut calls = 0;
+        let mut entries = 0;
+        let mut bytes = 0;
         for one in &queued {
             calls += 1;
             if let LogChange::Append(appended) = &one.op {

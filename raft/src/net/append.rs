@@ -68,7 +68,8 @@ impl<'s, S> AppendSession<'s, S> {
         id: u64,
         input: S,
     ) -> Self {
-        let (time_limit, now) = (transport.time_limit(), Instant::now());
+        let time_limit = transport.time_limit();
+        let now = Instant::now();
         let silent = conn
             .as_ref()
             .map_or(Duration::ZERO, RaftConnection::silent_for);
@@ -148,7 +149,8 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> AppendSession<'_, S>
             }
         }
         std::task::ready!(conn.poll_flush(cx))?;
-        (self.urgent, self.output_delay) = (false, OutputDelay::NotDelayed);
+        self.urgent = false;
+        self.output_delay = OutputDelay::NotDelayed;
         Poll::Ready(Ok(()))
     }
 

@@ -513,7 +513,8 @@ impl NetSnapshot<Types> for PeerLink {
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _: RPCOption,
     ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
-        let (meta, data): (SnapshotMeta, SnapshotContent) = (snapshot.meta, snapshot.snapshot);
+        let meta: SnapshotMeta = snapshot.meta;
+        let data: SnapshotContent = snapshot.snapshot;
         let time_limit = self.transport.time_limit;
         let sending = async {
             let conn = self.connected().await?;

@@ -341,7 +341,8 @@ mod tests {
     #[tokio::test]
     async fn the_right_server_is_welcomed_and_frames_pass_whole() {
         let (near, far) = meet(opening(1, 2, "dc1")).await;
-        let (mut near, (mut far, from)) = (near.unwrap(), far.unwrap());
+        let mut near = near.unwrap();
+        let (mut far, from) = far.unwrap();
         assert_eq!(from, id(1));
         let data = bytes::Bytes::from(vec![9; 50_000]);
         let chunk = Kind::SnapshotChunk(wire::SnapshotChunk { data });
@@ -397,7 +398,8 @@ mod tests {
     #[tokio::test]
     async fn a_frame_beyond_the_limit_is_refused_before_it_is_held() {
         let (near, far) = meet(opening(1, 2, "dc1")).await;
-        let (mut near, (mut far, _)) = (near.unwrap(), far.unwrap());
+        let mut near = near.unwrap();
+        let (mut far, _) = far.unwrap();
         let data = bytes::Bytes::from(vec![9; LIMIT + 1]);
         near.push(Kind::SnapshotChunk(wire::SnapshotChunk { data }));
         let sending = tokio::spawn(async move { near.flush().await });

@@ -54,10 +54,8 @@ impl FollowerVotes {
 
     /// Whether enough followers for a quorum confirm the leadership, after this call.
     pub(crate) async fn confirm(&mut self, term: &LeaderTerm) -> bool {
-        let (vote, time_limit) = (
-            new_vote(term.vote.term, term.vote.leader, true),
-            self.time_limit,
-        );
+        let vote = new_vote(term.vote.term, term.vote.leader, true);
+        let time_limit = self.time_limit;
         let start = Instant::now();
         let calls = self.links.iter_mut().take(term.needed);
         let calls = calls.map(|link| timeout(time_limit, link.confirms(&vote)));

@@ -67,7 +67,8 @@ impl NewerLogCheck {
         let others = voters.filter(|id| *id != self.id && *id != candidate.voted_for);
         let peers = others.filter_map(|id| Some(Peer::new(id, membership.get_node(&id)?.clone())));
         let calls = peers.map(|peer| {
-            let (mut link, query) = (PeerLink::new(self.transport.clone(), peer), query.clone());
+            let mut link = PeerLink::new(self.transport.clone(), peer);
+            let query = query.clone();
             // In a task, so that a connection that takes longer is ready for the next request.
             let reply = spawn(async move { link.compare_logs(&query).await });
             timeout(self.time_limit, reply)

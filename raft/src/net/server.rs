@@ -113,7 +113,8 @@ impl RaftAcceptor {
 
     /// Logs a refused connection as a warning once per interval, since clients retry.
     fn log_refusal(&self, cause: &io::Error) {
-        let (why, now) = (cause.to_string(), self.clock.monotonic());
+        let why = cause.to_string();
+        let now = self.clock.monotonic();
         let mut last = self.refusal.lock();
         let known = last.as_ref().is_some_and(|(known, at)| {
             *known == why && now.saturating_sub(*at) < REFUSAL_LOG_EVERY
@@ -226,7 +227,8 @@ impl RaftAcceptor {
             let reply = convert::append_reply_record(session, Ok(Ok(None)));
             return Ok(std::future::ready(Kind::AppendReply(reply)).boxed());
         }
-        let (previous, committed) = (request.prev_log_id, request.leader_commit);
+        let previous = request.prev_log_id;
+        let committed = request.leader_commit;
         let term = request.vote.leader_id.term;
         let last = request
             .entries
@@ -425,7 +427,8 @@ impl ConnectionWatchdog {
         cx: &mut Context<'_>,
     ) -> io::Result<()> {
         while self.tick.poll_tick(cx).is_ready() {
-            let (untaken, taken_bytes) = (conn.pending_output() > 0, conn.taken_bytes());
+            let untaken = conn.pending_output() > 0;
+            let taken_bytes = conn.taken_bytes();
             if untaken && self.seen.untaken && taken_bytes == self.seen.taken_bytes {
                 return Err(timed_out("the client does not read the replies"));
             }

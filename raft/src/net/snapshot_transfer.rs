@@ -154,7 +154,9 @@ pub(super) async fn receive(
 ) -> io::Result<(SnapshotMeta, SnapshotContent)> {
     let meta = convert::snapshot_meta_of(begin)?;
     let (to, mut chunks) = mpsc::channel::<ReceivedSnapshotPiece>(CHUNKS_AHEAD);
-    let (store, kept, size_bytes) = (snapshots.clone(), meta.clone(), begin.size_bytes);
+    let store = snapshots.clone();
+    let kept = meta.clone();
+    let size_bytes = begin.size_bytes;
     let write = move |incoming: &mut IncomingSnapshot, piece| {
         let written = write_piece(incoming, piece, &kept, size_bytes);
         written.inspect_err(|_| incoming.abandon())

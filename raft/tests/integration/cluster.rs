@@ -178,7 +178,8 @@ async fn a_followers_vote_confirms_the_leader_of_three() {
     let world = World::cluster(3, Options::default()).await;
     let written = world.put("before").await;
     let leader = world.leader().await;
-    let (follower, third) = ((leader + 1) % 3, (leader + 2) % 3);
+    let follower = (leader + 1) % 3;
+    let third = (leader + 2) % 3;
     world.agree(follower, leader, written).await;
     let vote = world.node(follower).saved_vote().unwrap();
     assert_eq!(vote.leader, id(leader));
@@ -453,8 +454,8 @@ async fn no_server_is_elected_without_a_write_that_one_disk_has_lost() {
         // The only server with the write is the last one to stand for election.
         tune: |config| {
             if config.id == id(0) {
-                (config.election_min, config.election_max) =
-                    (Duration::from_secs(1), Duration::from_secs(2));
+                config.election_min = Duration::from_secs(1);
+                config.election_max = Duration::from_secs(2);
             }
         },
     };

@@ -154,7 +154,8 @@ fn random_entry(random: &mut SeededRandom, term: u64, index: u64) -> LogEntry {
 /// The content of a log as its user sees it.
 fn picture(log: &dyn LogStore) -> (LogState, Vec<LogEntry>) {
     let state = log.state();
-    let (next, kept) = (state.last.map_or(0, |p| p.index + 1), log.usage().entries);
+    let next = state.last.map_or(0, |p| p.index + 1);
+    let kept = log.usage().entries;
     let entries = log.read(next - kept, next, usize::MAX).unwrap();
     (state, entries)
 }
@@ -189,7 +190,8 @@ fn live(
     for _ in 0..count {
         let call = random_call(random, base, term);
         let number = log_run.calls.len() + 1;
-        let (acked, done) = (Arc::clone(&acked), done.clone());
+        let acked = Arc::clone(&acked);
+        let done = done.clone();
         let flushed = Box::new(move |outcome: io::Result<()>| {
             if outcome.is_ok() {
                 *acked.lock() = number;
@@ -394,7 +396,8 @@ fn flipped_bits_are_detected_or_harmless() {
     let (files, kept) = sample();
     let names: Vec<&String> = files.keys().collect();
     assert!(names.len() >= 4, "{names:?}");
-    let (mut detected, mut harmless) = (0, 0);
+    let mut detected = 0;
+    let mut harmless = 0;
     for seed in rounds(300) {
         let mut random = SeededRandom::new(seed + 1);
         let name = names[random.below(names.len() as u64) as usize];
@@ -480,11 +483,9 @@ fn killed(entries: u64, each_synced: bool) -> BTreeMap<String, Vec<u8>> {
     let log = open(&disk).unwrap();
     let (done, waits) = mpsc::channel();
     for index in 0..entries {
-        let (body, kind, done) = (
-            Bytes::from_static(&[9; 100]),
-            EntryKind::Normal,
-            done.clone(),
-        );
+        let body = Bytes::from_static(&[9; 100]);
+        let kind = EntryKind::Normal;
+        let done = done.clone();
         let entry = LogEntry {
             position: at(1, index),
             kind,
@@ -642,7 +643,8 @@ fn a_newer_format_is_distinguished_from_damage() {
 fn append_until_error(log: &WriteAheadLog, max: u64) -> (u64, Option<String>) {
     for index in 0..max {
         let (done, waits) = mpsc::channel();
-        let (kind, body) = (EntryKind::Normal, Bytes::from_static(&[1; 300]));
+        let kind = EntryKind::Normal;
+        let body = Bytes::from_static(&[1; 300]);
         let flushed = Box::new(move |outcome: io::Result<()>| done.send(outcome).unwrap());
         let outcome = log.append(
             vec![LogEntry {

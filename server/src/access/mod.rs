@@ -144,7 +144,8 @@ impl AgentAccess {
     /// Reports a right that the token has only by the default policy.
     fn note_default(&self, command: &Command, secret: &str, agent: RegisteringAgent<'_>) {
         let state = self.server.state();
-        let (tokens, write) = (&self.server.tokens, AclAccess::Write);
+        let tokens = &self.server.tokens;
+        let write = AclAccess::Write;
         tokens.note_default(secret, agent.address, write, |permissions| {
             let right = missing_right(permissions, &state, command)?;
             Some((right.resource, right.name))

@@ -46,7 +46,8 @@ pub(crate) fn collect_reports(server: &Server) -> Arc<Mutex<Vec<String>>> {
     let reports = Arc::new(Mutex::new(Vec::new()));
     let list = reports.clone();
     server.attach_default_report(move |used| {
-        let (resource, access) = (used.resource.as_str(), used.access.as_str());
+        let resource = used.resource.as_str();
+        let access = used.access.as_str();
         let source = used.source.map_or("here".to_owned(), |ip| ip.to_string());
         let report = format!("{resource}:{access} {} {source}", used.name);
         list.lock().push(report);
@@ -146,7 +147,8 @@ async fn the_leader_creates_the_first_tokens_and_deletes_expired_ones() {
     assert!(server.is_acl_enabled() && server.state().acl_initialized());
     let soon = server.state().cluster_time().get() + 1_500;
     create_token(&server, "short-lived", &[], soon).await;
-    let (state, datacenter) = (|| server.state(), "dc1");
+    let state = || server.state();
+    let datacenter = "dc1";
     let hash = secret_hash("short-lived");
     assert!(state().resolve_token(&hash, datacenter).is_some());
     let deleted = async {

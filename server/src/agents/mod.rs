@@ -153,7 +153,9 @@ pub(crate) async fn serve(
     .max_encoding_message_size(MESSAGE_MAX_BYTES);
     let views = ViewsServer::new(views.for_agent(from.ip(), delegation));
     let service = service_fn(move |mut request: Request<Incoming>| {
-        let (grpc, views, endpoint) = (grpc.clone(), views.clone(), endpoint.clone());
+        let grpc = grpc.clone();
+        let views = views.clone();
+        let endpoint = endpoint.clone();
         let hold = take_hold_header(request.headers_mut());
         // The CA records the node that requested each leaf, so the node name must be the authenticated name.
         if let Some(node) = own_node
@@ -336,10 +338,12 @@ impl v1::agents_server::Agents for AgentRpcService {
         let Some(coordinate) = request.coordinate else {
             return Err(Status::invalid_argument("no coordinate"));
         };
-        let (server, pending) = (&self.endpoint.server, &self.endpoint.coordinates);
+        let server = &self.endpoint.server;
+        let pending = &self.endpoint.coordinates;
         // A token that is newer than this server's state is refused, too: the agent soon reports its next coordinate.
         let permissions = server.tokens.permissions(&request.token);
-        let (node, write) = (&coordinate.node, AclAccess::Write);
+        let node = &coordinate.node;
+        let write = AclAccess::Write;
         let agent = Some(self.address.ip());
         let tokens = &server.tokens;
         tokens.note_default(&request.token, agent, write, |permissions| {
@@ -408,7 +412,8 @@ impl v1::agents_server::Agents for AgentRpcService {
         &self,
         request: tonic::Request<tonic::Streaming<v1::RelayedRequests>>,
     ) -> Result<tonic::Response<Self::RelayReadsStream>, Status> {
-        let (endpoint, messages) = (Arc::clone(&self.endpoint), request.into_inner());
+        let endpoint = Arc::clone(&self.endpoint);
+        let messages = request.into_inner();
         let replies = shared_requests::serve(endpoint, self.address, messages);
         let mut response = tonic::Response::new(replies);
         let yes = tonic::metadata::MetadataValue::from_static("true");

@@ -69,7 +69,8 @@ pub(super) async fn node_rows(
 
 /// Reports that the token may read the node only by the default policy.
 fn note_default(server: &ServerCore, request: &v1::NodeRowsRequest, agent: IpAddr) {
-    let (token, node) = (&request.token, &request.node);
+    let token = &request.token;
+    let node = &request.node;
     let tokens = &server.tokens;
     tokens.note_default(token, Some(agent), AclAccess::Read, |permissions| {
         let is_allowed = permissions.may_read_node(node);

@@ -196,7 +196,9 @@ where
             return Some(begun);
         }
         let request = requests.others.next()?;
-        let (id, endpoint, agent) = (request.id, Arc::clone(&self.endpoint), self.agent);
+        let id = request.id;
+        let endpoint = Arc::clone(&self.endpoint);
+        let agent = self.agent;
         let answer = async move { answer(&endpoint, agent, request).await };
         let answering = requests.barrier.scope(answer).boxed();
         Some(StartedRequest { id, answering })
@@ -274,7 +276,8 @@ fn decode_request(relayed: v1::RelayedRequest) -> Option<Request<RelayBody>> {
         Some(_) => return None,
     };
     let mut request = Request::new(RelayBody::Whole(relayed.put_body.unwrap_or_default()));
-    (*request.method_mut(), *request.uri_mut()) = (method, uri);
+    *request.method_mut() = method;
+    *request.uri_mut() = uri;
     *request.headers_mut() = decode_headers(&relayed.headers)?;
     Some(request)
 }

@@ -221,7 +221,8 @@ impl CertificateAuthority {
         let Some(member) = members.iter().find(|member| member.name == sign.caller) else {
             return Ok(());
         };
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let version = member_tags::supported_version(&member.tags);
         if version >= ENFORCES_ALL_VERSION {
             return Ok(());
@@ -318,7 +319,8 @@ impl CertificateAuthority {
     /// Host names for the certificate of a gateway; none for other services. They come from config entries, so a service
     /// cannot get the name of another one.
     fn gateway_names(&self, sign: &v1::CaSign) -> Vec<String> {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let hosts = state.read(&trace).mesh_certificate_hosts(&sign.service);
         host_names::certificate_names(
             &hosts.rows,
@@ -482,7 +484,8 @@ impl CertificateAuthority {
     async fn rotate_root(&self, request: &v1::CaRotate) -> Result<v1::CaDone, CaError> {
         let _changing = self.row_lock.lock().await;
         let row = self.row().ok_or_else(ca_not_ready)?;
-        let (force, domain) = (request.force_without_cross_signing, domain_of(&row)?);
+        let force = request.force_without_cross_signing;
+        let domain = domain_of(&row)?;
         let mut config = CaConfig::from_stored(&row.config_json).with_own_root();
         if row.provider == VAULT {
             let signing = self.open_active_root(&row)?;

@@ -21,7 +21,8 @@ impl CertificateAuthority {
         &self,
         wanted: &v1::CaCertificateKey,
     ) -> Result<v1::CaSealedCertificateKey, CaError> {
-        let (name, gateway) = (&wanted.certificate, &wanted.gateway);
+        let name = &wanted.certificate;
+        let gateway = &wanted.gateway;
         if !self.serves_certificate(gateway, name) {
             let text =
                 format!("api-gateway {gateway:?} does not name the acme-certificate {name:?}");
@@ -82,7 +83,8 @@ impl CertificateAuthority {
     }
 
     fn acme_certificate(&self, name: &str) -> Result<Arc<ParsedConfigEntry>, CaError> {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let found = state.read(&trace).config_entry(Kind::AcmeCertificate, name);
         found.rows.cloned().ok_or_else(|| {
             let text = format!("there is no acme-certificate {name:?}: weft acme list shows all");
@@ -91,7 +93,8 @@ impl CertificateAuthority {
     }
 
     fn serves_certificate(&self, gateway: &str, name: &str) -> bool {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let entry = state
             .read(&trace)
             .config_entry(Kind::ApiGateway, gateway)

@@ -216,7 +216,9 @@ impl CaConfig {
         let given = canonical_fields(written)?;
         let [leaf_ttl, intermediate_ttl, root_ttl] =
             DEFAULT_TTLS.map(|(name, default)| duration_field(&given, name, default));
-        let (leaf_ttl, intermediate_ttl, root_ttl) = (leaf_ttl?, intermediate_ttl?, root_ttl?);
+        let leaf_ttl = leaf_ttl?;
+        let intermediate_ttl = intermediate_ttl?;
+        let root_ttl = root_ttl?;
         let is_unsafe = bool_field(&given, "UnsafeShortTTL")?;
         check_ttls(leaf_ttl, intermediate_ttl, root_ttl, is_unsafe)?;
         let csr_max_per_second =

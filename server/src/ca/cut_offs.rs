@@ -50,7 +50,8 @@ impl CertificateAuthority {
         let Some(row) = self.row() else {
             return Ok(());
         };
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let lifetime = cut_off_lifetime(&row, CaConfig::from_stored(&row.config_json).leaf_ttl);
         for revocation in state.read(&trace).revoked_nodes().rows {
             if !revocation.needs_cut_off {
@@ -86,7 +87,8 @@ impl CertificateAuthority {
         &self,
         row: &mut v1::MeshCa,
     ) -> Result<Vec<String>, CaError> {
-        let (state, domain) = (self.server.state(), domain_of(row)?);
+        let state = self.server.state();
+        let domain = domain_of(row)?;
         let mut omitted = Vec::new();
         let cut_offs = state.revocation_cut_offs(&self.server.config.datacenter, self.now());
         for ((datacenter, service), time_millis) in cut_offs {

@@ -35,7 +35,8 @@ fn certificate(name: &str) -> Value {
 
 /// The private key of `shop` as the state contains it.
 fn stored(server: &Server) -> String {
-    let (state, trace) = (server.state(), ReadTrace::off());
+    let state = server.state();
+    let trace = ReadTrace::off();
     let entry = state
         .read(&trace)
         .config_entry(Kind::InlineCertificate, "shop");

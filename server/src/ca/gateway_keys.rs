@@ -41,7 +41,8 @@ impl CertificateAuthority {
     }
 
     fn certificate_names(&self, gateway: &str) -> BTreeSet<String> {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         state.read(&trace).inline_certificates_of(gateway).rows
     }
 
@@ -59,7 +60,8 @@ impl CertificateAuthority {
     }
 
     fn has_gateway(&self, node: &str, gateway: &str) -> bool {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let instances = state.read(&trace).service_instances(gateway).rows;
         instances.iter().any(|instance| {
             weft_pod_records::agent_node(&instance.node.name, |key| {
@@ -72,7 +74,8 @@ impl CertificateAuthority {
 
     /// `None`: there is no such entry, or its key is not sealed yet and agents read it from there.
     fn gateway_key(&self, certificate: &str, public_point: &[u8]) -> Option<v1::CaGatewayKey> {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let entry = state
             .read(&trace)
             .config_entry(Kind::InlineCertificate, certificate);

@@ -76,7 +76,8 @@ impl CertificateAuthority {
     }
 
     fn check_mesh_is_unused(&self) -> Result<(), CaError> {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let reader = state.read(&trace);
         let is_run_by_agent = |service: &String| {
             let instances = reader.connect_instances(service).rows;

@@ -39,7 +39,8 @@ impl IssuedLeaves {
     }
 
     pub(super) fn record(&self, leaf: CaIssuedLeaf, now: UnixMillis) {
-        let (mut table, now) = (self.0.lock(), seconds(now));
+        let mut table = self.0.lock();
+        let now = seconds(now);
         if now.abs_diff(table.pruned_at) >= PRUNE_SECONDS {
             table.pruned_at = now;
             table

@@ -192,7 +192,8 @@ impl CertificateAuthority {
         *self.signing.lock() = None;
         self.issued.begin(self.now());
         let _forget = ClearCaKeyOnDrop(self);
-        let (mut warned, mut compared) = (u64::MAX, false);
+        let mut warned = u64::MAX;
+        let mut compared = false;
         loop {
             if let (false, Some(row)) = (compared, self.row()) {
                 warn_if_config_differs(self, &row);
@@ -396,10 +397,8 @@ async fn check_vault(ca: &CertificateAuthority) -> Result<Option<UnixMillis>, Ca
     let Some(settings) = ca.root_secret(&signing.root)?.vault() else {
         return Ok(None);
     };
-    let (vault, config) = (
-        ca.vault(&settings)?,
-        CaConfig::from_stored(&row.config_json),
-    );
+    let vault = ca.vault(&settings)?;
+    let config = CaConfig::from_stored(&row.config_json);
     // Without the lock: a cut-off must not wait for Vault.
     let checked = vault.check(ca, &signing, &config).await;
     let is_due = match &checked {

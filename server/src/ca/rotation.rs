@@ -107,10 +107,8 @@ impl CertificateAuthority {
                 ));
             }
         }
-        let (least, left) = (
-            config.leaf_ttl.as_secs() * 6,
-            seconds_left(&facts, self.now()),
-        );
+        let least = config.leaf_ttl.as_secs() * 6;
+        let left = seconds_left(&facts, self.now());
         if left < least && (config.root_cert.is_some() || config.vault.is_some()) {
             let text = format!(
                 "RootCert expires in {} hours: it must be valid for at least six times LeafCertTTL ({} hours)",
@@ -207,7 +205,8 @@ impl CertificateAuthority {
         config: &CaConfig,
         settings: &Secret<String>,
     ) -> Result<v1::MeshCa, CaError> {
-        let (mut wanted, domain) = (row.clone(), domain_of(row)?);
+        let mut wanted = row.clone();
+        let domain = domain_of(row)?;
         for root in wanted.roots.iter_mut().filter(|root| root.active) {
             let secret = RootSecret::Vault(settings.clone());
             self.add_intermediate(root, &*self.vault(settings)?, &domain, config)
@@ -228,7 +227,8 @@ impl CertificateAuthority {
         config: &CaConfig,
         force: bool,
     ) -> Result<v1::MeshCa, CaError> {
-        let (now, domain) = (self.now(), domain_of(row)?);
+        let now = self.now();
+        let domain = domain_of(row)?;
         let before = active_root(row)
             .ok_or_else(|| temporary_error("ca.missing", "there is no active root"))?;
         let id = root_facts(&candidate.certificate)
@@ -330,7 +330,9 @@ impl CertificateAuthority {
                 .map(|root| root.id.clone())
                 .unwrap_or_default()
         };
-        let (before, after, provider) = (id(row), id(&wanted), wanted.provider.clone());
+        let before = id(row);
+        let after = id(&wanted);
+        let provider = wanted.provider.clone();
         let bridged = active_root(&wanted).is_some_and(|root| !root.cross_signed.is_empty());
         replace_row(self, row.modify_index, wanted).await?;
         self.metrics.rotations.inc();

@@ -117,7 +117,8 @@ impl CertificateAuthority {
             }
             let made = create_request(&format!("spiffe://{}", primary.trust_domain))
                 .map_err(AuthorityError::from)?;
-            let (csr, key) = (made.request, SecondaryKey::Own(made.key));
+            let csr = made.request;
+            let key = SecondaryKey::Own(made.key);
             return Ok(Some(IntermediateRequest { csr, key }));
         };
         let vault = self.vault(&settings)?;
@@ -160,10 +161,8 @@ impl CertificateAuthority {
         let _changing = self.row_lock.lock().await;
         let row = self.row();
         let mut wanted = mesh_ca_without_keys(primary);
-        let (domain, config) = (
-            domain_of(&wanted)?,
-            CaConfig::from_stored(&wanted.config_json),
-        );
+        let domain = domain_of(&wanted)?;
+        let config = CaConfig::from_stored(&wanted.config_json);
         let root = wanted.roots.iter_mut().find(|root| root.active);
         let root = root.ok_or_else(ca_not_ready)?;
         if let Some((request, signed)) = signed {
@@ -228,7 +227,8 @@ fn without_indexes(row: &v1::MeshCa) -> v1::MeshCa {
         ..row.clone()
     };
     for root in &mut plain.roots {
-        (root.create_index, root.modify_index) = (0, 0);
+        root.create_index = 0;
+        root.modify_index = 0;
     }
     plain
 }

@@ -75,7 +75,9 @@ pub(super) fn is_bookkeeping(change: &RecordChange) -> bool {
 }
 
 fn canary_sentence(service: &str, canary: &CanaryEntry) -> String {
-    let (step, steps, state) = (canary.step, canary.steps.len(), &canary.state);
+    let step = canary.step;
+    let steps = canary.steps.len();
+    let state = &canary.state;
     match canary.message.as_str() {
         "" => format!(
             "the canary of {service} is {state}, at step {step} of {steps} with {} % of the requests",
@@ -133,7 +135,8 @@ fn intention_sentence(source: &IntentionSource, destination: &str) -> String {
         ),
         name => name.to_owned(),
     };
-    let (caller, called) = (service(&source.name), service(destination));
+    let caller = service(&source.name);
+    let called = service(destination);
     match source.peer.as_str() {
         "" => format!("{caller} {verb} {called}"),
         peer => format!("{caller} of the peer {peer} {verb} {called}"),
@@ -157,14 +160,16 @@ fn raised_shares(
         }
     };
     let raised = after.iter().filter_map(|split| {
-        let (target_name, weight) = (target(split), split.weight);
+        let target_name = target(split);
+        let weight = split.weight;
         let Some(before) = before else {
             return Some(format!("{target_name} gets {} %", weight.text()));
         };
         let earlier = before.iter().find(|other| target(other) == target_name);
         let earlier = earlier.map_or_else(SplitWeight::default, |other| other.weight);
         (weight > earlier).then(|| {
-            let (now, earlier) = (weight.text(), earlier.text());
+            let now = weight.text();
+            let earlier = earlier.text();
             format!("{target_name} gets {now} % (was {earlier} %)")
         })
     });
@@ -239,7 +244,8 @@ mod tests {
         let defaults = |protocol: &str| {
             entry(&json!({"Kind": "service-defaults", "Name": "db", "Protocol": protocol}))
         };
-        let (tcp, http) = (defaults("tcp"), defaults("http"));
+        let tcp = defaults("tcp");
+        let http = defaults("http");
         assert_eq!(
             describe_entry(Some(&tcp), Some(&http)),
             "service-defaults db: Protocol changed from tcp to http"

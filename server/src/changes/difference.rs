@@ -18,14 +18,16 @@ const VALUE_CHARS_MAX: usize = 60;
 /// Names the members in which two JSON objects differ, such as `Port changed from 80 to 8080; Tags changed`. Empty: the
 /// difference is not visible.
 pub(super) fn describe_difference(before: &str, after: &str) -> String {
-    let (before, after) = (members(before), members(after));
+    let before = members(before);
+    let after = members(after);
     let names: BTreeSet<&str> = before
         .keys()
         .chain(after.keys())
         .map(String::as_str)
         .collect();
     let differences = names.into_iter().filter_map(|name| {
-        let (was, is) = (before.get(name), after.get(name));
+        let was = before.get(name);
+        let is = after.get(name);
         if was == is || COMPUTED.contains(&name) {
             return None;
         }

@@ -29,7 +29,8 @@ pub(super) async fn run(server: &ServerCore) {
     let mut last = (server.clock.monotonic(), 0);
     loop {
         tokio::time::sleep(server.clock.until_tick(every.min(COMPARE_CHECK_INTERVAL))).await;
-        let (now, index) = (server.clock.monotonic(), server.state().index().get());
+        let now = server.clock.monotonic();
+        let index = server.state().index().get();
         let entries = index.saturating_sub(last.1);
         let many = last.1 > 0 && entries >= COMPARE_AFTER_ENTRIES;
         let due = many || now.saturating_sub(last.0) >= every;
@@ -46,7 +47,8 @@ async fn compare(server: &ServerCore) -> Option<u64> {
     let status = server.raft.status();
     let others: Vec<_> = status.other_members().collect();
     let state = server.state();
-    let (at_index, ours) = (state.index().get(), state.hash());
+    let at_index = state.index().get();
+    let ours = state.hash();
     if others.is_empty() {
         return Some(at_index);
     }

@@ -163,7 +163,8 @@ fn can_remove_dead_voter(status: &RaftNodeStatus, dead: usize, config: &ServerCo
             || m.last_contact
                 .is_some_and(|since| since < silence_max(config))
     };
-    let (all, answering) = (voters().count(), voters().filter(answers).count());
+    let all = voters().count();
+    let answering = voters().filter(answers).count();
     dead < all / 2 && all > config.min_quorum as usize && answering > (all - 1) / 2
 }
 

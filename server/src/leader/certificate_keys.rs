@@ -49,14 +49,16 @@ fn resealed_cluster_ca(server: &ServerCore) -> Option<v1::ClusterCa> {
 
 /// The catalog index of the last change of these entries.
 fn entries_index(server: &ServerCore) -> [u64; KINDS_WITH_SECRET.len()] {
-    let (state, trace) = (server.state(), ReadTrace::off());
+    let state = server.state();
+    let trace = ReadTrace::off();
     KINDS_WITH_SECRET.map(|kind| state.read(&trace).config_entries(kind).index.get())
 }
 
 /// Returns `false` if that has to be tried again.
 async fn seal_all(server: &ServerCore) -> bool {
     for row in unsealed_rows(server) {
-        let (kind, name) = (row.kind.clone(), row.name.clone());
+        let kind = row.kind.clone();
+        let name = row.name.clone();
         let command = Command::ConfigEntry(v1::ConfigEntryCommand {
             verb: v1::ConfigEntryVerb::Cas.into(),
             entry: Some(row),
@@ -74,7 +76,8 @@ async fn seal_all(server: &ServerCore) -> bool {
 
 /// The entries to write again, with their keys in clear text: proposing them seals the keys.
 fn unsealed_rows(server: &ServerCore) -> Vec<v1::ConfigEntry> {
-    let (state, trace) = (server.state(), ReadTrace::off());
+    let state = server.state();
+    let trace = ReadTrace::off();
     let reader = state.read(&trace);
     let entries = KINDS_WITH_SECRET.map(|kind| reader.config_entries(kind).rows);
     let rows = entries.into_iter().flatten().filter_map(|entry| {

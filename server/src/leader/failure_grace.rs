@@ -77,7 +77,8 @@ mod tests {
     /// Each letter is a second in which the node is alive (a) or failed (f), or in which this leader has no quorum (q) or is
     /// paused (p). Returns the second in which the node is marked.
     fn marked_at(seconds: &str) -> Option<usize> {
-        let (mut grace, mut quorum) = (FailureGrace::new(FAILURE_GRACE), QuorumHistory::default());
+        let mut grace = FailureGrace::new(FAILURE_GRACE);
+        let mut quorum = QuorumHistory::default();
         let check = v1::Check {
             status: "critical".into(),
             ..v1::Check::default()

@@ -98,7 +98,8 @@ mod tests {
 
     #[test]
     fn a_replaced_machine_is_removed_before_its_successor_is_registered() {
-        let (other, old) = (register("db", "1"), deregister("Web", "2"));
+        let other = register("db", "1");
+        let old = deregister("Web", "2");
         check(&[other.clone(), old, register("web", "3"), other], &[2, 2]);
     }
 

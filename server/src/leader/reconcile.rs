@@ -64,7 +64,8 @@ pub(super) async fn run(server: &ServerCore) {
         };
         events.skip_waiting();
         let outdated = super::revocations::until_restored_or_readmitted(server, &server.state());
-        let (removed, members) = (gossip.removed_members(), gossip.members());
+        let removed = gossip.removed_members();
+        let members = gossip.members();
         let mut commands = deregister_removed(&removed, &members, &server.state());
         commands.extend(unseen.overdue(server.clock.monotonic(), &members, &server.state()));
         let are_deregistered = propose_all(server, commands).await;
@@ -339,7 +340,8 @@ impl UnseenNodes {
             .iter()
             .map(|member| member.name.to_ascii_lowercase())
             .collect();
-        let (earlier, trace) = (std::mem::take(&mut self.since), ReadTrace::off());
+        let earlier = std::mem::take(&mut self.since);
+        let trace = ReadTrace::off();
         let mut commands = Vec::new();
         for node in state.read(&trace).nodes().rows {
             if names.contains(&node.name.to_ascii_lowercase())
@@ -542,10 +544,8 @@ mod tests {
 
     #[test]
     fn a_concurrent_registration_of_the_agent_is_kept() {
-        let (mut catalog, members) = (
-            Catalog::new(),
-            [member("s1", "127.0.0.1", GossipMemberStatus::Alive)],
-        );
+        let mut catalog = Catalog::new();
+        let members = [member("s1", "127.0.0.1", GossipMemberStatus::Alive)];
         let late = reconcile_commands(&members, catalog.state(), "dc1", NOW, false);
         let mut node = v1::Node {
             id: members[0].tags["id"].clone(),

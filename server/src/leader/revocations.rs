@@ -17,7 +17,8 @@ pub(super) async fn run(server: &ServerCore, ca: &CertificateAuthority) {
     let _ = server.state().read(&trace).revoked_nodes();
     let _ = server.state().read(&trace).mesh_ca();
     let topics = trace.into_topics();
-    let (mut checked_epoch, mut logged) = (None, None);
+    let mut checked_epoch = None;
+    let mut logged = None;
     loop {
         let changed = server.published.hub().watch(&topics);
         let epoch = server.state().restore_epoch();
@@ -61,7 +62,8 @@ pub(super) fn until_restored_or_readmitted<'a>(
 /// Deletes the tokens of revoked machines that a restore below cluster version 7 has brought back. Returns whether none is left.
 async fn delete_revived_tokens(server: &ServerCore) -> bool {
     let revived: Vec<_> = {
-        let (state, trace) = (server.state(), ReadTrace::off());
+        let state = server.state();
+        let trace = ReadTrace::off();
         let tokens = state.read(&trace).acl_tokens().rows.into_iter();
         tokens
             .filter(|token| state.is_revoked_token(token, &server.config.datacenter))

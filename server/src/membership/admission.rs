@@ -225,7 +225,8 @@ mod tests {
         alive: &[u128],
         leading_for: Duration,
     ) -> Result<AdmissionDecision, String> {
-        let (members, pool) = (members(), pool(alive));
+        let members = members();
+        let pool = pool(alive);
         let seen = ClusterSnapshot {
             me: members[0].peer.id,
             datacenter: "dc1",
@@ -296,7 +297,8 @@ mod tests {
         assert!(refused(with_log(2, "s2", "theirs")).contains("join.other_cluster"));
         assert!(refused(with_log(9, "s3", "ours")).contains("join.replaced"));
         let (id, mut before) = asks(9, "s9");
-        (before.last_log_index, before.cluster_id) = (7, "ours".into());
+        before.last_log_index = 7;
+        before.cluster_id = "ours".into();
         let error_text = refused(judged(&(id, before.clone()), &[], SILENT));
         assert!(error_text.contains("join.before_recovery"), "{error_text}");
         before.last_log_index = 0;

@@ -28,7 +28,8 @@ impl Membership {
     pub(super) async fn find_foreign_server(&self) -> Option<ForeignServer> {
         let server = &self.server;
         let state = server.published.load();
-        let (ours, recoveries) = (state.cluster_id().to_owned(), state.recoveries());
+        let ours = state.cluster_id().to_owned();
+        let recoveries = state.recoveries();
         drop(state);
         if ours.is_empty() {
             return None;
@@ -122,7 +123,8 @@ fn is_in_quorum(status: &RaftNodeStatus) -> bool {
 
 /// Checks the `hello` reply of a server outside the membership. `ours` and `recoveries` come from this server's state.
 fn foreign_server(hello: &v1::HelloReply, ours: &str, recoveries: u64) -> Option<ForeignServer> {
-    let (name, address) = (&hello.node_name, &hello.rpc_address);
+    let name = &hello.node_name;
+    let address = &hello.rpc_address;
     if hello.cluster_id.is_empty() {
         return None;
     }

@@ -20,7 +20,8 @@ impl Membership {
     /// This server's reply to the server with the Raft id `caller`.
     pub(crate) fn hello(&self, caller: &str) -> v1::HelloReply {
         let server = &self.server;
-        let (status, state) = (server.raft.status(), server.published.load());
+        let status = server.raft.status();
+        let state = server.published.load();
         v1::HelloReply {
             raft_id: status.id.to_string(),
             node_name: server.config.node_name.clone(),

@@ -136,7 +136,8 @@ impl Membership {
         id: RaftId,
     ) -> Result<AdmissionDecision, String> {
         let server = &self.server;
-        let (status, state) = (server.raft.status(), server.published.load());
+        let status = server.raft.status();
+        let state = server.published.load();
         let pool = server.gossip.load_full().map_or_else(Vec::new, |gossip| {
             pool_servers(&gossip.servers(), &server.config.datacenter)
         });

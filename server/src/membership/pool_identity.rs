@@ -19,7 +19,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) async fn run(server: Arc<ServerCore>) {
     let mut stop = server.stop.subscribe();
     loop {
-        let (state, trace) = (server.state(), ReadTrace::on());
+        let state = server.state();
+        let trace = ReadTrace::on();
         let has_revoked = !state.read(&trace).revoked_nodes().rows.is_empty();
         let changed = server.published.hub().watch(&trace.into_topics());
         let mut pause = FORMING_INTERVAL;

@@ -78,10 +78,8 @@ mod tests {
     #[test]
     fn a_server_promises_itself_to_one_set_at_a_time() {
         let reservation = FormationReservation::default();
-        let (ab, bc) = (
-            vec!["a".to_owned(), "b".to_owned()],
-            vec!["b".to_owned(), "c".to_owned()],
-        );
+        let ab = vec!["a".to_owned(), "b".to_owned()];
+        let bc = vec!["b".to_owned(), "c".to_owned()];
         let at = Duration::from_secs;
         assert!(reservation.reserve_for("a", &ab, at(1)).is_ok());
         assert!(

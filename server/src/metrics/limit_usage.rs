@@ -11,7 +11,8 @@ use weft_cluster::{CapacityLimit, LimitUsage};
 
 /// The limits of the replicated state.
 pub(crate) fn of_state(state: &CatalogState) -> Vec<LimitUsage> {
-    let (counts, trace) = (state.counts(), ReadTrace::off());
+    let counts = state.counts();
+    let trace = ReadTrace::off();
     let reader = state.read(&trace);
     vec![
         CapacityLimit::AclTokens.usage(counts.acl_tokens, ACL_TOKENS_MAX),

@@ -147,7 +147,8 @@ mod tests {
         assert_eq!(outdated[0][0], expected);
         let found = combine_replies(replies, 20_000);
         let reports = found.reply.reports.iter().map(|report| {
-            let (node, time) = (report.node_name.as_str(), report.server_time_millis);
+            let node = report.node_name.as_str();
+            let time = report.server_time_millis;
             (node, report.version.as_str(), time)
         });
         assert_eq!(

@@ -95,7 +95,8 @@ impl DemandTracker {
             needs.probes.push((probe.clone(), now + PROBE_LIFETIME));
         }
         if query.settle_index > 0 && query.settle_index >= needs.settle_index {
-            (needs.settle_index, needs.settle_until) = (query.settle_index, until);
+            needs.settle_index = query.settle_index;
+            needs.settle_until = until;
         }
         needs.reports_until = until;
         self.publish(needs.demand(now));

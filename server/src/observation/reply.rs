@@ -134,7 +134,8 @@ fn keep_newest(
     }
     requests.sort_unstable_by_key(|(_, request)| Reverse(request.began_millis));
     let oldest = requests[REQUESTS_MAX - 1].1.began_millis;
-    let (mut is_kept, mut pairs) = (vec![false; requests.len()], HashSet::new());
+    let mut is_kept = vec![false; requests.len()];
+    let mut pairs = HashSet::new();
     for (position, request) in requests {
         let pair = (&request.source, &request.destination, request.outbound);
         let is_first = pairs.len() < PAIRS_MAX && pairs.insert(pair);

@@ -120,7 +120,8 @@ impl TrafficSum {
             left = rest;
             is_listed[call.series].fill(true);
         }
-        let (mut listed, mut others) = (Vec::new(), Self::default());
+        let mut listed = Vec::new();
+        let mut others = Self::default();
         for (series, is_listed) in series.into_iter().zip(is_listed) {
             if is_listed {
                 listed.push(series);
@@ -157,7 +158,8 @@ impl TrafficSum {
 }
 
 fn sort_key(series: &v1::CallSeries) -> (&str, &str, bool, &str) {
-    let (source, destination) = (series.source.as_str(), series.destination.as_str());
+    let source = series.source.as_str();
+    let destination = series.destination.as_str();
     (source, destination, series.outbound, series.subset.as_str())
 }
 
@@ -174,7 +176,8 @@ fn ranked_calls(series: &[v1::CallSeries]) -> Vec<CallRank> {
         let has_name = !call[0].source.is_empty() || !call[0].destination.is_empty();
         let counts = call.iter().flat_map(|series| &series.steps);
         let counts = counts.filter_map(|step| step.counts.as_ref());
-        let (mut problems, mut requests) = (0_u64, 0_u64);
+        let mut problems = 0_u64;
+        let mut requests = 0_u64;
         for counts in counts.filter(|_| has_name) {
             problems = problems.saturating_add(counts.failures.saturating_add(counts.refusals));
             requests = requests.saturating_add(counts.requests);
@@ -267,7 +270,8 @@ mod tests {
                 format!(" {}:{}/{}", step.number, counts.requests, counts.failures)
             });
             let side = if series.outbound { "out" } else { "in" };
-            let (source, destination) = (&series.source, &series.destination);
+            let source = &series.source;
+            let destination = &series.destination;
             let steps = steps.collect::<String>();
             format!("{source}>{destination} {side} {}{steps}", series.subset)
         };

@@ -74,7 +74,8 @@ async fn equal_queries_share_a_round() {
         proxies: true,
         ..v1::ObserveRequest::default()
     };
-    let (one, two) = (rounds.round(query.clone()), rounds.round(query));
+    let one = rounds.round(query.clone());
+    let two = rounds.round(query);
     let other = rounds.round(v1::ObserveRequest::default());
     assert!(one.ptr_eq(&two) && !one.ptr_eq(&other));
     assert!(Arc::ptr_eq(&one.await, &two.await));

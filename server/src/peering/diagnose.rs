@@ -165,7 +165,8 @@ fn stage_finding(peering: &v1::Peering) -> PeeringFinding {
 }
 
 fn size_finding(bytes: usize) -> PeeringFinding {
-    let (used, max) = (bytes >> 20, IMPORTED_BYTES_MAX >> 20);
+    let used = bytes >> 20;
+    let max = IMPORTED_BYTES_MAX >> 20;
     let text = format!("{used} of {max} MiB are used");
     let result = if bytes < IMPORTED_BYTES_MAX {
         Ok(text)

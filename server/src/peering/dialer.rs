@@ -67,7 +67,8 @@ pub(crate) async fn run(peerings: &Arc<ServerPeerings>) {
                 None => peering.stage() != PeeringStage::Terminated,
             };
             if peering.dials && needs_task {
-                let (peerings, id) = (peerings.clone(), peering.id.clone());
+                let peerings = peerings.clone();
+                let id = peering.id.clone();
                 let task = connections.spawn(async move { keep_connected(&peerings, &id).await });
                 tasks.insert(peering.id.clone(), task);
             }

@@ -327,8 +327,9 @@ mod tests {
         ] {
             let mut service = service();
             let instance = service.instances[0].service.as_mut().unwrap();
-            (instance.namespace, instance.name, instance.id) =
-                (namespace.into(), name.into(), id.into());
+            instance.namespace = namespace.into();
+            instance.name = name.into();
+            instance.id = id.into();
             assert_eq!(
                 check_namespace(&service, has_namespaces).is_ok(),
                 is_valid,

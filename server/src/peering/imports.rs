@@ -210,7 +210,8 @@ impl PeerImports {
     ) -> Result<(), PeeringWriteError> {
         self.compared = None;
         let import = store.state().imported(&self.name);
-        let (mut sizes, mut changes) = (BTreeMap::new(), Vec::new());
+        let mut sizes = BTreeMap::new();
+        let mut changes = Vec::new();
         for update in updates {
             let name = update.change.name.clone();
             // No peer repeats a service in a message, and each repetition would visit all its instances.

@@ -259,7 +259,8 @@ impl ServerPeerings {
 
     /// A token with everything but its secret and the id of the peering.
     fn token_without_secret(&self) -> Result<PeeringToken, PeeringError> {
-        let (state, trace) = (self.core.state(), ReadTrace::off());
+        let state = self.core.state();
+        let trace = ReadTrace::off();
         let ca = state.read(&trace).mesh_ca().rows;
         let (Some(ca), Some(name)) = (ca, self.port_name(&state)) else {
             return Err(PeeringError::Failed(NO_CA.to_owned()));

@@ -143,7 +143,8 @@ pub(super) async fn serve(peerings: &Arc<ServerPeerings>) {
     let (accepted, connections) = mpsc::channel(BACKLOG);
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     for address in peerings.core.config.peering.clone() {
-        let (peerings, permits) = (peerings.clone(), permits.clone());
+        let peerings = peerings.clone();
+        let permits = permits.clone();
         let accepted = accepted.clone();
         tokio::spawn(listen_until_stopped(peerings, address, permits, accepted));
     }
@@ -210,7 +211,8 @@ async fn accept_all(
             }
             continue;
         };
-        let (peerings, accepted) = (peerings.clone(), accepted.clone());
+        let peerings = peerings.clone();
+        let accepted = accepted.clone();
         tokio::spawn(async move {
             let limit = peerings.core.config.rpc_handshake_timeout;
             let opening = open(&peerings, tcp, permit, &accepted);
@@ -325,7 +327,8 @@ struct PortCertificate {
 
 /// Whether there are peers, and no current certificate of the active root.
 fn needs_certificate(peerings: &ServerPeerings, current: Option<&PortCertificate>) -> bool {
-    let (state, trace) = (peerings.core.state(), ReadTrace::off());
+    let state = peerings.core.state();
+    let trace = ReadTrace::off();
     let ca = state.read(&trace).mesh_ca().rows;
     let mut roots = ca.into_iter().flat_map(|ca| &ca.roots);
     let Some(root) = roots.find(|root| root.active) else {

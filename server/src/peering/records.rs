@@ -60,7 +60,8 @@ pub(super) fn peering_by_id(state: &CatalogState, id: &str) -> Option<Arc<v1::Pe
 
 /// Names of the services imported from a peer, with or without instances.
 pub(super) fn imported_names(state: &CatalogState, peer: &str) -> BTreeSet<String> {
-    let (import, trace) = (state.imported(peer), ReadTrace::off());
+    let import = state.imported(peer);
+    let trace = ReadTrace::off();
     let reader = import.read(&trace);
     let entries = reader.config_entries(Kind::ServiceDefaults).rows;
     let defined = entries.iter().map(|entry| entry.name.to_ascii_lowercase());

@@ -93,7 +93,8 @@ pub(super) fn health_and_removals(
     change: v1::PeerServiceChange,
 ) -> v1::PeerServiceChange {
     let find = |key: &InstanceKey| imported_instance(import, &change.name, key);
-    let (mut instances, mut removed) = (Vec::new(), change.removed);
+    let mut instances = Vec::new();
+    let mut removed = change.removed;
     removed.retain(|key| find(&key.into()).is_some());
     let mut seen = std::collections::BTreeSet::new();
     for sent in &change.instances {

@@ -197,7 +197,8 @@ impl ServerPeerings {
 impl PeerSession<'_> {
     /// Reads messages, and writes imports one after the other.
     async fn receive(&self, incoming: &mut IncomingMessages) -> SessionEnd {
-        let (peerings, name) = (self.peerings, &self.peering.name);
+        let peerings = self.peerings;
+        let name = &self.peering.name;
         let mut imports = PeerImports::new(&self.peering, IMPORTED_BYTES_MAX);
         self.request_round(&mut imports);
         loop {
@@ -221,7 +222,8 @@ impl PeerSession<'_> {
                     return SessionEnd::Failed("the peer sent a second greeting".to_owned());
                 }
                 Some(Message::Facts(facts)) => {
-                    let (id, peer_id) = (&self.peering.id, &self.peering.peer_id);
+                    let id = &self.peering.id;
+                    let peer_id = &self.peering.peer_id;
                     let accepted = peerings.accept_facts(id, peer_id, &facts).await;
                     if let Err(why @ PeeringWriteError::Refused(_)) = accepted {
                         return SessionEnd::Failed(why.to_string());
@@ -264,7 +266,8 @@ impl PeerSession<'_> {
 
     /// Sends changes of the exports and of this cluster's facts, and heartbeats.
     async fn send(&self, outgoing: &mpsc::Sender<v1::PeerMessage>) -> SessionEnd {
-        let (core, name) = (&self.peerings.core, &self.peering.name);
+        let core = &self.peerings.core;
+        let name = &self.peering.name;
         let topics = exported_topics();
         let mut stop = core.stop.subscribe();
         // Those of the greeting may have changed before the other end answered, so they are sent once more.
@@ -274,7 +277,8 @@ impl PeerSession<'_> {
         loop {
             // Created before the state is read, so that no change is missed.
             let changed = core.published.hub().watch(&topics);
-            let (begun, state) = (core.clock.monotonic(), core.state());
+            let begun = core.clock.monotonic();
+            let state = core.state();
             if let Some(end) = self.end_of(&state) {
                 if end == SessionEnd::Deleted {
                     let farewell = message(Message::Terminated(v1::PeerTerminated {}));
@@ -329,7 +333,8 @@ impl PeerSession<'_> {
     /// Returns `false` if the connection is closed.
     async fn transmit(&self, outgoing: &mpsc::Sender<v1::PeerMessage>, content: Message) -> bool {
         let is_sent = outgoing.send(message(content)).await.is_ok();
-        let (streams, name) = (&self.peerings.streams, &self.peering.name);
+        let streams = &self.peerings.streams;
+        let name = &self.peering.name;
         streams.note(name, StreamEvent::Sent);
         is_sent
     }

@@ -53,7 +53,8 @@ impl StreamStatuses {
         let stream = streams.entry(peer.to_owned()).or_default();
         stream.number += 1;
         stream.is_connected = true;
-        (stream.heartbeat, stream.received) = (Some(now), Some(now));
+        stream.heartbeat = Some(now);
+        stream.received = Some(now);
         stream.error = None;
         OpenStream {
             statuses: self,
@@ -216,7 +217,8 @@ mod tests {
             last_heartbeat: age.map(Duration::from_secs),
             ..PeeringStreamStatus::default()
         };
-        let (connected, old) = (status(true, Some(9)), status(false, Some(1)));
+        let connected = status(true, Some(9));
+        let old = status(false, Some(1));
         let never = status(false, None);
         for (one, other, expected) in [
             (&connected, &old, &connected),

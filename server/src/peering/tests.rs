@@ -107,7 +107,8 @@ async fn export(server: &Server, services: &[&str], peer: &str) {
 
 /// Name and port of each instance that is imported from a peer.
 fn imported(server: &Server, peer: &str) -> Vec<(String, u32)> {
-    let (import, trace) = (server.state().imported(peer), ReadTrace::off());
+    let import = server.state().imported(peer);
+    let trace = ReadTrace::off();
     let instances = import.read(&trace).all_instances().rows;
     let instances = instances.iter();
     instances
@@ -126,7 +127,8 @@ async fn status(server: &Server, peer: &str) -> PeeringStreamStatus {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn exported_services_stay_until_either_side_ends_the_peering() {
-    let (east, west) = (started("dc1").await, started("dc2").await);
+    let east = started("dc1").await;
+    let west = started("dc2").await;
     register(&east, "orders", 80).await;
     register(&east, "secret", 81).await;
     export(&east, &["orders"], "west").await;
@@ -204,7 +206,8 @@ async fn exported_services_stay_until_either_side_ends_the_peering() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn addresses_that_an_operator_has_set_stay() {
-    let (east, west) = (started("dc1").await, started("dc2").await);
+    let east = started("dc1").await;
+    let west = started("dc2").await;
     let port = east.parts.core.config.peering[0].port();
     let external = vec![format!("localhost:{port}")];
     let request = PeeringTokenRequest {
@@ -227,7 +230,8 @@ async fn addresses_that_an_operator_has_set_stay() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn refused_requests_have_a_reason_and_change_nothing() {
-    let (east, west) = (started("dc1").await, started("dc2").await);
+    let east = started("dc1").await;
+    let west = started("dc2").await;
     let old = token(&east, "west").await.unwrap();
     let new = token(&east, "west").await.unwrap();
     for (server, peer, token, expected) in [
@@ -286,7 +290,8 @@ async fn a_full_import_follows_only_health_and_removals_until_it_has_room() {
     };
     let row = |name: &str, port| (name.to_owned(), port);
 
-    let (mut large, mut orders) = (service("large", 1).await, service("orders", 2).await);
+    let mut large = service("large", 1).await;
+    let mut orders = service("orders", 2).await;
     let instance = large.instances[0].service.as_mut().unwrap();
     instance.meta.insert("note".into(), "x".repeat(1_000));
     let both = [row("large", 1), row("orders", 2)];

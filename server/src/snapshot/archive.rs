@@ -176,7 +176,8 @@ pub(crate) fn read_with(
     new_file: &dyn Fn() -> io::Result<File>,
 ) -> Result<(ArchiveMeta, VerifiedArchive), ArchiveError> {
     let mut tar = tar::Archive::new(flate2::read::GzDecoder::new(from));
-    let (mut meta, mut sums) = (None, None);
+    let mut meta = None;
+    let mut sums = None;
     let mut state = None;
     for entry in tar.entries()? {
         let mut entry = entry?;

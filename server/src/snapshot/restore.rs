@@ -111,10 +111,8 @@ async fn restore_archive(
         return Err(ServerError::Invalid(text));
     }
     let machines = RestoredMachines::of(archived.state(), &server.state());
-    let (cluster, agents) = (
-        archived.state().cluster_id().to_owned(),
-        agent_addresses(archived.state()),
-    );
+    let cluster = archived.state().cluster_id().to_owned();
+    let agents = agent_addresses(archived.state());
     drop(archived);
     let staged = stage_restore(server, &commit, verified).await;
     if let Err(cause) = &staged {

@@ -30,7 +30,8 @@ impl RestoredSecrets {
         recipients: &[bytes::Bytes],
     ) -> Self {
         let trace = ReadTrace::off();
-        let (theirs, own) = (archive.read(&trace), ours.read(&trace));
+        let theirs = archive.read(&trace);
+        let own = ours.read(&trace);
         let ca = theirs.mesh_ca().rows;
         // An older archive of this mesh must not undo a rotation.
         let is_our_mesh = |ca: &v1::MeshCa| {

@@ -22,7 +22,8 @@ const PIECES_WAITING_MAX: usize = 16;
 ///
 /// Returns the catalog index of the snapshot. Call [`ServerCore::barrier`] first if the snapshot must not be stale.
 pub(crate) fn save(server: &ServerCore) -> Result<(u64, ArchiveStream), ServerError> {
-    let (state, status) = (server.state(), server.status());
+    let state = server.state();
+    let status = server.status();
     let servers = status.members.iter().map(|m| ArchiveServer {
         suffrage: u8::from(!m.voter),
         id: m.peer.id.to_string(),

@@ -109,7 +109,8 @@ mod tests {
 
     #[test]
     fn a_row_keeps_no_frame_in_memory_and_shares_an_unchanged_value() {
-        let (bytes, trace) = (snapshot_with_keys(2), ReadTrace::off());
+        let bytes = snapshot_with_keys(2);
+        let trace = ReadTrace::off();
         let row = |catalog: &Catalog| {
             catalog
                 .state()

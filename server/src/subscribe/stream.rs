@@ -324,7 +324,8 @@ impl SubscriberStream {
             .any(|topic| self.check_topic(topic).is_ok())
         {
             self.denied.clear();
-            (self.is_retry_due, self.bookmark_due) = (true, true);
+            self.is_retry_due = true;
+            self.bookmark_due = true;
         }
         let changed = self.topics.iter().filter(|(_, seat)| {
             let schema = self.check_topic(&seat.feed.topic);
@@ -450,7 +451,8 @@ impl SubscriberStream {
             return;
         }
         let tokens = &self.permit.shared.tokens;
-        let (token, read) = (self.token.reveal(), AclAccess::Read);
+        let token = self.token.reveal();
+        let read = AclAccess::Read;
         self.is_default_noted = tokens.note_default(token, self.agent, read, |permissions| {
             missing_permission(permissions, topic)
         });

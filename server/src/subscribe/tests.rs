@@ -261,7 +261,8 @@ impl Agent {
                 panic!("not a part");
             };
             let frame = ViewFrame::decode(part.frame).unwrap();
-            let (whole, more) = (frame.whole, frame.more);
+            let whole = frame.whole;
+            let more = frame.more;
             self.view = self.view.with_view_frame(frame).unwrap().0;
             if !more {
                 return (part.id, whole);

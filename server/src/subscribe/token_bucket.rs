@@ -16,7 +16,8 @@ pub(super) struct StreamTokenBucket {
 
 impl StreamTokenBucket {
     pub(super) fn new(per_second: u32, burst: u32) -> Self {
-        let (per_second, burst) = (u64::from(per_second.max(1)), u64::from(burst.max(1)));
+        let per_second = u64::from(per_second.max(1));
+        let burst = u64::from(burst.max(1));
         Self {
             per_second,
             burst,

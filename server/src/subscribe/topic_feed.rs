@@ -155,7 +155,8 @@ impl TopicFeed {
         let Some(slice) = &now.slice else {
             return NextUpdate::Nothing;
         };
-        let (index, epoch) = (slice.index(), slice.restore_epoch());
+        let index = slice.index();
+        let epoch = slice.restore_epoch();
         let from = match has {
             SubscriberPosition::Sent(had) if had == version => return NextUpdate::Nothing,
             SubscriberPosition::Sent(had) => now

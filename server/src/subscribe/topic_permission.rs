@@ -248,18 +248,15 @@ mod tests {
                 }),
             }));
         }
-        let (node, web) = (
-            identity::node_rules("n1"),
-            identity::service_rules("shop/web"),
-        );
+        let node = identity::node_rules("n1");
+        let web = identity::service_rules("shop/web");
         let namespaces = |rules: &[&Vec<v1::AclRule>], topic: ViewTopic, known: RecordSchema| {
             let tokens = rules.iter().map(|rules| holder_of((*rules).clone()));
             let schema = permitted_schema(tokens, catalog.state(), &topic, &known, None).ok()?;
             Some(["shop", "mail"].map(|name| schema.has_namespace(name)))
         };
-        let (current, older) = (RecordSchema::default, || {
-            RecordSchema::of_agent(&Default::default())
-        });
+        let current = RecordSchema::default;
+        let older = || RecordSchema::of_agent(&Default::default());
         assert_eq!(
             namespaces(&[&node], ViewTopic::Services, current()),
             Some([false, false])

@@ -190,7 +190,8 @@ mod tests {
     #[test]
     fn no_deadline_comes_early_across_restarts_and_elections() {
         for seed in 1..=200 {
-            let (mut cluster, mut random) = (Cluster::new(), Random(seed));
+            let mut cluster = Cluster::new();
+            let mut random = Random(seed);
             for _ in 0..200 {
                 let quiet = [10, 1_000, 100_000][random.server()];
                 cluster.real += random.below(quiet);
@@ -201,7 +202,8 @@ mod tests {
                 }
             }
             for pair in cluster.log.windows(2) {
-                let (passed, counted) = (pair[1].2 - pair[0].2, pair[1].1 - pair[0].1);
+                let passed = pair[1].2 - pair[0].2;
+                let counted = pair[1].1 - pair[0].1;
                 assert!(counted <= passed, "seed {seed}: {pair:?}");
             }
         }
@@ -209,13 +211,15 @@ mod tests {
 
     #[test]
     fn servers_that_stay_up_lose_no_time_over_leader_changes() {
-        let (mut cluster, mut random) = (Cluster::new(), Random(7));
+        let mut cluster = Cluster::new();
+        let mut random = Random(7);
         cluster.write();
         for _ in 0..200 {
             cluster.real += random.below(100_000);
             cluster.lead(random.server());
         }
-        let (first, last) = (cluster.log[0], cluster.log[cluster.log.len() - 1]);
+        let first = cluster.log[0];
+        let last = cluster.log[cluster.log.len() - 1];
         assert_eq!(last.1 - first.1, last.2 - first.2);
     }
 }

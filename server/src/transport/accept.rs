@@ -120,9 +120,13 @@ impl ServerPortAcceptor {
                 self.max_conns_per_client.refused(from, limit);
                 continue;
             };
-            let (tls, limit, us) = (self.tls.clone(), self.handshake_timeout, self.us.clone());
-            let (raft, rpc, agents, enrol) =
-                (raft.clone(), rpc.clone(), agents.clone(), enrol.clone());
+            let tls = self.tls.clone();
+            let limit = self.handshake_timeout;
+            let us = self.us.clone();
+            let raft = raft.clone();
+            let rpc = rpc.clone();
+            let agents = agents.clone();
+            let enrol = enrol.clone();
             let home = if (self.is_server)(from.ip()) {
                 Handle::current()
             } else {
@@ -220,7 +224,8 @@ async fn identify_protocol(
         tcp.read_exact(&mut first).await?;
         return Ok((ConnectionKind::Enrol, Box::new(tcp)));
     }
-    let (mut server_of, mut credential) = (None, AgentCredential::NotRequired);
+    let mut server_of = None;
+    let mut credential = AgentCredential::NotRequired;
     let (mut stream, no_server): (ServerPortConnection, _) = match (tls, first[0] == TLS_HANDSHAKE)
     {
         (Some(tls), true) => {
@@ -383,7 +388,8 @@ mod tests {
             let mut builder = tokio::runtime::Builder::new_multi_thread();
             builder.worker_threads(1).enable_all().build().unwrap()
         };
-        let (raft, general) = (single(), single());
+        let raft = single();
+        let general = single();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
         let at = listener.local_addr().unwrap();
@@ -428,7 +434,8 @@ mod tests {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (dialed, accepted) = tokio::join!(connect(&address), listener.accept());
-        let (mut dialed, (accepted, _)) = (dialed.unwrap(), accepted.unwrap());
+        let mut dialed = dialed.unwrap();
+        let (accepted, _) = accepted.unwrap();
         dialed.write_all(&[RPC]).await.unwrap();
         let same = accepted.as_fd().try_clone_to_owned().unwrap();
         identify_protocol(

@@ -73,7 +73,8 @@ impl AgentAdmission {
         credential: &AgentCredential,
     ) -> Option<(&'static str, String)> {
         let state = self.published.load();
-        let (theirs, ours) = (&greeting.cluster_id, state.cluster_id());
+        let theirs = &greeting.cluster_id;
+        let ours = state.cluster_id();
         if !theirs.is_empty() && !ours.is_empty() && theirs != ours {
             let text = format!(
                 "the agent {:?} belongs to cluster {theirs}, this server to {ours}",
@@ -88,10 +89,8 @@ impl AgentAdmission {
             }
             AgentCredential::Certificate { key_hash } => Some(&key_hash[..]),
             AgentCredential::Token => {
-                let (permissions, node) = (
-                    self.tokens.permissions(&greeting.token),
-                    &greeting.node_name,
-                );
+                let permissions = self.tokens.permissions(&greeting.token);
+                let node = &greeting.node_name;
                 if !permissions.allows(AclResource::Node, node, AclAccess::Write) {
                     let why = permissions.refusal(AclResource::Node, node, AclAccess::Write);
                     return Some((
@@ -115,7 +114,8 @@ impl AgentAdmission {
         claimed_node: &str,
         certificate: &MachineCertificate,
     ) -> Option<(&'static str, String)> {
-        let (node, key_hash) = (&certificate.node, &certificate.key_hash);
+        let node = &certificate.node;
+        let key_hash = &certificate.key_hash;
         let is_from_here = self.is_from_here(certificate);
         if is_from_here {
             match state.certificate_refusal(node, key_hash, certificate.joined_millis) {
@@ -186,7 +186,8 @@ impl AgentAdmission {
         greeting: v1::AgentGreeting,
         credential: AgentCredential,
     ) {
-        let (ticks, mut checked) = (self.ticks.join(), None);
+        let ticks = self.ticks.join();
+        let mut checked = None;
         loop {
             let version = Some(self.tokens.version());
             if version != checked

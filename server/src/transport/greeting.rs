@@ -171,7 +171,8 @@ mod tests {
     #[tokio::test]
     async fn both_sides_learn_the_identity_of_the_other() {
         let (mut near, mut far) = tokio::io::duplex(64);
-        let (greeting, us) = (caller("dc1"), server());
+        let greeting = caller("dc1");
+        let us = server();
         let (welcomed, greeted) = tokio::join!(
             send_greeting(&mut near, &greeting),
             accept_greeting(&mut far, &us, None, |_| None)

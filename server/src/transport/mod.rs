@@ -257,7 +257,8 @@ async fn dial_with_timeout<T>(
 
 impl RaftDialer for ServerTransport {
     fn dial(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Box<dyn RaftStream>>> {
-        let (transport, address) = (self.clone(), self.address_of(peer));
+        let transport = self.clone();
+        let address = self.address_of(peer);
         Box::pin(async move { transport.dial_protocol(&address, RAFT).await })
     }
 }

@@ -112,7 +112,8 @@ mod tests {
     #[test]
     fn a_moved_connection_outlives_the_runtime_that_accepted_it() {
         let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
-        let (first, second) = (runtime(), runtime());
+        let first = runtime();
+        let second = runtime();
         let moves = SocketMove::default();
         let (mut client, mut accepted) = first.block_on(async {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();

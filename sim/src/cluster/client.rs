@@ -58,7 +58,8 @@ impl ClusterClient {
 
     /// Another client on the same machine, for a request beside others.
     pub(super) fn fork(&mut self) -> Self {
-        let (network, seed) = (self.network.clone(), self.rng.random());
+        let network = self.network.clone();
+        let seed = self.rng.random();
         Self {
             leader: self.leader,
             ..Self::new(network, self.machine, seed)

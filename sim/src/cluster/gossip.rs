@@ -118,7 +118,8 @@ impl GossipPool {
 
     /// Loses everything from one machine to another for a while.
     pub(super) fn cut(&self, from: u64, to: u64, time: Duration) {
-        let (from, to) = (agent::address(from), agent::address(to));
+        let from = agent::address(from);
+        let to = agent::address(to);
         self.0.lock().world.cut(from, to, time);
     }
 

@@ -46,7 +46,8 @@ impl MachineLinks {
 
     /// When data arrives that is sent now.
     pub(super) fn arrival(&mut self, from: u64, to: u64) -> Instant {
-        let (mut sent, mut pause) = (Instant::now(), RETRANSMIT.0);
+        let mut sent = Instant::now();
+        let mut pause = RETRANSMIT.0;
         while self.is_cut(from, to, sent) || self.rng.random_bool(LOSS) {
             sent += pause;
             pause = (pause * 2).min(RETRANSMIT.1);
@@ -58,7 +59,8 @@ impl MachineLinks {
     /// When the end of a connection arrives that is closed now. It does not depend on random numbers, because the order
     /// in which the connections of a killed process end must not matter.
     pub(super) fn end_arrival(&self, from: u64, to: u64) -> Instant {
-        let (mut sent, mut pause) = (Instant::now(), RETRANSMIT.0);
+        let mut sent = Instant::now();
+        let mut pause = RETRANSMIT.0;
         while self.is_cut(from, to, sent) {
             sent += pause;
             pause = (pause * 2).min(RETRANSMIT.1);

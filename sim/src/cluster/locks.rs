@@ -108,7 +108,8 @@ async fn hold(
 pub(super) fn check_holds(mut holds: Vec<LockHold>) -> Result<(), String> {
     holds.sort_by_key(|hold| (hold.lock, hold.from));
     for pair in holds.windows(2) {
-        let (first, second) = (&pair[0], &pair[1]);
+        let first = &pair[0];
+        let second = &pair[1];
         if first.lock == second.lock && second.from < first.until {
             return Err(format!(
                 "sessions {} and {} held lock {} at the same time",

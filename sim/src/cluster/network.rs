@@ -215,7 +215,9 @@ impl RaftDialer for SimulatedDialer {
         &self,
         peer: &Peer,
     ) -> Pin<Box<dyn Future<Output = io::Result<Box<dyn RaftStream>>> + Send>> {
-        let (network, from, to) = (self.network.clone(), self.from, number_of(peer));
+        let network = self.network.clone();
+        let from = self.from;
+        let to = number_of(peer);
         Box::pin(async move {
             let to = to.ok_or(io::ErrorKind::AddrNotAvailable)?;
             network.transfer(from, to).await;

@@ -93,10 +93,8 @@ impl ClusterRun {
             .copied()
             .filter(|number| *number != leader)
             .collect();
-        let (machine, long) = (
-            self.agents[0].machine,
-            Duration::from_secs(self.rng.random_range(3..60)),
-        );
+        let machine = self.agents[0].machine;
+        let long = Duration::from_secs(self.rng.random_range(3..60));
         match outage {
             Outage::AgentPauses => self.gossip.pause(machine, SHORT_ABSENCE),
             Outage::AgentCrashes => {
@@ -168,7 +166,8 @@ impl ClusterRun {
     }
 
     async fn time_to_write(&mut self, limit: Duration) -> Result<Duration, String> {
-        let (begun, mut client) = (Instant::now(), self.client(CLIENTS_FROM));
+        let begun = Instant::now();
+        let mut client = self.client(CLIENTS_FROM);
         let entry = KvEntry {
             key: "probe".into(),
             ..KvEntry::default()

@@ -132,7 +132,9 @@ impl ClusterRun {
     async fn run(mut self, time: Duration) -> Result<ClusterReport, String> {
         let process = self.boot().await?;
         let end = Instant::now() + time;
-        let (begun, mut users, mut lockers) = (self.begun, Vec::new(), Vec::new());
+        let begun = self.begun;
+        let mut users = Vec::new();
+        let mut lockers = Vec::new();
         for number in 0..CLIENTS {
             let client = self.client(CLIENTS_FROM + number);
             if number < KEY_CLIENTS {
@@ -158,7 +160,8 @@ impl ClusterRun {
                 self.start_agent(number).await?;
             }
         }
-        let (mut operations, mut holds) = (Vec::new(), Vec::new());
+        let mut operations = Vec::new();
+        let mut holds = Vec::new();
         for user in users {
             operations.extend(user.await.map_err(|end| format!("a client ended: {end}"))?);
         }
@@ -181,7 +184,8 @@ impl ClusterRun {
 
     pub(super) async fn start_agent(&mut self, number: usize) -> Result<(), String> {
         let client = self.client(self.agents[number].machine);
-        let (begun, seed) = (self.begun, self.rng.random());
+        let begun = self.begun;
+        let seed = self.rng.random();
         let agent = &mut self.agents[number];
         self.gossip.start(agent.machine, &[]);
         agent.start(client, begun, seed).await

@@ -166,7 +166,8 @@ async fn perform_duties(number: u64, server: SimulatedServer, gossip: GossipPool
 async fn watch_clock(number: u64, server: SimulatedServer, network: SimulatedNetwork) {
     loop {
         sleep(CLOCK_INTERVAL).await;
-        let (status, mut hellos) = (server.raft.status(), BTreeMap::new());
+        let status = server.raft.status();
+        let mut hellos = BTreeMap::new();
         for voter in status.other_members().filter(|member| member.voter) {
             let link = (number, number_of(&voter.peer).unwrap_or_default());
             let hello = network.call(link, CLOCK_INTERVAL, |other| async move {

@@ -122,7 +122,8 @@ impl AsyncRead for SimulatedStream {
         let this = self.get_mut();
         loop {
             let next = {
-                let (mut input, now) = (this.input.lock(), Instant::now());
+                let mut input = this.input.lock();
+                let now = Instant::now();
                 match input.next_arrival() {
                     None => {
                         input.reader = Some(cx.waker().clone());

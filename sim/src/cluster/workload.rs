@@ -100,7 +100,8 @@ impl KeyUser {
     }
 
     fn choose_request(&mut self, key: u64) -> KvRequest {
-        let (value, session) = (self.next_value, self.number);
+        let value = self.next_value;
+        let session = self.number;
         self.next_value += 1;
         let index = match self.last_read {
             (last, index) if last == key => index,

@@ -15,8 +15,10 @@ fn clusters_keep_their_promises_and_a_seed_repeats_its_run() {
     run_seeds(0..seeds, TIME, |seed, result| {
         results.lock().unwrap().insert(seed, result);
     });
-    let (mut failures, mut faults) = (Vec::new(), FaultCounts::default());
-    let (mut commits, mut lock_holds) = (0, 0);
+    let mut failures = Vec::new();
+    let mut faults = FaultCounts::default();
+    let mut commits = 0;
+    let mut lock_holds = 0;
     let results = results.into_inner().unwrap();
     for (seed, result) in &results {
         match result {

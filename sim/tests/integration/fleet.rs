@@ -10,7 +10,8 @@ use weft_sim::{SimulatedAgent, World, agent};
 fn thirty_replacements_leave_the_state_no_larger_than_three() {
     let mut fleet = SimulatedFleet::start(1, weft_harness::times(8, 30)).unwrap();
     let sizes: Vec<_> = (0..30).map(|_| fleet.replace().unwrap()).collect();
-    let (third, last) = (sizes[2], sizes[29]);
+    let third = sizes[2];
+    let last = sizes[29];
     println!("after 3: {third:?}\nafter 30: {last:?}");
     assert!(
         last.snapshot_bytes <= third.snapshot_bytes && last.members <= third.members,

@@ -14,7 +14,8 @@ fn pools_agree_once_the_faults_are_over() {
     let seeds = u64::from(weft_harness::times(30, 300));
     let first = std::env::var("WEFT_SEED").ok().map(|s| s.parse().unwrap());
     let (from, to) = first.map_or((0, seeds), |seed| (seed, seed + 1));
-    let (next, failures) = (AtomicU64::new(from), Mutex::new(Vec::new()));
+    let next = AtomicU64::new(from);
+    let failures = Mutex::new(Vec::new());
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);

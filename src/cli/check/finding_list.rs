@@ -67,7 +67,9 @@ impl GroupedFindings {
     }
 
     pub(super) fn lines(&self, is_verbose: bool) -> Vec<String> {
-        let (mut lines, mut by_check, mut hidden) = (Vec::new(), BTreeMap::<_, usize>::new(), 0);
+        let mut lines = Vec::new();
+        let mut by_check = BTreeMap::<_, usize>::new();
+        let mut hidden = 0;
         for group in &self.groups {
             let cause = &self.findings[group.cause];
             let seen = by_check.entry(&cause.finding.id).or_default();

@@ -154,7 +154,8 @@ async fn follow(client: Arc<AgentHttpClient>, topic: FeedTopic, tell: mpsc::Send
                 // The agent may have been restarted with a different state.
                 // With the hash of its plan, the proxy gets no older one.
                 if !matches!(topic, FeedTopic::Plan(_)) {
-                    (at, last) = (FeedPosition::Start, None);
+                    at = FeedPosition::Start;
+                    last = None;
                 }
                 tokio::time::sleep(backoff.fail()).await;
             }

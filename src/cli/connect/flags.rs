@@ -170,7 +170,8 @@ mod tests {
         assert_eq!(registration["Proxy"]["Upstreams"][0]["LocalBindPort"], 8181);
         described.application = None;
         assert!(described.registration().is_err());
-        (described.application, described.listen) = (Some("x"), Some("y"));
+        described.application = Some("x");
+        described.listen = Some("y");
         assert!(described.registration().is_err());
     }
 }

@@ -252,7 +252,8 @@ async fn run_with_envoy(client: AgentHttpClient, args: &ConnectEnvoyArgs, kind: 
 
 /// Prints where the gateway listens, and its problems, whenever they change.
 async fn report_state(client: &AgentHttpClient, id: &str) -> CliResult {
-    let (mut last, mut known) = (String::new(), BTreeSet::new());
+    let mut last = String::new();
+    let mut known = BTreeSet::new();
     loop {
         // Without a response, the last state is the best guess.
         if let Ok(proxies) = client
@@ -320,7 +321,8 @@ impl ConnectEnvoyArgs {
         )
         .name();
         let mut tagged = Map::new();
-        let (mut address, mut port) = (String::new(), DEFAULT_PORT);
+        let mut address = String::new();
+        let mut port = DEFAULT_PORT;
         if let Some(text) = &self.address {
             (address, port) = parse_address("-address", text)?;
             let lan = json!({"Address": address, "Port": port});

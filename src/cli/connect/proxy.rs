@@ -208,7 +208,8 @@ impl ForegroundProxy {
 
     async fn until_stopped(mut self, mut signals: ForwardedSignals) -> CliResult {
         let (mut feed, mut updates) = AgentFeed::new(self.client.clone());
-        let (hold, registered) = (self.claim.take(), self.registered.take());
+        let hold = self.claim.take();
+        let registered = self.registered.take();
         let kept = async {
             match &hold {
                 Some(hold) => hold.renew_until_taken().await,
@@ -457,7 +458,8 @@ impl ConnectProxyArgs {
         if self.service.is_some() {
             return Ok(None);
         }
-        let (proxy_id, sidecar_for) = (self.proxy_id.clone(), self.sidecar_for.clone());
+        let proxy_id = self.proxy_id.clone();
+        let sidecar_for = self.sidecar_for.clone();
         let found = registered_proxy(client, proxy_id, sidecar_for).await;
         found.map(Some)
     }

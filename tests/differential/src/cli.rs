@@ -124,13 +124,16 @@ fn run(arguments: &Arguments) -> Result<Report> {
         known
     };
     let families = load(arguments)?;
-    let (next, book) = (AtomicUsize::new(0), Mutex::new((known, Report::default())));
+    let next = AtomicUsize::new(0);
+    let book = Mutex::new((known, Report::default()));
     std::thread::scope(|scope| {
         for worker in 0..arguments
             .jobs
             .min(u8::try_from(families.len()).unwrap_or(u8::MAX))
         {
-            let (next, book, families) = (&next, &book, &families);
+            let next = &next;
+            let book = &book;
+            let families = &families;
             let recipes = [consul.moved(2 * worker), weft.moved(2 * worker)];
             scope.spawn(move || {
                 while let Some(family) = families.get(next.fetch_add(1, Ordering::Relaxed)) {
@@ -341,7 +344,8 @@ pub(crate) fn judge(
         counts.known += found - deltas.len();
         if !deltas.is_empty() {
             counts.mismatches += 1;
-            let (family, story) = (family.name.clone(), story.name.clone());
+            let family = family.name.clone();
+            let story = story.name.clone();
             report.mismatches.push(Mismatch {
                 family,
                 story,

@@ -210,7 +210,8 @@ fn shape(name: &str, value: &Value) -> String {
 
 /// `{name}` → `*`, where a variable stands.
 fn without_variables(text: &str) -> String {
-    let (mut out, mut rest) = (String::new(), text);
+    let mut out = String::new();
+    let mut rest = text;
     while let Some(at) = rest.find('{') {
         let (before, from) = rest.split_at(at);
         out.push_str(before);

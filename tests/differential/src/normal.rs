@@ -155,7 +155,8 @@ fn replace_whole(text: &str, found: &str, name: &str) -> String {
         rest.first().is_some_and(u8::is_ascii_digit)
             || (rest.first() == Some(&b'.') && rest.get(1).is_some_and(u8::is_ascii_digit))
     };
-    let (mut out, mut from) = (String::new(), 0);
+    let mut out = String::new();
+    let mut from = 0;
     for (at, _) in text.match_indices(found) {
         let end = at + found.len();
         let before = text.as_bytes()[..at].last();
@@ -212,7 +213,9 @@ fn replace_named_index(text: &str) -> String {
 
 fn replace_shape(text: &str, shape: &[u8], with: &str, tail: impl Fn(&[u8]) -> usize) -> String {
     let bytes = text.as_bytes();
-    let (mut out, mut from, mut at) = (String::new(), 0, 0);
+    let mut out = String::new();
+    let mut from = 0;
+    let mut at = 0;
     while at + shape.len() <= bytes.len() {
         let inside_word = at > 0 && bytes[at - 1].is_ascii_alphanumeric();
         if !inside_word && fits(&bytes[at..at + shape.len()], shape) {

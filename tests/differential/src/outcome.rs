@@ -159,7 +159,10 @@ fn json_body(answer: &Reply, body: &[u8]) -> Option<Value> {
 
 /// `compact` when no space stands between tokens, `pretty` when lines are broken; a last newline is told apart.
 fn form(body: &[u8]) -> &'static str {
-    let (mut quoted, mut escaped, mut spaces, mut lines) = (false, false, false, 0);
+    let mut quoted = false;
+    let mut escaped = false;
+    let mut spaces = false;
+    let mut lines = 0;
     for byte in body {
         match byte {
             _ if escaped => escaped = false,

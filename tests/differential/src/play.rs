@@ -210,7 +210,8 @@ impl Player<'_> {
     }
 
     fn send(&self, request: &Request, with: &Qualifiers) -> Result<Reply> {
-        let (target, body) = (self.fill(&request.target), self.body(&request.body)?);
+        let target = self.fill(&request.target);
+        let body = self.body(&request.body)?;
         if target.contains("cached") {
             self.views_of_now();
         }
@@ -289,12 +290,10 @@ impl Player<'_> {
                     .and_then(|s| s.parse().ok())
                     .map(Duration::from_secs),
             });
-        let (address, method, headers, body) = (
-            self.place.http,
-            request.method.clone(),
-            self.headers(with),
-            self.body(&request.body)?,
-        );
+        let address = self.place.http;
+        let method = request.method.clone();
+        let headers = self.headers(with);
+        let body = self.body(&request.body)?;
         let (sender, receiver) = mpsc::channel();
         std::thread::spawn(move || {
             let clock = Stopwatch::start();

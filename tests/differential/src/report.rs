@@ -61,7 +61,8 @@ impl Report {
 
     /// Why this is no full run, if it is none.
     pub(crate) fn shortfall(&self) -> Option<String> {
-        let (requests, stories) = (self.distinct.requests(), self.stories());
+        let requests = self.distinct.requests();
+        let stories = self.stories();
         (requests < LEAST_REQUESTS || stories < LEAST_STORIES).then(|| {
             format!(
                 "{requests} distinct requests and {stories} stories; a full run has at least \

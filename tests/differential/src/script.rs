@@ -292,7 +292,8 @@ fn parse_dig(rest: &str) -> Result<Verb> {
     let mut parts = rest.split(' ');
     let name = parts.next().context("DIG NAME TYPE")?.to_owned();
     let kind = parts.next().context("DIG NAME TYPE")?.to_owned();
-    let (mut tcp, mut edns) = (false, None);
+    let mut tcp = false;
+    let mut edns = None;
     for option in parts {
         match option.split_once('=') {
             None if option == "tcp" => tcp = true,
@@ -351,10 +352,16 @@ fn parse_until(rest: &str) -> Result<Until> {
 
 /// Splits a command line at spaces; single quotes keep them.
 fn words(line: &str) -> Result<Vec<String>> {
-    let (mut out, mut word, mut quoted, mut begun) = (Vec::new(), String::new(), false, false);
+    let mut out = Vec::new();
+    let mut word = String::new();
+    let mut quoted = false;
+    let mut begun = false;
     for c in line.chars() {
         match c {
-            '\'' => (quoted, begun) = (!quoted, true),
+            '\'' => {
+                quoted = !quoted;
+                begun = true;
+            }
             ' ' if !quoted => {
                 if begun {
                     out.push(std::mem::take(&mut word));

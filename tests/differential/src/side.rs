@@ -194,7 +194,8 @@ impl Side {
         let is_known =
             || self.body_contains(&health, "serfHealth") && self.body_contains(&node, "\"lan\"");
         wait::within(READY_LIMIT, || is_known().then_some(())).with_context(|| {
-            let (label, log) = (self.recipe.label, self.log_tail());
+            let label = self.recipe.label;
+            let log = self.log_tail();
             format!("{label}: datacenter {datacenter} was not reached within 30 s:\n{log}")
         })
     }

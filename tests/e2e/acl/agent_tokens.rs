@@ -31,7 +31,8 @@ fn dns_and_intentions_stay_current_without_the_agents_token_and_fail_without_any
         .clients(1)
         .with(r#"-hcl=acl { token_ttl = "2s" }"#)
         .start();
-    let (operator, agent) = (w.at(1), w.at(11));
+    let operator = w.at(1);
+    let agent = w.at(11);
     let place = |address: &str| {
         let node = json!({"Node": "far", "Address": address, "Service": {"Service": "cache"}});
         operator
@@ -62,10 +63,8 @@ fn dns_and_intentions_stay_current_without_the_agents_token_and_fail_without_any
         db.address(),
         &proxy("db", 21_000, db.address(), &[]),
     );
-    let (upstream, web) = (
-        format!("{}:9191", w.address(1)),
-        format!("{}:8080", w.address(1)).parse().unwrap(),
-    );
+    let upstream = format!("{}:9191", w.address(1));
+    let web = format!("{}:8080", w.address(1)).parse().unwrap();
     register(
         &operator,
         web,

@@ -16,7 +16,8 @@ use weft_harness::{Api, World, acl};
 fn a_server_that_is_behind_refuses_a_deleted_token() {
     in_own_network(|| {
         let w = World::servers(3).on_machines(Network::first()).start();
-        let (leader, follower) = (w.leader(), w.follower());
+        let leader = w.leader();
+        let follower = w.follower();
         let token = acl::token(&w.at(leader), r#"key_prefix "" { policy = "write" }"#);
         let stolen = w.at(follower).with_token(&token.secret);
         stolen.kv_put("password", "old");

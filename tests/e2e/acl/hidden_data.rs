@@ -226,10 +226,8 @@ fn add_visible(w: &World) {
 /// Adds hidden things with this name. Returns the id of the session, and the requests that remove all of them.
 fn add_hidden(w: &World, name: &str) -> (String, Vec<(usize, &'static str, String, Value)>) {
     let api = w.at(1);
-    let (meta, id) = (
-        json!({"owner": name, "value": SECRET_VALUE}),
-        format!("{name}-1"),
-    );
+    let meta = json!({"owner": name, "value": SECRET_VALUE});
+    let id = format!("{name}-1");
     let service = json!({"ID": id, "Name": name, "Tags": [name, SECRET_VALUE], "Meta": meta, "Port": 9090, "Check": {"TTL": "1h", "Status": "passing", "Notes": format!("{name} {SECRET_VALUE}")}});
     let mut removals = Vec::new();
     for n in [1, 11] {
@@ -381,7 +379,8 @@ fn assert_same(probes: &[(Api, String)], before: &[Vec<String>]) {
 
 /// Fills a namespace with things that have this name. Returns the requests that remove them.
 fn add_to_namespace(w: &World, namespace: &str, name: &str) -> Vec<(usize, &'static str, String)> {
-    let (api, meta) = (w.at(1), json!({"owner": name, "value": SECRET_VALUE}));
+    let api = w.at(1);
+    let meta = json!({"owner": name, "value": SECRET_VALUE});
     let mut removals = Vec::new();
     for n in [1, 11] {
         let check = json!({"TTL": "1h", "Status": "passing", "Notes": SECRET_VALUE});
@@ -491,7 +490,8 @@ fn no_response_has_the_hidden_part_of_something_visible() {
         web,
         &proxy("web", 21_001, web, &[("alpha", &upstream)]),
     );
-    let (owner, mut requests) = (api.as_service("alpha"), requests());
+    let owner = api.as_service("alpha");
+    let mut requests = requests();
     for path in ["allowed", "denied"].map(|first| format!("/{first}/{SECRET_VALUE}")) {
         requests.push(w.until("the owner to see the failed request", || {
             Api::new(&upstream).get(&path).ok()?;

@@ -41,7 +41,8 @@ fn login(w: &World, bearer: &str) -> Output {
 
 #[test]
 fn logins_go_on_while_a_provider_replaces_its_key_and_stops() {
-    let (w, provider) = (acl::denying(1).start(), TokenIssuer::start());
+    let w = acl::denying(1).start();
+    let provider = TokenIssuer::start();
     let config = json!({
         "OIDCDiscoveryURL": provider.url(), "BoundAudiences": ["weft"],
         "ClaimMappings": {"svc": "service"},
@@ -105,7 +106,8 @@ fn a_public_client_logs_in_without_a_secret() {
 }
 
 fn check_browser_login(client_secret: Option<&str>) {
-    let (w, provider) = (acl::denying(1).start(), TokenIssuer::start());
+    let w = acl::denying(1).start();
+    let provider = TokenIssuer::start();
     let config = json!({
         "OIDCDiscoveryURL": provider.url(), "OIDCClientID": "weft", "OIDCClientSecret": client_secret,
         "AllowedRedirectURIs": [REDIRECT], "ClaimMappings": {"svc": "service"},

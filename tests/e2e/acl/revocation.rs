@@ -29,7 +29,8 @@ fn join_again(w: &mut World, n: usize) {
 #[test]
 fn one_command_locks_a_machine_out_and_its_name_can_be_used_again() {
     let mut w = World::servers(1).clients(2).start();
-    let (operator, node) = (w.at(1), w.node(11));
+    let operator = w.at(1);
+    let node = w.node(11);
     let db = format!("{}:9090", w.address(11)).parse().unwrap();
     register(&w.at(11), db, &proxy("db", 21_000, db, &[]));
     w.until("the proxy to be in the catalog", || {
@@ -81,7 +82,8 @@ fn one_command_locks_a_machine_out_and_its_name_can_be_used_again() {
 #[test]
 fn revocation_reaches_a_machine_that_has_left_and_survives_a_restore() {
     let mut w = World::servers(1).clients(2).start();
-    let (operator, node) = (w.at(1), w.node(11));
+    let operator = w.at(1);
+    let node = w.node(11);
     let run = |w: &World, arguments: &[&str]| {
         let output = w.cli(1, arguments);
         assert!(output.status.success(), "{}", output_text(&output));
@@ -214,10 +216,8 @@ fn servers_renew_their_certificates_with_the_key_that_one_of_them_has() {
                 .unwrap();
         facts.not_after =
             facts.not_before + weft_identity::pki::BACKDATED.as_secs().cast_signed() + 12;
-        let (key, now) = (
-            weft_identity::pki::public_key(&key).unwrap(),
-            weft_proto::clock::Clock::wall(&weft_proto::clock::SystemClock::new()),
-        );
+        let key = weft_identity::pki::public_key(&key).unwrap();
+        let now = weft_proto::clock::Clock::wall(&weft_proto::clock::SystemClock::new());
         std::fs::write(
             &file,
             weft_identity::enrolment::renew_server_certificate(

@@ -64,7 +64,8 @@ fn revocation_closes_open_connections_and_refuses_new_connections() {
         "-hcl=tls { https { verify_incoming = true } grpc { verify_incoming = true } }",
     );
     let w = w.start();
-    let (lost, other) = (machine_identity(&w, 11), machine_identity(&w, 12));
+    let lost = machine_identity(&w, 11);
+    let other = machine_identity(&w, 12);
     let addresses = [1, 12].map(|n| [HTTPS_PORT, GRPC_PORT].map(|port| (w.address(n), port)));
     let addresses = addresses.as_flattened();
     let open: Vec<_> = addresses

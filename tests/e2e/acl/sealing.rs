@@ -32,7 +32,8 @@ fn revealing(dir: &Path) -> Vec<String> {
 #[test]
 fn a_data_directory_reveals_nothing_once_there_is_a_key() {
     let w = World::plain(1).with("-hcl=acl { enable_token_persistence = true }");
-    let (data_dir, key_file) = (w.data_dir(1), w.path("sealing-key"));
+    let data_dir = w.data_dir(1);
+    let key_file = w.path("sealing-key");
     // As Consul and earlier versions leave them.
     files::create_directory(&data_dir.join("serf"), 0o700).unwrap();
     for (file, text) in [
@@ -56,7 +57,8 @@ fn a_data_directory_reveals_nothing_once_there_is_a_key() {
     assert_eq!(revealing(&data_dir), all);
 
     let use_keys = |keys: &str| files::write(&key_file, keys.as_bytes(), 0o600).unwrap();
-    let (old, new) = ("o".repeat(40), "n".repeat(40));
+    let old = "o".repeat(40);
+    let new = "n".repeat(40);
     w.kill(1);
     w.argument(
         1,

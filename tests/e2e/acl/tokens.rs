@@ -18,7 +18,8 @@ const ANONYMOUS: &str = "00000000-0000-0000-0000-000000000002";
 /// Writes and reads a key at each server in turn. Returns how many requests succeeded, and the texts of all refusals.
 fn use_a_key(servers: &[Api], over: &AtomicBool) -> (u64, Vec<String>) {
     let path = "/v1/kv/orders/1";
-    let (mut succeeded, mut refused) = (0, Vec::new());
+    let mut succeeded = 0;
+    let mut refused = Vec::new();
     for (n, api) in (0_u64..).zip(servers.iter().cycle()) {
         if over.load(Ordering::SeqCst) {
             break;
@@ -148,7 +149,8 @@ fn an_agent_goes_on_with_the_rights_it_knows_when_no_server_responds() {
     let rules =
         "service_prefix \"web\" { policy = \"read\" }\nnode_prefix \"\" { policy = \"read\" }";
     let reader = acl::token(&w.at(1), rules).secret;
-    let (agent, address) = (w.at(11), w.address(11));
+    let agent = w.at(11);
+    let address = w.address(11);
     let reads = [
         ("/v1/health/service/web?cached", "10.1.0.1"),
         ("/v1/agent/services", "web-local"),

@@ -132,7 +132,8 @@ fn run_out(at: &Path) -> String {
     let ca = pki::create_ca(&pki::CaRequest::new("consul"), then).unwrap();
     let request = pki::CertRequest::new(pki::CertKind::Cli, "dc1", "consul");
     let made = pki::create_cert(&request, &ca, (at, at), then).unwrap();
-    let (certificate, key) = (at.with_extension("pem"), at.with_extension("key"));
+    let certificate = at.with_extension("pem");
+    let key = at.with_extension("key");
     std::fs::write(&certificate, made.certificate).unwrap();
     std::fs::write(&key, made.key.reveal()).unwrap();
     std::fs::set_permissions(&key, Permissions::from_mode(0o600)).unwrap();
@@ -146,7 +147,8 @@ fn run_out(at: &Path) -> String {
 #[test]
 fn tls_that_cannot_work_ends_the_start_with_the_reason() {
     let mut w = World::plain(0);
-    let (keys, other) = (w.path("keys"), w.path("other"));
+    let keys = w.path("keys");
+    let other = w.path("other");
     ClusterFiles::unrelated(&keys, "s1", "127.0.0.1");
     ClusterFiles::unrelated(&other, "s1", "127.0.0.1");
     let file = |dir: &Path, name: &str| format!("\"{}\"", dir.join(name).display());

@@ -142,7 +142,8 @@ impl Drop for Started {
 
 #[test]
 fn every_type_of_check_runs_from_a_file() {
-    let (http, grpc) = (http_peer(answer("200 OK", "", "fine")), grpc_peer());
+    let http = http_peer(answer("200 OK", "", "fine"));
+    let grpc = grpc_peer();
     // It never answers.
     let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
     let udp = silent.local_addr().unwrap();

@@ -160,8 +160,10 @@ const ENDS_WITH: &[(&str, i32)] = &[
 
 #[test]
 fn the_examples_of_every_help_run() {
-    let (open, closed) = (Stage::new(), Stage::with_acls());
-    let (mut ran, mut wrong) = (0, Vec::new());
+    let open = Stage::new();
+    let closed = Stage::with_acls();
+    let mut ran = 0;
+    let mut wrong = Vec::new();
     for (verb, example) in examples() {
         let begins = |begin: &str| example.starts_with(begin);
         // It shows them until somebody has seen enough.
@@ -174,7 +176,8 @@ fn the_examples_of_every_help_run() {
         let stage = if needs_acls { &closed } else { &open };
         let output = stage.play(&example);
         if output.status.code() != Some(expected.map_or(0, |(_, code)| *code)) {
-            let (status, printed) = (output.status, output_text(&output));
+            let status = output.status;
+            let printed = output_text(&output);
             wrong.push(format!("weft {verb} -h: {example}\n{status}: {printed}"));
         }
         ran += 1;
@@ -256,7 +259,8 @@ impl Stage {
 
     fn of(world: World) -> Self {
         let world = world.start();
-        let (bin, files) = (world.path("bin"), world.path("files"));
+        let bin = world.path("bin");
+        let files = world.path("files");
         std::fs::create_dir(&bin).unwrap();
         std::fs::create_dir_all(files.join("weft.d")).unwrap();
         std::fs::create_dir(files.join("shop")).unwrap();

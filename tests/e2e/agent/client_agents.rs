@@ -27,7 +27,8 @@ fn metric(at: &Api, name: &str) -> f64 {
 #[test]
 fn a_service_registered_at_an_agent_is_found_everywhere() {
     let w = three_and_one();
-    let (agent, server) = (w.at(11), w.at(1));
+    let agent = w.at(11);
+    let server = w.at(1);
     let service = r#"{"Name":"web","ID":"web1","Port":80,"Check":{"CheckID":"alive","TTL":"10m"}}"#;
     agent
         .put("/v1/agent/service/register", service)
@@ -197,7 +198,8 @@ fn a_query_that_waits_wakes_through_an_agent_and_ends_with_its_client() {
     let w = three_and_one();
     w.at(1).kv_put("color", "red");
     let first = w.at(11).get("/v1/kv/color").unwrap().ok();
-    let (at, index) = (w.at(11), first.index());
+    let at = w.at(11);
+    let index = first.index();
     let waiting = std::thread::spawn(move || {
         at.get(&format!("/v1/kv/color?index={index}&wait=60s"))
             .unwrap()
@@ -232,7 +234,8 @@ fn no_acknowledged_write_is_lost_when_the_leader_dies() {
     let mut w = three_and_one();
     let stop = Arc::new(AtomicBool::new(false));
     let writer = {
-        let (at, stop) = (w.at(11), stop.clone());
+        let at = w.at(11);
+        let stop = stop.clone();
         std::thread::spawn(move || {
             let mut acknowledged = Vec::new();
             for n in 0_u32.. {

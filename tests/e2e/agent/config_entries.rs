@@ -25,7 +25,9 @@ fn entry(at: &Api, path: &str) -> Option<Value> {
 #[test]
 fn entries_reach_every_server_and_outlive_them() {
     let mut w = World::servers(3).start();
-    let (defaults, subsets, split) = (w.path("d.json"), w.path("r.hcl"), w.path("s.json"));
+    let defaults = w.path("d.json");
+    let subsets = w.path("r.hcl");
+    let split = w.path("s.json");
     let web = r#"{"kind":"service-defaults","name":"web","protocol":"http","mesh_gateway":{"mode":"local"}}"#;
     std::fs::write(&defaults, web).unwrap();
     std::fs::write(&subsets, SUBSETS).unwrap();

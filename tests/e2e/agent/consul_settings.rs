@@ -38,7 +38,8 @@ fn auto_encrypt_admits_a_client_agent_only_with_a_token_for_its_node() {
         );
         format!("-hcl=acl {{ tokens {{ agent = \"{}\" }} }}", token.secret)
     };
-    let (foreign, own) = (token_for("other"), token_for(&w.node(11)));
+    let foreign = token_for("other");
+    let own = token_for(&w.node(11));
 
     w.argument(11, common);
     w.argument(11, "-hcl=auto_encrypt { tls = true }");

@@ -19,7 +19,8 @@ fn consul(w: &World) -> PathBuf {
 #[test]
 fn a_server_starts_as_gos_test_library_starts_it() {
     let mut w = World::servers(1);
-    let (consul, file) = (consul(&w), w.path("config.json"));
+    let consul = consul(&w);
+    let file = w.path("config.json");
     let address = w.address(1);
     // Zero values that the library writes are there, too.
     let config = json!({

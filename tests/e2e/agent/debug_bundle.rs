@@ -13,7 +13,8 @@ use weft_harness::{World, output_text, weft};
 #[test]
 fn a_bundle_has_the_requested_parts_and_no_secret() {
     let token = "11111111-2222-3333-4444-555555555555";
-    let (gossip_key, hook_token) = ("c2l4dGVlbiBieXRlcyEhIQ==", "the-hooks-own");
+    let gossip_key = "c2l4dGVlbiBieXRlcyEhIQ==";
+    let hook_token = "the-hooks-own";
     // Nobody listens at port 1: the agent's log then says what it tried to reach.
     let watch = format!(
         "watches = [{{ type = \"key\", key = \"poke\", handler_type = \"http\", http_handler_config {{ \
@@ -104,7 +105,8 @@ fn a_bundle_has_the_requested_parts_and_no_secret() {
         ("metrics", "metrics.ndjson"),
         ("logs", "agent.log"),
     ] {
-        let (there, missing) = (out.join(file).exists(), named("Missing", "Target", target));
+        let there = out.join(file).exists();
+        let missing = named("Missing", "Target", target);
         assert!(
             there || missing,
             "{file} is neither there nor said to be missing"
@@ -184,10 +186,8 @@ fn a_recording_of_a_hanging_agent_can_be_interrupted() {
     .into_iter()
     .enumerate()
     {
-        let (out, path) = (
-            w.path(&nth.to_string()),
-            format!("GET /v1/agent/{hangs_at}"),
-        );
+        let out = w.path(&nth.to_string());
+        let path = format!("GET /v1/agent/{hangs_at}");
         let before = agent.requests(&path);
         let capture = format!("-capture={capture}");
         let mut recording = record(agent, &out, &[&capture, "-duration=1h"])

@@ -112,7 +112,8 @@ fn a_host_name_comes_with_its_addresses() {
         .with(format!("-hcl=recursors = [\"{}\"]", recursor.address))
         .with("-hcl=dns_config { node_ttl = \"30s\" service_ttl = { \"*\" = \"5s\", \"web-*\" = \"10s\", \"web-a-*\" = \"15s\" } }")
         .start();
-    let (at, server) = (w.at(11), w.address(11));
+    let at = w.at(11);
+    let server = w.address(11);
     register(
         &at,
         "n1",
@@ -186,7 +187,8 @@ fn limits_and_metadata_follow_the_configuration_also_after_a_reload() {
     write("dns_config { udp_answer_limit = 2 enable_truncate = true }\n");
     w.argument(11, format!("-config-dir={}", dir.display()));
     let w = w.start();
-    let (at, server) = (w.at(11), w.address(11));
+    let at = w.at(11);
+    let server = w.address(11);
     for n in 1..=8 {
         let address = format!("10.0.0.{n}");
         register(
@@ -258,7 +260,8 @@ fn limits_and_metadata_follow_the_configuration_also_after_a_reload() {
 #[test]
 fn the_mesh_has_names_of_its_own() {
     let w = World::servers(1).clients(1).start();
-    let (at, server) = (w.at(11), w.address(11));
+    let at = w.at(11);
+    let server = w.address(11);
     register(&at, "n1", "10.0.0.1", r#"{"Service":"web","Port":80}"#);
     let proxy = r#"{"Service":"web-proxy","Kind":"connect-proxy","Port":21000,"Proxy":{"DestinationServiceName":"web"}}"#;
     register(&at, "n2", "10.0.0.2", proxy);

@@ -322,7 +322,8 @@ fn malformed_messages() -> Vec<Case> {
 #[test]
 fn each_malformed_query_gets_its_code_and_is_counted_by_its_cause() {
     let w = World::servers(1).clients(1).start();
-    let (at, server) = (w.at(11), w.address(11));
+    let at = w.at(11);
+    let server = w.address(11);
     let web = r#"{"Node":"n1","Address":"10.0.0.1","Service":{"Service":"web","Port":80}}"#;
     at.put("/v1/catalog/register", web).unwrap().ok();
     // Until a client agent knows the other datacenters, `web.consul` could be one.

@@ -32,7 +32,8 @@ fn metric(w: &World, n: usize, name: &str, label: &str) -> f64 {
 #[test]
 fn a_server_takes_so_many_requests_and_an_agent_of_one_source() {
     let mut w = World::servers(1).clients(1);
-    let (server, client) = (with_file(&mut w, 1), with_file(&mut w, 11));
+    let server = with_file(&mut w, 1);
+    let client = with_file(&mut w, 11);
     let w = w.start();
     w.at(1).kv_put("color", "red");
     w.at(11).kv_get("color", "");
@@ -246,7 +247,8 @@ fn writes_beyond_those_in_progress_wait_and_are_refused() {
             (metric(&w, 1, "weft_http_writes_waiting", "") == count).then_some(())
         });
     };
-    let (patient, impatient) = (write(600), (700..800).map(write).collect::<Vec<_>>());
+    let patient = write(600);
+    let impatient = (700..800).map(write).collect::<Vec<_>>();
     waiting(101.0);
     drop(impatient);
     waiting(1.0);

@@ -39,7 +39,8 @@ fn nodes(at: &Api, name: &str) -> Vec<String> {
 #[test]
 fn a_query_written_at_one_server_is_executed_by_all_over_http_and_dns() {
     let w = World::servers(3).start();
-    let (leader, follower) = (w.leader(), w.follower());
+    let leader = w.leader();
+    let follower = w.follower();
     let at = w.at(follower);
     register(&at, "n1", "10.0.0.1", &["v1"], "passing");
     register(&at, "n2", "10.0.0.2", &["v1", "old"], "passing");

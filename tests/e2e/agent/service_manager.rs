@@ -167,10 +167,12 @@ fn an_agent_is_ready_once_it_has_joined() {
 
 /// Starts `n` with sockets that stay open in this process, numbered from 3 on.
 fn activated(w: &World, n: usize, sockets: &[(&str, &OwnedFd)]) -> Command {
-    let (mut script, mut names) = (String::from("export LISTEN_PID=$$;"), Vec::new());
+    let mut script = String::from("export LISTEN_PID=$$;");
+    let mut names = Vec::new();
     // First far away, lest one number overwrites another that is still to be moved.
     for (at, (name, socket)) in sockets.iter().enumerate() {
-        let (from, far) = (socket.as_raw_fd(), 200 + at);
+        let from = socket.as_raw_fd();
+        let far = 200 + at;
         script += &format!(" exec {far}<&{from};");
         names.push(*name);
     }
@@ -204,7 +206,9 @@ fn a_restart_with_sockets_of_the_manager_refuses_no_connection() {
     let http = TcpListener::bind(format!("{address}:8500")).unwrap();
     let dns = UdpSocket::bind(format!("{address}:8600")).unwrap();
     let dns_tcp = TcpListener::bind(format!("{address}:8600")).unwrap();
-    let (http, dns, dns_tcp) = (shared(http), shared(dns), shared(dns_tcp));
+    let http = shared(http);
+    let dns = shared(dns);
+    let dns_tcp = shared(dns_tcp);
     let passed = [("http", &http), ("dns", &dns), ("dns", &dns_tcp)];
     let command = activated(&w, 1, &passed);
     w.launch_as(1, command);
@@ -221,14 +225,14 @@ fn a_restart_with_sockets_of_the_manager_refuses_no_connection() {
     );
     assert_eq!(resolve(&address), 1, "DNS over the socket that was passed");
 
-    let (over, answered, failed) = (
-        Arc::new(AtomicBool::new(false)),
-        Arc::new(AtomicU32::new(0)),
-        Arc::new(Mutex::new(Vec::new())),
-    );
+    let over = Arc::new(AtomicBool::new(false));
+    let answered = Arc::new(AtomicU32::new(0));
+    let failed = Arc::new(Mutex::new(Vec::new()));
     let callers: Vec<_> = (0..4)
         .map(|_| {
-            let (over, answered, failed) = (over.clone(), answered.clone(), failed.clone());
+            let over = over.clone();
+            let answered = answered.clone();
+            let failed = failed.clone();
             let at = format!("{address}:8500");
             std::thread::spawn(move || {
                 while !over.load(Ordering::SeqCst) {
@@ -342,7 +346,8 @@ fn removal_script() -> String {
 #[test]
 fn the_package_can_be_removed_when_a_unit_does_not_stop() {
     let w = World::plain(0);
-    let (calls, systemctl) = (w.path("calls"), w.path("systemctl"));
+    let calls = w.path("calls");
+    let systemctl = w.path("systemctl");
     // weft.service does not stop.
     let fake = format!(
         "#!/bin/sh\necho \"$*\" >>'{}'\n[ \"$3\" != weft.service ]\n",

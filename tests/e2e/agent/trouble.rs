@@ -16,7 +16,8 @@ fn no_order_of_troubles_loses_a_write() {
         .start();
     let load = Load::start(&w, 3);
     for step in 1..=times(6, 60) {
-        let (writes, reads) = (load.acknowledged(), load.reads());
+        let writes = load.acknowledged();
+        let reads = load.reads();
         w.until("writes and reads to flow", || {
             (load.acknowledged() > writes + 20 && load.reads() > reads + 20).then_some(())
         });

@@ -233,10 +233,13 @@ fn without_servers_answers_go_on_across_a_restart_and_catch_up() {
     std::thread::sleep(Duration::from_secs(3));
 
     // Questions all the while, over the loss, the time without servers, and their return.
-    let (over, request, failed) = (AtomicBool::new(false), AtomicU64::new(0), AtomicU64::new(0));
+    let over = AtomicBool::new(false);
+    let request = AtomicU64::new(0);
+    let failed = AtomicU64::new(0);
     std::thread::scope(|scope| {
         scope.spawn(|| {
-            let (api, address) = (world.at(12), world.address(12));
+            let api = world.at(12);
+            let address = world.address(12);
             while !over.load(Ordering::SeqCst) {
                 let answer = dns::udp(&address, "web.service.consul.", A, None);
                 let read = api.get("/v1/health/service/web?cached");

@@ -214,7 +214,8 @@ fn an_agent_runs_the_watches_of_its_configuration_and_takes_new_ones() {
         let line = format!("cat >>{}", w.path(file).display());
         json!({"type": "keyprefix", "prefix": prefix, "token": token, "args": ["/bin/sh", "-c", line]})
     };
-    let (app, cache) = (script("app/", "app"), script("cache/", "cache"));
+    let app = script("app/", "app");
+    let cache = script("cache/", "cache");
     let line = "printf %0100000d 0; echo the end; exit 4";
     let loud =
         json!({"type": "key", "key": "loud", "token": token, "args": ["/bin/sh", "-c", line]});

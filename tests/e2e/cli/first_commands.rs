@@ -73,7 +73,8 @@ fn natural_guesses_give_the_result_of_the_full_form() {
             &["explain", "call", "web", "orders"],
         ),
     ] {
-        let (guessed, expected) = (w.cli(1, guess), w.cli(1, full_form));
+        let guessed = w.cli(1, guess);
+        let expected = w.cli(1, full_form);
         assert_eq!(guessed.status, expected.status, "{guess:?}");
         assert_eq!(output_text(&guessed), output_text(&expected), "{guess:?}");
     }

@@ -53,7 +53,8 @@ fn machine_joins_at_any_server_as_soon_as_the_signer_is_set() {
     for n in w.names() {
         std::fs::remove_file(w.config_dir(n).join("server-signer-key.pem")).unwrap();
     }
-    let (node, server) = ("-node=c11", format!("-server={}:8300", w.address(3)));
+    let node = "-node=c11";
+    let server = format!("-server={}:8300", w.address(3));
     let create = ["join-token", "create", node, &server];
     let refusal = output_text(&w.cli(2, &create));
     assert!(refusal.contains("cannot issue certificates"), "{refusal}");

@@ -10,7 +10,8 @@ fn acknowledged_writes_survive_losing_the_leader() {
     let mut w = World::servers(3).start();
     let load = Load::start(&w, 4);
     for kill in 1..=times(3, 50) {
-        let (writes, reads) = (load.acknowledged(), load.reads());
+        let writes = load.acknowledged();
+        let reads = load.reads();
         w.until("writes and reads to flow", || {
             (load.acknowledged() > writes + 50 && load.reads() > reads + 50).then_some(())
         });
@@ -33,7 +34,8 @@ fn a_leader_that_was_frozen_never_answers_with_old_data() {
     let w = World::servers(3).start();
     let load = Load::start(&w, 4);
     for _ in 0..times(1, 5) {
-        let (writes, reads) = (load.acknowledged(), load.reads());
+        let writes = load.acknowledged();
+        let reads = load.reads();
         w.until("writes and reads to flow", || {
             (load.acknowledged() > writes + 50 && load.reads() > reads + 50).then_some(())
         });
@@ -41,7 +43,8 @@ fn a_leader_that_was_frozen_never_answers_with_old_data() {
         w.pause(leader);
         std::thread::sleep(Duration::from_secs(u64::from(times(2, 5))));
         // The others go on by themselves, however long it stays frozen.
-        let (writes, reads) = (load.acknowledged(), load.reads());
+        let writes = load.acknowledged();
+        let reads = load.reads();
         w.until("writes and reads without the frozen leader", || {
             (load.acknowledged() > writes + 50 && load.reads() > reads + 50).then_some(())
         });

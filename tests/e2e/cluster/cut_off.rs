@@ -168,7 +168,8 @@ fn the_agent_leaves(world: &World, what: &str, cut: Cut) {
 
 /// How long it takes until `probe` succeeds at an agent.
 fn first(world: &World, n: usize, probe: impl Fn(&Api) -> Option<()>) -> Duration {
-    let (api, begun) = (world.at(n).within(SOON), world.now());
+    let api = world.at(n).within(SOON);
+    let begun = world.now();
     world.until(&format!("an answer at {n}"), || probe(&api));
     world.now().saturating_sub(begun)
 }

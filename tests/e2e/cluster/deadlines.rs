@@ -18,7 +18,8 @@ const NO_COORDINATES: &str = "disable_coordinates = true";
 
 #[test]
 fn lock_delays_and_ttls_last_over_a_leader_that_was_restarted() {
-    let (delay, ttl) = (Duration::from_secs(7), Duration::from_secs(4));
+    let delay = Duration::from_secs(7);
+    let ttl = Duration::from_secs(4);
     let mut w = World::servers(3)
         .with(format!("-hcl={NO_COORDINATES}"))
         .with("-hcl=session_ttl_min = \"1s\"")
@@ -37,7 +38,8 @@ fn lock_delays_and_ttls_last_over_a_leader_that_was_restarted() {
 
         lead(&w, STEADY);
         let at = w.at(STEADY);
-        let (mut freed, mut ended) = (None, None);
+        let mut freed = None;
+        let mut ended = None;
         w.until("the lock to be free and the session to end", || {
             if freed.is_none() && acquire(&at, "lock", &rival) {
                 freed = Some(w.now() - begun);

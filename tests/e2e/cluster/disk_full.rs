@@ -20,7 +20,8 @@ fn a_nearly_full_disk_refuses_writes_and_serves_reads() {
         world: w.start(),
         _disk: disk,
     };
-    let (at, dir) = (w.world.at(1), w.world.path("disk").join("mnt"));
+    let at = w.world.at(1);
+    let dir = w.world.path("disk").join("mnt");
     at.kv_put("color", "red");
 
     let ballast = dir.join("ballast");
@@ -111,7 +112,8 @@ fn a_server_waits_for_room_for_its_next_log_segment() {
     let mut w = World::servers(1).with("-hcl=raft_logstore { wal { segment_size_mb = 1 } }");
     let disk = SmallDisk::mount(&w.path("disk"), 64 * MIB);
     w.keep_data_in(1, &disk.at.join("s1"));
-    let (dir, ballast) = (disk.at.clone(), disk.at.join("ballast"));
+    let dir = disk.at.clone();
+    let ballast = disk.at.join("ballast");
     let mut w = Guarded {
         world: w.start(),
         _disk: disk,
@@ -190,7 +192,8 @@ struct Guarded {
 /// Leaves `percent` of the file system free.
 fn fill(dir: &Path, ballast: &Path, percent: u64) {
     let fs = rustix::fs::statvfs(dir).unwrap();
-    let (free, total) = (fs.f_bavail * fs.f_frsize, fs.f_blocks * fs.f_frsize);
+    let free = fs.f_bavail * fs.f_frsize;
+    let total = fs.f_blocks * fs.f_frsize;
     // The file's own metadata needs some blocks.
     let length = free.saturating_sub((total * percent / 100).max(64 << 10));
     run(
@@ -210,13 +213,15 @@ impl SmallDisk {
         if !rustix::process::geteuid().is_root() {
             cannot_run("mounting a small ext4 needs root");
         }
-        let (image, at) = (dir.join("image"), dir.join("mnt"));
+        let image = dir.join("image");
+        let at = dir.join("mnt");
         std::fs::create_dir_all(&at).unwrap();
         std::fs::File::create(&image)
             .unwrap()
             .set_len(bytes)
             .unwrap();
-        let (image, mount) = (image.to_str().unwrap(), at.to_str().unwrap());
+        let image = image.to_str().unwrap();
+        let mount = at.to_str().unwrap();
         // No blocks set aside for root: what is free is free for the server.
         run("mkfs.ext4", &["-q", "-F", "-m", "0", image]).unwrap();
         if let Err(why) = run("mount", &["-o", "loop", image, mount]) {

@@ -95,10 +95,8 @@ fn data_directories_open_whole() {
 /// A server with the data of format 5.
 fn upgraded_server() -> World {
     let mut w = World::plain(1);
-    let (dir, format) = (
-        w.path("wal"),
-        formats().into_iter().find(|path| path.ends_with("v5")),
-    );
+    let dir = w.path("wal");
+    let format = formats().into_iter().find(|path| path.ends_with("v5"));
     unpack(&format.unwrap().join("wal.tar.gz"), &dir);
     w.keep_data_in(1, &dir);
     w

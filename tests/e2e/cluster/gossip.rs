@@ -119,7 +119,8 @@ fn of_two_nodes_with_one_name_the_later_one_exits_with_the_reason() {
         text.contains("gossip.name_taken") && text.contains("\"s2\""),
         "{text}"
     );
-    let (holder, own) = (w.address(2), w.address(11));
+    let holder = w.address(2);
+    let own = w.address(11);
     assert!(text.contains(&holder) && text.contains(&own), "{text}");
     assert_eq!(alive(&w, 1), 3);
     w.at(2).kv_put("still", "here");

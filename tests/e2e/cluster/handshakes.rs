@@ -63,7 +63,8 @@ fn a_peer_without_a_valid_certificate_is_refused_with_a_reason() {
         json!(key.serialize_pem())
     );
     let w = World::plain(1).with(format!("-hcl={settings}")).start();
-    let (at, host) = (w.at(1), w.address(1));
+    let at = w.at(1);
+    let host = w.address(1);
     let db = Application::start("db", &format!("{host}:5432"));
     register(&at, db.address(), &proxy("db", 21_000, db.address(), &[]));
     let roots = w.until("the root of the file", || {

@@ -48,7 +48,8 @@ fn an_index_from_elsewhere_begins_with_what_is_there() {
 #[test]
 fn a_server_that_is_behind_a_true_index_catches_up_first() {
     let w = World::servers(3).start();
-    let (behind, ahead) = (w.follower(), w.leader());
+    let behind = w.follower();
+    let ahead = w.leader();
     w.at(ahead).kv_put("color", "red");
     for round in 0..5 {
         w.pause(behind);

@@ -229,7 +229,8 @@ fn machines_of_a_group_share_a_token_and_reuse_the_name_of_a_terminated_one() {
             .contains("belongs to a running machine")
             .then_some(())
     });
-    (second.process, first.process) = (None, None);
+    second.process = None;
+    first.process = None;
     w.until("the first machine to fail", || {
         w.at(1)
             .try_json("/v1/health/state/critical")?

@@ -87,7 +87,8 @@ fn a_semaphore_has_as_many_places_as_it_was_made_with() {
         let line = format!("echo {name} >>in; while [ ! -e go ]; do sleep 0.05; done");
         lock(&w, &["-n=2", "pool", &line])
     };
-    let (mut a, mut b) = (hold("a"), hold("b"));
+    let mut a = hold("a");
+    let mut b = hold("b");
     wait_for(&w, "in", "a");
     wait_for(&w, "in", "b");
     let third = w.cli(1, &["lock", "-n=2", "-try=1s", "pool", "true"]);

@@ -163,7 +163,8 @@ impl Pool {
                 break;
             }
         }
-        let (_, last) = (rises.len(), *rises.last().unwrap());
+        let _ = rises.len();
+        let last = *rises.last().unwrap();
         assert!(last.0 + last.1 <= 1, "elections beyond one: {rises:?}");
         println!("without servers, and back: terms rose by {rises:?}");
     }
@@ -345,11 +346,10 @@ struct Writer {
 
 impl Writer {
     fn start(api: Api) -> Self {
-        let (stop, acknowledged) = (
-            Arc::new(AtomicBool::new(false)),
-            Arc::<AtomicU64>::default(),
-        );
-        let (stopped, count) = (stop.clone(), acknowledged.clone());
+        let stop = Arc::new(AtomicBool::new(false));
+        let acknowledged = Arc::<AtomicU64>::default();
+        let stopped = stop.clone();
+        let count = acknowledged.clone();
         let thread = std::thread::spawn(move || {
             api.kv_put("before", "there");
             let mut done = Vec::new();
@@ -414,11 +414,14 @@ struct Reader {
 
 impl Reader {
     fn start(world: &World, n: usize) -> Self {
-        let (name, machine, api) = (world.node(n), world.machine(n), world.at(n));
+        let name = world.node(n);
+        let machine = world.machine(n);
+        let api = world.at(n);
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = stop.clone();
         let thread = std::thread::spawn(move || {
-            let (mut request_count, mut wrong) = (0, Vec::new());
+            let mut request_count = 0;
+            let mut wrong = Vec::new();
             while !stopped.load(Ordering::SeqCst) {
                 let answer = found(machine, &api);
                 request_count += 1;

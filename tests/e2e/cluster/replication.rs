@@ -78,7 +78,8 @@ fn every_server_takes_writes_and_sees_them_at_once() {
     let w = World::servers(3).start();
     for round in 0..20 {
         for n in w.names() {
-            let (key, value) = (format!("from/s{n}"), format!("round {round}"));
+            let key = format!("from/s{n}");
+            let value = format!("round {round}");
             w.at(n).kv_put(&key, &value);
             for reader in w.names() {
                 for mode in ["", "consistent"] {

@@ -8,7 +8,8 @@ use weft_harness::{Api, World, times};
 
 #[test]
 fn an_unrenewed_session_releases_its_lock_after_its_ttl_and_the_delay() {
-    let (ttl, delay) = (Duration::from_secs(2), Duration::from_secs(3));
+    let ttl = Duration::from_secs(2);
+    let delay = Duration::from_secs(3);
     let w = World::servers(3)
         .with("-hcl=session_ttl_min = \"1s\"")
         .start();

@@ -108,12 +108,14 @@ fn indexes_never_run_back_between_an_old_and_a_young_cluster() {
         let path = "/v1/acl/token/00000000-0000-0000-0000-000000000002";
         at.put(path, anonymous.to_string()).unwrap().ok();
     }
-    let (of_old, of_young) = (old.path("old.snap"), young.path("young.snap"));
+    let of_old = old.path("old.snap");
+    let of_young = young.path("young.snap");
     save(&old, 1, &of_old);
     save(&young, 1, &of_young);
 
     // A snapshot brings the tokens of its cluster, too.
-    let (old_token, young_token) = (old.token().to_owned(), young.token().to_owned());
+    let old_token = old.token().to_owned();
+    let young_token = young.token().to_owned();
     for (world, file, token, expected) in [
         (&young, &of_old, &old_token, "old"),
         (&old, &of_young, &young_token, "young"),
@@ -220,9 +222,11 @@ fn a_restore_whose_leader_dies_is_not_called_failed_when_it_was_done() {
         .ok();
     let usual = w.now() - begun;
     for round in 0..times(2, 20) {
-        let (leader, follower) = (w.leader(), w.follower());
+        let leader = w.leader();
+        let follower = w.follower();
         w.at(follower).kv_put("color", "current");
-        let (at, archive) = (w.at(follower), archive.clone());
+        let at = w.at(follower);
+        let archive = archive.clone();
         let restoring = std::thread::spawn(move || at.put("/v1/snapshot", &archive).unwrap());
         // Near the end, where the last step may be done and not answered.
         std::thread::sleep(usual * (17 + round * 2 % 5) / 20);
@@ -404,14 +408,13 @@ struct Watcher {
 impl Watcher {
     /// Returns once it has its first answer, and so waits for the next.
     fn start(api: Api, path: &'static str) -> Self {
-        let (stop, seen) = (
-            Arc::new(AtomicBool::new(false)),
-            Arc::new(std::sync::Mutex::new(Vec::new())),
-        );
+        let stop = Arc::new(AtomicBool::new(false));
+        let seen = Arc::new(std::sync::Mutex::new(Vec::new()));
         let first = api.get(&format!("{path}?raw")).unwrap().ok();
         let mut index = first.index();
         let thread = std::thread::spawn({
-            let (stop, seen) = (stop.clone(), seen.clone());
+            let stop = stop.clone();
+            let seen = seen.clone();
             move || {
                 while !stop.load(Ordering::SeqCst) {
                     let Ok(reply) = api.get(&format!("{path}?raw&index={index}&wait=5s")) else {

@@ -10,7 +10,8 @@ use weft_harness::{World, output_text, weft};
 fn servers_with_the_keys_of_weft_init_form_a_cluster_and_answer_https() {
     let w = World::servers(3).start();
     w.at(2).kv_put("color", "red");
-    let (keys, address) = (w.path("keys"), format!("https://{}:8501", w.address(3)));
+    let keys = w.path("keys");
+    let address = format!("https://{}:8501", w.address(3));
     let ask = |arguments: &[&str]| {
         let mut command = Command::new(weft());
         command

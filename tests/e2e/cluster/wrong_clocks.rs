@@ -29,7 +29,8 @@ fn sign(server: &str, service: &str, clock: UnixMillis) -> String {
 #[test]
 fn a_wrong_clock_leaves_the_certificates_of_others_alone() {
     let w = World::plain(1).clients(1).start();
-    let (server, agent) = (w.address(1), w.at(11));
+    let server = w.address(1);
+    let agent = w.at(11);
     let leaf = |service: &str| {
         let path = format!("/v1/agent/connect/ca/leaf/{service}");
         agent.get(&path).ok().filter(|reply| reply.status == 200)
@@ -39,7 +40,8 @@ fn a_wrong_clock_leaves_the_certificates_of_others_alone() {
     let set = w.at(1).put("/v1/connect/ca/configuration", few);
     set.unwrap().ok();
 
-    let (now, minute) = (SystemClock::new().wall().get(), 60_000);
+    let now = SystemClock::new().wall().get();
+    let minute = 60_000;
     for wrong in [now + TEN_DAYS, now - TEN_DAYS, now + 6 * minute] {
         let clock = UnixMillis(wrong);
         for _ in 0..50 {

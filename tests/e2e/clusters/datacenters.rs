@@ -53,7 +53,8 @@ fn read(at: &Api, path: &str) -> Option<Value> {
 #[test]
 fn frequent_writes_through_an_agent_reach_the_other_datacenter_once() {
     let (first, second) = two_datacenters();
-    let (agent, mut written) = (first.at(11), 0);
+    let agent = first.at(11);
+    let mut written = 0;
     first.until("writes to share a message", || {
         for _ in 0..10 {
             let key = format!("new/{written}");

@@ -123,10 +123,8 @@ fn a_restore_into_new_servers_brings_back_the_mesh_its_gateway_and_its_peer() {
     ] {
         run(&w, 1, &["keyring", &step]);
     }
-    let (backup, root) = (
-        w.path("backup.snap").display().to_string(),
-        root_of(&w.at(1)),
-    );
+    let backup = w.path("backup.snap").display().to_string();
+    let root = root_of(&w.at(1));
     run(&w, 1, &["snapshot", "save", &backup]);
     w.at(11).register(&json!({"Name": "later"}));
 

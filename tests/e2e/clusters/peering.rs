@@ -148,7 +148,8 @@ fn an_exported_service_appears_in_the_other_cluster_and_outlives_its_servers() {
 
 #[test]
 fn a_peering_ends_from_either_side_and_a_new_token_renews_it() {
-    let (east, west) = (cluster("east").start(), cluster("west").start());
+    let east = cluster("east").start();
+    let west = cluster("west").start();
     register(&east.at(11), "orders", 8080);
     for west_deletes in [true, false] {
         peer(&east, &west);
@@ -181,7 +182,8 @@ fn a_peering_ends_from_either_side_and_a_new_token_renews_it() {
 
 #[test]
 fn a_token_that_cannot_be_used_is_refused_with_the_reason() {
-    let (east, west) = (cluster("east").start(), cluster("west").start());
+    let east = cluster("east").start();
+    let west = cluster("west").start();
     let establish = |name: &str, token: &str| {
         let body = json!({"PeerName": name, "PeeringToken": token}).to_string();
         let sent = west
@@ -217,7 +219,8 @@ fn a_token_that_cannot_be_used_is_refused_with_the_reason() {
 
 #[test]
 fn a_prepared_query_finds_the_instances_of_a_peer() {
-    let (east, west) = (cluster("east").start(), cluster("west").start());
+    let east = cluster("east").start();
+    let west = cluster("west").start();
     register(&east.at(11), "orders", 1001);
     peer(&east, &west);
     import_orders(&east, &west, 1001);
@@ -272,7 +275,8 @@ fn a_prepared_query_finds_the_instances_of_a_peer() {
 
 #[test]
 fn a_service_that_is_larger_than_an_entry_of_the_log_follows_its_changes() {
-    let (east, west) = (cluster("east").start(), cluster("west").start());
+    let east = cluster("east").start();
+    let west = cluster("west").start();
     let write = |path: &str, body: Value| east.at(1).put(path, body.to_string()).unwrap().ok();
     // 40 instances of 128 KB, because the check of each has a copy of the tags.
     let service = json!({"Service": "orders", "Port": 80, "Tags": vec!["x".repeat(4_000); 16]});

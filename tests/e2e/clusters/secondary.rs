@@ -43,7 +43,8 @@ fn is_allowed(api: &Api) -> bool {
 fn a_secondary_datacenter_follows_the_primary_one_and_goes_on_without_it() {
     let mut first = acl::denying(1).start();
     let second = secondary(&first, true);
-    let (dc1, dc2) = (first.at(1), second.at(1));
+    let dc1 = first.at(1);
+    let dc2 = second.at(1);
 
     // What is written in the primary datacenter holds in the other one.
     let intention = json!({"Action": "allow"}).to_string();
@@ -148,7 +149,8 @@ fn a_local_token_is_anonymous_in_another_datacenter() {
 fn revocation_in_a_secondary_datacenter_reaches_the_primary_one_after_an_outage() {
     let mut first = acl::denying(1).start();
     let second = secondary(&first, true);
-    let (dc1, dc2) = (first.at(1), second.at(1));
+    let dc1 = first.at(1);
+    let dc2 = second.at(1);
     let token = acl::create(
         &dc1,
         &json!({
@@ -201,7 +203,8 @@ fn revocation_cuts_off_what_a_global_token_could_request_in_another_datacenter()
         (&first, "dc1", &second, "dc2"),
         (&second, "dc2", &first, "dc1"),
     ] {
-        let (node, service) = (format!("vm-{name}"), format!("web-{name}"));
+        let node = format!("vm-{name}");
+        let service = format!("web-{name}");
         let token = acl::create(
             &first.at(1),
             &json!({
@@ -232,7 +235,8 @@ fn revocation_cuts_off_what_a_global_token_could_request_in_another_datacenter()
 fn restore_in_a_secondary_datacenter_does_not_undo_changes_of_the_primary_one() {
     let mut first = acl::denying(1).start();
     let second = secondary(&first, true);
-    let (dc1, dc2) = (first.at(1), second.at(1));
+    let dc1 = first.at(1);
+    let dc2 = second.at(1);
     let token = acl::create(
         &dc1,
         &json!({"NodeIdentities": [{"NodeName": "web-1", "Datacenter": "dc1"}]}),

@@ -224,7 +224,8 @@ impl PeeredClusters {
             domain.as_str().unwrap()
         );
         let shop = self.west.at(APPS).as_service("shop");
-        let (caller, leaf) = (Peer::knowing(&shop, "internal"), Leaf::of(&shop, "shop"));
+        let caller = Peer::knowing(&shop, "internal");
+        let leaf = Leaf::of(&shop, "shop");
         let refused = || {
             let labels = [
                 r#"destination="mesh-gateway""#,

@@ -108,7 +108,8 @@ fn a_certificate_is_issued_and_renewed_while_requests_are_served() {
     assert_eq!(authority.counts(), (0, 0));
 
     let _application = serve_shop(&w, 11, &[plain()]);
-    let (address, root) = (format!("{}:8443", w.address(11)), authority.root());
+    let address = format!("{}:8443", w.address(11));
+    let root = authority.root();
     let first = w.until("the gateway to serve the certificate", || {
         visit(&address, HOST, &root).ok()
     });
@@ -211,7 +212,8 @@ fn another_leader_continues_the_order() {
     let leader = w.leader();
     w.kill(leader);
     authority.set_slow(false);
-    let (address, root) = (format!("{}:8443", w.address(11)), authority.root());
+    let address = format!("{}:8443", w.address(11));
+    let root = authority.root();
     w.until("the gateway to serve the certificate", || {
         visit(&address, HOST, &root).ok()
     });
@@ -224,7 +226,8 @@ fn a_gateway_without_a_port_for_http_gets_a_certificate_too() {
     let authority = TestAuthority::start(&w.address(11));
     w.at(11).write_entry(&authority.entry("shop", HOST));
     let _application = serve_shop(&w, 11, &[]);
-    let (address, root) = (format!("{}:8443", w.address(11)), authority.root());
+    let address = format!("{}:8443", w.address(11));
+    let root = authority.root();
     w.until("the gateway to serve the certificate", || {
         visit(&address, HOST, &root).ok()
     });
@@ -274,7 +277,8 @@ impl PebbleAuthority {
 #[ignore = "needs pebble"]
 fn the_test_authority_of_lets_encrypt_issues_and_renews() {
     let w = World::servers(1).clients(1).start();
-    let (at, host) = (w.at(11), w.address(11));
+    let at = w.at(11);
+    let host = w.address(11);
     let (_authority, entry) = PebbleAuthority::start(&w, &host);
     let _application = serve_shop(&w, 11, &[plain()]);
     at.write_entry(&entry.clone());

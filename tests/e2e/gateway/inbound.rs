@@ -196,7 +196,8 @@ fn requests_from_outside_reach_the_service_of_their_host_and_path() {
 
 #[test]
 fn a_gateway_admits_requests_with_the_token_of_their_route() {
-    let (w, issuer) = (World::servers(1).clients(1).start(), TokenIssuer::start());
+    let w = World::servers(1).clients(1).start();
+    let issuer = TokenIssuer::start();
     let at = w.at(1);
     let _applications = services(&w, &["orders", "cart"]);
     let provider = |audience: &str| {
@@ -229,7 +230,8 @@ fn a_gateway_admits_requests_with_the_token_of_their_route() {
         );
     }
     // On a client agent, which gets the private key from a server.
-    let (here, address) = (w.at(11), w.address(11));
+    let here = w.at(11);
+    let address = w.address(11);
     let gateway = json!({"Name": "edge", "Kind": "api-gateway", "Address": address, "Port": 8080});
     register_gateway(&here, &gateway);
 
@@ -239,7 +241,8 @@ fn a_gateway_admits_requests_with_the_token_of_their_route() {
         let answer = edge.get_with(path, &format!("Authorization: Bearer {token}"));
         answer.map(|answer| answer.status)
     };
-    let (guest, buyer) = (token("guest"), token("buyer"));
+    let guest = token("guest");
+    let buyer = token("buyer");
     w.until("the gateway to serve the cart", || {
         (ask("/cart", &guest).ok()? == 200).then_some(())
     });

@@ -10,7 +10,8 @@ use weft_harness::{World, output_text};
 #[test]
 fn a_gateway_forwards_connections_by_server_name() {
     let w = World::servers(1).clients(1).start();
-    let (server, agent) = (w.at(1), w.at(11));
+    let server = w.at(1);
+    let agent = w.at(11);
     let db = Application::start("db", &format!("{}:5432", w.address(1)));
     let sidecar = proxy("db", 21_000, db.address(), &[]);
     register(&server, db.address(), &sidecar);
@@ -23,10 +24,8 @@ fn a_gateway_forwards_connections_by_server_name() {
     let roots = server.get("/v1/agent/connect/ca/roots").unwrap().ok();
     let domain = roots.json()["TrustDomain"].as_str().unwrap().to_owned();
     let caller = Peer::knowing(&server, "db");
-    let (at, leaf) = (
-        format!("{address}:8443"),
-        Leaf::of(&server.as_service("web"), "web"),
-    );
+    let at = format!("{address}:8443");
+    let leaf = Leaf::of(&server.as_service("web"), "web");
     let ask = |name: &str| caller.ask_by_name(&at, &leaf, &format!("{name}.{domain}"));
     let name = "db.default.dc1.internal";
     w.until("db to answer through the gateway", || ask(name).ok());

@@ -141,7 +141,8 @@ fn requests_leave_the_mesh_with_tls_as_intentions_allow() {
         .clients(2)
         .with(format!("-hcl=recursors = [\"{}\"]", recursor.address))
         .start();
-    let (at, address) = (w.at(11), w.address(11));
+    let at = w.at(11);
+    let address = w.address(11);
     recursor.now(Does::Addresses(vec![
         address.parse::<Ipv4Addr>().unwrap().octets(),
     ]));
@@ -222,7 +223,8 @@ fn requests_leave_the_mesh_with_tls_as_intentions_allow() {
 #[test]
 fn connections_reach_a_destination_without_instances() {
     let w = World::servers(1).clients(1).start();
-    let (at, address) = (w.at(11), w.address(11));
+    let at = w.at(11);
+    let address = w.address(11);
     let ledger = Application::start("ledger", &format!("{address}:9000"));
     let destination = json!({"Addresses": [address], "Port": ledger.address().port()});
     at.write_entry(
@@ -244,7 +246,8 @@ fn connections_reach_a_destination_without_instances() {
 #[test]
 fn a_subset_selects_among_the_instances_behind_the_gateway() {
     let w = World::servers(1).clients(1).start();
-    let (at, address) = (w.at(11), w.address(11));
+    let at = w.at(11);
+    let address = w.address(11);
     let _instances = [("v1", 9_001), ("v2", 9_002)].map(|(version, port)| {
         let service = json!({"Service": "ledger", "Port": port, "Meta": {"version": version}});
         let instance = json!({"Node": version, "Address": address, "Service": service});
@@ -272,7 +275,8 @@ fn a_subset_selects_among_the_instances_behind_the_gateway() {
 #[test]
 fn a_hash_keeps_each_user_at_one_instance_behind_the_gateway() {
     let w = World::servers(1).clients(1).start();
-    let (at, address) = (w.at(11), w.address(11));
+    let at = w.at(11);
+    let address = w.address(11);
     let _instances = [("one", 9_001), ("two", 9_002)].map(|(node, port)| {
 let instance = json!({"Node": node, "Address": address, "Service": {"Service": "ledger", "Port": port}});
 at.put("/v1/catalog/register", instance.to_string()).unwrap().ok();

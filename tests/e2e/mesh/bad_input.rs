@@ -13,7 +13,8 @@ fn each_fault_has_a_reason_id_and_disturbs_no_other_service() {
         .clients(1)
         .with("-log-level=debug")
         .start();
-    let (there, here) = (w.at(1), w.at(11));
+    let there = w.at(1);
+    let here = w.at(11);
     intend(&here, "web", "*", "allow");
     let upstream = format!("{}:9191", w.address(11));
     let db_address = format!("{}:5432", w.address(1));

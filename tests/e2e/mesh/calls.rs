@@ -7,7 +7,8 @@ use weft_harness::{World, output_text};
 /// `web` calls `db`, in one world on one host and in the other from an agent that is no server.
 fn web_calls_db(db_at: usize, web_at: usize) {
     let w = World::servers(1).clients(usize::from(web_at == 11)).start();
-    let (there, here) = (w.at(db_at), w.at(web_at));
+    let there = w.at(db_at);
+    let here = w.at(web_at);
     let db = Application::start("db", &format!("{}:5432", w.address(db_at)));
     let web = Application::start("web", &format!("{}:8080", w.address(web_at)));
     let upstream = format!("{}:9191", w.address(web_at));
@@ -119,10 +120,8 @@ fn the_idle_timeout_of_an_upstream_holds_in_a_tunnel_and_on_one_machine() {
         &proxy("db", 21_000, db.address(), &[]),
     );
     let calls = [1, 11].map(|n| {
-        let (upstream, unused) = (
-            format!("{}:9191", w.address(n)),
-            format!("{}:8080", w.address(n)).parse().unwrap(),
-        );
+        let upstream = format!("{}:9191", w.address(n));
+        let unused = format!("{}:8080", w.address(n)).parse().unwrap();
         let mut sidecar = proxy("web", 21_001, unused, &[("db", &upstream)]);
         sidecar["Proxy"]["Upstreams"][0]["Config"] = json!({"idle_timeout_ms": 2_000});
         register(&w.at(n), unused, &sidecar);

@@ -72,7 +72,8 @@ struct Shop {
 
 impl Shop {
     fn open(w: &World) -> Self {
-        let (first, second) = (w.at(11), w.at(12));
+        let first = w.at(11);
+        let second = w.at(12);
         let entry = json!({"Kind": "service-defaults", "Name": "shop", "Protocol": "http"});
         first.put("/v1/config", entry.to_string()).unwrap().ok();
         intend(&first, "web", "shop", "allow");
@@ -99,7 +100,8 @@ impl Shop {
                 .all(|name| answers.iter().any(|answer| answer == name))
                 .then_some(())
         });
-        let (upstream, closed) = (shop.upstream.clone(), Arc::clone(&shop.closed));
+        let upstream = shop.upstream.clone();
+        let closed = Arc::clone(&shop.closed);
         thread::spawn(move || {
             while !closed.load(Ordering::SeqCst) {
                 drop(upstream.get("/"));

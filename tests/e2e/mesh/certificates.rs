@@ -107,7 +107,8 @@ fn roots_rotate_while_leaves_are_requested() {
     let done = AtomicBool::new(false);
     let serials = std::thread::scope(|scope| {
         let asking = scope.spawn(|| {
-            let (mut serials, mut request) = (BTreeSet::new(), 0);
+            let mut serials = BTreeSet::new();
+            let mut request = 0;
             while !done.load(Ordering::Relaxed) || request < 20 {
                 let leaf = leaf(&agent, &format!("svc-{request}"));
                 // Whoever knows only the very first root accepts the newest leaf.

@@ -26,7 +26,8 @@ impl Slow {
         let may_answer = Arc::new(Mutex::new(may_answer));
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (tells, may_answer) = (tells.clone(), may_answer.clone());
+                let tells = tells.clone();
+                let may_answer = may_answer.clone();
                 // Who leaves without a request is none of the test's.
                 thread::spawn(move || drop(answer(&stream, &tells, &may_answer)));
             }
@@ -66,7 +67,8 @@ fn answer(
 fn a_request_under_way_is_answered_when_its_service_is_deregistered() {
     for caller in [11, 1] {
         let w = World::servers(1).clients(usize::from(caller == 11)).start();
-        let (there, here) = (w.at(1), w.at(caller));
+        let there = w.at(1);
+        let here = w.at(caller);
         let http = json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"});
         there.put("/v1/config", http.to_string()).unwrap().ok();
         intend(&here, "web", "db", "allow");

@@ -18,7 +18,8 @@ fn claims(changes: &Value) -> Value {
 
 #[test]
 fn requests_need_a_token_of_the_issuer_whatever_happens_to_it() {
-    let (w, issuer) = (World::servers(1).clients(1).start(), TokenIssuer::start());
+    let w = World::servers(1).clients(1).start();
+    let issuer = TokenIssuer::start();
     let there = w.at(1);
     let provider = json!({
         "Kind": "jwt-provider", "Name": "corp", "Issuer": issuer.url(), "Audiences": ["keys"],

@@ -122,7 +122,8 @@ impl Mesh {
 
     fn a_denial_ends_what_is_open_and_nothing_else(&self) {
         let open = |machine| self.on(machine, || Call::open(DB).unwrap());
-        let (mut web, mut report) = (open(11), open(14));
+        let mut web = open(11);
+        let mut report = open(14);
         for call in [&mut web, &mut report] {
             assert_eq!(call.ask("one").unwrap(), "db@c12");
         }
@@ -522,11 +523,10 @@ struct Caller {
 
 impl Caller {
     fn start(machine: Machine) -> Self {
-        let (stop, answered) = (
-            Arc::new(AtomicBool::new(false)),
-            Arc::<AtomicU64>::default(),
-        );
-        let (stopped, count) = (stop.clone(), answered.clone());
+        let stop = Arc::new(AtomicBool::new(false));
+        let answered = Arc::<AtomicU64>::default();
+        let stopped = stop.clone();
+        let count = answered.clone();
         let call = move || {
             let mut open = Call::open(DB).unwrap();
             let mut failures = Vec::new();

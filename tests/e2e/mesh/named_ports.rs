@@ -7,7 +7,8 @@ use weft_harness::mesh::{Application, ask, intend, problems, proxy, register};
 /// `web` calls the ports of `db`, which runs at another agent if `db_at` says so.
 fn web_calls_each_port(db_at: usize) {
     let w = World::servers(1).clients(usize::from(db_at == 11)).start();
-    let (there, here) = (w.at(db_at), w.at(1));
+    let there = w.at(db_at);
+    let here = w.at(1);
     let address = w.address(db_at);
     let main = Application::start("main", &format!("{address}:5432"));
     let admin = Application::start("admin", &format!("{address}:5433"));

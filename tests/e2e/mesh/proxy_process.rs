@@ -64,7 +64,9 @@ impl Load {
         let stop = Arc::new(AtomicBool::new(false));
         let done = Arc::new(AtomicU64::new(0));
         let threads = (0..6).map(|n| {
-            let (stop, done, way) = (stop.clone(), done.clone(), way(w));
+            let stop = stop.clone();
+            let done = done.clone();
+            let way = way(w);
             std::thread::spawn(move || {
                 let mut failures = Vec::new();
                 let mut staying = (n < 3).then(|| Call::open(&way).unwrap());

@@ -101,7 +101,8 @@ fn a_new_version_gets_the_requests_that_it_is_meant_to_get() {
     let shop = Api::new(&upstream).with_token(w.token());
     let name =
         |node| w.at(node).get("/v1/agent/self").unwrap().ok().json()["Config"]["NodeName"].clone();
-    let (first, second) = (name(1), name(11));
+    let first = name(1);
+    let second = name(11);
     let request = |path: &str| {
         let answer = shop.get(path).ok().filter(|answer| answer.status == 200)?;
         Some((
@@ -134,7 +135,8 @@ fn a_new_version_gets_the_requests_that_it_is_meant_to_get() {
 fn an_ejected_instance_gets_requests_again_when_its_checks_have_failed_and_pass() {
     const BROKEN: &str = "/v1/agent/health/service/id/broken";
     let w = World::servers(1).clients(2).start();
-    let (caller, instances) = (w.at(12), [1, 11]);
+    let caller = w.at(12);
+    let instances = [1, 11];
     intend(&caller, "web", "shop", "allow");
     // The applications are the APIs of two agents. Only the first answers `BROKEN` with 503.
     for node in instances {
@@ -205,7 +207,8 @@ fn an_ejected_instance_gets_requests_again_when_its_checks_have_failed_and_pass(
 #[test]
 fn requests_appear_in_metrics_and_logs() {
     let w = World::servers(1).clients(1).start();
-    let (there, here) = (w.at(1), w.at(11));
+    let there = w.at(1);
+    let here = w.at(11);
     intend(&here, "web", "keys", "allow");
     let log = w.path("access.log");
     for entry in [

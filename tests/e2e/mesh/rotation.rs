@@ -35,7 +35,8 @@ fn leaves_and_roots_change_under_load_and_no_connection_fails() {
     w.at(1).put("/v1/operator/ca/rotate", "").unwrap().ok();
     let retire = format!("/v1/operator/ca/retire/{first}");
     w.at(1).put(&retire, "").unwrap().ok();
-    let (web, db) = (w.at(11), w.at(12));
+    let web = w.at(11);
+    let db = w.at(12);
     intend(&web, "web", "db", "allow");
     let as_web = web.as_service("web");
     let application = Application::start("db", &format!("{}:5432", w.address(12)));
@@ -49,8 +50,10 @@ fn leaves_and_roots_change_under_load_and_no_connection_fails() {
     w.until("the first call through the mesh", || ask(&upstream).ok());
 
     let lifetimes = times(15, 100);
-    let (mut serials, mut active) = (BTreeSet::new(), BTreeSet::new());
-    let (mut calls, mut rotations) = (0_u32, 0_u32);
+    let mut serials = BTreeSet::new();
+    let mut active = BTreeSet::new();
+    let mut calls = 0_u32;
+    let mut rotations = 0_u32;
     let begun = w.now();
     let mut peer = Peer::knowing(&as_web, "db");
     let mut learned = begun;

@@ -27,7 +27,8 @@ impl WebCallsOld {
         let called = [("old", 0), ("new", 1)].map(|(name, n)| {
             let application =
                 Application::start(name, &format!("{}:{}", w.address(SERVER), 5432 + n));
-            let (address, port) = (application.address(), 21_000 + n);
+            let address = application.address();
+            let port = 21_000 + n;
             intend(&w.at(SERVER), "web", name, "allow");
             register(&w.at(SERVER), address, &proxy(name, port, address, &[]));
             w.until("the called proxy to listen", || {
@@ -66,7 +67,8 @@ fn assert_closed(address: &str) {
 #[test]
 fn a_new_proxy_listens_only_when_it_knows_its_upstreams() {
     let mesh = WebCallsOld::start();
-    let (w, agent) = (&mesh.w, mesh.w.at(CLIENT));
+    let w = &mesh.w;
+    let agent = mesh.w.at(CLIENT);
     let upstream = format!("{}:9192", w.address(CLIENT));
     // A second proxy of a service has the certificate at once, so the instances come last.
     let mut second = proxy("web", 21_001, mesh.web.address(), &[("new", &upstream)]);
@@ -122,7 +124,8 @@ fn a_proxy_described_by_flags_answers_its_first_call() {
 #[test]
 fn no_call_fails_while_an_upstream_is_redirected_to_another_service() {
     let mesh = WebCallsOld::start();
-    let (server, upstream) = (mesh.w.at(SERVER), &mesh.upstream);
+    let server = mesh.w.at(SERVER);
+    let upstream = &mesh.upstream;
     let redirect =
         json!({"Kind": "service-resolver", "Name": "old", "Redirect": {"Service": "new"}});
     thread::scope(|scope| {

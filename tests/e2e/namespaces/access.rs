@@ -108,7 +108,8 @@ fn a_client_in_a_namespace_finds_its_service_and_the_nodes() {
 
 #[test]
 fn a_record_for_a_namespace_is_refused_and_one_that_lost_it_is_reported() {
-    let (w, issuer) = (with_two_dbs(), TokenIssuer::start());
+    let w = with_two_dbs();
+    let issuer = TokenIssuer::start();
     let token = json!({"Namespace": "shop", "ServiceIdentities": [{"ServiceName": "db"}]});
     let refused = w.at(11).put("/v1/acl/token", token.to_string()).unwrap();
     assert!(

@@ -163,7 +163,8 @@ fn a_secondary_datacenter_follows_namespaces_and_calls_into_them() {
         .with("-hcl=primary_datacenter = \"dc1\"")
         .with(format!("-retry-join-wan={}", first.address(1)))
         .start();
-    let (dc1, dc2) = (first.at(1), second.at(1));
+    let dc1 = first.at(1);
+    let dc2 = second.at(1);
     create_namespace(&first, "shop");
     create_namespace(&first, "old");
     dc1.write_entry(&json!({"Kind": "service-resolver", "Namespace": "shop", "Name": "db", "Redirect": {"Datacenter": "dc1"}}));

@@ -34,9 +34,11 @@ fn register(agent: &Api, namespace: &str, application: &Application, proxy: &Val
 #[test]
 fn each_web_reaches_its_own_db_until_the_other_is_allowed() {
     let w = world(1);
-    let (server, client) = (w.at(SERVER), w.at(CLIENT));
+    let server = w.at(SERVER);
+    let client = w.at(CLIENT);
     let at = |n: usize, port: u16| format!("{}:{port}", w.address(n));
-    let (own, crossing) = ([at(SERVER, 9100), at(SERVER, 9101)], at(SERVER, 9200));
+    let own = [at(SERVER, 9100), at(SERVER, 9101)];
+    let crossing = at(SERVER, 9200);
     let _applications = [("shop", 0), ("staging", 1)].map(|(namespace, n)| {
         let db = Application::start(&format!("{namespace}-db"), &at(CLIENT, 5432 + n));
         register(&client, namespace, &db, &proxy("db", 21_000 + n, db.address(), &[]));
@@ -123,7 +125,8 @@ fn each_web_reaches_its_own_db_until_the_other_is_allowed() {
     assert_eq!(unknown.header("x-weft-reason"), Some("namespace.unknown"));
 
     // A proxy outside the agent builds its own plan from the API.
-    let (token, outside) = (server.as_service("staging/web"), at(SERVER, 9300));
+    let token = server.as_service("staging/web");
+    let outside = at(SERVER, 9300);
     let upstream = format!("-upstream=db:{outside}");
     let mut command = w.cli_command(
         SERVER,

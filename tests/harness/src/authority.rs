@@ -95,10 +95,12 @@ impl TestAuthority {
             .with_no_client_auth()
             .with_single_cert(vec![served.cert.der().clone()], PrivateKeyDer::Pkcs8(key))
             .unwrap();
-        let (config, answering) = (Arc::new(config), Arc::clone(&state));
+        let config = Arc::new(config);
+        let answering = Arc::clone(&state);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (config, state) = (Arc::clone(&config), Arc::clone(&answering));
+                let config = Arc::clone(&config);
+                let state = Arc::clone(&answering);
                 // A client that hangs up early was stopped.
                 thread::spawn(move || drop(serve(stream, config, &state)));
             }
@@ -164,7 +166,8 @@ fn serve(
 ) -> io::Result<()> {
     let tls = ServerConnection::new(config).map_err(io::Error::other)?;
     let mut reader = BufReader::new(StreamOwned::new(tls, stream));
-    let (mut first, mut length) = (String::new(), 0);
+    let mut first = String::new();
+    let mut length = 0;
     reader.read_line(&mut first)?;
     loop {
         let mut line = String::new();
@@ -273,7 +276,8 @@ impl AuthorityState {
     }
 
     fn order(&self, at: usize) -> Value {
-        let (url, order) = (&self.url, &self.orders[at]);
+        let url = &self.url;
+        let order = &self.orders[at];
         let status = match &order.checked {
             _ if !order.chain.is_empty() => "valid",
             Some(Ok(())) => "ready",
@@ -286,7 +290,8 @@ impl AuthorityState {
     }
 
     fn authorization(&self, at: usize) -> Value {
-        let (url, order) = (&self.url, &self.orders[at]);
+        let url = &self.url;
+        let order = &self.orders[at];
         let (status, error) = match &order.checked {
             Some(Ok(())) => ("valid", Value::Null),
             Some(Err(why)) => ("invalid", json!({"detail": why})),

@@ -24,11 +24,10 @@ impl PacketCapture {
     pub fn start() -> Self {
         let socket = socket(AddressFamily::PACKET, SocketType::RAW, Some(eth::ALL));
         let socket = socket.expect("the namespaces are ours, with all rights");
-        let (bytes, over) = (
-            Arc::<Mutex<Vec<u8>>>::default(),
-            Arc::<AtomicBool>::default(),
-        );
-        let (seen, ends) = (bytes.clone(), over.clone());
+        let bytes = Arc::<Mutex<Vec<u8>>>::default();
+        let over = Arc::<AtomicBool>::default();
+        let seen = bytes.clone();
+        let ends = over.clone();
         thread::spawn(move || {
             let mut packet = vec![0; PACKET_BYTES_MAX];
             while !ends.load(Ordering::SeqCst) {

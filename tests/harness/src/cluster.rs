@@ -316,7 +316,8 @@ impl Drop for World {
         if std::thread::panicking() {
             for n in self.names() {
                 let tail = log_tail(&self.log_path(n), LOG_LINES);
-                let (node, datacenter) = (self.node(n), &self.datacenter);
+                let node = self.node(n);
+                let datacenter = &self.datacenter;
                 eprintln!("---- {node} in {datacenter}, its last lines\n{tail}");
             }
         }

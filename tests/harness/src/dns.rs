@@ -115,7 +115,8 @@ fn number(bytes: &[u8], at: usize) -> usize {
 
 /// The name at `at`, and where it ends.
 fn name(bytes: &[u8], mut at: usize) -> (String, usize) {
-    let (mut text, mut end) = (String::new(), None);
+    let mut text = String::new();
+    let mut end = None;
     loop {
         match bytes[at] {
             0 => return (text, end.unwrap_or(at + 1)),
@@ -148,7 +149,8 @@ fn read(bytes: &[u8]) -> Answer {
             let (owner, end) = name(bytes, at);
             let kind = number(bytes, end);
             let ttl = number(bytes, end + 4) << 16 | number(bytes, end + 6);
-            let (from, to) = (end + 10, end + 10 + number(bytes, end + 8));
+            let from = end + 10;
+            let to = end + 10 + number(bytes, end + 8);
             at = to;
             // The OPT record is no record.
             if kind != 41 {
@@ -235,7 +237,8 @@ impl Recursor {
             seen: Arc::default(),
             does: Arc::new(Mutex::new(does)),
         };
-        let (seen, does) = (recursor.seen.clone(), recursor.does.clone());
+        let seen = recursor.seen.clone();
+        let does = recursor.does.clone();
         std::thread::spawn(move || {
             let mut bytes = [0; 4096];
             while let Ok((length, from)) = udp.recv_from(&mut bytes) {
@@ -246,7 +249,8 @@ impl Recursor {
                 }
             }
         });
-        let (seen, does) = (recursor.seen.clone(), recursor.does.clone());
+        let seen = recursor.seen.clone();
+        let does = recursor.does.clone();
         std::thread::spawn(move || {
             for mut stream in tcp.incoming().flatten() {
                 let Some(request) = take(&mut stream) else {

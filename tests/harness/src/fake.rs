@@ -20,11 +20,13 @@ impl FakeAgent {
     pub fn start(answer: impl Fn(&str) -> Option<(u16, String)> + Send + Sync + 'static) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port of loopback");
         let address = listener.local_addr().expect("it is bound").to_string();
-        let (answer, received_requests) = (Arc::new(answer), Arc::new(Mutex::default()));
+        let answer = Arc::new(answer);
+        let received_requests = Arc::new(Mutex::default());
         let received = Arc::clone(&received_requests);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (answer, received) = (Arc::clone(&answer), Arc::clone(&received));
+                let answer = Arc::clone(&answer);
+                let received = Arc::clone(&received);
                 // Who hangs up early is a client that was stopped.
                 thread::spawn(move || drop(serve(stream, &*answer, &received)));
             }
@@ -58,7 +60,8 @@ fn serve(
     received: &Mutex<Vec<String>>,
 ) -> io::Result<()> {
     let mut reader = BufReader::new(stream.try_clone()?);
-    let (mut first, mut body_bytes) = (String::new(), 0);
+    let mut first = String::new();
+    let mut body_bytes = 0;
     reader.read_line(&mut first)?;
     loop {
         let mut line = String::new();

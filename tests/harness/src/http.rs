@@ -54,7 +54,8 @@ impl Request<'_> {
     }
 
     pub(crate) fn encode(&self, host: SocketAddr) -> Vec<u8> {
-        let (method, target) = (self.method, self.target);
+        let method = self.method;
+        let target = self.target;
         let mut head =
             format!("{method} {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n");
         for (name, value) in self.headers {

@@ -68,12 +68,14 @@ impl Load {
                 .take(apis.len())
                 .cloned()
                 .collect();
-            let (of_writer, stopped) = (key.clone(), stop.clone());
+            let of_writer = key.clone();
+            let stopped = stop.clone();
             threads.push(std::thread::spawn(move || {
                 of_writer.write(&stopped, &turned)
             }));
             for api in apis.clone() {
-                let (of_reader, stopped) = (key.clone(), stop.clone());
+                let of_reader = key.clone();
+                let stopped = stop.clone();
                 threads.push(std::thread::spawn(move || of_reader.read(&stopped, &api)));
             }
         }

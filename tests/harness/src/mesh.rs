@@ -33,15 +33,18 @@ impl Application {
     pub fn start(name: &str, address: &str) -> Self {
         let listener = TcpListener::bind(address).expect("an address of the test's own");
         let address = listener.local_addr().expect("it is bound");
-        let (over, open) = (Arc::new(AtomicBool::new(false)), Open::default());
-        let (ends, connections) = (Arc::clone(&over), Arc::clone(&open));
+        let over = Arc::new(AtomicBool::new(false));
+        let open = Open::default();
+        let ends = Arc::clone(&over);
+        let connections = Arc::clone(&open);
         let name = name.to_owned();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 if ends.load(Ordering::SeqCst) {
                     break;
                 }
-                let (name, open) = (name.clone(), Arc::clone(&connections));
+                let name = name.clone();
+                let open = Arc::clone(&connections);
                 // Who hangs up has heard enough.
                 thread::spawn(move || drop(answer(&name, &stream, &open)));
             }

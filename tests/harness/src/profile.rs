@@ -119,10 +119,8 @@ impl ClusterFiles {
 
 /// Adds a new key for `sealing_key_file` to a folder of configuration.
 pub(crate) fn create_sealing_key(folder: &Path) {
-    let (key, file) = (
-        output_of(Command::new(weft()).arg("keygen")),
-        folder.join("sealing.key"),
-    );
+    let key = output_of(Command::new(weft()).arg("keygen"));
+    let file = folder.join("sealing.key");
     write_secret(&file, &key.unwrap());
     let setting = format!("sealing_key_file = \"{}\"", file.display());
     fs::write(folder.join("sealing.hcl"), setting).unwrap();

@@ -160,7 +160,8 @@ impl ChainVerifier {
         let Some(last) = &self.last else {
             return (!line.begins_file()).then_some(ChainBreak::NoBeginning);
         };
-        let (found, expected) = (line.position.sequence, last.next_sequence());
+        let found = line.position.sequence;
+        let expected = last.next_sequence();
         if found == expected {
             let follows = line.previous == last.position.hash;
             (!follows).then_some(ChainBreak::PreviousReplaced)

@@ -21,7 +21,8 @@ pub(crate) fn verify_text(path: &Path, text: &[u8]) -> AuditReport {
 fn sample_lines(count: usize) -> Vec<Vec<u8>> {
     let mut encoder = AuditLineEncoder::new(ChainPosition::START, Arc::new(OnceLock::new()));
     let line = |number: usize| {
-        let (mut line, at) = (Vec::new(), Duration::from_millis(number as u64));
+        let mut line = Vec::new();
+        let at = Duration::from_millis(number as u64);
         if number.is_multiple_of(10) {
             encoder.opened(&mut line, at);
         } else {
@@ -158,7 +159,8 @@ fn files_are_verified_in_the_order_of_the_log() {
 #[test]
 fn logs_of_two_agents_are_verified_separately() {
     let folder = tempfile::tempdir().unwrap();
-    let (first, second) = (folder.path().join("a"), folder.path().join("b"));
+    let first = folder.path().join("a");
+    let second = folder.path().join("b");
     fs::write(&first, sample_lines(5).concat()).unwrap();
     fs::write(&second, sample_lines(3).concat()).unwrap();
     let fault = verify(&[first, second.clone()], &mut |_| ()).unwrap().fault;

@@ -47,11 +47,9 @@ impl AddressBits {
 
 pub(super) fn of(interface: &InterfaceAddress, attribute: &str) -> Result<String, String> {
     let bits = AddressBits::of(interface);
-    let (network, last, width) = (
-        bits.own & !bits.hosts,
-        bits.own | bits.hosts,
-        usize::from(bits.width),
-    );
+    let network = bits.own & !bits.hosts;
+    let last = bits.own | bits.hosts;
+    let width = usize::from(bits.width);
     // The first and the last address of an IPv4 network belong to no host.
     let reserved = u128::from(width == 32 && bits.hosts > 1);
     let shown = |value| bits.address(value).to_string();
@@ -98,7 +96,9 @@ pub(super) fn of(interface: &InterfaceAddress, attribute: &str) -> Result<String
 
 /// Whether the link has all of the flags that are about links, or the address one of those about addresses.
 pub(super) fn has_flags(interface: &InterfaceAddress, flags: &[String]) -> Result<bool, String> {
-    let (mut of_link, mut of_address, address) = (None, false, interface.address);
+    let mut of_link = None;
+    let mut of_address = false;
+    let address = interface.address;
     let multicast_scope =
         |scope: u16| matches!(address, IpAddr::V6(a) if a.segments()[0] & 0xff0f == 0xff00 | scope);
     for flag in flags {

@@ -253,7 +253,9 @@ impl TemplateRun<'_> {
 }
 
 fn formatted(format: &str, values: &[TemplateValue]) -> Result<String, String> {
-    let (mut text, mut values, mut chars) = (String::new(), values.iter(), format.chars());
+    let mut text = String::new();
+    let mut values = values.iter();
+    let mut chars = format.chars();
     while let Some(next) = chars.next() {
         match (next == '%').then(|| chars.next()) {
             None | Some(Some('%')) => text.push(next),

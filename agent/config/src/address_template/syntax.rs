@@ -133,7 +133,8 @@ fn block(
 
 fn pipeline(tokens: &mut TemplateTokens, depth: usize) -> Result<TemplatePipeline, String> {
     check_depth(depth)?;
-    let (mut found, mut command) = (TemplatePipeline::default(), Vec::new());
+    let mut found = TemplatePipeline::default();
+    let mut command = Vec::new();
     let is_end = |token: &TemplateToken| *token == TemplateToken::Close || is_word(token, ")");
     while let Some(token) = tokens.next_if(|token| !is_end(token)) {
         match token {
@@ -191,7 +192,8 @@ fn close(tokens: &mut TemplateTokens) -> Result<(), String> {
 }
 
 fn tokens(text: &str) -> Result<Vec<TemplateToken>, String> {
-    let (mut found, mut rest) = (Vec::new(), text);
+    let mut found = Vec::new();
+    let mut rest = text;
     while let Some((before, after)) = rest.split_once("{{") {
         let trimmed = after.strip_prefix("- ");
         let before = if trimmed.is_some() {

@@ -43,7 +43,8 @@ impl ConfigBuilder<'_> {
             return;
         }
         let given = |text: Option<String>| text.filter(|text| !text.is_empty());
-        let (intro, intro_file) = (given(raw.intro_token), given(raw.intro_token_file));
+        let intro = given(raw.intro_token);
+        let intro_file = given(raw.intro_token_file);
         if intro.as_ref().is_some_and(|token| token.starts_with("eyJ")) {
             let message = "auto_config.intro_token is a JWT; this version accepts only join tokens";
             self.problem(
@@ -76,7 +77,8 @@ impl ConfigBuilder<'_> {
             return;
         }
         if intro.is_some() || intro_file.is_some() {
-            (*token, *token_file) = (intro, intro_file);
+            *token = intro;
+            *token_file = intro_file;
         }
         // The port is the RPC port of a server; joining uses the gossip port instead.
         let host = |address: String| match address.rsplit_once(':') {
@@ -151,7 +153,8 @@ impl ConfigBuilder<'_> {
             };
             let (certificate, key) =
                 files.insert((directory.join("agent.pem"), directory.join("agent-key.pem")));
-            (options.cert_file, options.key_file) = (Some(certificate.clone()), Some(key.clone()));
+            options.cert_file = Some(certificate.clone());
+            options.key_file = Some(key.clone());
         }
     }
 

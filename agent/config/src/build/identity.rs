@@ -182,7 +182,8 @@ impl ConfigBuilder<'_> {
         (token, token_file): (Option<String>, Option<String>),
         raw: RawJoinTokens,
     ) -> EnrolmentConfig {
-        let (certificate, key) = (Self::path(raw.cert_file), Self::path(raw.key_file));
+        let certificate = Self::path(raw.cert_file);
+        let key = Self::path(raw.key_file);
         if certificate.is_some() != key.is_some() {
             self.problem(
                 ProblemCode::Conflict,

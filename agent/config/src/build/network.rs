@@ -188,7 +188,8 @@ impl ConfigBuilder<'_> {
 
     /// An inclusive range; `None` if either end is 0 or negative.
     fn sidecar_ports(&mut self, ports: &RawPorts) -> SidecarPorts {
-        let (min, max) = ("ports.sidecar_min_port", "ports.sidecar_max_port");
+        let min = "ports.sidecar_min_port";
+        let max = "ports.sidecar_max_port";
         let from = self.port(min, ports.sidecar_min_port, 21_000)?;
         let to = self.port(max, ports.sidecar_max_port, 21_255)?;
         if to < from {

@@ -180,7 +180,8 @@ fn judge(mut raw: RawCheck) -> Result<CheckDefinition, DefinitionError> {
 }
 
 fn kind(raw: RawCheck, polled: Option<&str>) -> Result<CheckKind, DefinitionError> {
-    let (pace, tls) = (raw.schedule, raw.tls);
+    let pace = raw.schedule;
+    let tls = raw.tls;
     Ok(match polled {
         Some("http") => {
             judge_url(&raw.http)?;

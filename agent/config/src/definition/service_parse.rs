@@ -421,7 +421,8 @@ fn judge_upstreams(upstreams: &Value) -> Result<(), DefinitionError> {
             ));
         }
         let port = upstream["LocalBindPort"].as_u64().unwrap_or(0);
-        let (mut address, socket) = (text("LocalBindAddress"), text("LocalBindSocketPath"));
+        let mut address = text("LocalBindAddress");
+        let socket = text("LocalBindSocketPath");
         if port == 0 && socket.is_empty() {
             continue;
         }

@@ -113,7 +113,8 @@ fn set_destination(proxy: &mut Map<String, Value>, parent: &v1::Service) {
     if is_set(proxy, "LocalServiceSocketPath") {
         return;
     }
-    let (address, port) = ("LocalServiceAddress", "LocalServicePort");
+    let address = "LocalServiceAddress";
+    let port = "LocalServicePort";
     let has_address = is_set(proxy, address) || is_set(proxy, port);
     if !has_address && !parent.socket_path.is_empty() {
         let path = json!(parent.socket_path);

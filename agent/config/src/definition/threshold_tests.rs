@@ -124,7 +124,8 @@ fn every_combination_agrees_with_the_rule() {
         for code in 0..3_usize.pow(7) {
             let history: Vec<CheckStatus> =
                 (0..7).map(|n| words[code / 3_usize.pow(n) % 3]).collect();
-            let (mut streak, mut now) = (ResultStreak::default(), CheckStatus::Critical);
+            let mut streak = ResultStreak::default();
+            let mut now = CheckStatus::Critical;
             for n in 0..history.len() {
                 now = streak.step(history[n], &thresholds).unwrap_or(now);
                 assert_eq!(

@@ -83,7 +83,8 @@ fn old_names_of_acl_settings_still_work() {
          acl_token = \"one\" acl_agent_token = \"two\" acl_agent_master_token = \"three\" acl_master_token = \"four\"\n\
          acl_replication_token = \"five\" acl_enable_key_list_policy = true",
     );
-    let (acl, tokens) = (&config.acl, &config.acl.tokens);
+    let acl = &config.acl;
+    let tokens = &config.acl.tokens;
     assert!(acl.enabled && acl.key_list_policy);
     assert_eq!(config.primary_datacenter, "dc1");
     assert_eq!(

@@ -49,10 +49,12 @@ mod tests {
 
     #[test]
     fn pauses_grow_to_a_bound_and_differ_between_watchers() {
-        let (mut a, mut b) = (WatchBackoff::new(1), WatchBackoff::new(2));
+        let mut a = WatchBackoff::new(1);
+        let mut b = WatchBackoff::new(2);
         let mut last = Duration::ZERO;
         for nth in 1..40_u32 {
-            let (one, other) = (a.pause(), b.pause());
+            let one = a.pause();
+            let other = b.pause();
             assert_ne!(one, other);
             let least = Duration::from_secs(u64::from(nth * nth).min(180));
             assert!(one >= least && one <= least.mul_f64(1.25), "{nth}: {one:?}");

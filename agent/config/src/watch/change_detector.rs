@@ -295,10 +295,8 @@ mod tests {
 
     #[test]
     fn each_event_is_delivered_once() {
-        let (one, two) = (
-            "b54fe110-7af5-cafc-d1fb-afc8ba432b1c",
-            "5b7e1bd8-3ea1-1f75-0c12-4f42b36c3d2a",
-        );
+        let one = "b54fe110-7af5-cafc-d1fb-afc8ba432b1c";
+        let two = "5b7e1bd8-3ea1-1f75-0c12-4f42b36c3d2a";
         let list = |ids: &[&str]| json!(ids.iter().map(|id| json!({"ID": id})).collect::<Vec<_>>());
         let index = |id| index_of_event(id).unwrap();
         let mut f = follower("event");

@@ -87,7 +87,8 @@ fn read_parameters(fields: &mut ObjectReader<'_>) -> Result<WatchParameters, Def
 }
 
 fn handler(fields: &mut ObjectReader<'_>) -> Result<WatchHandler, DefinitionError> {
-    let (kind, line) = (fields.text(&["handler_type"])?, fields.text(&["handler"])?);
+    let kind = fields.text(&["handler_type"])?;
+    let line = fields.text(&["handler"])?;
     let args = fields.texts(&["args"])?;
     let http = fields.take(&["http_handler_config"]);
     match (kind.as_str(), http) {

@@ -229,7 +229,8 @@ impl ParameterReader<'_> {
     }
 
     fn checks(&mut self) -> Result<WatchPlan, WatchPlanError> {
-        let (service, state) = (self.parameters.service.take(), self.parameters.state.take());
+        let service = self.parameters.service.take();
+        let state = self.parameters.state.take();
         let filter = self.parameters.filter.take();
         match (service, state) {
             (Some(_), Some(_)) => Err(WatchPlanError::ServiceAndState),

@@ -27,10 +27,8 @@ impl AgentHttpApi for FakeApi {
         path: &str,
         body: String,
     ) -> Result<(StatusCode, String), String> {
-        let (mut stored, body) = (
-            self.stored.lock(),
-            serde_json::from_str(&body).unwrap_or(Value::Null),
-        );
+        let mut stored = self.stored.lock();
+        let body = serde_json::from_str(&body).unwrap_or(Value::Null);
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         match (method, path) {
             (Method::PUT, "/v1/namespace") => match self.refusal.lock().clone() {
@@ -290,7 +288,8 @@ async fn a_namespace_that_cannot_be_created_closes_only_what_needs_it() {
 
 #[tokio::test]
 async fn a_label_allows_the_own_caller_in_any_order_of_starts() {
-    let (live, test) = ("live/db weft.allow=web", "test/db weft.allow=web");
+    let live = "live/db weft.allow=web";
+    let test = "test/db weft.allow=web";
     let mut host = TestHost::new(false);
     host.run(&[live, test]).await;
     assert_eq!(
@@ -460,10 +459,8 @@ async fn the_gateway_and_the_certificates_of_an_operator_stay() {
         ("acme-certificate", "weft-edge-a.example", false),
     ] {
         let mut host = TestHost::with_acme(Arc::default(), "a@b");
-        let (path, entry) = (
-            format!("{kind}/{name}"),
-            json!({"Kind": kind, "Name": name}),
-        );
+        let path = format!("{kind}/{name}");
+        let entry = json!({"Kind": kind, "Name": name});
         host.store(&path, &entry);
         host.run(&["live/web weft.route=a.example"]).await;
         assert_eq!(host.problems("live/web").contains("no HTTPS"), is_refused);
@@ -474,7 +471,8 @@ async fn the_gateway_and_the_certificates_of_an_operator_stay() {
 
 #[tokio::test]
 async fn audit_mode_ends_with_its_label_and_lifts_nothing_of_an_operator() {
-    let (mut host, path) = (TestHost::new(false), "service-intentions/db");
+    let mut host = TestHost::new(false);
+    let path = "service-intentions/db";
     let is_audited = |host: &TestHost| host.entry(path)["Meta"]["weft-mode"] == "audit";
     host.run(&["live/db weft.audit=true"]).await;
     assert!(is_audited(&host) && host.entry(path)["Sources"][0]["Action"] == "deny");

@@ -41,7 +41,8 @@ fn login_namespace(facts: &CheckFacts) -> CheckResult {
     let methods: Vec<_> = methods
         .map(|method| facts.response(&format!("{AUTH_METHOD}{}", field_text(method, "Name"))))
         .collect();
-    let (rules, mut problems) = (rules?, Vec::new());
+    let rules = rules?;
+    let mut problems = Vec::new();
     for method in methods {
         let method = method?;
         let name = field_text(method, "Name");

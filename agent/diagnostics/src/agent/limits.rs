@@ -21,14 +21,13 @@ fn nearly_reached(facts: &CheckFacts) -> CheckResult {
     // Skips the check on an agent of an earlier version.
     facts.metric("weft_limit_used")?;
     let problems = facts.gauges("weft_limit_used")?.filter_map(|gauge| {
-        let (labels, used) = (&gauge["Labels"], gauge["Value"].as_f64()?);
+        let labels = &gauge["Labels"];
+        let used = gauge["Value"].as_f64()?;
         let max = facts
             .metric_with_labels("weft_limit_max", |other| other == labels)
             .ok()?;
-        let (name, subject) = (
-            labels["limit"].as_str()?,
-            labels["subject"].as_str().unwrap_or_default(),
-        );
+        let name = labels["limit"].as_str()?;
+        let subject = labels["subject"].as_str().unwrap_or_default();
         (max > 0.0 && used * 100.0 >= max * USED_MAX_PERCENT)
             .then(|| problem(name, subject, used, max))
     });

@@ -39,8 +39,11 @@ pub(super) const OTHER_DATACENTER: GossipFault = GossipFault {
 };
 
 pub(super) fn refused(facts: &CheckFacts, fault: &GossipFault) -> CheckResult {
-    let (events, members) = (facts.events(REFUSED_GOSSIP), facts.rows(MEMBERS));
-    let (events, members, own_name) = (events?, members?, facts.node_name()?);
+    let events = facts.events(REFUSED_GOSSIP);
+    let members = facts.rows(MEMBERS);
+    let events = events?;
+    let members = members?;
+    let own_name = facts.node_name()?;
     let is_alive = |member: &&Value| member["Status"] == ALIVE;
     let has_server = members
         .iter()

@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn an_event_is_visible_at_once_and_for_a_minute() {
-        let (mut history, now) = (CounterHistory::default(), totals(0..1, 86.0));
+        let mut history = CounterHistory::default();
+        let now = totals(0..1, 86.0);
         for age in 0..4 {
             assert_eq!(history.until(&now)[0].increases[age..], [86.0]);
             history.sample(&now);

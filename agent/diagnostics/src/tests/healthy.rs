@@ -7,7 +7,8 @@ use crate::facts;
 use crate::local_test::LocalTest;
 
 pub(super) fn tests() -> Vec<(LocalTest, Value)> {
-    let (now, year) = (NOW.get() / 1_000, 365 * 86_400);
+    let now = NOW.get() / 1_000;
+    let year = 365 * 86_400;
     let validity = json!({"NotBefore": now - 86_400, "NotAfter": now + year});
     vec![
         (LocalTest::Connect("10.0.0.2:21000".into()), Value::Null),

@@ -111,8 +111,9 @@ fn intended_refusals_and_stray_clients_are_no_findings() {
         ),
     ] {
         let mut facts = well();
-        (row["Source"], row["Destination"], row["AtMillis"]) =
-            ("web".into(), "db".into(), (NOW.get() - 3_000).into());
+        row["Source"] = "web".into();
+        row["Destination"] = "db".into();
+        row["AtMillis"] = (NOW.get() - 3_000).into();
         at(&mut facts, facts::REFUSALS)["Refusals"] = vec![row.clone(); 20].into();
         let traffic = at(&mut facts, facts::TRAFFIC);
         traffic["Calls"][0]["LastSuccessMillis"] = (NOW.get() - 20_000).into();
@@ -137,7 +138,8 @@ fn a_burst_of_failures_ends_soon_but_recurring_ones_do_not() {
         let rows = seconds_ago.map(|ago: u64| json!({"AtMillis": NOW.get() - ago * 1_000, "Source": "web", "Destination": "db", "Reason": "proxy.no_endpoint"}));
         at(&mut facts, facts::REFUSALS)["Refusals"] = json!(rows);
         let call = &mut at(&mut facts, facts::TRAFFIC)["Calls"][0];
-        (call["Failures"], call["LastSuccessMillis"]) = (50.into(), NOW.get().into());
+        call["Failures"] = 50.into();
+        call["LastSuccessMillis"] = NOW.get().into();
         assert_eq!(!reporting(&facts).is_empty(), is_found, "{seconds_ago:?}");
     }
 }

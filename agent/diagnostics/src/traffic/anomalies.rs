@@ -96,7 +96,8 @@ impl ReportedAnomaly {
 
 fn problems(facts: &CheckFacts, id: &str) -> CheckResult {
     let (all, calls) = (ReportedAnomaly::all(facts), RecentCall::all(facts));
-    let (all, calls) = (all?, calls?);
+    let all = all?;
+    let calls = calls?;
     let failing: Vec<_> = calls.iter().filter(|call| call.always_fails()).collect();
     let is_reported = |one: &ReportedAnomaly| {
         failing

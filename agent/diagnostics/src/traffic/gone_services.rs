@@ -24,15 +24,16 @@ fn gone(facts: &CheckFacts) -> CheckResult {
     let known = KnownServices::read(facts)?;
     let mut problems = Vec::new();
     for removal in removals(facts)?.into_values() {
-        let (name, node, age) = (&removal.name, &removal.node, removal.age(facts));
+        let name = &removal.name;
+        let node = &removal.node;
+        let age = removal.age(facts);
         if known.has_instances(name) || !(RESTART_TIME..MISSING_TIME).contains(&age) {
             continue;
         }
-        let (callers, dependents) = (
-            failing_callers(facts, &known, name),
-            dependents(facts, name),
-        );
-        let (callers, dependents) = (callers?, dependents?);
+        let callers = failing_callers(facts, &known, name);
+        let dependents = dependents(facts, name);
+        let callers = callers?;
+        let dependents = dependents?;
         let usage = match (callers.is_empty(), dependents.is_empty()) {
             (false, _) => format!("called by {}", listed(&callers)),
             (true, false) => format!("used by {}", listed(&dependents)),

@@ -104,8 +104,10 @@ pub(super) fn typed_rows<'a, T: Deserialize<'a>>(list: &'a Value) -> Result<Vec<
 impl RecentCall {
     /// All calls whose caller is known.
     pub(super) fn all(facts: &CheckFacts) -> Result<Vec<Self>, CheckVerdict> {
-        let (traffic, refusals) = (facts.response(TRAFFIC), facts.response(REFUSALS));
-        let (traffic, refusals) = (traffic?, refusals?);
+        let traffic = facts.response(TRAFFIC);
+        let refusals = facts.response(REFUSALS);
+        let traffic = traffic?;
+        let refusals = refusals?;
         let gateways: BTreeSet<String> = typed_rows::<Self>(&traffic["Clients"])?
             .into_iter()
             .map(|row| row.destination)

@@ -43,7 +43,8 @@ pub(crate) async fn addresses(
     };
     let tag = format!("tag:{}", query.get("tag_key").unwrap_or_default());
     let address_type = query.get("addr_type").unwrap_or("private_v4");
-    let (mut found, mut next) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut next = String::new();
     for _ in 0..PAGES_MAX {
         let mut fields = vec![
             ("Action", "DescribeInstances"),

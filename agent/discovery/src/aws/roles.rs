@@ -31,10 +31,8 @@ pub(super) async fn assume(
     proof: RoleProof<'_>,
 ) -> Result<AwsCredentials, DiscoveryError> {
     const OPERATION: &str = "sts:AssumeRole";
-    let (client, url) = (
-        CloudHttpClient::for_api(context)?,
-        api_url(context, "STS", &context.endpoints.aws_sts, region),
-    );
+    let client = CloudHttpClient::for_api(context)?;
+    let url = api_url(context, "STS", &context.endpoints.aws_sts, region);
     let session = context
         .variable(&["AWS_ROLE_SESSION_NAME"])
         .unwrap_or("weft");

@@ -51,10 +51,12 @@ impl FakeCloud {
     ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let (own_url, answer) = (url.clone(), Arc::new(answer));
+        let own_url = url.clone();
+        let answer = Arc::new(answer);
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
-                let (own_url, answer) = (own_url.clone(), Arc::clone(&answer));
+                let own_url = own_url.clone();
+                let answer = Arc::clone(&answer);
                 // A client that closes early has its answer, or the test fails anyway.
                 thread::spawn(move || drop(serve(stream, &own_url, &*answer)));
             }

@@ -84,7 +84,8 @@ impl DnsResolver {
         }
         let CachedQuery { inputs, responses } = cache.queries.get(query)?;
         let response = responses[source.order % responses.len()].as_ref()?;
-        let (target, compiled) = (&inputs.target, self.options.load());
+        let target = &inputs.target;
+        let compiled = self.options.load();
         let state = self.read_view(target, inputs.kind, &compiled).ok()?;
         let progress = QueryProgress::default();
         let (reader, _) = self
@@ -117,7 +118,8 @@ impl DnsResolver {
         let query = &packet[ID_BYTES..];
         let mut cache = self.cache.lock();
         let is_known = cache.queries.get(query).is_some_and(|known| {
-            let (state, authorizer) = (inputs.state.as_ptr(), inputs.authorizer.as_ref());
+            let state = inputs.state.as_ptr();
+            let authorizer = inputs.authorizer.as_ref();
             known.responses.len() == orders
                 && (known.inputs).are(inputs.via, &inputs.compiled, state, authorizer)
         });

@@ -28,7 +28,8 @@ fn instances(count: u8) -> Vec<One> {
 /// The answers to 600 equal queries with different ids, and how often each came.
 fn answers(resolver: &DnsResolver) -> BTreeMap<Vec<String>, usize> {
     let mut query = question("web.service.consul.", RecordType::A, Some(1_232));
-    let (mut rng, mut found) = (SmallRng::seed_from_u64(7), BTreeMap::new());
+    let mut rng = SmallRng::seed_from_u64(7);
+    let mut found = BTreeMap::new();
     for id in 0..600 {
         query.metadata.id = id;
         let outcome = resolver.answer(&query.to_vec().unwrap(), NEAR, CLIENT, &mut rng);

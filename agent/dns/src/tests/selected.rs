@@ -128,7 +128,8 @@ fn the_nearest_of_a_prepared_query_come_first_over_dns_too() {
         message
     };
     let from = |message: &Message, client: [u8; 4], seed| {
-        let (packet, client) = (message.to_vec().unwrap(), IpAddr::from(client));
+        let packet = message.to_vec().unwrap();
+        let client = IpAddr::from(client);
         match resolver.answer(&packet, NEAR, client, &mut SmallRng::seed_from_u64(seed)) {
             QueryOutcome::Reply(bytes) => Message::from_vec(&bytes).unwrap(),
             _ => panic!("an answer at once"),
@@ -160,7 +161,8 @@ fn the_nearest_of_a_prepared_query_come_first_over_dns_too() {
         }
     };
     let plain = |name| question(name, RecordType::A, Some(1_232));
-    let (unknown, known) = ([10, 9, 9, 9], [10, 0, 0, 3]);
+    let unknown = [10, 9, 9, 9];
+    let known = [10, 0, 0, 3];
     check(&plain("near.query.consul."), known, None);
     check(&plain("near-agent.query.consul."), known, Some("10.0.0.0"));
     check(&plain("nearnode-4.query.consul."), known, Some("10.0.0.4"));

@@ -51,7 +51,8 @@ fn other_status(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<Traf
         .map(|sample| format!(": {}", failure_cause(sample)))
         .unwrap_or_default();
     let status = status.map_or_else(|| "4xx".to_owned(), |(status, _)| status.to_string());
-    let (source, destination) = (call.source, call.destination);
+    let source = call.source;
+    let destination = call.destination;
     Some(TrafficAnomaly {
         is_outage: shift.percent == 100,
         detail: format!(
@@ -91,7 +92,8 @@ fn slow(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<TrafficAnoma
 
 fn stopped(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<TrafficAnomaly> {
     let stop = series::stop(&call.requests())?;
-    let (source, destination) = (call.source, call.destination);
+    let source = call.source;
+    let destination = call.destination;
     let is_near = |other: &&CallHistory<'_>| {
         series::silence_onset(&other.successes())
             .is_some_and(|onset| onset.abs_diff(stop.onset) <= 1)
@@ -139,10 +141,8 @@ fn application_errors(counts: &v1::CallCounts) -> u64 {
 }
 
 fn failing(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<TrafficAnomaly> {
-    let (good, bad) = (
-        call.successes(),
-        call.series(|counts| counts.failures.saturating_add(counts.refusals)),
-    );
+    let good = call.successes();
+    let bad = call.series(|counts| counts.failures.saturating_add(counts.refusals));
     let end = series::silence_onset(&bad).filter(|_| !series::is_idle(&bad))?;
     let after_clean = (0..end)
         .rfind(|at| good[*at] > 0 && bad[*at] == 0)

@@ -147,7 +147,9 @@ fn own_answers(facts: &TrafficFacts<'_>, served: &CallHistory<'_>) -> Option<Tra
 
 /// A route to the service still exists, but another one wins since a change.
 fn taken_over(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<TrafficAnomaly> {
-    let (gateway, service, requests) = (call.source, call.destination, call.requests());
+    let gateway = call.source;
+    let service = call.destination;
+    let requests = call.requests();
     if !series::is_idle(&requests) || !facts.is_expected(call) {
         return None;
     }

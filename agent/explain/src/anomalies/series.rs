@@ -62,10 +62,8 @@ pub(super) fn is_sustained(counts: &[u64]) -> bool {
 
 /// Whether a series has at least tripled around the step `onset`, and goes on.
 pub(super) fn has_begun_at(counts: &[u64], onset: usize) -> bool {
-    let (before, since) = (
-        last(&counts[..onset.saturating_sub(1)], BASELINE_STEPS),
-        &counts[onset..],
-    );
+    let before = last(&counts[..onset.saturating_sub(1)], BASELINE_STEPS);
+    let since = &counts[onset..];
     since.first().is_some_and(|count| *count > 0)
         && is_sustained(since)
         && mean(since) > 3.0 * mean(before)
@@ -109,7 +107,8 @@ fn shift_above(percent_min: u64, good: &[u64], bad: &[u64]) -> Option<SeriesShif
             .position(|count| *count > 0 && *count == sum(good))
     };
     let onset = (0..good.len()).rfind(is_normal).or_else(only_good)? + 1;
-    let (good_since, bad_since) = (&good[onset..], &bad[onset..]);
+    let good_since = &good[onset..];
+    let bad_since = &bad[onset..];
     let follows_at_once = bad_since.iter().take(2).any(|count| *count > 0);
     if !follows_at_once || sum(bad_since) < BAD_MIN {
         return None;
@@ -117,11 +116,10 @@ fn shift_above(percent_min: u64, good: &[u64], bad: &[u64]) -> Option<SeriesShif
     let first = (onset.saturating_sub(BASELINE_STEPS)..onset).find(|at| good[*at] > 0)?;
     // Rates are of whole steps where there are any: the step before the onset is mixed, and the newest one is open.
     let whole = |counts: &[u64]| mean(&counts[..counts.len().saturating_sub(1).max(1)]);
-    let (good_rate, bad_rate) = (
-        whole(&good[first..onset]),
-        mean(&bad[first.min(onset.saturating_sub(2))..onset - 1]),
-    );
-    let (lost, gained) = (good_rate - whole(good_since), whole(bad_since) - bad_rate);
+    let good_rate = whole(&good[first..onset]);
+    let bad_rate = mean(&bad[first.min(onset.saturating_sub(2))..onset - 1]);
+    let lost = good_rate - whole(good_since);
+    let gained = whole(bad_since) - bad_rate;
     let is_replacement = lost >= 0.2 * good_rate && gained >= 0.3 * lost && gained >= bad_rate;
     // Traffic always varies a little. Unless all of it is lost, the two amounts must also match.
     let is_chance = lost < 0.9 * good_rate && gained > 3.0 * lost;
@@ -136,7 +134,8 @@ fn shift_above(percent_min: u64, good: &[u64], bad: &[u64]) -> Option<SeriesShif
 /// Finds that most requests are `slow`, where steady traffic was `fast`. Rates are not compared: clients that wait send less.
 pub(super) fn slowdown(fast: &[u64], slow: &[u64]) -> Option<SeriesShift> {
     let onset = (0..fast.len()).rfind(|at| fast[*at] > slow[*at])? + 1;
-    let (good_before, slow_since) = (sum(&fast[..onset]), sum(&slow[onset..]));
+    let good_before = sum(&fast[..onset]);
+    let slow_since = sum(&slow[onset..]);
     let was_fast = is_steady(&fast[..onset]) && percent(sum(&slow[..onset - 1]), good_before) < 10;
     (was_fast && slow_since >= BAD_MIN && !is_idle(slow)).then(|| SeriesShift {
         onset,
@@ -165,7 +164,8 @@ pub(super) fn stop(counts: &[u64]) -> Option<SeriesStop> {
     let onset = silence_onset(counts)?;
     let before = &counts[counts.iter().position(|count| *count > 0)?..onset];
     let longest_pause = before.split(|count| *count > 0).map(<[u64]>::len).max()?;
-    let (silent, rate) = (counts.len() - onset, mean(last(before, BASELINE_STEPS)));
+    let silent = counts.len() - onset;
+    let rate = mean(last(before, BASELINE_STEPS));
     let is_unusual =
         silent >= RECENT_STEPS.max(2 * longest_pause) && rate * silent as f64 >= STEADY_MIN as f64;
     (is_unusual && is_steady(before)).then_some(SeriesStop { onset, rate })

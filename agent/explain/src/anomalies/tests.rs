@@ -115,7 +115,8 @@ impl TestSite {
 
 #[test]
 fn one_fault_is_one_anomaly() {
-    let (clients, unrouted) = ([CLIENTS, "edge"], ["edge", UNKNOWN_DESTINATION]);
+    let clients = [CLIENTS, "edge"];
+    let unrouted = ["edge", UNKNOWN_DESTINATION];
     let behind_web = || TestSite::busy().then(["edge", "web"], 200, "");
     let mut slow = TestSite::still_busy();
     for step in &mut slow.reply.calls[3].steps {

@@ -55,7 +55,8 @@ pub(super) fn limits(case: &CallCase<'_>) -> ExplainStep {
     let Some(limit) = zero.next() else {
         return LIMITS.ok("no limit was reached");
     };
-    let (caller, upstream) = (&case.caller.name, &case.upstream);
+    let caller = &case.caller.name;
+    let upstream = &case.upstream;
     let text = format!("{limit} of the upstream {upstream} of {caller} is 0, which allows nothing");
     let step = LIMITS.failed(text).because("proxy.limit");
     let reader = case.facts.cluster.reader;
@@ -196,7 +197,8 @@ fn counted_calls(calls: u64) -> String {
 
 pub(super) fn answers(case: &CallCase<'_>) -> ExplainStep {
     let traffic = &case.traffic;
-    let (caller, destination) = (&case.caller.name, &case.destination.name);
+    let caller = &case.caller.name;
+    let destination = &case.destination.name;
     if let Some(failures) = traffic.intermittent.filter(|_| traffic.is_proven()) {
         let text = format!(
             "calls fail intermittently: {} % failed in the last minute, most recently {}: {}",

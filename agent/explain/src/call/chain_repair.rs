@@ -77,7 +77,8 @@ pub(super) fn repair<'a>(
     let Some(entry) = own.chain(others).find(|entry| dead.is_in(entry)) else {
         return (None, "weft config list -kind service-resolver".to_owned());
     };
-    let (kind, name) = (entry.kind, entry.name.as_str());
+    let kind = entry.kind;
+    let name = entry.name.as_str();
     let command = match (meant, &entry.body) {
         (Some(meant), _) => change_entry(reader, kind, name, |value| {
             rename_service(value, dead.service, meant);

@@ -63,7 +63,8 @@ fn anomaly(case: &CallCase<'_>) -> Option<ExplainStep> {
 
 /// While nothing succeeds, even one client that fails is worth showing: it may be the user's own.
 fn failed_handshake(case: &CallCase<'_>) -> Option<ExplainStep> {
-    let (cluster, gateway) = (&case.facts.cluster, &case.caller.name);
+    let cluster = &case.facts.cluster;
+    let gateway = &case.caller.name;
     let failures = cluster
         .observations
         .reports

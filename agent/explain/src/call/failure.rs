@@ -28,7 +28,8 @@ pub(super) fn failure_step(
     failure: &ObservedFailure<'_>,
     is_probe: bool,
 ) -> Option<ExplainStep> {
-    let (cluster, failure) = (&case.facts.cluster, *failure);
+    let cluster = &case.facts.cluster;
+    let failure = *failure;
     let node = called_node(case, &failure).map(|node| cluster.node_name(node));
     let place = node.as_ref().map_or_else(
         || "behind a gateway".to_owned(),
@@ -126,7 +127,8 @@ pub(super) fn as_recorded(failure: &ObservedFailure<'_>) -> ExplainStep {
 
 /// The proxies do not record which side has reset a connection.
 fn reset(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
-    let (caller, name) = (&case.caller.name, &case.destination.name);
+    let caller = &case.caller.name;
+    let name = &case.destination.name;
     let step = if failure.may_be_hang_up() {
         ANSWER.warning(format!("{caller} or {name} reset a connection, which is normal if {caller} disconnects before it has read the whole response"))
     } else {
@@ -158,7 +160,8 @@ pub(super) fn called_node<'c>(
 
 /// How far the request had got shows what the client was waiting for.
 fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) -> ExplainStep {
-    let (request, name) = (failure.request, &case.destination.name);
+    let request = failure.request;
+    let name = &case.destination.name;
     let cause = crate::failure_cause(request);
     let has_waited = request.took_micros >= SLOW_MICROS_MIN;
     if has_waited
@@ -188,7 +191,8 @@ fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) 
 
 /// Shows each failed request with its cause.
 pub(super) fn watch_failures(case: &CallCase<'_>) -> String {
-    let (caller, destination) = (&case.caller.name, &case.destination.name);
+    let caller = &case.caller.name;
+    let destination = &case.destination.name;
     ShellCommand::new("weft tap")
         .arg(destination)
         .flag("from", caller)
@@ -312,7 +316,8 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
             .failed(detail_of(failure))
             .because("proxy.no_application");
     };
-    let (node, name) = (cluster.node_name(proxy.node()), &case.destination.name);
+    let node = cluster.node_name(proxy.node());
+    let name = &case.destination.name;
     let details = case
         .traffic
         .attempts
@@ -334,18 +339,17 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
 
 /// The proxy that cannot be reached is registered with another address than its node. That may be meant, as behind a NAT.
 fn foreign_address(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<ExplainStep> {
-    let (cluster, address) = (&case.facts.cluster, &failure.request.upstream);
+    let cluster = &case.facts.cluster;
+    let address = &failure.request.upstream;
     let host = address.parse::<std::net::SocketAddr>().ok()?.ip();
     let mut proxies = case.destination.proxies.iter();
     let proxy = proxies.find(|proxy| {
         proxy.row.service.address == host.to_string()
             && proxy.row.node.address != proxy.row.service.address
     })?;
-    let (from, node, own) = (
-        cluster.node_name(failure.node),
-        cluster.node_name(proxy.node()),
-        &proxy.row.node.address,
-    );
+    let from = cluster.node_name(failure.node);
+    let node = cluster.node_name(proxy.node());
+    let own = &proxy.row.node.address;
     let text = format!(
         "the proxy on {from} cannot connect to {address}, where {} is registered; its node {node} has the address {own}",
         proxy.id()
@@ -518,7 +522,8 @@ fn closed(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
 
 fn limit_reached(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     let request = failure.request;
-    let (caller, destination) = (&case.caller.name, &case.destination.name);
+    let caller = &case.caller.name;
+    let destination = &case.destination.name;
     let (service, limit) = if request.outbound {
         (caller, "Limits in UpstreamConfig")
     } else {

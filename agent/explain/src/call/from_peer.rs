@@ -19,7 +19,8 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
     let caller =
         Some(CallingService::from_label(facts.caller)).filter(|caller| !caller.peer.is_empty())?;
     let CallingService { service, peer } = caller;
-    let (cluster, destination) = (&facts.cluster, facts.destination);
+    let cluster = &facts.cluster;
+    let destination = facts.destination;
     let reader = cluster.reader;
     let mut steps = vec![match reader.peering(peer).rows {
         Some(_) => CALLER.ok(format!("{service} belongs to the peer {peer}")),

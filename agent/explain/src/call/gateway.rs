@@ -53,7 +53,8 @@ pub(super) fn silent_gateway(case: &CallCase<'_>) -> Option<ExplainStep> {
 
 /// Whether a route of the gateway leads to the called service, according to the configuration that its agent has probed.
 pub(super) fn route(case: &CallCase<'_>, id: &str) -> ExplainStep {
-    let (gateway, name) = (&case.caller.name, &case.destination.name);
+    let gateway = &case.caller.name;
+    let name = &case.destination.name;
     let has_no_route = case
         .facts
         .cluster
@@ -78,7 +79,8 @@ pub(super) fn own_response(
     case: &CallCase<'_>,
     failure: &ObservedFailure<'_>,
 ) -> Option<ExplainStep> {
-    let (request, gateway) = (failure.request, &case.caller.name);
+    let request = failure.request;
+    let gateway = &case.caller.name;
     let reason = request.reason.as_str();
     if !case.caller.is_gateway() || !request.outbound || !request.upstream.is_empty() {
         return None;

@@ -271,7 +271,8 @@ impl<'a> RouteSearch<'a> {
     /// The routing of the request in question at one port.
     fn request(&self, port: u16, host: &str) -> GatewayRouting {
         let facts = self.facts;
-        let (gateway, path) = (facts.caller, super::non_empty(facts.path_only(), "/"));
+        let gateway = facts.caller;
+        let path = super::non_empty(facts.path_only(), "/");
         let request = format!(
             "{} {path} for host {host}",
             super::non_empty(facts.method, "GET")

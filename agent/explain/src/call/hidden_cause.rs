@@ -91,7 +91,8 @@ pub(super) fn failing_dependency(case: &CallCase<'_>, symptom: &str) -> Option<E
 
 /// Callers wait in vain, although the called proxies have passed a quick response on for each recent request.
 pub(super) fn lost_responses(case: &CallCase<'_>, from: &str, place: &str) -> Option<ExplainStep> {
-    let (cluster, name) = (&case.facts.cluster, &case.destination.name);
+    let cluster = &case.facts.cluster;
+    let name = &case.destination.name;
     let first_step = (cluster.now.get() / STEP_MILLIS).saturating_sub(2);
     let counts = |is_outbound: bool| {
         let calls = cluster.observations.calls.iter();

@@ -87,7 +87,8 @@ fn decision(
     let found = cluster.reader.intentions_of(service);
     let entries = found.rows.map(|entry| entry.map(|entry| &**entry));
     let caller = CallingService::local(&case.caller.name);
-    let (default, floor) = (cluster.default_policy, found.index.get());
+    let default = cluster.default_policy;
+    let floor = found.index.get();
     match request.filter(|_| is_http(case)) {
         Some(request) => RequestRules::new(entries).decide(caller, request, default, floor),
         None => decide(entries, caller, default, floor),

@@ -129,7 +129,8 @@ pub fn explain_call(facts: &CallFacts<'_>) -> Explanation {
         .find(|step| step.kind == CALLER.id && step.verdict == StepVerdict::Unknown)
         .map(|step| crate::explanation::first_sentence(&step.text).to_owned());
     let has_success = case.traffic.has_success() && idle_caller.is_none();
-    let (caller, destination) = (&case.caller.name, &case.destination.name);
+    let caller = &case.caller.name;
+    let destination = &case.destination.name;
     let called = facts.port.map_or(destination, |port| &port.label);
     let question = format!("{caller} calls {called}");
     let success = success(&question, &case.traffic);

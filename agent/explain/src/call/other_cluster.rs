@@ -131,9 +131,8 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
         step.is_partial |= is_proven && step.verdict == StepVerdict::Failed;
     }
     let question = format!("{} calls {}", facts.caller, facts.destination);
-    let (success, unseen) = (super::success(&question, &traffic), || {
-        probe::unseen(&traffic, None)
-    });
+    let success = super::success(&question, &traffic);
+    let unseen = || probe::unseen(&traffic, None);
     Some(
         Explanation::conclude(question.clone(), steps, true, success)
             .require_success(traffic.has_success(), unseen),
@@ -149,7 +148,9 @@ struct RemoteCall<'c, 'a> {
 
 impl RemoteCall<'_, '_> {
     fn upstream(&self, proxy: &RegisteredProxy<'_>, is_peered: bool) -> ExplainStep {
-        let (caller, name, place) = (self.facts.caller, &self.upstream.name, &self.place);
+        let caller = self.facts.caller;
+        let name = &self.upstream.name;
+        let place = &self.place;
         let (reason, field) = if self.upstream.peer.is_empty() {
             ("proxy.upstream_datacenter", "datacenter")
         } else {
@@ -176,7 +177,8 @@ impl RemoteCall<'_, '_> {
 
     /// What the peer has sent about the service.
     fn import(&self, peering: &v1::Peering) -> Vec<ExplainStep> {
-        let (service, place) = (&self.upstream.name, &self.place);
+        let service = &self.upstream.name;
+        let place = &self.place;
         let import = self.facts.cluster.reader.imported(&peering.name);
         let trace = ReadTrace::off();
         let reader = import.read(&trace);
@@ -222,13 +224,13 @@ impl RemoteCall<'_, '_> {
 
     /// A failure, as the caller's side has seen it. `is_reachable`: the probe has reached the application.
     fn failure(&self, failure: &ObservedFailure<'_>, is_reachable: bool) -> ExplainStep {
-        let (request, place) = (failure.request, &self.place);
-        let (caller, service) = (self.facts.caller, &self.upstream.name);
+        let request = failure.request;
+        let place = &self.place;
+        let caller = self.facts.caller;
+        let service = &self.upstream.name;
         let reason = request.reason.as_str();
-        let (detail, there) = (
-            crate::failure_cause(request),
-            format!("in the cluster of {place}"),
-        );
+        let detail = crate::failure_cause(request);
+        let there = format!("in the cluster of {place}");
         if let Some(step) =
             probe::probe_fault(&self.facts.cluster, failure, (service, &there, None))
         {

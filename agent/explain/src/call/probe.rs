@@ -82,8 +82,10 @@ pub(super) fn probe_fault(
     failure: &ObservedFailure<'_>,
     (service, place, node): (&str, &str, Option<&str>),
 ) -> Option<ExplainStep> {
-    let (request, from) = (failure.request, cluster.node_name(failure.node));
-    let (address, detail) = (&request.upstream, &request.detail);
+    let request = failure.request;
+    let from = cluster.node_name(failure.node);
+    let address = &request.upstream;
+    let detail = &request.detail;
     let step = match request.reason.as_str() {
         "probe.packet_loss" => CONNECTION
             .failed(format!("the network loses packets between {from} and {address} {place}: {detail}"))
@@ -120,7 +122,8 @@ pub(super) fn step(cluster: &ClusterFacts<'_>, traffic: &ObservedTraffic<'_>) ->
     let Some(first) = traffic.attempts.first() else {
         return PROBE.skipped("no test connection was made");
     };
-    let (from, all) = (cluster.node_name(first.node), traffic.attempts.len());
+    let from = cluster.node_name(first.node);
+    let all = traffic.attempts.len();
     let reached = traffic
         .attempts
         .iter()

@@ -42,7 +42,8 @@ pub(super) fn caller(case: &CallCase<'_>) -> ExplainStep {
 
 /// A known caller that is not registered now makes no calls, so none fail. Jobs are registered only while they run.
 fn idle_caller(case: &CallCase<'_>) -> Option<ExplainStep> {
-    let (cluster, name) = (&case.facts.cluster, &case.caller.name);
+    let cluster = &case.facts.cluster;
+    let name = &case.caller.name;
     // The clients of a missing gateway still send requests.
     if !case.caller.is_absent() || weft_mesh::GatewayRoutes::read(cluster.reader, name).is_some() {
         return None;
@@ -79,7 +80,8 @@ pub(super) fn destination(case: &CallCase<'_>) -> ExplainStep {
         );
         return DESTINATION.ok(text);
     }
-    let (reader, name) = (case.facts.cluster.reader, &service.name);
+    let reader = case.facts.cluster.reader;
+    let name = &service.name;
     let exports = |peer: &str| {
         reader
             .imported(peer)

@@ -19,7 +19,8 @@ const CRITICAL: &str = "critical";
 
 /// Whether a gateway is registered; `None`: the destination is in the mesh.
 pub(super) fn destination(case: &CallCase<'_>) -> Option<ExplainStep> {
-    let (service, cluster) = (&case.destination, &case.facts.cluster);
+    let service = &case.destination;
+    let cluster = &case.facts.cluster;
     if !service.is_outside_mesh {
         return None;
     }
@@ -43,7 +44,8 @@ pub(super) fn destination(case: &CallCase<'_>) -> Option<ExplainStep> {
 
 /// A problem of a gateway with the destination; `None`: there is none, or no agent has reported it.
 pub(super) fn gateway_problem(case: &CallCase<'_>) -> Option<ExplainStep> {
-    let (service, cluster) = (&case.destination, &case.facts.cluster);
+    let service = &case.destination;
+    let cluster = &case.facts.cluster;
     let name = service.name.to_ascii_lowercase();
     let mut faulty = service.gateways.iter().filter_map(|gateway| {
         let observed = cluster.proxy(&gateway.node.name, &gateway.service.id)?;

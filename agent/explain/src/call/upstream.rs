@@ -80,7 +80,8 @@ pub(super) fn upstream(case: &CallCase<'_>) -> ExplainStep {
             .iter()
             .any(|(is_worker, step)| *is_worker == of_worker && step.reason != "call.no_upstream")
     };
-    let (instances_call, workers_call) = (has_upstream(false), has_upstream(true));
+    let instances_call = has_upstream(false);
+    let workers_call = has_upstream(true);
     let is_meant = |(is_worker, step): &(bool, ExplainStep)| {
         step.reason != "call.no_upstream"
             || if instances_call {
@@ -173,7 +174,8 @@ fn registered_upstream(
             .because("proxy.listen")
             .mended_by(free_port(detail, &bind, (proxy.id(), &node), other));
     }
-    let (caller, destination) = (&case.caller.name, &case.destination.name);
+    let caller = &case.caller.name;
+    let destination = &case.destination.name;
     UPSTREAM.ok(if case.upstream.eq_ignore_ascii_case(destination) {
         format!("{caller} reaches {destination} at {bind}")
     } else {
@@ -255,7 +257,8 @@ pub(super) fn listen_fault<'a>(
 }
 
 fn virtual_address(case: &CallCase<'_>) -> ExplainStep {
-    let (caller, destination) = (&case.caller.name, &case.destination.name);
+    let caller = &case.caller.name;
+    let destination = &case.destination.name;
     if let Some(port) = case.facts.port {
         if port.outside_pods > 0 {
             return UPSTREAM.ok(format!("{} has the name {destination} in the mesh. It also routes to {} outside the mesh, where no TLS and no intentions apply", port.label, crate::counted_noun::counted(port.outside_pods, "endpoint")));
@@ -286,7 +289,8 @@ fn missing(
     proxy: &RegisteredProxy<'_>,
     registration: &ProxyRegistration,
 ) -> ExplainStep {
-    let (caller, destination) = (&case.caller.name, &case.destination.name);
+    let caller = &case.caller.name;
+    let destination = &case.destination.name;
     let node = case.facts.cluster.node_name(proxy.node());
     let reader = case.facts.cluster.reader;
     let upstreams = registration.upstreams.iter();

@@ -18,7 +18,8 @@ pub(super) fn is_http2(case: &CallCase<'_>) -> bool {
 
 /// A proxy has recognized the other protocol by its first bytes, and describes it in the failure.
 pub(super) fn recognized(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
-    let (caller, destination) = (&case.caller.name, &case.destination.name);
+    let caller = &case.caller.name;
+    let destination = &case.destination.name;
     let detail = failure.request.detail.as_str();
     if detail.is_empty() {
         return unreadable(case, failure);
@@ -60,7 +61,8 @@ pub(super) fn recognized(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> 
 
 /// A proxy could not read a request or a response.
 pub(super) fn unreadable(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
-    let (caller, destination) = (&case.caller.name, &case.destination.name);
+    let caller = &case.caller.name;
+    let destination = &case.destination.name;
     let wanted = case.chain.protocol.as_str();
     let is_client = failure.request.reason.starts_with("http.");
     let side = if is_client { caller } else { destination };

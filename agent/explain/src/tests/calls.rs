@@ -56,7 +56,8 @@ const FAULTS: &[FaultCase] = &[
     ("the chain is too large", |w| { http(w); w.entry(json!({"Kind": "service-splitter", "Name": "db", "Splits": [{"Weight": 100, "RequestHeaders": {"Set": {"x-large": "v".repeat(100_000)}}}]})); routes(w, 400); }, "route", "weft config read -kind service-router -name db"),
     // ---- causes that look like others
     ("a proxy has no file descriptors", |w| { w.fails("db-proxy", "proxy.no_application").detail = "Too many open files".to_owned(); }, "limits:system", "LimitNOFILE"),
-    ("a dependency of the service fails", |w| { w.fails("db-proxy", ""); let own = w.fails("db-proxy", "proxy.no_endpoint"); (own.source, own.destination) = ("db".to_owned(), "disk".to_owned()); }, "answer", "weft explain call db disk"),
+    ("a dependency of the service fails", |w| { w.fails("db-proxy", ""); let own = w.fails("db-proxy", "proxy.no_endpoint"); own.source = "db".to_owned();
+own.destination = "disk".to_owned(); }, "answer", "weft explain call db disk"),
     ("responses are lost", |w| { w.traffic(0, 9, 0); w.observations.calls.iter_mut().for_each(|call| call.outbound = false); w.traffic(0, 9, 9); w.fails("web-proxy", "proxy.client_gone").took_micros = 3_000_000; }, "connection", "MTU"),
     // ---- certificates
     ("the certificate has expired", |w| w.observed("web-proxy").leaf_not_after = 1_700_000_000, "certificate", "weft check -only=ca"),
@@ -123,7 +124,8 @@ const FAULTS: &[FaultCase] = &[
     ("the application is slower than its timeout", |w| { http(w); w.fails("db-proxy", "proxy.timeout").took_micros = 15_000_000; }, "answer", r#""LocalRequestTimeoutMs":60000"#),
     ("the application is slower than the resolver's timeout", |w| { http(w); w.entry(resolver(json!({"RequestTimeout": "50ms"}))); w.fails("web-proxy", "proxy.timeout").took_micros = 50_000; }, "answer", r#""RequestTimeout":"200ms""#),
     ("a timeout is counted too", |w| { http(w); w.entry(resolver(json!({"RequestTimeout": "50ms"}))); w.traffic(0, 1, 1); w.fails("web-proxy", "proxy.timeout").took_micros = 50_000; }, "answer", r#""RequestTimeout":"200ms""#),
-    ("one of two instances answers with errors", |w| { http(w); w.second_instance("db"); w.traffic(0, 6, 3); for _ in 0..3 { let request = w.fails("db-proxy", ""); (request.status, request.instance) = (500, "db-2-proxy".to_owned()); } }, "answer", "weft maint -enable -service=db-2 # on n2"),
+    ("one of two instances answers with errors", |w| { http(w); w.second_instance("db"); w.traffic(0, 6, 3); for _ in 0..3 { let request = w.fails("db-proxy", ""); request.status = 500;
+request.instance = "db-2-proxy".to_owned(); } }, "answer", "weft maint -enable -service=db-2 # on n2"),
     ("a login cannot be pinned", |w| { http(w); w.fails("db-proxy", "http.login_needs_tcp").status = 400; }, "answer", r#""Protocol":"tcp""#),
     ("the application answers with errors", |w| { http(w); w.fails("db-proxy", "").status = 500; }, "answer", "weft tap db -from=web -failures"),
 ];
@@ -314,7 +316,8 @@ fn a_removed_cause_does_not_count() {
         let mut world = TestWorld::healthy();
         http(&mut world);
         let request = world.fails("db-proxy", reason);
-        (request.took_micros, request.detail) = (took * 1_000, detail.to_owned());
+        request.took_micros = took * 1_000;
+        request.detail = detail.to_owned();
         world.traffic(0, 1, 1);
         let failing = world.explain_call();
         assert_eq!(failing.verdict, ExplainVerdict::Fails, "{reason}");

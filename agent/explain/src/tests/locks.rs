@@ -93,7 +93,8 @@ impl LockedKey {
             let is_refused = matches!(outcome.result, Some(v1::outcome::Result::Refusal(_)));
             assert!(!is_refused, "{outcome:?}");
         }
-        let (state, trace) = (catalog.state().clone(), ReadTrace::off());
+        let state = catalog.state().clone();
+        let trace = ReadTrace::off();
         let now = UnixMillis(LOCKED_AT + seconds * 1_000);
         explain_lock(&LockFacts {
             cluster: ClusterFacts {

@@ -13,7 +13,8 @@ fn shop() -> TestWorld {
     let upstreams = json!([{"DestinationName": "shop/cart", "LocalBindPort": 5000}]);
     world.register("n4", "shop/web", upstreams);
     world.register("n5", "shop/cart", json!([]));
-    (world.caller, world.destination) = ("shop/web", "shop/cart");
+    world.caller = "shop/web";
+    world.destination = "shop/cart";
     world
 }
 

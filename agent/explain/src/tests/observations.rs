@@ -77,8 +77,9 @@ fn the_probe_shows_what_a_client_was_waiting_for() {
         succeeded(&mut world, 6_000);
         for _ in 0..3 {
             let request = world.fails("web-proxy", "proxy.client_gone");
-            (request.status, request.took_micros, request.progress) =
-                (0, 900_000, "sent".to_owned());
+            request.status = 0;
+            request.took_micros = 900_000;
+            request.progress = "sent".to_owned();
         }
         let explanation = world.explain_call();
         let cause = explanation.cause().unwrap();
@@ -96,7 +97,8 @@ fn a_deadline_within_a_response_is_a_failure() {
     succeeded(&mut world, 6_000);
     for _ in 0..3 {
         let request = world.fails("web-proxy", "proxy.client_gone");
-        (request.status, request.progress) = (504, "first_byte".to_owned());
+        request.status = 504;
+        request.progress = "first_byte".to_owned();
     }
     let explanation = world.explain_call();
     assert_eq!(explanation.verdict, ExplainVerdict::Fails);

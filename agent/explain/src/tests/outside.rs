@@ -20,7 +20,8 @@ fn a_denied_host_needs_a_destination() {
         let reason = explanation.cause().map(|step| step.reason.clone());
         (explanation.verdict, reason.unwrap_or_default())
     };
-    let (unknown, fails) = (ExplainVerdict::Unknown, ExplainVerdict::Fails);
+    let unknown = ExplainVerdict::Unknown;
+    let fails = ExplainVerdict::Fails;
     assert_eq!(verdict(&world, "api.example.com"), (unknown, String::new()));
     world.entry(json!({"Kind": "mesh", "TransparentProxy": {"MeshDestinationsOnly": true}}));
     let denied = "egress.denied".to_owned();

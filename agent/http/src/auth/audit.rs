@@ -227,11 +227,9 @@ mod tests {
 
     #[test]
     fn each_changed_name_is_there_once_and_their_length_is_limited() {
-        let (read, a, b) = (
-            check("r", AclAccess::Read),
-            check("a", AclAccess::Write),
-            check("b", AclAccess::Write),
-        );
+        let read = check("r", AclAccess::Read);
+        let a = check("a", AclAccess::Write);
+        let b = check("b", AclAccess::Write);
         assert_eq!(names([&read, &a, &b, &a].into_iter()), "key a, key b");
         assert_eq!(names([&read, &a].into_iter()), "a");
         let long: Vec<_> = (0..40)

@@ -55,7 +55,8 @@ fn missing_permission(accessor: &str, check: &PermissionCheck) -> String {
         ANONYMOUS_ACCESSOR => "anonymous token".to_owned(),
         accessor => format!("token with AccessorID '{accessor}'"),
     };
-    let (resource, access) = (check.resource.as_str(), check.access.as_str());
+    let resource = check.resource.as_str();
+    let access = check.access.as_str();
     let mut text = format!("Permission denied: {caller} lacks permission '{resource}:{access}'");
     if has_names(check.resource) && !check.name.is_empty() {
         // Writing to a String cannot fail.

@@ -55,7 +55,8 @@ impl ApiCall {
     /// Whether the caller may read some, and whether all, of the rows under the name in the path.
     fn named_rights(&self) -> Option<(AclResource, bool, bool)> {
         let resource = named_resource(self.route.path).filter(|_| self.peer().is_none())?;
-        let (name, authorizer) = (self.path_name_bytes().ok()?, self.guard.authorizer());
+        let name = self.path_name_bytes().ok()?;
+        let authorizer = self.guard.authorizer();
         if resource == AclResource::Key && (self.query.has("recurse") || self.query.has("keys")) {
             let (some, all) = authorizer.reads_keys_below(&name);
             return Some((resource, some, all));
@@ -120,7 +121,8 @@ impl ApiCall {
         else {
             return false;
         };
-        let (named, authorizer) = (self.named_rights(), self.guard.authorizer());
+        let named = self.named_rights();
+        let authorizer = self.guard.authorizer();
         let mut read = declared
             .iter()
             .filter(|(_, access)| *access == AclAccess::Read);

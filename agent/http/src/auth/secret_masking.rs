@@ -21,7 +21,8 @@ impl HttpApi {
         if !self.deps.access.is_enabled() {
             return text.to_owned();
         }
-        let (state, trace) = (self.deps.backend.state(), ReadTrace::off());
+        let state = self.deps.backend.state();
+        let trace = ReadTrace::off();
         let is_secret = |word: &str| {
             state
                 .read(&trace)

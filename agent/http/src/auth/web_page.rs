@@ -80,7 +80,8 @@ impl HttpApi {
     /// Whether `host` is the name of this agent's node, also as a DNS name: `web1` or `web1.node.dc1.consul`.
     fn is_node_name(&self, host: &str) -> bool {
         let info = &self.deps.info;
-        let (node, domain) = (&info.node_name, info.domain.trim_end_matches('.'));
+        let node = &info.node_name;
+        let domain = info.domain.trim_end_matches('.');
         if host.eq_ignore_ascii_case(node) {
             return true;
         }

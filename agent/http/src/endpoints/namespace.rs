@@ -73,7 +73,8 @@ pub(crate) async fn delete(call: ApiCall) -> Result<ApiReply, ApiError> {
 pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
     let name = checked_name(&call.required_name(MISSING_NAME)?)?;
     read(&call, ReadFeatures::PLAIN, |pass| {
-        let (answer, default) = (pass.reader.namespaces(), default_namespace());
+        let answer = pass.reader.namespaces();
+        let default = default_namespace();
         let mut all = answer.rows.iter().map(|row| &***row).chain([&default]);
         let reply = match all.find(|row| row.name == name && may_see(&call, row)) {
             Some(row) => ApiReply::json_from(|json| write(json, row)),
@@ -90,7 +91,8 @@ pub(crate) async fn get(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     read(&call, ReadFeatures::PLAIN, |pass| {
-        let (answer, default) = (pass.reader.namespaces(), default_namespace());
+        let answer = pass.reader.namespaces();
+        let default = default_namespace();
         let all = [&default]
             .into_iter()
             .chain(answer.rows.iter().map(|row| &***row));
@@ -154,7 +156,8 @@ async fn exists(call: &ApiCall, name: &str) -> Option<bool> {
     let request = http::Request::get(format!("/v1/namespace/{name}"));
     let request = request.header("x-consul-token", call.token()).body(());
     let request = (request.ok()?.into_parts().0, RelayBody::Whole(Bytes::new()));
-    let (query, origin) = (QueryString::default(), (call.client_address(), None));
+    let query = QueryString::default();
+    let origin = (call.client_address(), None);
     let reply = call.api.forward_to_server(relay, request, &query, origin);
     Some(reply.await.ok()?.status != StatusCode::NOT_FOUND)
 }
@@ -216,7 +219,8 @@ async fn set(
 ) -> Result<ApiReply, ApiError> {
     let index = run(call, verb, namespace.clone()).await?;
     tracing::info!(namespace.name = %namespace.name, "namespace written");
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     let rows = state.read(&trace).namespaces().rows;
     let stored = rows.iter().find(|row| row.name == namespace.name);
     (namespace.create_index, namespace.modify_index) =

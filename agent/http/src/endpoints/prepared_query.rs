@@ -539,7 +539,9 @@ fn parse(call: &ApiCall, body: &JsonObject<'_>) -> Result<PreparedQuery, ApiErro
         Some(object) => Ok(object),
         None => JsonObject::at(&nothing, name.to_owned()),
     };
-    let (service, template, dns) = (inside("Service")?, inside("Template")?, inside("DNS")?);
+    let service = inside("Service")?;
+    let template = inside("Template")?;
+    let dns = inside("DNS")?;
     refuse_unknown_fields(&template, &["Type", "Regexp", "RemoveEmptyTags"])?;
     refuse_unknown_fields(&dns, &["TTL"])?;
     refuse_unknown_fields(

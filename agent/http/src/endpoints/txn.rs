@@ -195,7 +195,8 @@ async fn authorize(call: &ApiCall, ops: &[v1::TxnOp]) -> Result<Option<ApiReply>
     };
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
-    let (mut errors, mut reason) = (Vec::new(), None);
+    let mut errors = Vec::new();
+    let mut reason = None;
     for (op_index, op) in (0_u32..).zip(ops) {
         let checked = match &op.op {
             Some(Op::Kv(op)) => require_key(call, op),

@@ -212,7 +212,8 @@ impl HttpMetrics {
     pub(crate) fn count(&self, route: Option<usize>, status: StatusCode, took: Duration) {
         if let Some(at) = route {
             let make = || {
-                let (method, route) = (self.routes[at].method.as_str(), self.routes[at].path);
+                let method = self.routes[at].method.as_str();
+                let route = self.routes[at].path;
                 self.seconds
                     .get_or_create(&RouteLabels { method, route })
                     .clone()

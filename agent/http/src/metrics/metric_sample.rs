@@ -39,7 +39,9 @@ impl<'a> MetricSample<'a> {
 fn labels(mut text: &str) -> Vec<(&str, String)> {
     let mut out = Vec::new();
     while let Some((name, rest)) = text.split_once("=\"") {
-        let (mut value, mut escaped, mut end) = (String::new(), false, rest.len());
+        let mut value = String::new();
+        let mut escaped = false;
+        let mut end = rest.len();
         for (at, c) in rest.char_indices() {
             match c {
                 '\\' if !escaped => escaped = true,

@@ -89,10 +89,8 @@ async fn push(api: &HttpApi, sink: &mut MetricsReceiver, increments: &[ConsulMet
         Ok(Err(cause)) => Some(cause.to_string()),
         Err(_) => Some(format!("timed out after {LIMIT:?}")),
     };
-    let (form, outcome) = (
-        sink.form.name(),
-        if failed.is_some() { "failed" } else { "sent" },
-    );
+    let form = sink.form.name();
+    let outcome = if failed.is_some() { "failed" } else { "sent" };
     api.metrics.count_push(form, outcome);
     if let Some(why) = failed {
         sink.stream = None;
@@ -161,7 +159,8 @@ impl PushedValues {
             };
             let key = (point.name().to_owned(), point.labels().to_vec());
             let before = self.sent.insert(key, (count, sum)).unwrap_or_default();
-            let (count, sum) = (count - before.0, sum - before.1);
+            let count = count - before.0;
+            let sum = sum - before.1;
             point.set_value(match point.value() {
                 MetricValue::Timer { .. } => MetricValue::Timer { count, sum },
                 _ => MetricValue::Counter(count),

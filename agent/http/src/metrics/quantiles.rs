@@ -69,7 +69,8 @@ fn quantile(buckets: &[HistogramBucket], share: f64) -> f64 {
     if rank <= 0.0 {
         return f64::NAN;
     }
-    let (mut lower, mut below) = (0.0, 0.0);
+    let mut lower = 0.0;
+    let mut below = 0.0;
     for (bound, count) in buckets {
         if *count >= rank {
             let within = (rank - below) / (count - below);
@@ -79,7 +80,8 @@ fn quantile(buckets: &[HistogramBucket], share: f64) -> f64 {
                 lower
             };
         }
-        (lower, below) = (*bound, *count);
+        lower = *bound;
+        below = *count;
     }
     lower
 }

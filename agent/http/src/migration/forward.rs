@@ -386,10 +386,8 @@ impl HttpApi {
         let consul = self.consul_client();
         let sent = consul.send(&request, None, RESPONSE_TIMEOUT).await;
         let mut response = sent.map_err(|why| why.to_string())?;
-        let (status, body) = (
-            response.status(),
-            peek(&mut response).await.unwrap_or_default(),
-        );
+        let status = response.status();
+        let body = peek(&mut response).await.unwrap_or_default();
         let text = String::from_utf8_lossy(&body);
         // Later versions of Consul report a token that is gone.
         if status.is_success()

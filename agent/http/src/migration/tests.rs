@@ -129,7 +129,8 @@ async fn consul_answers_for_its_data_and_weft_for_the_rest() {
 
 /// A cluster whose version lets it change its CA.
 async fn upgraded_world() -> World {
-    let (world, version) = (World::start().await, weft_catalog::CLUSTER_VERSION_MAX);
+    let world = World::start().await;
+    let version = weft_catalog::CLUSTER_VERSION_MAX;
     let command = v1::stamped::Command::ClusterVersion(v1::ClusterVersion { version });
     world.backend.apply(command);
     world

@@ -121,7 +121,8 @@ mod tests {
         queues: (&WriteQueues, &ReadBacklogs),
         must_wait: impl FnOnce(RequestQueue<'_>) -> bool,
     ) -> Option<TcpStream> {
-        let (stream, watch) = (stream.into_std().unwrap(), DisconnectWatch::new().unwrap());
+        let stream = stream.into_std().unwrap();
+        let watch = DisconnectWatch::new().unwrap();
         tokio::select! {
             stream = super::admit(stream, &watch, queues, must_wait) => Some(TcpStream::from_std(stream?).unwrap()),
             ended = watch.run() => panic!("{ended:?}"),
@@ -138,7 +139,8 @@ mod tests {
         let metrics = WriteQueueMetrics::default();
         let queues = WriteQueues::new(&metrics);
         let reads = ReadBacklogs::new(&metrics.deferred);
-        let (keys, catalog) = (&queues.keys, &queues.catalog);
+        let keys = &queues.keys;
+        let catalog = &queues.catalog;
         for (flooded, text, waits) in [
             (keys, WRITE, true),
             (keys, "PUT /v1/catalog/register HTTP/1.1\r\n", false),
@@ -163,7 +165,8 @@ mod tests {
             let (admitted, deferred) = after_a_turn(both, flooded).await;
             assert_eq!(deferred, i64::from(waits), "{text:?}");
             drop(client);
-            let (mut server, mut received) = (admitted.unwrap(), String::new());
+            let mut server = admitted.unwrap();
+            let mut received = String::new();
             server.read_to_string(&mut received).await.unwrap();
             assert_eq!(received, text);
         }

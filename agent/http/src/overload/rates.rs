@@ -262,7 +262,8 @@ impl ExceededLimit {
     /// The error response, with Consul's texts as far as there are any. `leads`: this server is the leader, so another
     /// server could not execute a write either.
     pub(crate) fn failure(&self, leads: bool) -> ApiError {
-        let (knob, rate) = (self.knob, self.rate);
+        let knob = self.knob;
+        let rate = self.rate;
         if self.reason == "http.rate.server" && leads && self.kind == RequestKind::Write {
             let text = format!(
                 "rate limit exceeded for operation that can only be performed by the leader, try again later ({knob} = {rate})"

@@ -67,7 +67,8 @@ impl ReadBacklogs {
             "catalog" | "health" => &self.kinds[1],
             _ => return None,
         };
-        let (mut backlog, query) = (with_leader, rest.split_once('?').unwrap_or_default().1);
+        let mut backlog = with_leader;
+        let query = rest.split_once('?').unwrap_or_default().1;
         for parameter in query.split('&') {
             match parameter.split('=').next() {
                 // These may wait for long without any load: for a change, or for another datacenter.

@@ -111,7 +111,8 @@ mod tests {
     #[test]
     fn waiting_is_bounded_shown_and_places_come_back() {
         let gauge = Gauge::default();
-        let (waiting, limits) = (BlockingQueryLimiter::new(gauge.clone()), limits(2, 2));
+        let waiting = BlockingQueryLimiter::new(gauge.clone());
+        let limits = limits(2, 2);
         let enter = || waiting.enter(&limits, None);
         let slots: Vec<_> = (0..2).map(|_| enter().unwrap()).collect();
         let refusal = enter().unwrap_err();
@@ -124,7 +125,8 @@ mod tests {
 
     #[test]
     fn no_agent_takes_the_places_of_the_others() {
-        let (waiting, limits) = (BlockingQueryLimiter::default(), limits(10, 2));
+        let waiting = BlockingQueryLimiter::default();
+        let limits = limits(10, 2);
         let greedy: Vec<_> = (0..2)
             .map(|_| waiting.enter(&limits, Some("greedy")).unwrap())
             .collect();

@@ -140,7 +140,8 @@ impl QueuedWrites {
             let Some((&oldest, _)) = self.waiting.first_key_value() else {
                 if self.deferred.is_empty() {
                     // The overload is over.
-                    (self.abandonment, self.is_newest_first) = (0, false);
+                    self.abandonment = 0;
+                    self.is_newest_first = false;
                 }
                 break;
             };
@@ -242,7 +243,8 @@ impl<'a> WaitingWrite<'a> {
 
 impl Drop for WaitingWrite<'_> {
     fn drop(&mut self) {
-        let (mut writes, metrics) = (self.queue.writes.lock(), &self.queue.metrics);
+        let mut writes = self.queue.writes.lock();
+        let metrics = &self.queue.metrics;
         metrics.waiting.dec();
         if self.end == WaitEnd::Started {
             return;
@@ -332,7 +334,8 @@ impl WriteQueue {
             drop(writes);
             return Err(self.refusal(QUEUE_FULL));
         }
-        let (ticket, (sender, start)) = (writes.next_ticket, oneshot::channel());
+        let ticket = writes.next_ticket;
+        let (sender, start) = oneshot::channel();
         writes.next_ticket += 1;
         writes.permits += permits;
         let entry = QueueEntry {

@@ -172,7 +172,8 @@ async fn run_read(
         .as_deref()
         .map_or(StateSource::Backend(api), StateSource::View);
     let (found, waited) = if options.index == 0 {
-        let (state, trace) = (eyes.state(), ReadTrace::off());
+        let state = eyes.state();
+        let trace = ReadTrace::off();
         let found = evaluate_read((&state, eyes.peer(call)), None, &trace, &look);
         (found, false)
     } else {
@@ -213,7 +214,8 @@ fn read_by_lease(
     form: ReadFeatures,
     look: &ReadQuery<'_>,
 ) -> Option<ReadResult> {
-    let (backend, config) = (&call.api.deps.backend, &call.api.config);
+    let backend = &call.api.deps.backend;
+    let config = &call.api.config;
     let may_be_old = form.discovery && !config.discovery_max_stale.is_zero();
     if options.consistency != ReadConsistency::Default
         || options.index != 0
@@ -553,7 +555,8 @@ impl<'a> BlockingWait<'a> {
 
     /// The response at the end of the wait: the whole body, changed or not.
     fn evaluate_at_end(&self, look: &ReadQuery<'_>) -> ReadResult {
-        let (state, peer) = (self.source.state(), self.source.peer(self.call));
+        let state = self.source.state();
+        let peer = self.source.peer(self.call);
         evaluate_read((&state, peer), None, &ReadTrace::off(), look)
     }
 }
@@ -562,7 +565,8 @@ impl HttpApi {
     /// Duration of a blocking query: `asked`, or the default if that is zero, plus up to 1/16 of jitter so that queries
     /// that began together do not end together; at most the maximum.
     pub(crate) fn wait_time(&self, requested: Duration) -> Duration {
-        let (default, max) = (self.config.default_query_time, self.config.max_query_time);
+        let default = self.config.default_query_time;
+        let max = self.config.max_query_time;
         let wait = if requested.is_zero() {
             default
         } else {

@@ -167,10 +167,8 @@ impl ApiCall {
         if !self.guard.is_enforced() {
             return ApiReply::stream(content_type, source);
         }
-        let (access, secret) = (
-            self.api.deps.access.clone(),
-            weft_identity::Secret::new(self.token().to_owned()),
-        );
+        let access = self.api.deps.access.clone();
+        let secret = weft_identity::Secret::new(self.token().to_owned());
         let rights = self.guard.authorizer().fingerprint();
         let changed = async move {
             loop {
@@ -300,7 +298,8 @@ impl ApiCall {
             body.discard().await;
             return Err(ApiError::too_large(size, max, knob));
         }
-        let (mut first, mut rest) = (Bytes::new(), BytesMut::new());
+        let mut first = Bytes::new();
+        let mut rest = BytesMut::new();
         while let Some(data) = body.next().await {
             let data = data?;
             let size = (first.len() + rest.len() + data.len()) as u64;
@@ -327,7 +326,8 @@ impl ApiCall {
         &self,
         command: v1::stamped::Command,
     ) -> Result<v1::Outcome, ApiError> {
-        let (backend, accessor) = (&self.api.deps.backend, self.guard.accessor());
+        let backend = &self.api.deps.backend;
+        let accessor = self.guard.accessor();
         let checked = match &self.acl_index {
             Some(index) => {
                 backend

@@ -123,7 +123,8 @@ pub(crate) fn percent_decode(bytes: &[u8]) -> Option<Cow<'_, [u8]>> {
     let mut at = 0;
     while at < bytes.len() {
         if bytes[at] == b'%' {
-            let (high, low) = (hex(*bytes.get(at + 1)?)?, hex(*bytes.get(at + 2)?)?);
+            let high = hex(*bytes.get(at + 1)?)?;
+            let low = hex(*bytes.get(at + 2)?)?;
             out.push(high << 4 | low);
             at += 3;
         } else {

@@ -37,7 +37,8 @@ impl HttpApi {
             .uri
             .path_and_query()
             .map_or(0, |target| target.as_str().len());
-        let (mut size, mut summary) = (target, HeadSummary::default());
+        let mut size = target;
+        let mut summary = HeadSummary::default();
         for (name, value) in &head.headers {
             let text = name.as_str();
             size += text.len() + value.len() + 4;

@@ -235,10 +235,8 @@ async fn a_secret_is_shown_to_its_creator_and_to_itself_only() {
     });
     let made = world.ask(ROOT, "PUT /v1/acl/token", &body).await;
     let token = made.json();
-    let (accessor, secret) = (
-        token["AccessorID"].as_str().unwrap(),
-        token["SecretID"].as_str().unwrap(),
-    );
+    let accessor = token["AccessorID"].as_str().unwrap();
+    let secret = token["SecretID"].as_str().unwrap();
     let start = format!(
         r#"{{"AccessorID":"{accessor}","SecretID":"{secret}","Description":"ci","Policies":[{{"ID":{},"Name":"kv-ro"}}],"ServiceIdentities":[{{"ServiceName":"web"}}],"Local":false,"CreateTime":""#,
         policy["ID"]

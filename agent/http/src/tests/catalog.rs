@@ -22,7 +22,8 @@ async fn registered_nodes_and_services_can_be_read() {
     let world = with_pg().await;
     let row = format!(r#"[{{"Node":{NODE},"Service":{SERVICE},"Checks":[{CHECK}]}}]"#);
     let flat = r#"[{"ID":"","Node":"ext-1","Address":"10.9.0.1","Datacenter":"dc1","TaggedAddresses":{},"NodeMeta":{"rack":"r2"},"ServiceKind":"","ServiceID":"pg1","ServiceName":"pg","ServiceTags":["v2"],"ServiceAddress":"","ServiceTaggedAddresses":{},"ServiceWeights":{"Passing":1,"Warning":1},"ServiceMeta":{},"ServicePort":5432,"ServiceSocketPath":"","ServiceEnableTagOverride":false,"ServiceProxy":{"Mode":"","MeshGateway":{},"Expose":{}},"ServiceConnect":{},"CreateIndex":1,"ModifyIndex":1}]"#;
-    let (nodes, checks) = (format!("[{NODE}]"), format!("[{CHECK}]"));
+    let nodes = format!("[{NODE}]");
+    let checks = format!("[{CHECK}]");
     let node = format!(r#"{{"Node":{NODE},"Services":{{"pg1":{SERVICE}}}}}"#);
     let bare = format!(r#"{{"Node":{NODE},"Services":[]}}"#);
     let node_services = format!(r#"{{"Node":{NODE},"Services":[{SERVICE}]}}"#);
@@ -284,10 +285,8 @@ async fn a_node_has_a_locality() {
             r#"{{"Node":"n1","Address":"10.0.0.1","NodeMeta":{{"rack":"r1"}},"Locality":{locality}}}"#
         )
     };
-    let (near, bad) = (
-        node(r#"{"Region":"eu","Zone":"a"}"#),
-        node(r#"{"Zone":"a"}"#),
-    );
+    let near = node(r#"{"Region":"eu","Zone":"a"}"#);
+    let bad = node(r#"{"Zone":"a"}"#);
     let error = "Request decode failed: field Locality.Zone: cannot be set without Region";
     world
         .check(&[

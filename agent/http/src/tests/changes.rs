@@ -71,7 +71,8 @@ async fn a_change_names_its_author() {
     {
         let mut page = world.observer.changes.lock();
         page.changes = changes();
-        (page.index, page.known_after) = (12, 0);
+        page.index = 12;
+        page.known_after = 0;
     }
     let path = "/v1/internal/ui/changes";
     let one = world.get(&format!("{path}?kind=service&name=WEB")).await;

@@ -223,10 +223,8 @@ async fn sessions_hold_locks() {
     );
     let lock = format!("PUT /v1/kv/lock?acquire={id}");
     let unlock = format!("PUT /v1/kv/lock?release={id}");
-    let (info, renew) = (
-        format!("GET /v1/session/info/{id}"),
-        format!("PUT /v1/session/renew/{id}"),
-    );
+    let info = format!("GET /v1/session/info/{id}");
+    let renew = format!("PUT /v1/session/renew/{id}");
     let destroy = format!("PUT /v1/session/destroy/{id}");
     world
         .check(&[

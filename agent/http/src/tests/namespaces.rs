@@ -50,7 +50,8 @@ async fn an_instance_has_a_short_name_and_its_namespace() {
         check(&world, &[(&request, &instance("db", port), 200, "")]).await;
     }
     let row = world.get("/v1/health/service/db?ns=shop").await.json()[0].take();
-    let (service, check) = (&row["Service"], &row["Checks"][0]);
+    let service = &row["Service"];
+    let check = &row["Checks"][0];
     assert_eq!(
         json!([
             service["ID"],

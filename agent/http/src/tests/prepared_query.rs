@@ -179,7 +179,8 @@ async fn a_query_has_the_name_and_the_namespace_of_its_service_in_two_fields() {
             let request = format!("GET /v1/query/{name}/{verb}{parameters}");
             world.ask_as("root", &request, "").await.json()
         };
-        let (result, explained) = (get("execute").await, get("explain").await);
+        let result = get("execute").await;
+        let explained = get("explain").await;
         let port = &result["Nodes"][0]["Service"]["Port"];
         for service in [&result, &explained["Query"]["Service"]] {
             assert_eq!(

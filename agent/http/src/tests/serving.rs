@@ -41,7 +41,8 @@ async fn a_client_that_pipelines_requests_lets_other_tasks_run() {
     stream.set_nonblocking(true).unwrap();
     // This task shares a thread with the server, and counts the responses between two of its turns.
     let turns = tokio::spawn(async move {
-        let (mut turns, mut buffer) = (Vec::new(), vec![0; 64 << 10]);
+        let mut turns = Vec::new();
+        let mut buffer = vec![0; 64 << 10];
         while turns.iter().sum::<usize>() < REQUESTS {
             tokio::task::yield_now().await;
             if let Ok(size) = stream.read(&mut buffer) {

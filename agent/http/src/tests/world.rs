@@ -68,7 +68,8 @@ impl World {
     ) -> Result<Self, HttpStartError> {
         let backend = Arc::new(TestBackend::new());
         let cluster = Arc::new(TestCluster::default());
-        let (tokens, audit) = (Arc::<TestTokens>::default(), Arc::<TestAuditLog>::default());
+        let tokens = Arc::<TestTokens>::default();
+        let audit = Arc::<TestAuditLog>::default();
         let observer = Arc::<TestObserver>::default();
         let mut deps = deps(&backend, &cluster);
         deps.observer = Some(observer.clone());

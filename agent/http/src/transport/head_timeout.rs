@@ -156,14 +156,16 @@ impl<S> TimeoutStream<S> {
         let requests = answering.0.begun.load(Ordering::Relaxed);
         if requests != self.requests || answering.0.busy.load(Ordering::Relaxed) {
             self.requests = requests;
-            (self.in_head, self.read_deadline) = (false, None);
+            self.in_head = false;
+            self.read_deadline = None;
         }
     }
 
     /// Notes that `bytes` have arrived; 0 is the end of the stream.
     fn note_received(&mut self, bytes: usize) {
         if self.silent {
-            (self.silent, self.read_deadline) = (false, None);
+            self.silent = false;
+            self.read_deadline = None;
         }
         self.in_head = match &mut self.wait {
             ExpectedData::Heads(RequestProgress(counters)) => {
@@ -281,7 +283,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for TimeoutStream<S> {
         let stream = Pin::new(&mut this.stream);
         let length: usize = slices.iter().map(|slice| slice.len()).sum();
         let result = if length <= JOINED_BYTES_MAX {
-            let (mut joined, mut end) = ([0; JOINED_BYTES_MAX], 0);
+            let mut joined = [0; JOINED_BYTES_MAX];
+            let mut end = 0;
             for slice in slices {
                 joined[end..end + slice.len()].copy_from_slice(slice);
                 end += slice.len();
@@ -372,7 +375,8 @@ mod tests {
         client.write_all(requests.as_bytes()).await.unwrap();
         client.set_zero_linger().unwrap();
 
-        let (client, went_on) = (RefCell::new(Some(client)), Cell::new(false));
+        let client = RefCell::new(Some(client));
+        let went_on = Cell::new(false);
         let service = hyper::service::service_fn(|_| async {
             tokio::task::yield_now().await;
             client.borrow_mut().take_if(|_| is_reset);

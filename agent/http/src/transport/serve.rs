@@ -332,7 +332,8 @@ impl ConnectionAcceptor {
         self: &Arc<Self>,
         source: ConnectionSource,
     ) -> Result<ConnectionPermit, String> {
-        let (limits, client) = (self.api.limits(), source.client);
+        let limits = self.api.limits();
+        let client = source.client;
         let mut clients = self.clients.lock();
         if clients.total >= limits.max_conns {
             self.api.metrics.count_refused("limits.http_max_conns");
@@ -478,7 +479,8 @@ async fn serve_machine(
     h2: bool,
     certificate: &MachineCertificate,
 ) {
-    let (api, client) = (Arc::clone(&permit.acceptor.api), permit.source.client);
+    let api = Arc::clone(&permit.acceptor.api);
+    let client = permit.source.client;
     if !api.is_locked_out(certificate).await {
         let served = async {
             if h2 {

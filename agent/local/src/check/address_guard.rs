@@ -6,7 +6,8 @@ use weft_outbound::CredentialSource;
 
 /// Returns why a redirect sent by the host at `from` must not be followed to `to`; `None` if it may be.
 pub(super) fn redirect_refusal(from: IpAddr, to: IpAddr) -> Option<&'static str> {
-    let (from, to) = (from.to_canonical(), to.to_canonical());
+    let from = from.to_canonical();
+    let to = to.to_canonical();
     match CredentialSource::at(to) {
         _ if from == to => None,
         Some(CredentialSource::LinkLocal) => Some("a link-local address"),

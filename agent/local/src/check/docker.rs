@@ -189,7 +189,8 @@ mod tests {
     fn frames_are_read_however_they_are_cut() {
         let stream = b"\x01\0\0\0\0\0\0\x03one\x02\0\0\0\0\0\0\0\x02\0\0\0\0\0\0\x03two";
         for chunk in 1..=stream.len() {
-            let (mut frames, mut output) = (DockerStreamDecoder::default(), OutputTail::new(64));
+            let mut frames = DockerStreamDecoder::default();
+            let mut output = OutputTail::new(64);
             for bytes in stream.chunks(chunk) {
                 frames.feed(bytes, &mut output);
             }

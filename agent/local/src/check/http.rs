@@ -261,7 +261,8 @@ async fn read(
         .trim_end()
         .to_owned();
     let mut incoming = response.into_body();
-    let (mut body, mut body_size) = (Vec::new(), 0);
+    let mut body = Vec::new();
+    let mut body_size = 0;
     let reading = async {
         while body_size < BODY_MAX_BYTES {
             // An incomplete body does not affect the result, which depends on the status code.

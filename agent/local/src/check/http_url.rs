@@ -22,7 +22,8 @@ pub(super) fn without_password(url: &str) -> String {
 /// Resolves the `Location` of a redirect relative to the URL `from` (RFC 3986 §5.2).
 pub(super) fn resolve(from: &Uri, location: &str) -> Option<Uri> {
     let location = location.split('#').next()?;
-    let (scheme, authority) = (from.scheme_str()?, from.authority()?);
+    let scheme = from.scheme_str()?;
+    let authority = from.authority()?;
     let text = if has_scheme(location) {
         location.to_owned()
     } else if let Some(rest) = location.strip_prefix("//") {

@@ -246,7 +246,8 @@ impl CheckTask {
     }
 
     async fn run_network_check(&self, output_max: usize) -> (CheckStatus, String) {
-        let (connector, docker_host) = (&self.connector, &self.settings.docker_host);
+        let connector = &self.connector;
+        let docker_host = &self.settings.docker_host;
         match &self.check.kind {
             CheckKind::Http(check) => http::run(check, output_max, connector).await,
             CheckKind::Tcp(check) => tcp::run(check, connector).await,

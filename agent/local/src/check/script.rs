@@ -55,7 +55,8 @@ pub(super) fn too_much_output_message(output: &OutputTail) -> String {
 
 fn out_of_time(limit: Duration, output: &OutputTail) -> String {
     let limit = weft_proto::duration::format(limit);
-    let (text, head) = (output.text(), format!("Timed out ({limit}) running check"));
+    let text = output.text();
+    let head = format!("Timed out ({limit}) running check");
     if text.is_empty() {
         head
     } else {

@@ -349,7 +349,8 @@ impl LocalState {
     #[must_use]
     pub fn service_tokens(&self) -> std::collections::BTreeSet<Arc<str>> {
         let pods = self.pods();
-        let (tokens, table) = (self.inner.registration_tokens(), self.inner.table.lock());
+        let tokens = self.inner.registration_tokens();
+        let table = self.inner.table.lock();
         table
             .services
             .values()
@@ -362,7 +363,8 @@ impl LocalState {
     /// The secret with which each service is written to the catalog, by the service's name. Sidecars are left out.
     #[must_use]
     pub fn tokens_by_service(&self) -> std::collections::BTreeSet<(String, Arc<str>)> {
-        let (tokens, table) = (self.inner.registration_tokens(), self.inner.table.lock());
+        let tokens = self.inner.registration_tokens();
+        let table = self.inner.table.lock();
         let services = table
             .services
             .values()

@@ -56,7 +56,8 @@ impl LocalTable {
             .clone()
             .find(|port| !taken.contains(port))
             .ok_or_else(|| {
-                let (min, max) = (range.start(), range.end());
+                let min = range.start();
+                let max = range.end();
                 none(format!(
                     "and none left in the configured range [{min}, {max}]"
                 ))
@@ -88,7 +89,8 @@ impl LocalStateInner {
         sidecar: &v1::Service,
         source: RegistrationSource,
     ) -> Option<SaveReceiver> {
-        let (id, port) = (&sidecar.id, u16::try_from(sidecar.port).ok()?);
+        let id = &sidecar.id;
+        let port = u16::try_from(sidecar.port).ok()?;
         if source == RegistrationSource::Api {
             return self.forget_port(table, id);
         }

@@ -161,8 +161,10 @@ fn records(
     salt: ChecksumSalt,
     bytes: &[u8],
 ) -> (Vec<(RecordOffset, RegistrationRecord<'_>)>, Vec<usize>) {
-    let (mut records, mut bad) = (Vec::new(), Vec::new());
-    let (mut at, mut end) = (FILE_HEADER_BYTES as usize, FILE_HEADER_BYTES as usize);
+    let mut records = Vec::new();
+    let mut bad = Vec::new();
+    let mut at = FILE_HEADER_BYTES as usize;
+    let mut end = FILE_HEADER_BYTES as usize;
     while at < bytes.len() {
         if let Some((record, len)) = salt.decode(bytes, at) {
             records.push((RecordOffset { at: at as u64, len }, record));
@@ -184,7 +186,8 @@ fn records(
 
 /// Keeps a damaged log as `log.corrupt` and logs the damage. The log itself remains until a new one replaces it.
 fn keep_damaged(dir: &Path, places: usize, good: usize) {
-    let (log, kept) = (dir.join(LOG), dir.join(DAMAGED));
+    let log = dir.join(LOG);
+    let kept = dir.join(DAMAGED);
     let _ = fs::remove_file(&kept);
     let outcome = fs::hard_link(&log, &kept);
     tracing::error!(
@@ -402,7 +405,8 @@ impl RegistrationLog {
         let mut chunk = log.salt.header().to_vec();
         for body in bodies {
             let (key, body) = body?;
-            let (at, before) = (log.end + chunk.len() as u64, chunk.len());
+            let at = log.end + chunk.len() as u64;
+            let before = chunk.len();
             log.encode(at, key, Some(&body), &mut chunk);
             let len = chunk.len() - before;
             log.place(key, Some(RecordOffset { at, len }));
@@ -428,7 +432,8 @@ impl RegistrationLog {
     fn zero(&mut self, room: u64) -> io::Result<()> {
         // Not on the heap: the allocator would reuse the buffer for small objects, which keep all its pages resident.
         static ZEROS: [u8; 64 << 10] = [0; 64 << 10];
-        let (mut at, end) = (self.end, self.end + room);
+        let mut at = self.end;
+        let end = self.end + room;
         while at < end {
             let len = (end - at).min(ZEROS.len() as u64);
             let part = &ZEROS[..usize::try_from(len).unwrap_or(ZEROS.len())];

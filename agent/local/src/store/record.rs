@@ -140,7 +140,8 @@ impl ChecksumSalt {
         if bytes.get(..4)? != TAG || bytes.len() < FIXED {
             return None;
         }
-        let (id_len, body_len) = (len_at(bytes, 16)?, len_at(bytes, 20)?);
+        let id_len = len_at(bytes, 16)?;
+        let body_len = len_at(bytes, 20)?;
         let size = size(id_len, body_len);
         let bytes = bytes.get(..size)?;
         if self.crc(offset, bytes) != u32_at(bytes, 4) {

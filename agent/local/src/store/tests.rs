@@ -239,7 +239,8 @@ fn after_a_failed_sync_nothing_is_written_to_the_same_file() {
     let dir = tempfile::tempdir().unwrap();
     let mut log = RegistrationLog::begin(dir.path(), None, &BTreeMap::new()).unwrap();
     let key = |id: &str| (SavedObjectKind::Service, id.to_owned());
-    let (web, db) = (key("web"), key("db"));
+    let web = key("web");
+    let db = key("db");
     log.append(&[(&web, Some("1"))], true).unwrap();
     // A read-only file handle simulates a failing disk.
     log.replace_file(File::open(dir.path().join("log")).unwrap());
@@ -257,7 +258,8 @@ fn after_a_failed_sync_nothing_is_written_to_the_same_file() {
 
 #[test]
 fn with_a_sealing_key_the_log_has_no_tokens() {
-    let (dir, elsewhere) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    let dir = tempfile::tempdir().unwrap();
+    let elsewhere = tempfile::tempdir().unwrap();
     let key = |letter: &str| {
         let path = elsewhere.path().join("key");
         weft_identity::files::write(&path, letter.repeat(32).as_bytes(), 0o600).unwrap();

@@ -298,7 +298,8 @@ impl AntiEntropyDriver {
     }
 
     fn start(&mut self, write: PlannedCatalogWrite) {
-        let (backend, round) = (Arc::clone(&self.backend), self.round);
+        let backend = Arc::clone(&self.backend);
+        let round = self.round;
         let local = Arc::clone(&self.local);
         let PlannedCatalogWrite {
             command,
@@ -482,7 +483,8 @@ impl AntiEntropyDriver {
             *memory = before;
         }
         self.local.save_tags(&mut table);
-        let (held, whole) = (memory.kept_entries(), *memory == UnknownEntryPolicy::Remove);
+        let held = memory.kept_entries();
+        let whole = *memory == UnknownEntryPolicy::Remove;
         if held == 0 && !whole && !is_hidden && !compare::is_other_machine(&table, &remote) {
             *memory = UnknownEntryPolicy::Remove;
             self.local.mark_registrations_complete();

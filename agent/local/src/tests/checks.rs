@@ -549,7 +549,8 @@ async fn registering_again_keeps_status_and_output() {
         .update_ttl("service:web:1", CheckStatus::Passing, "up")
         .await
         .unwrap();
-    let (first, mut changed) = (local.service("web").unwrap().1, local.services_changed());
+    let first = local.service("web").unwrap().1;
+    let mut changed = local.services_changed();
     changed.mark_unchanged();
     local.register_service(web(2), API).await.unwrap();
     assert!(changed.has_changed().unwrap());
@@ -618,7 +619,8 @@ async fn maintenance_outranks_everything() {
 
 #[tokio::test(start_paused = true)]
 async fn services_critical_for_too_long_are_deregistered() {
-    let (cluster, local) = (super::world::Cluster::new(), open(None));
+    let cluster = super::world::Cluster::new();
+    let local = open(None);
     let dying = |name: &str| {
         service(
             json!({"Name": name, "Check": {"TTL": "10s", "DeregisterCriticalServiceAfter": "90s"}}),

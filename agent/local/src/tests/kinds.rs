@@ -252,9 +252,11 @@ fn engine(socket: &std::path::Path, output: Vec<u8>, code: i64) -> Requests {
     tokio::spawn(async move {
         loop {
             let (stream, _) = listener.accept().await.unwrap();
-            let (requests, output) = (requests.clone(), output.clone());
+            let requests = requests.clone();
+            let output = output.clone();
             let service = service_fn(move |mut request: Request<Incoming>| {
-                let (requests, output) = (requests.clone(), output.clone());
+                let requests = requests.clone();
+                let output = output.clone();
                 async move {
                     let line = format!("{} {}", request.method(), request.uri());
                     let body = request.body_mut().collect().await?.to_bytes();

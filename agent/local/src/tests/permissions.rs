@@ -38,7 +38,8 @@ fn permit(cluster: &Cluster, permissions: &[(&str, &[&'static str])]) {
 
 #[tokio::test(start_paused = true)]
 async fn every_entry_is_written_with_the_token_for_it() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     permit(
         &cluster,
         &[
@@ -77,7 +78,8 @@ async fn every_entry_is_written_with_the_token_for_it() {
 
 #[tokio::test(start_paused = true)]
 async fn a_denied_service_keeps_no_other_out_and_is_retried_until_it_may_be_written() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     permit(&cluster, &[("agent", &[NODE]), ("default", &["a", "c"])]);
     for name in ["a", "b", "c"] {
         let one = json!({"Name": name, "Check": {"TTL": "100h"}});
@@ -104,7 +106,8 @@ async fn a_denied_service_keeps_no_other_out_and_is_retried_until_it_may_be_writ
 
 #[tokio::test(start_paused = true)]
 async fn a_service_without_its_namespace_is_retried_rarely_until_that_exists() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let version = weft_catalog::CLUSTER_VERSION_MAX;
     cluster.apply(Command::ClusterVersion(v1::ClusterVersion { version }));
     for namespace in ["shop", ""] {
@@ -132,7 +135,8 @@ async fn a_service_without_its_namespace_is_retried_rarely_until_that_exists() {
 
 #[tokio::test(start_paused = true)]
 async fn a_new_token_of_the_agent_is_used_at_once() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     permit(&cluster, &[("agent", &[NODE]), ("default", &["web"])]);
     let web = service(json!({"Name": "web"}));
     local.register_service(web, API).await.unwrap();
@@ -153,7 +157,8 @@ async fn a_new_token_of_the_agent_is_used_at_once() {
 
 #[tokio::test(start_paused = true)]
 async fn entries_that_an_agent_may_not_read_yet_are_not_taken_for_lost_ones() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::new();
+    let dir = tempfile::tempdir().unwrap();
     cluster.register_elsewhere(foreign("web"), None);
     cluster.is_hidden.store(true, Ordering::Relaxed);
     // The agent has lost its data directory, and `web` may be its own.
@@ -168,7 +173,8 @@ async fn entries_that_an_agent_may_not_read_yet_are_not_taken_for_lost_ones() {
 
 #[tokio::test(start_paused = true)]
 async fn a_service_needs_no_write_access_to_a_node_that_is_in_the_catalog() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let known = v1::Node {
         address: "10.0.0.99".to_owned(),
         ..node()

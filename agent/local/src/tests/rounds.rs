@@ -16,7 +16,8 @@ use crate::unknown_entries::UnknownEntryPolicy;
 
 #[tokio::test(start_paused = true)]
 async fn ids_that_differ_in_letter_case_are_one_as_in_the_catalog() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::new();
+    let dir = tempfile::tempdir().unwrap();
     let body = |id: &str, port: u16| {
         let check = json!({"CheckID": format!("alive-{id}"), "TTL": "100h"});
         service(json!({"ID": id, "Name": "web", "Port": port, "Check": check}))
@@ -70,7 +71,8 @@ async fn ids_that_differ_in_letter_case_are_one_as_in_the_catalog() {
 
 #[tokio::test(start_paused = true)]
 async fn changes_that_never_end_do_not_keep_a_round_from_ending() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let busy = check(json!({"ID": "c", "Name": "c", "TTL": "10h"}));
     local
         .register_check(busy, RegistrationSource::Api)
@@ -79,7 +81,8 @@ async fn changes_that_never_end_do_not_keep_a_round_from_ending() {
     let running = local.start(cluster.clone(), no_tokens());
     until("known", || cluster.check("c").is_some()).await;
     let changes = Arc::new(std::sync::atomic::AtomicU32::new(0));
-    let (inner, count) = (Arc::clone(&local.inner), Arc::clone(&changes));
+    let inner = Arc::clone(&local.inner);
+    let count = Arc::clone(&changes);
     *cluster.on_write.lock() = Some(Box::new(move || {
         // Stops at some point, so that the test fails instead of hanging if writes are not limited.
         let n = count.fetch_add(1, Ordering::Relaxed);
@@ -112,7 +115,8 @@ fn no_more_is_under_way_than_the_bound_and_nothing_is_left_out() {
             .put_service(&one, RegistrationSource::Api, false, Duration::ZERO)
             .unwrap();
     }
-    let (mut busy, mut planned) = (EntriesInProgress::default(), 0);
+    let mut busy = EntriesInProgress::default();
+    let mut planned = 0;
     while planned < count {
         let most = WRITES_AT_ONCE - busy.writes();
         let writes = plan::plan(&mut table, &mut busy, true, most);
@@ -178,7 +182,8 @@ fn a_node_out_of_agreement_is_alone_under_way() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slow_write_does_not_hold_up_another() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
     until("known", || local.counts().out_of_sync == 0).await;
     cluster.slow.lock().replace("slow".to_owned());
@@ -197,7 +202,8 @@ async fn a_slow_write_does_not_hold_up_another() {
 
 #[tokio::test(start_paused = true)]
 async fn a_write_in_progress_is_not_a_failed_sync() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
     until("known", || local.counts().out_of_sync == 0).await;
     cluster.slow.lock().replace("web".to_owned());
@@ -216,7 +222,8 @@ async fn a_write_in_progress_is_not_a_failed_sync() {
 
 #[tokio::test(start_paused = true)]
 async fn the_sync_of_an_agent_that_never_reaches_a_server_fails() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     *cluster.fail.lock() = Some(weft_cluster::WriteError::NoLeader);
     let _running = local.start(cluster.clone(), no_tokens());
     tokio::time::sleep(Duration::from_secs(3)).await;
@@ -225,7 +232,8 @@ async fn the_sync_of_an_agent_that_never_reaches_a_server_fails() {
 
 #[tokio::test(start_paused = true)]
 async fn a_registration_is_in_the_catalog_when_it_returns_unless_the_servers_are_slow() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
     until("known", || local.counts().out_of_sync == 0).await;
     for port in 1..20 {

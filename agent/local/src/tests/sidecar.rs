@@ -33,8 +33,10 @@ async fn a_sidecar_takes_its_defaults_from_the_service() {
         "Weights": {"Passing": 5, "Warning": 2}, "EnableTagOverride": true, "Token": "t",
         "Locality": {"Region": "eu"}, "Connect": {"SidecarService": {}}}));
     local.register_service(web, API).await.unwrap();
-    let (parent, sidecar) = (at(&local, "web-1"), at(&local, "web-1-sidecar-proxy"));
-    let (parent_record, record) = (&parent.service, &sidecar.service);
+    let parent = at(&local, "web-1");
+    let sidecar = at(&local, "web-1-sidecar-proxy");
+    let parent_record = &parent.service;
+    let record = &sidecar.service;
     assert_eq!(
         (record.name.as_str(), record.kind.as_str(), record.port),
         ("web-sidecar-proxy", "connect-proxy", 21_000)

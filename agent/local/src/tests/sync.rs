@@ -42,7 +42,8 @@ pub(super) fn foreign_check(id: &str, service: &str) -> v1::Check {
 
 #[tokio::test(start_paused = true)]
 async fn a_registration_is_in_the_catalog_at_once_with_its_checks() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let running = local.start(cluster.clone(), no_tokens());
     until("first sync", || local.counts().out_of_sync == 0).await;
     let before = tokio::time::Instant::now();
@@ -72,7 +73,8 @@ async fn a_registration_is_in_the_catalog_at_once_with_its_checks() {
 
 #[tokio::test(start_paused = true)]
 async fn a_one_off_container_stays_out_of_the_catalog() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let running = local.start(cluster.clone(), no_tokens());
     let mut job = service(json!({"Name": "job"}));
     job.container = Some(Arc::new(ContainerOrigin {
@@ -91,7 +93,8 @@ async fn a_one_off_container_stays_out_of_the_catalog() {
 
 #[tokio::test(start_paused = true)]
 async fn nothing_is_written_when_all_agrees() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let web = json!({"Name": "web", "Meta": {"a": "b"}, "TaggedAddresses": {"lan": {"Address": "h", "Port": 1}}, "Check": {"TTL": "100h"}});
     local.register_service(service(web), API).await.unwrap();
     local.enable_node_maintenance("").await.unwrap();
@@ -108,7 +111,8 @@ async fn nothing_is_written_when_all_agrees() {
 
 #[tokio::test(start_paused = true)]
 async fn foreign_writes_under_this_node_are_undone() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     cluster.register_elsewhere(foreign("consul"), Some(foreign_check("serfHealth", "")));
     cluster.register_elsewhere(
         foreign("ghost"),
@@ -148,7 +152,8 @@ async fn foreign_writes_under_this_node_are_undone() {
 
 #[tokio::test(start_paused = true)]
 async fn the_notice_of_a_restore_brings_the_comparison_forward() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
     tokio::time::sleep(Duration::from_secs(5)).await;
     cluster.register_elsewhere(foreign("ghost"), None);
@@ -166,7 +171,8 @@ async fn the_notice_of_a_restore_brings_the_comparison_forward() {
 
 #[tokio::test(start_paused = true)]
 async fn without_a_leader_it_retries_until_there_is_one() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     *cluster.fail.lock() = Some(WriteError::NoLeader);
     let _running = local.start(cluster.clone(), no_tokens());
     local
@@ -183,7 +189,8 @@ async fn without_a_leader_it_retries_until_there_is_one() {
 
 #[tokio::test(start_paused = true)]
 async fn a_refused_check_does_not_keep_the_others_out() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     *cluster.refuse_check.lock() = Some("c1".to_owned());
     for n in 0..3 {
         let node_check = check(json!({"ID": format!("c{n}"), "Name": "c", "TTL": "1h"}));
@@ -213,7 +220,8 @@ async fn a_refused_check_does_not_keep_the_others_out() {
 
 #[tokio::test(start_paused = true)]
 async fn status_goes_at_once_and_output_alone_waits() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     local
         .register_check(
             check(json!({"ID": "c", "Name": "c", "TTL": "10h"})),
@@ -273,13 +281,12 @@ async fn discarded_output_stays_here_too() {
 
 #[tokio::test(start_paused = true)]
 async fn node_facts_follow() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
     let address = || {
-        let (state, trace) = (
-            weft_cluster::Backend::state(&*cluster),
-            weft_catalog::ReadTrace::off(),
-        );
+        let state = weft_cluster::Backend::state(&*cluster);
+        let trace = weft_catalog::ReadTrace::off();
         state
             .read(&trace)
             .node(NODE)
@@ -359,7 +366,8 @@ async fn an_agent_that_lost_its_files_removes_nothing_it_does_not_know() {
 #[tokio::test(start_paused = true)]
 async fn a_store_that_was_removed_is_lost_too() {
     for gone in ["registrations/log", "registrations"] {
-        let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+        let cluster = Cluster::new();
+        let dir = tempfile::tempdir().unwrap();
         let local = open(Some(dir.path()));
         let web = json!({"Name": "web", "Check": {"TTL": "1h"}});
         local.register_service(service(web), API).await.unwrap();
@@ -380,7 +388,8 @@ async fn a_store_that_was_removed_is_lost_too() {
 
 #[tokio::test(start_paused = true)]
 async fn a_whole_store_removes_what_it_does_not_know() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::new();
+    let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
     let running = local.start(cluster.clone(), no_tokens());
     until("first sync", || local.counts().out_of_sync == 0).await;
@@ -394,7 +403,8 @@ async fn a_whole_store_removes_what_it_does_not_know() {
 
 #[tokio::test(start_paused = true)]
 async fn a_damaged_file_costs_no_catalog_entry_not_even_after_the_next_restart() {
-    let (cluster, dir) = (Cluster::new(), tempfile::tempdir().unwrap());
+    let cluster = Cluster::new();
+    let dir = tempfile::tempdir().unwrap();
     let local = open(Some(dir.path()));
     local
         .register_service(service(json!({"Name": "web"})), API)
@@ -421,7 +431,8 @@ async fn a_damaged_file_costs_no_catalog_entry_not_even_after_the_next_restart()
 
 #[tokio::test]
 async fn many_registrations_share_rounds() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
     let names = (0..3_000).map(|n| format!("s{n}"));
     futures::future::join_all(names.map(|name| {

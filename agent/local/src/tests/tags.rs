@@ -47,7 +47,8 @@ async fn check(cluster: &Arc<Cluster>, local: &LocalState, tag: &str, port: u32)
 
 #[tokio::test(start_paused = true)]
 async fn a_registration_replaces_the_tags_and_a_later_change_stays() {
-    let (cluster, local) = (Cluster::new(), open(None));
+    let cluster = Cluster::new();
+    let local = open(None);
     let _running = local.start(cluster.clone(), no_tokens());
     register(&local, "replica").await;
     check(&cluster, &local, "replica", 1).await;
@@ -66,7 +67,8 @@ async fn a_registration_replaces_the_tags_and_a_later_change_stays() {
 #[tokio::test(start_paused = true)]
 async fn a_registration_outlives_a_time_without_servers_and_a_restart() {
     let dir = tempfile::tempdir().unwrap();
-    let (cluster, local) = (Cluster::new(), open(Some(dir.path())));
+    let cluster = Cluster::new();
+    let local = open(Some(dir.path()));
     let running = local.start(cluster.clone(), no_tokens());
     register(&local, "replica").await;
     check(&cluster, &local, "replica", 1).await;
@@ -101,7 +103,8 @@ async fn a_registration_outlives_a_time_without_servers_and_a_restart() {
 #[tokio::test(start_paused = true)]
 async fn tags_of_a_file_count_when_the_file_has_new_ones() {
     let dir = tempfile::tempdir().unwrap();
-    let (cluster, local) = (Cluster::new(), open(Some(dir.path())));
+    let cluster = Cluster::new();
+    let local = open(Some(dir.path()));
     reload(&local, "a", 1).await;
     let running = local.start(cluster.clone(), no_tokens());
     tokio::time::sleep(COMPARED).await;
@@ -131,7 +134,8 @@ async fn tags_of_a_file_count_when_the_file_has_new_ones() {
 #[tokio::test(start_paused = true)]
 async fn registrations_of_a_build_that_did_not_note_their_tags_leave_the_catalogs() {
     let dir = tempfile::tempdir().unwrap();
-    let (cluster, local) = (Cluster::new(), open(Some(dir.path())));
+    let cluster = Cluster::new();
+    let local = open(Some(dir.path()));
     let running = local.start(cluster.clone(), no_tokens());
     register(&local, "a").await;
     check(&cluster, &local, "a", 1).await;

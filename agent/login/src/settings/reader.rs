@@ -62,7 +62,8 @@ impl<'m> SettingsReader<'m> {
             LoginError::invalid_method(format!("error decoding config: {error}"))
         })?;
         let method_type = method.r#type.as_str();
-        let (mut values, mut unknown) = (BTreeMap::new(), Vec::new());
+        let mut values = BTreeMap::new();
+        let mut unknown = Vec::new();
         for (name, value) in config {
             let setting = SETTINGS
                 .iter()

@@ -117,7 +117,8 @@ async fn times_are_checked_with_consuls_leeways() {
     let login = TestLogin::new();
     let config =
         |leeway: Value| json!({"JWTValidationPubKeys": key.pem(), "ClockSkewLeeway": leeway});
-    let (expired, early) = ("login.token.expired", "login.token.not_yet_valid");
+    let expired = "login.token.expired";
+    let early = "login.token.not_yet_valid";
     for (leeway, times, expected) in [
         (json!(0), json!({"exp": NOW - 60}), ""),
         (json!(0), json!({"exp": NOW - 61}), expired),

@@ -14,7 +14,8 @@ struct BrowserTest {
 
 impl BrowserTest {
     fn new() -> Self {
-        let (login, key) = (TestLogin::new(), SigningKey::new("k1"));
+        let login = TestLogin::new();
+        let key = SigningKey::new("k1");
         login.provider.publish(&[&key]);
         let metadata = json!({
             "issuer": "https://login.example", "jwks_uri": KEYS_URL, "token_endpoint": TOKEN_URL,
@@ -154,7 +155,8 @@ async fn a_public_client_sends_its_id_and_the_code_verifier_but_no_secret() {
 async fn a_login_that_was_changed_or_took_too_long_begins_again() {
     let test = BrowserTest::new();
     let received_requests = test.begin().await;
-    let (state, nonce) = (&received_requests["state"], &received_requests["nonce"]);
+    let state = &received_requests["state"];
+    let nonce = &received_requests["nonce"];
     test.answer_code(&id_token("of another login", &json!({})));
     assert_eq!(
         test.complete(state, CLIENT_NONCE)

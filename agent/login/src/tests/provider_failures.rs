@@ -47,7 +47,8 @@ async fn keys_are_fetched_once_for_many_logins() {
 
 #[tokio::test]
 async fn tokens_with_unknown_keys_cause_few_requests() {
-    let (key, unknown) = (SigningKey::new("1"), SigningKey::new("?"));
+    let key = SigningKey::new("1");
+    let unknown = SigningKey::new("?");
     let login = TestLogin::new();
     login.provider.publish(&[&key]);
     for _ in 0..50 {
@@ -73,7 +74,8 @@ async fn tokens_with_unknown_keys_cause_few_requests() {
 
 #[tokio::test]
 async fn known_keys_are_used_for_a_day_while_the_provider_is_away() {
-    let (key, new) = (SigningKey::new("1"), SigningKey::new("2"));
+    let key = SigningKey::new("1");
+    let new = SigningKey::new("2");
     let login = TestLogin::new();
     let config = key_set_config();
     login.provider.publish(&[&key]);

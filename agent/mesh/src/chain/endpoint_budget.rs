@@ -56,7 +56,8 @@ pub(crate) fn read_rule_endpoints(
         }
         has_refused = true;
         chain.problems.push(too_many_endpoints(&rule.source));
-        (route.mirrors, route.split_hash) = (Vec::new(), Vec::new());
+        route.mirrors = Vec::new();
+        route.split_hash = Vec::new();
         route.splits = vec![SplitPlan {
             weight: ALL_REQUESTS,
             branch: nowhere,
@@ -149,7 +150,8 @@ mod tests {
                 branches,
                 ..DiscoveryChain::default()
             };
-            let (mut known, mut count) = (TargetEndpoints::new(), 0);
+            let mut known = TargetEndpoints::new();
+            let mut count = 0;
             read_service_endpoints(&mut chain, "db", &mut known, &mut |_| {
                 count += 1;
                 Some(endpoints())

@@ -181,7 +181,8 @@ struct GraphCompiler<'a, 'f> {
 
 impl GraphCompiler<'_, '_> {
     fn run(mut self) -> Result<ChainGraph, ProxyProblem> {
-        let (service, overrides) = (self.request.service, self.request.overrides);
+        let service = self.request.service;
+        let overrides = self.request.overrides;
         self.graph.protocol = service_protocol(service, self.fetch).unwrap_or_default();
         if !overrides.protocol.is_empty() && overrides.protocol != self.graph.protocol {
             self.graph.protocol.clone_from(&overrides.protocol);
@@ -410,7 +411,8 @@ impl GraphCompiler<'_, '_> {
 
     /// Adds a target unless it is known, and returns the timeout for connecting to it.
     fn add_target(&mut self, followed: &FollowedTarget) -> Duration {
-        let (at, resolver) = (&followed.location, followed.resolver());
+        let at = &followed.location;
+        let resolver = followed.resolver();
         let overrides = self.request.overrides;
         let mut target = GraphTarget {
             service: at.service.clone(),

@@ -55,7 +55,8 @@ impl TargetIdentity {
                     return Ok(None);
                 };
                 // Peers have no names for subsets; the instances are chosen here.
-                let (name_there, domain) = (&peer.name_there, &peer.domain);
+                let name_there = &peer.name_there;
+                let domain = &peer.domain;
                 return Ok(Some(Self {
                     // A gateway of an earlier version passes the connection on to an instance.
                     expected: std::iter::once(service)

@@ -269,7 +269,8 @@ fn branch_summaries(
     chain: &DiscoveryChain,
     problems: &mut Vec<ProxyProblem>,
 ) -> Result<Vec<BranchSummary>, ProxyProblem> {
-    let (mut endpoints, mut bytes) = (0, 0);
+    let mut endpoints = 0;
+    let mut bytes = 0;
     let mut branches = Vec::new();
     for branch in &chain.branches {
         let bytes_before = bytes;

@@ -112,7 +112,8 @@ async fn watch(
     let mut stamps = None;
     let mut is_retry = false;
     loop {
-        let (at, before) = (paths.clone(), stamps.filter(|_| !is_retry));
+        let at = paths.clone();
+        let before = stamps.filter(|_| !is_retry);
         let read = tokio::task::spawn_blocking(move || read_if_changed(&at, before));
         // A panic of the task was logged already.
         if let Ok(Some((now, pair))) = read.await {
@@ -198,7 +199,8 @@ mod tests {
         };
         let now = UnixMillis(1_800_000_000_000);
         let [one, other] = ["one", "other"].map(|name| pki::create_ca(&CaRequest::new(name), now));
-        let (one, other) = (one.unwrap(), other.unwrap());
+        let one = one.unwrap();
+        let other = other.unwrap();
         let changed = Arc::new(Notify::new());
         let files = CertificateFiles::new(changed.clone());
 

@@ -180,7 +180,8 @@ impl GatewayCertificates<'_> {
                 && (is_sealed || *one.key.reveal() == inline.private_key)
         });
         if let Some(same) = same {
-            let (chain, key) = (same.chain.clone(), same.key.clone());
+            let chain = same.chain.clone();
+            let key = same.key.clone();
             return Some(Ok(CertificatePair { chain, key }));
         }
         let checked = |key: Secret<String>| {

@@ -91,7 +91,8 @@ impl MeshGatewayCompiler {
 
     /// Compiles the plan of a mesh gateway. A route whose data is not known now stays as it is.
     pub(crate) fn compile(&mut self, known: &MeshGatewayInputs<'_>) -> CompiledMeshGateway {
-        let (service, mut problems) = (known.service, Vec::new());
+        let service = known.service;
+        let mut problems = Vec::new();
         let ports = super::terminating_ports(service, known.node.bind, &mut problems);
         let before = known.before.and_then(|plan| plan.passthrough.clone());
         let before = before.unwrap_or_default();
@@ -100,10 +101,8 @@ impl MeshGatewayCompiler {
             let mut routes = before.routes.iter();
             routes.find(|route| *route.server_name == *name).cloned()
         };
-        let (exported, all) = (
-            reader.exported_names(),
-            known.names.map_or_else(|| reader.all_names(), Clone::clone),
-        );
+        let exported = reader.exported_names();
+        let all = known.names.map_or_else(|| reader.all_names(), Clone::clone);
         let routes = all.union(&exported);
         let routes = routes.filter_map(|name| reader.route(name).or_else(|| in_force(name)));
         let passthrough = PassthroughPlan {
@@ -112,7 +111,8 @@ impl MeshGatewayCompiler {
             connect_timeout: super::connect_timeout(service),
             ports: ports.clone(),
         };
-        let (index, unknown) = (reader.index.get(), reader.unknown.take());
+        let index = reader.index.get();
+        let unknown = reader.unknown.take();
         let (overdue, _) = self.pending.update(&service.id, unknown, known.now);
         problems.extend(super::missing_data_problem(&overdue));
         CompiledMeshGateway {
@@ -472,10 +472,8 @@ impl<'a> ServerNameReader<'a> {
         let topic = ViewTopic::connect(service);
         let found = self.catalog.catalog.read(&topic, |reader| {
             let applications = reader.service_instance_set(service);
-            let (context, judge) = (
-                JudgedWith::Applications(&applications.rows),
-                proxy::candidates(target, ("", &|_| false)),
-            );
+            let context = JudgedWith::Applications(&applications.rows);
+            let judge = proxy::candidates(target, ("", &|_| false));
             let (index, endpoints) = self.catalog.instances.endpoints(
                 &reader,
                 target,
@@ -554,7 +552,8 @@ impl<'a> ServerNameReader<'a> {
 
     /// Endpoints at addresses of the form `host:port`; `None`: no host name is resolved yet.
     fn resolved(&self, addresses: &[String]) -> FoundEndpoints {
-        let (mut found, mut is_waiting) = (BTreeSet::new(), false);
+        let mut found = BTreeSet::new();
+        let mut is_waiting = false;
         for address in addresses {
             if let Ok(address) = address.parse::<SocketAddr>() {
                 found.insert(address);
@@ -615,7 +614,8 @@ fn is_healthy(row: &InstanceHealth<'_>) -> bool {
 
 /// The address of a gateway for callers in other clusters.
 fn wan_address(row: &InstanceHealth<'_>) -> String {
-    let (node, service) = (row.node, row.service);
+    let node = row.node;
+    let service = row.service;
     let own = match service.address.as_str() {
         "" => node.address.as_str(),
         own => own,

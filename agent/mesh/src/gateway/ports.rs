@@ -289,7 +289,8 @@ impl GatewayPortCompiler<'_> {
 
     /// The branches of a chain with their endpoints. Takes over its problems.
     fn branches(&mut self, chain: &mut DiscoveryChain) -> Vec<BranchPlan> {
-        let (endpoints, problems) = (self.reader.endpoints(), &mut self.problems);
+        let endpoints = self.reader.endpoints();
+        let problems = &mut self.problems;
         problems.append(&mut chain.problems);
         let mut report = |reason, why: String| {
             // Missing data is reported for the gateway as a whole.
@@ -297,10 +298,8 @@ impl GatewayPortCompiler<'_> {
                 problems.push(ProxyProblem::new(reason, why));
             }
         };
-        let (settings, locality) = (
-            OpaqueSettings(&self.settings.config),
-            self.settings.locality.as_ref(),
-        );
+        let settings = OpaqueSettings(&self.settings.config);
+        let locality = self.settings.locality.as_ref();
         let branches = chain.branches.iter().map(|branch| {
             let plan = proxy::branch_of(
                 (branch, None, self.settings.mesh_gateways),

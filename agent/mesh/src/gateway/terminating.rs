@@ -148,7 +148,8 @@ impl TerminatingGatewayCompiler {
         unknown: &mut BTreeSet<String>,
         problems: &mut Vec<ProxyProblem>,
     ) -> Option<ExternalServicePlan> {
-        let (name, before) = (&known.link.name, known.before);
+        let name = &known.link.name;
+        let before = known.before;
         let defaults = catalog.entry(Kind::ServiceDefaults, name);
         let instances = known_instances(catalog, name, known.subset.map(|(_, subset)| subset));
         let (Some((_, defaults)), Some(found)) = (defaults, instances) else {
@@ -345,7 +346,8 @@ fn outside_services(catalog: &CatalogInputReader) -> Option<Vec<String>> {
         let names = rows.iter().map(|row| row.service.to_owned());
         names.collect::<Vec<_>>()
     });
-    let ((mut names, in_mesh), destinations) = (registered?, destinations?);
+    let (mut names, in_mesh) = registered?;
+    let destinations = destinations?;
     let in_mesh = in_mesh.iter().map(|name| name.to_ascii_lowercase());
     let in_mesh: BTreeSet<String> = in_mesh.collect();
     let is_outside = |name: &String| !in_mesh.contains(&name.to_ascii_lowercase());

@@ -342,7 +342,8 @@ async fn a_sealed_private_key_comes_with_the_mesh_certificate() {
 
 #[tokio::test]
 async fn a_gateway_waits_until_it_has_read_its_certificate_files() {
-    let (mut cluster, changed) = (TestCluster::new(), Arc::<Notify>::default());
+    let mut cluster = TestCluster::new();
+    let changed = Arc::<Notify>::default();
     cluster.compiler = GatewayCompiler::new(changed.clone(), cluster.keys.clone());
     cluster.write(json!({"Kind": "file-system-certificate", "Name": "shop", "Certificate": "/absent.pem", "PrivateKey": "/absent.key"}));
     let mut gateway = api_gateway();
@@ -359,7 +360,8 @@ async fn a_gateway_waits_until_it_has_read_its_certificate_files() {
 #[tokio::test]
 async fn a_bad_new_certificate_does_not_replace_the_one_in_use() {
     let mut cluster = TestCluster::new();
-    let (pair, other) = (certificate("shop.example"), certificate("other.example"));
+    let pair = certificate("shop.example");
+    let other = certificate("other.example");
     cluster.write(api_gateway());
     cluster.write(inline_certificate(&pair, other.key.reveal()));
     let problems = cluster.compile("api-gateway");

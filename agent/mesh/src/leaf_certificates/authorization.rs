@@ -22,7 +22,8 @@ pub(super) async fn check_service_write(
         TokenError::Unavailable(why) => LeafError::Unreachable(why),
         unknown => denied(unknown.to_string()),
     })?;
-    let (resource, name) = (AclResource::Service, service.as_bytes());
+    let resource = AclResource::Service;
+    let name = service.as_bytes();
     let decision = authorizer.allows(resource, name, AclAccess::Write);
     if !decision.allowed {
         let accessor = authorizer.token().map_or("", |token| &*token.accessor_id);

@@ -173,7 +173,8 @@ impl LeafCertificates {
         let now = seconds_now(&*clock);
         let found = disk.as_ref().map(LeafStore::load).unwrap_or_default();
         let requested_at = clock.monotonic();
-        let (mut entries, mut expired) = (BTreeMap::new(), BTreeMap::new());
+        let mut entries = BTreeMap::new();
+        let mut expired = BTreeMap::new();
         for (service, leaf) in found {
             let leaf = Arc::new(leaf);
             if leaf.not_after > now as i64 {
@@ -444,8 +445,9 @@ impl LeafCertificates {
                 .find(|root| root.active)
                 .map(|root| (root.id.clone(), ca.roots_modify_index));
             if std::mem::replace(&mut plan.planned_for, root.clone()) != root {
-                (plan.due, plan.retry_at, plan.failures) =
-                    (Some(planned.min(sooner)), Duration::ZERO, 0);
+                plan.due = Some(planned.min(sooner));
+                plan.retry_at = Duration::ZERO;
+                plan.failures = 0;
             }
         }
         if plan.due.is_some_and(|due| due > now) {
@@ -459,7 +461,9 @@ impl LeafCertificates {
         }
         plan.is_renewing = true;
         let earlier_failures = plan.failures;
-        let (inner, service, entry) = (inner.clone(), service.to_owned(), entry.clone());
+        let inner = inner.clone();
+        let service = service.to_owned();
+        let entry = entry.clone();
         tokio::spawn(async move {
             let made = inner.renew(&service, &entry).await;
             if made.as_ref().is_err_and(LeafError::is_denied) && inner.is_gone(&service, &entry) {
@@ -514,7 +518,8 @@ impl LeafEntry {
     /// Returns whether the certificate is cut off and the token is new: the earlier one may have been revoked with it.
     fn requested(&self, token: &str, now: Duration) -> bool {
         let mut plan = self.plan.lock();
-        (plan.last_requested, plan.was_requested) = (now, true);
+        plan.last_requested = now;
+        plan.was_requested = true;
         let is_new = !token.is_empty() && plan.caller_token.reveal() != token;
         if is_new {
             plan.caller_token = Secret::new(token.to_owned());
@@ -614,7 +619,9 @@ impl LeafCertificatesInner {
             let mut plan = entry.plan.lock();
             let due = renewal_at(&leaf, self.rng.lock().random());
             plan.due = Some(due);
-            (plan.failures, plan.planned_for, plan.is_cut_off) = (0, None, false);
+            plan.failures = 0;
+            plan.planned_for = None;
+            plan.is_cut_off = false;
             // If this machine's clock is fast, the certificate may already be due for renewal, and so would be the next
             // one.
             if due <= seconds_now(&*self.clock) {

@@ -49,7 +49,8 @@ impl LeafRefusals {
             LeafError::Refused { status, .. } if *status < 500 && !why.is_denied() => LONGEST,
             _ => return self.forget(service),
         };
-        let (now, mut refusals) = (clock.monotonic(), self.0.lock());
+        let now = clock.monotonic();
+        let mut refusals = self.0.lock();
         if refusals.len() >= LEAVES_MAX {
             refusals.retain(|_, refusal| now < refusal.until);
         }

@@ -51,7 +51,8 @@ fn ca(root: &str, spiffe_id: &str, not_issued_before_millis: u64) -> weft_proto:
 #[test]
 fn a_new_root_makes_it_due_soon_and_a_cut_off_makes_it_invalid() {
     let leaf = leaf(1_000 - BACKDATED_SECONDS, 1_600);
-    let (same, replaced) = (ca("r1", &leaf.uri, 0), ca("r2", &leaf.uri, 0));
+    let same = ca("r1", &leaf.uri, 0);
+    let replaced = ca("r2", &leaf.uri, 0);
     let mut rotated = replaced.clone();
     rotated.roots.push(weft_proto::v1::MeshRoot {
         active: false,
@@ -113,7 +114,8 @@ fn files_are_sealed_private_and_useless_elsewhere() {
 #[test]
 fn with_a_sealing_key_a_copy_of_the_files_reveals_nothing() {
     let root = tempfile::tempdir().unwrap();
-    let (data_dir, key_file) = (root.path().join("data"), root.path().join("key"));
+    let data_dir = root.path().join("data");
+    let key_file = root.path().join("key");
     let dir = data_dir.join("leaves");
     LeafStore::open(&dir, &SealingKey::none())
         .unwrap()
@@ -265,10 +267,8 @@ fn leaves(server: &Arc<SigningServer>, clock: &Arc<TestClock>) -> LeafCertificat
 
 #[tokio::test]
 async fn a_clock_that_is_days_ahead_does_not_use_up_the_ca() {
-    let (server, clock) = (
-        Arc::new(SigningServer::default()),
-        TestClock::ahead(TEN_DAYS),
-    );
+    let server = Arc::new(SigningServer::default());
+    let clock = TestClock::ahead(TEN_DAYS);
     let leaves = LeafCertificates {
         inner: Arc::new(leaves(&server, &clock)),
     };
@@ -296,7 +296,8 @@ async fn a_clock_that_is_days_ahead_does_not_use_up_the_ca() {
 
 #[tokio::test]
 async fn a_leaf_that_is_not_yet_valid_is_not_taken() {
-    let (server, clock) = (Arc::new(SigningServer::default()), TestClock::ahead(0));
+    let server = Arc::new(SigningServer::default());
+    let clock = TestClock::ahead(0);
     clock.wall_behind.store(TEN_DAYS, Ordering::Relaxed);
     let leaves = LeafCertificates {
         inner: Arc::new(leaves(&server, &clock)),
@@ -309,10 +310,8 @@ async fn a_leaf_that_is_not_yet_valid_is_not_taken() {
 #[tokio::test]
 async fn a_leaf_that_is_due_when_it_is_made_is_not_renewed_at_once() {
     // The clock is two days fast, and the certificate is valid for three.
-    let (server, clock) = (
-        Arc::new(SigningServer::default()),
-        TestClock::ahead(2 * 86_400_000),
-    );
+    let server = Arc::new(SigningServer::default());
+    let clock = TestClock::ahead(2 * 86_400_000);
     let leaves = LeafCertificates {
         inner: Arc::new(leaves(&server, &clock)),
     };
@@ -334,7 +333,8 @@ async fn a_leaf_that_is_due_when_it_is_made_is_not_renewed_at_once() {
 
 #[tokio::test]
 async fn a_cut_off_replaces_a_leaf_at_once_although_a_new_root_has_planned_it_for_later() {
-    let (server, clock) = (Arc::new(SigningServer::default()), TestClock::ahead(0));
+    let server = Arc::new(SigningServer::default());
+    let clock = TestClock::ahead(0);
     let leaves = LeafCertificates {
         inner: Arc::new(leaves(&server, &clock)),
     };
@@ -366,7 +366,8 @@ async fn a_cut_off_replaces_a_leaf_at_once_although_a_new_root_has_planned_it_fo
 
 #[tokio::test]
 async fn a_certificate_that_is_not_renewed_counts_while_it_is_in_use() {
-    let (server, clock) = (Arc::new(SigningServer::default()), TestClock::ahead(0));
+    let server = Arc::new(SigningServer::default());
+    let clock = TestClock::ahead(0);
     let leaves = LeafCertificates {
         inner: Arc::new(leaves(&server, &clock)),
     };
@@ -390,7 +391,8 @@ async fn a_certificate_that_is_not_renewed_counts_while_it_is_in_use() {
 
 #[tokio::test]
 async fn a_certificate_that_expired_before_the_start_is_kept_until_there_is_a_new_one() {
-    let (server, clock) = (Arc::new(SigningServer::default()), TestClock::ahead(0));
+    let server = Arc::new(SigningServer::default());
+    let clock = TestClock::ahead(0);
     let inner = leaves(&server, &clock);
     let expired = Arc::new(leaf(1, 2));
     inner.expired.lock().insert("web".to_owned(), expired);
@@ -408,7 +410,8 @@ async fn a_certificate_that_expired_before_the_start_is_kept_until_there_is_a_ne
 
 #[tokio::test]
 async fn a_callers_token_is_used_until_it_is_denied() {
-    let (server, clock) = (Arc::new(SigningServer::default()), TestClock::ahead(0));
+    let server = Arc::new(SigningServer::default());
+    let clock = TestClock::ahead(0);
     let leaves = LeafCertificates {
         inner: Arc::new(leaves(&server, &clock)),
     };
@@ -429,7 +432,8 @@ async fn a_callers_token_is_used_until_it_is_denied() {
 
 #[tokio::test]
 async fn a_stored_certificate_that_nothing_uses_is_dropped_when_its_renewal_is_denied() {
-    let (server, clock) = (Arc::new(SigningServer::default()), TestClock::ahead(0));
+    let server = Arc::new(SigningServer::default());
+    let clock = TestClock::ahead(0);
     let leaves = LeafCertificates {
         inner: Arc::new(leaves(&server, &clock)),
     };
@@ -445,7 +449,8 @@ async fn a_stored_certificate_that_nothing_uses_is_dropped_when_its_renewal_is_d
 
 #[tokio::test]
 async fn caller_with_a_new_token_gets_no_certificate_that_is_cut_off() {
-    let (server, clock) = (Arc::new(SigningServer::default()), TestClock::ahead(0));
+    let server = Arc::new(SigningServer::default());
+    let clock = TestClock::ahead(0);
     let leaves = LeafCertificates {
         inner: Arc::new(leaves(&server, &clock)),
     };

@@ -284,7 +284,8 @@ impl AccessLogFiles {
     /// The open log file. If log rotation has moved the file away, a new one is created at `path`.
     fn file(&mut self, path: &str) -> io::Result<&File> {
         let is_same = |file: &File| {
-            let (there, ours) = (std::fs::metadata(path)?, file.metadata()?);
+            let there = std::fs::metadata(path)?;
+            let ours = file.metadata()?;
             Ok::<_, io::Error>(FileIdentity::of(&there) == FileIdentity::of(&ours))
         };
         if !self

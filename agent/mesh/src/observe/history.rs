@@ -217,7 +217,8 @@ mod tests {
 
     #[test]
     fn a_failed_handshake_counts_only_in_its_interval() {
-        let (mut history, mut telemetry) = (TrafficHistory::default(), ProxyMetrics::default());
+        let mut history = TrafficHistory::default();
+        let mut telemetry = ProxyMetrics::default();
         history.end_interval(Duration::ZERO, &telemetry);
         telemetry.handshake_failed(&"edge".into(), "tls.not_tls");
         history.end_interval(INTERVAL_LENGTH, &telemetry);

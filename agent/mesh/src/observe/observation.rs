@@ -246,7 +246,8 @@ impl NodeMesh {
             let result = tokio::time::timeout(TASK_PROBE_TIMEOUT, result).await;
             return result.ok().and_then(Result::ok).unwrap_or_default();
         }
-        let (roots, destination) = (observed.roots.load_full(), destination.to_owned());
+        let roots = observed.roots.load_full();
+        let destination = destination.to_owned();
         let probing =
             tokio::task::spawn_blocking(move || probe_upstream(&roots, &plan, &destination));
         // The probe does not pass through this node's proxy process, which must answer, too.
@@ -423,7 +424,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_node_without_proxies_reports_too() {
-        let (mesh, clock) = (NodeMesh::new(), SystemClock::new());
+        let mesh = NodeMesh::new();
+        let clock = SystemClock::new();
         let server = ServerClock::new(1_500_000, clock.monotonic());
         let (report, position) = mesh
             .observe(&clock, server, &ReportPosition::default())

@@ -38,7 +38,8 @@ impl MeshReconciler {
             let id = service.id.as_str();
             let registered = services.get(id);
             let registered = registered.map_or(&service, |local| &local.service);
-            let (before, now) = (self.plan_in_force(id), self.clock.monotonic());
+            let before = self.plan_in_force(id);
+            let now = self.clock.monotonic();
             self.inputs.catalog.take_unconfirmed();
             let names = requests.server_names.names(id, now);
             let mut compiled = self.mesh_gateways.compile(&MeshGatewayInputs {
@@ -116,7 +117,8 @@ impl MeshReconciler {
                 .into_iter()
                 .filter(|problem| problem.reason != "proxy.endpoints_unknown"),
         );
-        (plan.log, plan.tracing) = (sidecar.log, sidecar.tracing);
+        plan.log = sidecar.log;
+        plan.tracing = sidecar.tracing;
         // Only proxies of this datacenter believe what the gateway says about the caller.
         let is_here = |name: &str| {
             MeshServerName::parse(name)

@@ -42,7 +42,8 @@ impl MeshReconciler {
     ) -> Vec<TerminatingGateway> {
         let merged = self.merged_gateways(services, requests, made, gateway::is_terminating);
         let gateways = merged.into_iter().map(|service| {
-            let (mut problems, bind) = (Vec::new(), self.inputs.config.bind);
+            let mut problems = Vec::new();
+            let bind = self.inputs.config.bind;
             TerminatingGateway {
                 ports: gateway::terminating_ports(&service, bind, &mut problems),
                 links: TerminatingGatewayCompiler::links(
@@ -71,7 +72,8 @@ impl MeshReconciler {
         let before: Vec<Arc<ServicePlan>> = before.cloned().collect();
         self.inputs.catalog.take_unconfirmed();
         let mut problems = gateway.problems.clone();
-        let (mut unknown, mut plans) = (BTreeSet::new(), Vec::new());
+        let mut unknown = BTreeSet::new();
+        let mut plans = Vec::new();
         match &gateway.links {
             None => {
                 unknown.insert("the services that the gateway is linked to".to_owned());

@@ -128,7 +128,8 @@ mod tests {
     #[test]
     fn a_new_proxy_waits_at_most_ten_seconds_from_its_certificate() {
         for (has_settings, upstreams) in [(true, &[][..]), (false, &["db"])] {
-            let (mut waits, mut before) = (PendingData::default(), None);
+            let mut waits = PendingData::default();
+            let mut before = None;
             for (second, has_leaf, listens) in [
                 (0, false, false),
                 (60, true, false),
@@ -164,7 +165,8 @@ mod tests {
             (&[("api", 1), ("new", 4)], "new", &[("api", 1)]),
             (&[("api", 2), ("db", 1)], "db", &[("api", 2), ("db#2", 3)]),
         ] {
-            let (mut new, mut waits) = (plan(compiled), PendingData::default());
+            let mut new = plan(compiled);
+            let mut waits = PendingData::default();
             hold_back(
                 &mut new,
                 Some(&before),

@@ -224,7 +224,8 @@ impl ProxyProcessManager {
     /// Lets the process end once its connections have. Called when no service is left, or when the agent leaves for
     /// good.
     pub(crate) async fn end(&mut self) {
-        (self.has_proxies, self.last_pid) = (false, None);
+        self.has_proxies = false;
+        self.last_pid = None;
         if self.link.is_none()
             && self.path(CRASH_LOG).exists()
             // A process that does not respond counts as ended.
@@ -240,7 +241,8 @@ impl ProxyProcessManager {
         // Nothing to remove if the process never started; it stops in any case.
         let _ = std::fs::remove_file(self.path(CRASH_LOG));
         // This was no failure: the next start needs no backoff.
-        (self.backoff, self.not_before) = (RESTART_BACKOFF, Duration::ZERO);
+        self.backoff = RESTART_BACKOFF;
+        self.not_before = Duration::ZERO;
     }
 
     async fn send_snapshot(
@@ -315,7 +317,8 @@ impl ProxyProcessManager {
         } else {
             self.backoff.fail();
         }
-        (self.started, self.not_before) = (Some(now), now + self.backoff.pause());
+        self.started = Some(now);
+        self.not_before = now + self.backoff.pause();
         self.start()?;
         let greeted = self.connect_and_upgrade().await;
         if greeted.is_err() {
@@ -431,7 +434,8 @@ impl ProxyProcessManager {
         };
         stream.set_nonblocking(true)?;
         let stream = UnixStream::from_std(stream)?;
-        let (woken, outbox) = (self.wake_reconciler.clone(), self.outbox.clone());
+        let woken = self.wake_reconciler.clone();
+        let outbox = self.outbox.clone();
         let greeting = ProxyProcessClient::connect(stream, &self.config.log_level, woken, outbox);
         let (client, running, held) = greeting.await?;
         let up = i64::try_from(running.up.as_millis()).unwrap_or(i64::MAX);

@@ -149,7 +149,8 @@ mod tests {
 
     #[test]
     fn each_request_is_counted_once_and_totals_never_fall() {
-        let (tasks, mut history) = (SidecarTasks::default(), TrafficHistory::default());
+        let tasks = SidecarTasks::default();
+        let mut history = TrafficHistory::default();
         history.end_interval(Duration::ZERO, &ProxyMetrics::default());
         // All requests, and those that have a time.
         let mut look = || {

@@ -62,7 +62,9 @@ fn visible_service(
         report(format!(
             "the proxy's token may not obtain the certificate of {name}, so the proxy does not serve it: add service:write"
         ));
-        (visible.leaf, visible.inbound, visible.upstreams) = (None, None, Vec::new());
+        visible.leaf = None;
+        visible.inbound = None;
+        visible.upstreams = Vec::new();
     }
     visible.upstreams.retain(|upstream| {
         let is_visible = may_read(upstream, plan.is_gateway(), rights);

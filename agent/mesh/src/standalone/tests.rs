@@ -226,7 +226,8 @@ fn intentions_decide_as_the_agent_would() {
         json!([{"SourceName": "api", "DestinationName": "web", "Action": "",
         "Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}], "ModifyIndex": 9}]),
     );
-    let (allow, deny) = (DefaultPolicy::Allow, DefaultPolicy::Deny);
+    let allow = DefaultPolicy::Allow;
+    let deny = DefaultPolicy::Deny;
     for (answer, default, caller, expected) in [
         (&none, allow, "api", (true, "intention.default_allow")),
         (&none, deny, "api", (false, "intention.default_deny")),
@@ -297,8 +298,8 @@ fn a_proxy_in_a_namespace_tells_namesakes_apart() {
     let row = |source, destination, action| {
         let [source, destination] = [source, destination].map(ServiceName::parse);
         let mut row = intention(source.name(), destination.name(), action);
-        (row["SourceNS"], row["DestinationNS"]) =
-            (source.namespace().into(), destination.namespace().into());
+        row["SourceNS"] = source.namespace().into();
+        row["DestinationNS"] = destination.namespace().into();
         row
     };
     let rows = [

@@ -8,11 +8,9 @@ pub(super) fn start(base: &AgentBase, parts: &ClusterParts) {
     let Some(context) = base.tls.rpc_context() else {
         return;
     };
-    let (role, remote, stop) = (
-        parts.role.clone(),
-        parts.datacenters.remote.clone(),
-        &base.stop,
-    );
+    let role = parts.role.clone();
+    let remote = parts.datacenters.remote.clone();
+    let stop = &base.stop;
     let pools = parts.datacenters.pool().into_iter().chain([&parts.gossip]);
     let publishing = enrolment::ca_tag::publish(
         context.clone(),

@@ -66,7 +66,8 @@ impl RemainingCallers {
     pub(super) fn take(&mut self, key: &str) -> Vec<String> {
         let key = key.to_ascii_lowercase();
         let service = ServiceName::parse(&key);
-        let (namespace, name) = (service.namespace(), service.name());
+        let namespace = service.namespace();
+        let name = service.name();
         let paths = match namespace {
             _ if self.decided.contains_key(WILDCARD) => Vec::new(),
             WILDCARD => {

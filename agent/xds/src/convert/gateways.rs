@@ -137,7 +137,8 @@ impl EnvoyResources {
             "" => plan.name.to_string(),
             subset => format!("{subset}.{}", plan.name),
         };
-        let (name, (datacenter, domain)) = (format!("linked~{label}"), tls.place());
+        let name = format!("linked~{label}");
+        let (datacenter, domain) = tls.place();
         self.add_cluster(cluster::external_cluster(&name, inbound, external));
         let peers = inbound.peers.iter().filter(|_| external.subset.is_empty());
         let names = peers.map(|peer| external_server_name(&plan.name, peer, domain));

@@ -230,7 +230,8 @@ fn destination(plan: &RoutePlan, clusters: &[String]) -> Option<ClusterSpecifier
         return clusters.first().cloned().map(ClusterSpecifier::Cluster);
     }
     let weights = shares.iter().filter_map(|split| {
-        let (request, response) = (&split.request, &split.response);
+        let request = &split.request;
+        let response = &split.response;
         Some(ClusterWeight {
             name: clusters.get(split.branch)?.clone(),
             weight: number(split.weight.max(1)),

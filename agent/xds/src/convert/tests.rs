@@ -270,7 +270,8 @@ fn settings_that_envoy_lacks_are_reported_and_allow_no_caller() {
     );
     let endpoints = ClusterLoadAssignment::decode(&made.endpoints["db"].value[..]).unwrap();
     assert!(endpoints.endpoints[0].lb_endpoints.is_empty());
-    let (leaf, trust) = (leaf(), trust());
+    let leaf = leaf();
+    let trust = trust();
     let mut unknown = inbound(None, None, DefaultPolicy::Allow);
     unknown.intentions.index = None;
     let tls = TlsMaterial::new(&leaf, &trust, &[]);

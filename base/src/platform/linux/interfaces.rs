@@ -34,7 +34,8 @@ pub fn network_interfaces() -> io::Result<Vec<InterfaceAddress>> {
     let defaults = default_routes();
     let mut links = BTreeMap::new();
     dump(RTM_GETLINK, RTM_NEWLINK, |body| {
-        let (index, flags) = (u32_at(body, 4)?, u32_at(body, 8)?);
+        let index = u32_at(body, 4)?;
+        let flags = u32_at(body, 8)?;
         let name = attributes(body, 16)
             .find(|(kind, _)| *kind == IFLA_IFNAME)?
             .1;
@@ -46,7 +47,8 @@ pub fn network_interfaces() -> io::Result<Vec<InterfaceAddress>> {
     })?;
     let mut out = Vec::new();
     dump(RTM_GETADDR, RTM_NEWADDR, |body| {
-        let (prefix, index) = (*body.get(1)?, u32_at(body, 4)?);
+        let prefix = *body.get(1)?;
+        let index = u32_at(body, 4)?;
         let (name, flags) = links.get(&index)?.clone();
         let all: Vec<_> = attributes(body, 8).collect();
         // On point-to-point links IFA_ADDRESS is the address of the peer; IFA_LOCAL is always the local address.
@@ -190,7 +192,8 @@ mod tests {
         let v4 = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\tWindow\tIRTT\n\
             eth0\t00000000\t010200C0\t0003\t0\t0\t0\t00000000\t0\t0\t0\n\
             eth1\t000200C0\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\t0\t0\n";
-        let (none, gateway) = ("0".repeat(32), "fd000000000000000000000000000001");
+        let none = "0".repeat(32);
+        let gateway = "fd000000000000000000000000000001";
         let v6 = format!(
             "{none} 00 {none} 00 {gateway} 00000400 00000002 00000000 00000003     eth2\n\
              {none} 00 {none} 00 {none} ffffffff 00000001 00000000 00200200       lo\n"

@@ -110,7 +110,8 @@ async fn run_on_link(
     let _servers = start_servers(&received)?;
     let _agents = agents::start(&weft.binary, folder.path()).await?;
     for alike in rows.chunk_by(|a, b| (a.load, a.route.protocol) == (b.load, b.route.protocol)) {
-        let (load, protocol) = (alike[0].load, alike[0].route.protocol);
+        let load = alike[0].load;
+        let protocol = alike[0].route.protocol;
         let run = |address| measure(load, (SocketAddr::from(address), protocol), time, &received);
         let direct = run((FAR, protocol.port())).await.context("directly")?;
         for row in alike {
@@ -177,7 +178,8 @@ async fn median_request_us(
     connect: impl AsyncFn() -> Result<TransferClient>,
     time: Duration,
 ) -> Result<f64> {
-    let (row, mut micros) = (BenchStopwatch::start(), Vec::new());
+    let row = BenchStopwatch::start();
+    let mut micros = Vec::new();
     while row.elapsed() < time {
         let request = BenchStopwatch::start();
         connect().await?.small_request().await?;

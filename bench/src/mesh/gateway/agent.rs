@@ -76,10 +76,12 @@ pub(super) async fn measure(
         application::run(PACED, on_route(&target, 0), time, &[pid]).await?;
         return memory(&[pid]);
     }
-    let (known, pids) = (on_route(&target, routes / 2), [pid]);
+    let known = on_route(&target, routes / 2);
+    let pids = [pid];
     let loading = application::run(PACED, known, time, &pids);
     tokio::pin!(loading);
-    let (mut added, mut micros) = (routes, Vec::new());
+    let mut added = routes;
+    let mut micros = Vec::new();
     let mut seconds = tokio::time::interval(CHANGE_EVERY);
     let mut figures = loop {
         let change = async {
@@ -112,7 +114,8 @@ impl AgentWithGateway {
     /// Registers the service `db` with its proxy.
     async fn start_service(&mut self, site: &ProxyTestbed) -> Result<()> {
         let application = site.application;
-        let (address, port) = (application.ip(), application.port());
+        let address = application.ip();
+        let port = application.port();
         let settings = json!({"Kind": "service-defaults", "Name": "db", "Protocol": "http"});
         self.put("/v1/config", &settings).await?;
         let service = json!({"Name": "db", "Address": address, "Port": port});

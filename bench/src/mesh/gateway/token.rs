@@ -32,7 +32,8 @@ struct TokenPair {
 impl TokenPair {
     async fn ready(site: &ProxyTestbed, needs_token: bool) -> Result<Self> {
         let host = 4 + u8::from(needs_token);
-        let (entry, between) = (own_address(host, 20_001)?, own_address(host, 20_002)?);
+        let entry = own_address(host, 20_001)?;
+        let between = own_address(host, 20_002)?;
         let mut called = pair_of(site, "called", between, site.application);
         called.env("PAIR_TOKENS", u8::from(needs_token).to_string());
         let called = site.spawn(&format!("token-called-{host}"), &mut called, Stdio::null())?;
@@ -70,7 +71,8 @@ impl TokenPair {
 pub(super) async fn measure(site: &ProxyTestbed, time: Duration) -> Result<RowFigures> {
     let without = TokenPair::ready(site, false).await?;
     let with = TokenPair::ready(site, true).await?;
-    let (mut least, mut most) = (0.0, 0.0);
+    let mut least = 0.0;
+    let mut most = 0.0;
     for _ in 0..TURNS {
         least += without.cpu(time / TURNS).await? / f64::from(TURNS);
         most += with.cpu(time / TURNS).await? / f64::from(TURNS);

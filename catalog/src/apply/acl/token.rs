@@ -101,7 +101,8 @@ pub(super) fn new_token(
     if token.created_millis == 0 {
         token.created_millis = now.get();
     }
-    (token.create_index, token.modify_index) = (change.index, change.index);
+    token.create_index = change.index;
+    token.modify_index = change.index;
     Ok(token)
 }
 

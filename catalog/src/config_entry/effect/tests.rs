@@ -267,12 +267,15 @@ fn page() -> String {
                 _ => "ignored",
             };
             let dot = if row.values.is_empty() { "" } else { ": " };
-            let (names, values, why) = (names(row), row.values, row.why);
+            let names = names(row);
+            let values = row.values;
+            let why = row.why;
             writeln!(out, "| {names} | {effect}{dot}{values} | {why} |").unwrap();
         }
         for row in applied {
             let dot = if row.values.is_empty() { "" } else { ": " };
-            let (names, values) = (names(row), row.values);
+            let names = names(row);
+            let values = row.values;
             writeln!(out, "| {names} | takes effect{dot}{values} | |").unwrap();
         }
     }

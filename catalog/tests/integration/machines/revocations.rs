@@ -266,7 +266,8 @@ fn records_of_expired_leaf_certificates_are_cleaned_up() {
 fn restore_revives_no_token_even_if_it_was_cleaned_up_before_the_revocation() {
     for away in [0, DAY] {
         let mut fleet = Fleet::with_member();
-        let (grant, archive) = (fleet.first_grant(), fleet.save());
+        let grant = fleet.first_grant();
+        let archive = fleet.save();
         fleet.depart_for(away);
         fleet.lock_out(&[]);
         assert_eq!(fleet.restore(&archive), "ok");
@@ -561,7 +562,8 @@ fn further_namespaces_return_with_the_grant() {
         ));
     }
     fleet.renew_first(None);
-    let (grant, allowed) = (fleet.first_grant(), fleet.allowed(1).unwrap());
+    let grant = fleet.first_grant();
+    let allowed = fleet.allowed(1).unwrap();
     assert_eq!(allowed.read_namespaces, ["data", "logs"]);
     fleet.depart_for(DAY);
     assert_eq!(fleet.token(1), None);

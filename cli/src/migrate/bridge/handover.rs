@@ -92,7 +92,8 @@ pub(super) async fn run(bridge: &ClusterBridge) -> Result<HandoverSummary, CliFa
         entry = handover.catch_up() => entry?,
         Err(failure) = extend_pause(weft) => return Err(failure),
     };
-    let (sessions, locks) = (entry.sessions.len(), entry.locks.len());
+    let sessions = entry.sessions.len();
+    let locks = entry.locks.len();
     take_step(weft, Step::Finish(entry)).await?;
     let pause_seconds = clock.monotonic().saturating_sub(begun).as_secs_f64();
     Ok(HandoverSummary {

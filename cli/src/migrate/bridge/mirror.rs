@@ -129,7 +129,8 @@ impl<'b> NodeMirror<'b> {
         let consul_ports = NamedPortSupport::of_consul(&members);
         let mut are_ends_checked = false;
         for name in names {
-            let (their, our) = (theirs.get(&name), ours.get(&name));
+            let their = theirs.get(&name);
+            let our = ours.get(&name);
             let requests = requests(
                 their,
                 our,
@@ -305,7 +306,8 @@ mod tests {
     fn consul_forgets_a_member_only_once_it_has_moved() {
         let alive = node("passing");
         let mirror = alive.mirror(NamedPortSupport::AllServices);
-        let (member, left) = (Some(1), Some(3));
+        let member = Some(1);
+        let left = Some(3);
         for (status, their, our, expected) in [
             (left, &mirror, &alive, "prune"),
             (left, &alive, &alive, "prune deregister"),
@@ -328,7 +330,9 @@ mod tests {
 
     #[test]
     fn only_copies_and_the_remains_of_moved_hosts_are_changed() {
-        let (alive, failed, outside) = (node("passing"), node("critical"), node(""));
+        let alive = node("passing");
+        let failed = node("critical");
+        let outside = node("");
         let mirror = alive.mirror(NamedPortSupport::AllServices);
         for (their, our, is_copy, expected) in [
             (Some(&alive), None, false, ["", "register register"]),

@@ -247,7 +247,8 @@ impl SwitchPlan {
 
 /// A server joins weft's cluster, and must not form one of its own.
 fn without_bootstrap(arguments: Vec<String>) -> Vec<String> {
-    let (mut kept, mut rest) = (Vec::new(), arguments.into_iter());
+    let mut kept = Vec::new();
+    let mut rest = arguments.into_iter();
     while let Some(word) = rest.next() {
         match word.trim_start_matches('-') {
             "bootstrap-expect" => drop(rest.next()),

@@ -62,10 +62,8 @@ fn drop_in(program: &Path, arguments: &[String], writable: &Path) -> String {
         .iter()
         .map(|word| quoted(word).replace('$', "$$"))
         .collect();
-    let (program, writable) = (
-        quoted(&program.to_string_lossy()),
-        quoted(&writable.to_string_lossy()),
-    );
+    let program = quoted(&program.to_string_lossy());
+    let writable = quoted(&writable.to_string_lossy());
     let lines = [
         "# Written by `weft migrate host`; `weft migrate host -undo` removes it.",
         "[Service]",

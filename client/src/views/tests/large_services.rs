@@ -50,7 +50,8 @@ impl StoringAgent {
         (0..count).for_each(|number| register(&mut world, number, "web", String::new()));
         assert!(world.views.look(&web()).is_none());
         let mut server = world.serve().await;
-        let (id, slice) = (server.topic().await.id, world.slice(&web()));
+        let id = server.topic().await.id;
+        let slice = world.slice(&web());
         server.whole(id, &slice);
         wait_for_periodic_work(&server).await;
         Self {
@@ -125,7 +126,8 @@ async fn a_file_stays_bounded_and_returns_after_its_removal() {
 async fn a_torn_change_loses_only_itself() {
     let mut agent = StoringAgent::with_instances(3).await;
     for output in ["first", "second"] {
-        let (length, fingerprint) = (agent.file().len(), agent.slice.fingerprint());
+        let length = agent.file().len();
+        let fingerprint = agent.slice.fingerprint();
         agent.change(output).await;
         let file = agent.file();
         for end in length + 1..file.len() {

@@ -43,7 +43,8 @@ fn config(dir: &Path) -> ViewsConfig {
 }
 
 fn all_namespaces_entry(views: &CatalogViews) -> Option<Arc<ParsedConfigEntry>> {
-    let (state, trace) = (views.look(&all_namespaces())?.state, ReadTrace::off());
+    let state = views.look(&all_namespaces())?.state;
+    let trace = ReadTrace::off();
     let found = state.read(&trace);
     let found = found.config_entry(Kind::ServiceIntentions, "*/*");
     found.rows.cloned()
@@ -126,7 +127,8 @@ async fn a_server_replaces_the_placeholder_for_good() {
     ];
     let wire = Some(all_namespaces().to_wire());
     let request = requests.iter().find(|request| request.topic == wire);
-    let (request, slice) = (request.unwrap(), world.slice(&all_namespaces()));
+    let request = request.unwrap();
+    let slice = world.slice(&all_namespaces());
     assert_ne!(request.fingerprint, slice.fingerprint());
     server.whole(request.id, &slice);
     world

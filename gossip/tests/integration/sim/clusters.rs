@@ -95,7 +95,8 @@ fn a_member_that_answers_only_over_tcp_is_no_suspect() {
         w.servers(2);
         w.run(Duration::from_secs(5));
         let core = &mut w.nodes.get_mut(&1).unwrap().core;
-        let (end, mut probes) = (w.now + Duration::from_secs(30), 0);
+        let end = w.now + Duration::from_secs(30);
+        let mut probes = 0;
         while let Some(now) = core.next_timer().filter(|now| *now < end) {
             core.handle_timers(now);
             while let Some(action) = core.poll() {

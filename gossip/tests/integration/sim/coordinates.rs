@@ -45,7 +45,8 @@ fn an_unsolicited_coordinate_is_ignored() {
     let mut body = vec![2];
     body.extend([9; 16]);
     body.extend(far.numbers().iter().flat_map(|x| x.to_le_bytes()));
-    let (now, from) = (world.now, SocketAddr::from(([10, 0, 0, 99], 8301)));
+    let now = world.now;
+    let from = SocketAddr::from(([10, 0, 0, 99], 8301));
     let core = &mut world.nodes.get_mut(&1).unwrap().core;
     let before = core.coordinate();
     assert!(core.handle_packet(now, from, &body), "it is understood");

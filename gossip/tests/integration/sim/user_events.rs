@@ -64,10 +64,8 @@ fn gossip_that_overtakes_the_reply_to_a_join_delivers_no_earlier_event() {
     world.fire(1, "before").unwrap();
     world.run(Duration::from_millis(10));
     world.start(3, World::config(3, 3), None);
-    let (request, from) = (
-        world.act(3, |core, now| core.sync_state(now)),
-        world.nodes[&3].address,
-    );
+    let request = world.act(3, |core, now| core.sync_state(now));
+    let from = world.nodes[&3].address;
     // The reply is lost, and the event is still being repeated.
     let merged = world.act(1, |core, now| core.merge(now, from, request));
     merged.unwrap();

@@ -109,7 +109,9 @@ impl World {
         if !self.connected(from, to) || self.nodes[&to].left {
             return Err("unreachable".into());
         }
-        let (now, there, back) = (self.now, self.nodes[&to].address, self.nodes[&from].address);
+        let now = self.now;
+        let there = self.nodes[&to].address;
+        let back = self.nodes[&from].address;
         let carry = |framer: &FrameCipher, other: &FrameCipher, core: &GossipCore| {
             let frame = framer.seal(&core.sync_state(now).encode()).unwrap();
             other.open(&frame).map_err(|e| e.reason().to_owned())
@@ -317,7 +319,8 @@ impl World {
     }
 
     pub(crate) fn fire(&mut self, n: usize, text: &str) -> Result<u64, weft_gossip::GossipError> {
-        let (now, id) = (self.now, self.rng.random());
+        let now = self.now;
+        let id = self.rng.random();
         let core = &mut self.nodes.get_mut(&n).unwrap().core;
         let fired = core.fire(now, id, text.as_bytes().to_vec());
         self.perform(n);

@@ -75,7 +75,8 @@ fn no_leaf_outlives_its_root_and_no_root_is_used_beyond_its_end() {
 
 #[test]
 fn cross_signing_lets_the_old_root_verify_leaves_of_the_new_one() {
-    let ((old, old_pems), (new, new_pems)) = (root(), root());
+    let (old, old_pems) = root();
+    let (new, new_pems) = root();
     let (_, public) = crate::pki::create_key().unwrap();
     let leaf = der(&new
         .sign_leaf(&id("web"), &public, HOUR, NOW)
@@ -122,7 +123,8 @@ fn cross_signing_lets_the_old_root_verify_leaves_of_the_new_one() {
 
 #[test]
 fn an_operators_root_must_be_a_pair_of_this_cluster() {
-    let ((_, ours), (_, other)) = (root(), root());
+    let (_, ours) = root();
+    let (_, other) = root();
     let key = |pems: &RootPems| crate::pki::pem_block("PRIVATE KEY", pems.key.reveal());
     let read = |certificate: &str, key: &str, domain: &TrustDomain| {
         Authority::read(certificate, key, domain, NOW)
@@ -200,7 +202,8 @@ fn of_a_request_only_a_proven_key_is_taken() {
 
 #[test]
 fn roots_with_keys_of_all_kinds_sign_each_other() {
-    let (now, hour) = (NOW, HOUR);
+    let now = NOW;
+    let hour = HOUR;
     let id = SpiffeId::service(&domain(), "dc1", "web").unwrap();
     let mut before: Option<Authority> = None;
     for (name, bits) in [("ec", 256), ("rsa", 2_048), ("ec", 384), ("ec", 521)] {

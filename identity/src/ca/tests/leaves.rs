@@ -428,13 +428,12 @@ const BAD_LEAVES: &[(&str, Change, &str)] = &[
 #[test]
 fn each_fault_of_a_leaf_is_refused_with_its_own_reason() {
     let (_, pems) = root();
-    let (issuer, bundle) = (
-        issuer(&pems),
-        TrustBundle::new(domain(), [pems.certificate.as_str()]).unwrap(),
-    );
+    let issuer = issuer(&pems);
+    let bundle = TrustBundle::new(domain(), [pems.certificate.as_str()]).unwrap();
     let good = leaf_under(&issuer, |_| ()).0;
     verify(&bundle, &[good], PeerRole::Client, NOW).unwrap();
-    let (mut reasons, mut wrong) = (BTreeSet::new(), Vec::new());
+    let mut reasons = BTreeSet::new();
+    let mut wrong = Vec::new();
     for (case, change, reason) in BAD_LEAVES {
         let leaf = leaf_under(&issuer, change).0;
         let refused = verify(&bundle, &[leaf], PeerRole::Client, NOW).expect_err(case);

@@ -67,10 +67,8 @@ impl CniConfigFile {
 
     /// Errors: why new pods might not start if the plugin were added, with its program in `bin_dir`.
     pub(super) fn check_usable(&self, bin_dir: &Path) -> anyhow::Result<()> {
-        let (name, version) = (
-            file_name(&self.path),
-            self.list.cni_version.as_deref().unwrap_or_default(),
-        );
+        let name = file_name(&self.path);
+        let version = self.list.cni_version.as_deref().unwrap_or_default();
         let programs = self
             .list
             .plugins
@@ -114,7 +112,8 @@ impl CniConfigFile {
 
     fn write(&self) -> std::io::Result<()> {
         // Only a list can have several plugins.
-        let (path, before) = (self.path.with_extension("conflist"), self.path.metadata()?);
+        let path = self.path.with_extension("conflist");
+        let before = self.path.metadata()?;
         durable_file::write_with_mode(
             &path,
             &serde_json::to_vec_pretty(&self.list)?,

@@ -12,7 +12,8 @@ use weft_pod_records::node_files::{
 use super::{CniOptions, LOOK_INTERVAL, PLUGIN, config_file, installer_lock};
 
 pub(crate) async fn remove(options: &CniOptions) -> anyhow::Result<()> {
-    let (lock, run_dir) = (installer_lock()?, Path::new(RUN_DIR));
+    let lock = installer_lock()?;
+    let run_dir = Path::new(RUN_DIR);
     // Either would undo it.
     while lock.try_lock().is_err() || UnixStream::connect(run_dir.join(AGENT_SOCKET)).is_ok() {
         tokio::time::sleep(LOOK_INTERVAL).await;

@@ -20,7 +20,8 @@ const PAGE_LENGTH: u32 = 500;
 
 /// Waits until the runtime has not found `program`, and returns its error. Never ends once the runtime has called the plugin.
 pub(super) async fn plugin_not_found(program: &Path, netns_dir: &Path, node: &str) -> String {
-    let (mut networks_changed, mut reads_left) = (modified(netns_dir), 0);
+    let mut networks_changed = modified(netns_dir);
+    let mut reads_left = 0;
     loop {
         tokio::time::sleep(PAUSE).await;
         if Path::new(RUN_DIR).join(PLUGIN_CALLED).exists() {

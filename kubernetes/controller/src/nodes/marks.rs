@@ -70,7 +70,8 @@ pub(super) fn changes<'a>(
     options: &ControllerOptions,
 ) -> MarkChanges<'a> {
     let membership = MeshMembership::new(objects, options);
-    let (mut ready, mut changes) = (BTreeSet::new(), MarkChanges::default());
+    let mut ready = BTreeSet::new();
+    let mut changes = MarkChanges::default();
     let created: BTreeMap<_, _> = objects
         .nodes
         .iter()
@@ -121,7 +122,8 @@ fn namespace_changes<'a>(
     membership: &MeshMembership<'_>,
     are_all_nodes_ready: bool,
 ) -> BTreeMap<&'a str, NamespaceMark> {
-    let (mut with_mesh_pods, mut waiting) = (BTreeSet::new(), BTreeMap::<_, Vec<&str>>::new());
+    let mut with_mesh_pods = BTreeSet::new();
+    let mut waiting = BTreeMap::<_, Vec<&str>>::new();
     // The newest first: old pods that fit on no node must not fill the list.
     for pod in objects.pods.iter().rev() {
         if membership.has_pod(pod) {

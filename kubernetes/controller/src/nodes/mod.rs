@@ -79,7 +79,8 @@ async fn apply(controller: &ClusterController) -> kube::Result<()> {
     let Some(objects) = watched_objects(controller) else {
         return Ok(());
     };
-    let (kube, mut result) = (&controller.kube, Ok(()));
+    let kube = &controller.kube;
+    let mut result = Ok(());
     for pod in &objects.pods {
         if pod.metadata.deletion_timestamp.is_some()
             && own_name(pod, &kube.namespace) == Some(PROXY)

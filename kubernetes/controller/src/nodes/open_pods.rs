@@ -20,7 +20,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub(super) type LatePods<'a> = BTreeMap<&'a str, BTreeSet<String>>;
 
 pub(crate) async fn follow(controller: &ClusterController, clock: &dyn Clock) {
-    let (mut seen, mut reported) = (BTreeSet::new(), BTreeSet::new());
+    let mut seen = BTreeSet::new();
+    let mut reported = BTreeSet::new();
     loop {
         tokio::time::sleep(INTERVAL).await;
         let Some(objects) = watched_objects(controller) else {
@@ -64,7 +65,8 @@ async fn read_late_pods<'a>(
         })
         .collect();
     let mut stored = StoredKeys::read(&controller.weft, &keys.late_pods("")).await?;
-    let (mut late, mut kept) = (LatePods::new(), BTreeMap::new());
+    let mut late = LatePods::new();
+    let mut kept = BTreeMap::new();
     for (key, value) in stored.values() {
         let Some(node) = nodes.get(key) else { continue };
         match serde_json::from_str(value) {

@@ -213,7 +213,8 @@ pub(crate) fn plan(
     plan.keys
         .insert(keys.settings(), json!(settings).to_string());
     for (part, addresses) in addresses {
-        let (mut values, mut ports) = (BTreeMap::<usize, ClusterAddresses>::new(), 0);
+        let mut values = BTreeMap::<usize, ClusterAddresses>::new();
+        let mut ports = 0;
         for (address, own) in addresses {
             let value = values.entry(ports / PORTS_IN_A_KEY).or_default();
             ports += own.len() + 1;

@@ -98,7 +98,8 @@ impl ClusterPlanner<'_> {
 
     /// As [`Self::weft_namespace`], and has it created.
     pub(super) fn claim_weft_namespace(&mut self, namespace: &str) -> String {
-        let (name, own) = (self.weft_namespace(namespace), self.owner(namespace));
+        let name = self.weft_namespace(namespace);
+        let own = self.owner(namespace);
         let all = key_in(&name, WILDCARD);
         self.owners.namespaces.entry(all).or_insert(own);
         self.plan.namespaces.insert(name.clone());

@@ -51,14 +51,13 @@ impl ClusterPlanner<'_> {
                 self.claim_weft_namespace(&namespace);
             }
         }
-        let (mut planned, mut outside) = (
-            BTreeMap::<&str, Vec<_>>::new(),
-            BTreeMap::<&str, Vec<_>>::new(),
-        );
+        let mut planned = BTreeMap::<&str, Vec<_>>::new();
+        let mut outside = BTreeMap::<&str, Vec<_>>::new();
         let mut ids = BTreeSet::new();
         let membership = super::MeshMembership::new(objects, self.options);
         for pod in &objects.pods {
-            let (node, namespace) = (&pod.spec.node_name, pod.metadata.namespace.as_str());
+            let node = &pod.spec.node_name;
+            let namespace = pod.metadata.namespace.as_str();
             // A pod can be reported before its namespace.
             if node.is_empty()
                 || matches!(pod.status.phase.as_str(), "Succeeded" | "Failed")
@@ -175,10 +174,8 @@ impl ClusterPlanner<'_> {
         pod: &'a WatchedPod,
         services: &[&'a WatchedService],
     ) -> Option<PlannedPod<'a>> {
-        let (object, namespace) = (
-            ObjectReference::new("Pod", &pod.metadata),
-            *self.namespaces.get(pod.metadata.namespace.as_str())?,
-        );
+        let object = ObjectReference::new("Pod", &pod.metadata);
+        let namespace = *self.namespaces.get(pod.metadata.namespace.as_str())?;
         let mode = annotations::mesh_mode(&pod.metadata)
             .transpose()
             .or_else(|| annotations::mesh_mode(namespace).transpose())?;
@@ -240,11 +237,9 @@ impl ClusterPlanner<'_> {
         services: &[&'a WatchedService],
     ) -> Result<PlannedPod<'a>, ObjectProblem> {
         let namespace = &pod.metadata.namespace;
-        let (exceptions, upstreams, chosen_ports) = (
-            annotations::exceptions(pod)?,
-            annotations::upstreams(&pod.metadata)?,
-            annotations::service_ports(pod)?,
-        );
+        let exceptions = annotations::exceptions(pod)?;
+        let upstreams = annotations::upstreams(&pod.metadata)?;
+        let chosen_ports = annotations::service_ports(pod)?;
         let mut chosen = annotated_names(pod);
         let replaces_names = chosen.len() == 1;
         if chosen.is_empty() {

@@ -18,10 +18,8 @@ impl ClusterPlanner<'_> {
         in_mesh: &[PlannedPod<'_>],
         outside: &[&WatchedPod],
     ) {
-        let (metadata, origin) = (
-            &service.metadata,
-            ObjectReference::new("Service", &service.metadata),
-        );
+        let metadata = &service.metadata;
+        let origin = ObjectReference::new("Service", &service.metadata);
         let selected: Vec<_> = in_mesh
             .iter()
             .filter(|planned| service.selects(planned.pod))
@@ -43,7 +41,8 @@ impl ClusterPlanner<'_> {
         {
             return self.add_synced_service(service, &others);
         }
-        let (mut ports, mut protocols) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        let mut ports = Vec::new();
+        let mut protocols = BTreeMap::<_, Vec<_>>::new();
         for port in service.tcp_ports().take(super::PORTS_MAX) {
             match self.port_destination(service, port, &selected) {
                 Ok(found) => {

@@ -27,10 +27,12 @@ struct Between {
 }
 
 async fn between(request: &str) -> Between {
-    let ((mut client, a), (b, application)) = (pair().await, pair().await);
+    let (mut client, a) = pair().await;
+    let (b, application) = pair().await;
     client.write_all(request.as_bytes()).await.unwrap();
     let outcome = spawn_local(async move {
-        let (mut asker, mut answerer) = (HttpConnection::new(a), HttpConnection::new(b));
+        let mut asker = HttpConnection::new(a);
+        let mut answerer = HttpConnection::new(b);
         let mut head = RequestHead::default();
         let length = loop {
             if let Some(length) = head.parse(&asker.input).unwrap() {
@@ -181,7 +183,8 @@ fn large_bodies_cross_both_ways_at_once() {
         const BYTES: usize = 5_000_000;
         let head = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {BYTES}\r\n\r\n");
         let world = between(&head).await;
-        let (mut client, mut application) = (world.client, world.application);
+        let mut client = world.client;
+        let mut application = world.application;
         let talking = spawn_local(async move {
             read(&mut application, "\r\n\r\n").await;
             let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {BYTES}\r\n\r\n");

@@ -167,7 +167,8 @@ impl MessageTransfer {
                 before = 0;
             }
         }
-        (self.written, self.unflushed) = (0, unflushed);
+        self.written = 0;
+        self.unflushed = unflushed;
         self.has_written = false;
     }
 
@@ -187,7 +188,8 @@ impl MessageTransfer {
         self.kept = Vec::new();
         if self.waiting() == 0 {
             self.out = BytesMut::new();
-            (self.written, self.head_bytes) = (0, 0);
+            self.written = 0;
+            self.head_bytes = 0;
             self.has_lost_some |= self.body_bytes > 0;
         }
     }

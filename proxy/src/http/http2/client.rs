@@ -364,7 +364,8 @@ impl RequestConversion {
                 ResponseProgress::Head { answer, is_head } => {
                     // An error is returned again with the response.
                     if let Some(Ok(interim)) = ready!(answer.poll_informational(cx)) {
-                        let (status, fields) = (interim.status(), interim.headers());
+                        let status = interim.status();
+                        let fields = interim.headers();
                         self.interim = response_head(status, fields, BodyLength::None, false);
                         continue;
                     }

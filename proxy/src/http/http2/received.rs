@@ -88,7 +88,8 @@ impl ReceivedData {
     /// Collects the waiting data. Returns the number of bodies, and the bytes by which they exceed [`STREAM_WINDOW`].
     fn collect(&self) -> (u32, u32) {
         self.arrived.set(0);
-        let (mut count, mut excess) = (0, 0);
+        let mut count = 0;
+        let mut excess = 0;
         for body in self.bodies.borrow().iter().filter_map(Weak::upgrade) {
             let body = &mut *body.borrow_mut();
             // The library wakes the task that has polled last. The reader gets an end or an error again.

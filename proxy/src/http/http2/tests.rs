@@ -485,7 +485,8 @@ fn a_client_needs_no_text() {
     run(async {
         let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
         spawn_local(serve_for_ever(near, |mut query| {
-            let (mut taken, mut parsed) = (RequestHead::default(), RequestHead::default());
+            let mut taken = RequestHead::default();
+            let mut parsed = RequestHead::default();
             let text = query.take_request(&mut taken).unwrap();
             assert_eq!(parsed.parse(&text).unwrap(), Some(text.len()));
             assert_eq!(format!("{taken:?}"), format!("{parsed:?}"));
@@ -656,13 +657,15 @@ fn windows_grow_on_a_long_link_and_shrink_for_stalled_readers() {
         let called = Http2Connection::new(far, PeerDistance::Unknown)
             .await
             .unwrap();
-        let (began, frames) = (tokio::time::Instant::now(), (1 << 20, 40));
+        let began = tokio::time::Instant::now();
+        let frames = (1 << 20, 40);
         finish_download(begin_download(&called, frames).await, frames).await;
         // In simulated time. The first window needs 160.
         let round_trips = began.elapsed().as_millis() / 80;
         assert!(round_trips <= 12, "{round_trips}");
 
-        let (mut stalled, frames) = (Vec::new(), (1 << 16, 64));
+        let mut stalled = Vec::new();
+        let frames = (1 << 16, 64);
         for _ in 0..40 {
             stalled.push(begin_download(&called, frames).await);
         }

@@ -222,7 +222,8 @@ impl FormatSection {
 }
 
 fn sections_of(parts: Vec<FormatPart>) -> Vec<FormatSection> {
-    let (mut sections, mut section) = (Vec::new(), FormatSection::default());
+    let mut sections = Vec::new();
+    let mut section = FormatSection::default();
     for part in parts {
         match part {
             FormatPart::Value(what, place) if !what.is_repeated() => {

@@ -30,7 +30,8 @@ const SECRET_PARAMETERS: [&str; 10] = [
 ];
 /// The result of [`letters_of`] for each of [`SECRET_PARAMETERS`].
 const SECRET_LETTERS: [u32; SECRET_PARAMETERS.len()] = {
-    let (mut letters, mut at) = ([0; SECRET_PARAMETERS.len()], 0);
+    let mut letters = [0; SECRET_PARAMETERS.len()];
+    let mut at = 0;
     while at < letters.len() {
         letters[at] = letters_of(SECRET_PARAMETERS[at].as_bytes());
         at += 1;
@@ -39,7 +40,8 @@ const SECRET_LETTERS: [u32; SECRET_PARAMETERS.len()] = {
 };
 /// The digits of each part of an IPv4 address, followed by dots.
 static OCTET_TEXTS: [[u8; 4]; 256] = {
-    let (mut texts, mut octet) = ([[b'.'; 4]; 256], 0);
+    let mut texts = [[b'.'; 4]; 256];
+    let mut octet = 0;
     while octet < texts.len() {
         let (text, digits) = decimal(octet as u16);
         let wanted = texts[octet].split_at_mut(digits).0;
@@ -75,7 +77,8 @@ impl LoggedAddress for SocketAddr {
         };
         let begin = line.len();
         line.extend_from_slice(&[0; 24]);
-        let (text, mut end) = (&mut line[begin..begin + 24], 0);
+        let text = &mut line[begin..begin + 24];
+        let mut end = 0;
         for octet in address.ip().octets() {
             text[end..end + 4].copy_from_slice(&OCTET_TEXTS[usize::from(octet)]);
             end += 2 + usize::from(octet >= 10) + usize::from(octet >= 100);
@@ -195,7 +198,8 @@ fn write_number(line: &mut Vec<u8>, number: u64) {
 /// The digits of `number`, followed by other bytes, and their number. Needs no branch, which the CPU would often predict
 /// wrongly.
 const fn decimal(number: u16) -> ([u8; 8], usize) {
-    let (first, rest) = ((number / 10_000) as u64, (number % 10_000) as u64);
+    let first = (number / 10_000) as u64;
+    let rest = (number % 10_000) as u64;
     // Two numbers below 100 are divided by 10 in one multiplication.
     let pairs = (rest / 100) | ((rest % 100) << 16);
     let tens = ((pairs * 103) >> 10) & 0x000f_000f;
@@ -211,7 +215,8 @@ fn write_target(line: &mut Vec<u8>, target: &[u8]) {
         return line.extend_from_slice(target);
     };
     // The start of what was not appended yet, and of the current parameter.
-    let (mut from, mut begin) = (0, at + 1);
+    let mut from = 0;
+    let mut begin = at + 1;
     for parameter in target[begin..].split(|byte| *byte == b'&') {
         if let Some(at) = parameter.iter().position(|byte| *byte == b'=')
             && is_secret(&parameter[..at])
@@ -227,7 +232,8 @@ fn write_target(line: &mut Vec<u8>, target: &[u8]) {
 
 /// Appends a time in RFC 3339. Most requests begin in the same second as the last one, so only the milliseconds change.
 fn write_time(line: &mut Vec<u8>, time: UnixMillis) {
-    let (second, millis) = (time.get() / 1_000, time.get() % 1_000);
+    let second = time.get() / 1_000;
+    let millis = time.get() % 1_000;
     let (known, mut text) = SECOND.get();
     if known != second {
         let whole = rfc3339(UnixMillis(second * 1_000));
@@ -258,7 +264,8 @@ fn has_secret_word(name: &[u8]) -> bool {
 
 /// A bit for each letter of `text`, whatever its case. Other characters share these bits.
 const fn letters_of(text: &[u8]) -> u32 {
-    let (mut letters, mut at) = (0, 0);
+    let mut letters = 0;
+    let mut at = 0;
     while at < text.len() {
         letters |= 1 << (text[at] % 32);
         at += 1;

@@ -133,7 +133,8 @@ fn with_various_records(mut check: impl FnMut(&AccessRecord<'_>, bool)) {
             ..AccessRecord::new(&pair, UnixMillis(7), Duration::ZERO)
         };
         let protocol = "HTTP/2";
-        let (reason, detail) = ("proxy.connect", "refused");
+        let reason = "proxy.connect";
+        let detail = "refused";
         for record in [
             usual,
             AccessRecord { protocol, ..usual },
@@ -354,7 +355,8 @@ fn times_and_addresses_have_their_usual_text() {
         "[fe80::1%3]:80",
     ] {
         let address: SocketAddr = text.parse().unwrap();
-        let (mut plain, mut wrapped) = (Vec::new(), Vec::new());
+        let mut plain = Vec::new();
+        let mut wrapped = Vec::new();
         address.write_to(&mut plain);
         TcpOrUnixAddress::Tcp(address).write_to(&mut wrapped);
         assert_eq!([plain, wrapped], [text.as_bytes(), text.as_bytes()]);

@@ -183,7 +183,8 @@ fn parse_id(text: &str) -> Option<u128> {
     if !matches!(text.len(), 16 | 32) {
         return None;
     }
-    let (mut number, mut seen) = (0, 0);
+    let mut number = 0;
+    let mut seen = 0;
     for half in text.as_bytes().chunks(16) {
         let mut value = 0;
         for byte in half {

@@ -29,12 +29,12 @@ async fn request_sizes(snapshots: &[ProxySnapshot], knows_changes: bool) -> Vec<
     };
     let process = async {
         let (read, mut write) = theirs.into_split();
-        let (mut frames, mut server, mut sizes) = (ControlFrames::new(read), serving(), Vec::new());
+        let mut frames = ControlFrames::new(read);
+        let mut server = serving();
+        let mut sizes = Vec::new();
         while let Some(request) = frames.next::<ControlRequest>().await.unwrap() {
-            let (size, applied) = (
-                request.encoded_len(),
-                control::ControlMessageKind::Applied(Default::default()),
-            );
+            let size = request.encoded_len();
+            let applied = control::ControlMessageKind::Applied(Default::default());
             let response = match request.kind.unwrap() {
                 ControlRequestKind::Hello(_) => {
                     control::ControlMessageKind::Status(server.status())

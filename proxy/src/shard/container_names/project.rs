@@ -62,13 +62,15 @@ impl ServiceQuery {
             [.., service, kind] if KINDS_OF_SERVICES.contains(kind) => service,
             _ => return None,
         };
-        let (mut namespace, mut cluster) = (None, String::new());
+        let mut namespace = None;
+        let mut cluster = String::new();
         for pair in after.chunks(2) {
             match pair {
                 [name, "ns"] => namespace = Some((*name).to_owned()),
                 // The short form `<namespace>.<datacenter>`.
                 [name, datacenter] if after.len() == 2 && !SCOPES.contains(datacenter) => {
-                    (namespace, cluster) = (Some((*name).to_owned()), format!(".{datacenter}"));
+                    namespace = Some((*name).to_owned());
+                    cluster = format!(".{datacenter}");
                 }
                 [name, kind] => cluster = format!("{cluster}.{name}.{kind}"),
                 _ => cluster = format!("{cluster}.{}", pair.concat()),
@@ -291,7 +293,8 @@ mod tests {
 
     #[test]
     fn a_container_of_this_host_is_meant_only_by_its_project() {
-        let (live, test) = (project("live"), project("test"));
+        let live = project("live");
+        let test = project("test");
         let means = |caller, name, key, of| {
             let query = ServiceQuery::parse(name).unwrap();
             query.means(caller, (ServiceName::parse(key), Some(of)))

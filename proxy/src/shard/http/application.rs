@@ -72,10 +72,8 @@ impl ProxyShard {
         pins: RequestPins<'_>,
         needs_new: bool,
     ) -> Result<(PooledConnection, Option<CalledInstance>), RefusalCause> {
-        let (limit, uses_http2) = (
-            inbound.connect_timeout,
-            inbound.http.is_some_and(|http| http.uses_http2),
-        );
+        let limit = inbound.connect_timeout;
+        let uses_http2 = inbound.http.is_some_and(|http| http.uses_http2);
         let Some(external) = &inbound.external else {
             if let Some(pinned) = pins.take(Some(address)) {
                 return Ok((pinned, None));
@@ -105,10 +103,8 @@ impl ProxyShard {
         }
         let called = (&service.name, external);
         let hash = request.with_view(|seen| {
-            let (source, rng) = (
-                caller.address.map(|address| address.ip()),
-                &mut *self.context.rng.borrow_mut(),
-            );
+            let source = caller.address.map(|address| address.ip());
+            let rng = &mut *self.context.rng.borrow_mut();
             hash_request(&external.hash, seen, source, &mut Vec::new(), rng)
         });
         let first = self.picker.pick_instance(called, &[], hash);
@@ -167,14 +163,13 @@ pub(super) async fn forward_to_port<A: RelayStream>(
     flow: &mut MessageTransfer,
     limit: Duration,
 ) -> Result<ExchangeOutcome, ExchangeFailure> {
-    let (name, address) = (address.to_string(), TcpOrUnixAddress::Tcp(address));
-    let (summary, timeouts) = (
-        request.summary(),
-        ResponseTimeouts {
-            beginning: limit,
-            ..ResponseTimeouts::default()
-        },
-    );
+    let name = address.to_string();
+    let address = TcpOrUnixAddress::Tcp(address);
+    let summary = request.summary();
+    let timeouts = ResponseTimeouts {
+        beginning: limit,
+        ..ResponseTimeouts::default()
+    };
 
     let mut attempts = ConnectionAttempts::default();
     // The application believes the header with the caller's identity.

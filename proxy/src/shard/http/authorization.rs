@@ -117,8 +117,8 @@ pub(super) async fn authorize_request<A: RelayStream>(
         ..ends(service, source.address, source.caller)
     };
     if let Some(certificate) = source.certificate {
-        (checked.source_identity, checked.certificate) =
-            (certificate.principal.clone(), &certificate.pem);
+        checked.source_identity = certificate.principal.clone();
+        checked.certificate = &certificate.pem;
     }
     replace_headers(
         &mut checked.headers,
@@ -371,10 +371,8 @@ async fn ask_service(
     let http = outbound.http.ok_or_else(|| {
         format!("{name} needs the Protocol http, http2 or grpc in its service-defaults")
     })?;
-    let (client, began) = (
-        DownstreamClient::local(service, outbound),
-        shard.context.clock.monotonic(),
-    );
+    let client = DownstreamClient::local(service, outbound);
+    let began = shard.context.clock.monotonic();
     let pins = PinnedConnections::for_own_request();
     let mut call = route(
         shard,
@@ -476,7 +474,9 @@ async fn peek_body<A: RelayStream>(
     wanted: &AuthorizedBody,
 ) -> Result<(Vec<u8>, bool), ErrorResponse> {
     let most = wanted.max_request_bytes as usize;
-    let (mut parser, mut body, mut at) = (BodyParser::new(request.head.length), Vec::new(), 0);
+    let mut parser = BodyParser::new(request.head.length);
+    let mut body = Vec::new();
+    let mut at = 0;
     let incomplete =
         |status| ErrorResponse::new(status, "authz.body", "the request's body did not arrive");
     let reading = async {

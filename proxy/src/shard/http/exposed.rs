@@ -58,7 +58,8 @@ pub(in super::super) async fn serve_exposed_paths(
         return serve_in_turn(&shard, &port, downstream).await;
     }
     let open = |stream| {
-        let (shard, port) = (shard.clone(), port.clone());
+        let shard = shard.clone();
+        let port = port.clone();
         spawn_boxed(async move { serve_in_turn(&shard, &port, HttpConnection::new(stream)).await });
     };
     let is_needed = |config: &RunningConfig| config.service(&port.0).is_some();
@@ -119,10 +120,8 @@ async fn serve_request<A: RelayStream>(
     let Some(service) = shard.context.config().service(id).cloned() else {
         return ConnectionReuse::Abort;
     };
-    let (_under_way, began) = (
-        shard.connections.count_request(),
-        shard.context.clock.monotonic(),
-    );
+    let _under_way = shard.connections.count_request();
+    let began = shard.context.clock.monotonic();
     let pair = ServicePair {
         direction: TrafficDirection::Inbound,
         source: SOURCE.into(),
@@ -138,10 +137,8 @@ async fn serve_request<A: RelayStream>(
         .find(|one| one.bind == *bind && one.path == path)
     {
         Some(exposed) => {
-            let (to, request) = (
-                (exposed.application, exposed.uses_http2),
-                (request, request.is_idempotent()),
-            );
+            let to = (exposed.application, exposed.uses_http2);
+            let request = (request, request.is_idempotent());
             forward_to_port(
                 shard,
                 to,

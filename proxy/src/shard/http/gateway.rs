@@ -118,7 +118,8 @@ impl ProxyShard {
         connection.client.protocol = "HTTP/2";
         let connection = Rc::new(connection);
         let open = |between| {
-            let (shard, connection) = (self.clone(), connection.clone());
+            let shard = self.clone();
+            let connection = connection.clone();
             spawn_boxed(async move {
                 let downstream = HttpConnection::new(between);
                 shard.serve_in_turn(&connection, downstream).await;
@@ -141,7 +142,8 @@ impl ProxyShard {
 
     /// Records why a connection cannot lead to a request, if its `first` bytes or their absence show it.
     fn record_failed_client(&self, connection: &OutsideConnection, first: &[u8]) {
-        let ((service, port), name) = (&connection.first, &connection.server_name);
+        let (service, port) = &connection.first;
+        let name = &connection.server_name;
         let cause = match (port.listeners.use_tls, first) {
             (false, _) => client_failure::wrong_protocol(port, connection.peer, first),
             (true, []) => port
@@ -220,7 +222,8 @@ impl ProxyShard {
         downstream: &mut HttpConnection<A>,
         request: &mut ParsedRequest,
     ) -> ConnectionReuse {
-        let (peer, uses_tls) = (connection.peer.ip(), port.listeners.use_tls);
+        let peer = connection.peer.ip();
+        let uses_tls = port.listeners.use_tls;
         let is_tap_id = |value: &[u8]| {
             self.context
                 .config()
@@ -376,7 +379,8 @@ fn record_unrouted(
     refused: &ErrorResponse,
     now: Duration,
 ) {
-    let (pair, took) = (&client.pair, Duration::ZERO);
+    let pair = &client.pair;
+    let took = Duration::ZERO;
     let outcome = request.outcome(refused.end(), ResponseSummary::default(), took);
     let notes = recorder.notes(pair, request);
     let finished = FinishedRequest {

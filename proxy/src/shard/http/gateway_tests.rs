@@ -247,7 +247,8 @@ async fn ask(io: &mut (impl AsyncRead + AsyncWrite + Unpin), lines: &str) -> Rec
         upgrade: false,
         chunks: true,
     };
-    let (mut head, mut buffer) = (ResponseHead::default(), Vec::new());
+    let mut head = ResponseHead::default();
+    let mut buffer = Vec::new();
     let length = loop {
         if let Some(length) = head.parse(&buffer, summary).unwrap() {
             break length;
@@ -287,10 +288,8 @@ fn the_server_name_chooses_certificate_and_listener() {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
         let mut gateway = TestGateway::new(&mesh, endpoint);
-        let (shop, api) = (
-            TestCertificate::new("inline-certificate shop", SHOP),
-            TestCertificate::new("inline-certificate api", API),
-        );
+        let shop = TestCertificate::new("inline-certificate shop", SHOP);
+        let api = TestCertificate::new("inline-certificate api", API);
         let listeners = vec![secure(SHOP, &[&shop]), secure(API, &[&api])];
         let at = gateway.port(listeners).await;
         gateway.start().await;
@@ -556,7 +555,8 @@ fn http2_requests_share_a_tls_connection() {
         for (host, status, answer) in answers {
             let answer = answer.await.unwrap();
             assert_eq!(answer.status(), status, "{host}");
-            let (mut body, mut text) = (answer.into_body(), Vec::new());
+            let mut body = answer.into_body();
+            let mut text = Vec::new();
             while let Some(data) = body.data().await {
                 text.extend_from_slice(&data.unwrap());
             }
@@ -576,10 +576,8 @@ fn a_changed_certificate_breaks_no_connection() {
         let (_far, endpoint) = db(&mesh).await;
         let mut gateway = TestGateway::new(&mesh, endpoint);
         let source = "file-system-certificate shop";
-        let (old, new) = (
-            TestCertificate::new(source, SHOP),
-            TestCertificate::new(source, SHOP),
-        );
+        let old = TestCertificate::new(source, SHOP);
+        let new = TestCertificate::new(source, SHOP);
         let at = gateway.port(vec![secure(SHOP, &[&old])]).await;
         gateway.start().await;
         // A client without tickets, which performs full handshakes.

@@ -146,11 +146,9 @@ impl InboundRequest<'_> {
         clock: &dyn Clock,
     ) -> (Result<ExchangeOutcome, ExchangeError>, Duration) {
         let request = self.request;
-        let (head, bytes, target) = (
-            &request.head,
-            &request.bytes,
-            &*tokens.target(request.target()),
-        );
+        let head = &request.head;
+        let bytes = &request.bytes;
+        let target = &*tokens.target(request.target());
         self.flow.prepare_for(application, request);
         let transport = &mut application.connection.io;
         self.flow.restart(match transport {
@@ -167,7 +165,8 @@ impl InboundRequest<'_> {
         let may_resend = matches!(transport, HttpTransport::Http2(_))
             || application.was_idle && request.is_idempotent();
         self.flow.keep(self.may_go_again || may_resend);
-        let (summary, mut start) = (request.summary(), Duration::ZERO);
+        let summary = request.summary();
+        let mut start = Duration::ZERO;
         let forward_response = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
             start = clock.monotonic();
             if (self.declines)(&response) {
@@ -479,7 +478,8 @@ impl ProxyShard {
         passing: &mut InboundRequest<'_>,
         tokens: &mut VerifiedTokens,
     ) -> ApplicationOutcome {
-        let (service, request) = (call.service, passing.request);
+        let service = call.service;
+        let request = passing.request;
         let Some(inbound) = &service.inbound else {
             return ApplicationOutcome::ResponseTruncated;
         };
@@ -536,7 +536,9 @@ impl ProxyShard {
         passing: &mut InboundRequest<'_>,
         (headers, tokens): (HeaderOverrides<'_>, &VerifiedTokens),
     ) -> ApplicationOutcome {
-        let (service, request, pins) = (call.service, passing.request, passing.pins);
+        let service = call.service;
+        let request = passing.request;
+        let pins = passing.pins;
         let quota = PinQuota {
             proxy: &service.id,
             destination: &service.name,

@@ -70,7 +70,8 @@ fn a_connection_is_not_reused_after_its_idle_time() {
             ("Keep-Alive: timeout=1", hour, 500, 202),
             ("Keep-Alive: timeout=75", None, 1_000, 201),
         ] {
-            let (near, mut far) = (node(&mesh), node(&mesh));
+            let near = node(&mesh);
+            let mut far = node(&mesh);
             far.http = Some(HttpSettings {
                 keep_alive_timeout,
                 ..HTTP
@@ -129,7 +130,8 @@ fn a_post_is_resent_only_if_no_byte_of_it_was_sent() {
             (true, ExchangeVerdict::Resend),
             (false, ExchangeVerdict::Failed),
         ] {
-            let ((_client, downstream), (near, far)) = (pair().await, pair().await);
+            let (_client, downstream) = pair().await;
+            let (near, far) = pair().await;
             let mut upstream = PooledConnection::from(HttpTransport::local(near.into()));
             upstream.was_idle = true;
             let application = tokio::spawn(async move {

@@ -42,7 +42,8 @@ pub(super) async fn application() -> (SocketAddr, mpsc::UnboundedReceiver<String
 
 async fn serve(stream: TcpStream) -> Option<String> {
     let mut lines = BufReader::new(stream).lines();
-    let (mut user, mut path) = (None, String::new());
+    let mut user = None;
+    let mut path = String::new();
     while let Ok(Some(line)) = lines.next_line().await {
         let line = line.to_ascii_lowercase();
         match line.split(' ').collect::<Vec<_>>()[..] {
@@ -106,7 +107,8 @@ fn a_login_serves_its_client_until_that_disconnects() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for near in [Some(node(&mesh)), None] {
-            let (far, (app, mut ended)) = (node(&mesh), application().await);
+            let far = node(&mesh);
+            let (app, mut ended) = application().await;
             let web = upstream(&mesh, near.as_ref(), &far, app).await;
             for headers in [
                 "Authorization: NTLM ann",
@@ -114,7 +116,8 @@ fn a_login_serves_its_client_until_that_disconnects() {
                 "Authorization: Basic x|Authorization: Kerberos ann",
                 "Proxy-Authorization: NTLM ann",
             ] {
-                let (mut ann, mut bob) = (Client::new(web).await, Client::new(web).await);
+                let mut ann = Client::new(web).await;
+                let mut bob = Client::new(web).await;
                 assert_eq!(user(&mut ann, ANONYMOUS).await, "nobody");
                 let login = format!("{ANONYMOUS}|{headers}");
                 assert_eq!(user(&mut ann, &login).await, "ann");
@@ -136,7 +139,8 @@ fn a_login_serves_its_client_until_that_disconnects() {
 fn a_login_outlasts_the_idle_time_of_the_pool() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, (_far, db)) = (node(&mesh), instance(&mesh).await);
+        let near = node(&mesh);
+        let (_far, db) = instance(&mesh).await;
         let mut ann = Client::new(near.caller(&mesh, "web", "db", &[db]).await).await;
         assert_eq!(user(&mut ann, ANN).await, "ann");
         tokio::time::sleep(Duration::from_secs(6)).await;
@@ -149,7 +153,8 @@ fn a_client_logs_in_again_after_the_application_has_closed_its_connection() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for near in [Some(node(&mesh)), None] {
-            let (far, (app, mut ended)) = (node(&mesh), application().await);
+            let far = node(&mesh);
+            let (app, mut ended) = application().await;
             let mut ann = Client::new(upstream(&mesh, near.as_ref(), &far, app).await).await;
             assert_eq!(user(&mut ann, ANN).await, "ann");
             assert_eq!(user(&mut ann, "GET /close HTTP/1.1|Host: db").await, "ann");
@@ -165,8 +170,9 @@ fn a_client_logs_in_again_after_the_application_has_closed_its_connection() {
 fn a_login_stays_on_its_instance_despite_balancing_and_ejection() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, (_one, first), (_two, second)) =
-            (node(&mesh), instance(&mesh).await, instance(&mesh).await);
+        let near = node(&mesh);
+        let (_one, first) = instance(&mesh).await;
+        let (_two, second) = instance(&mesh).await;
         let mut ann = Client::new(near.caller(&mesh, "web", "db", &[first, second]).await).await;
         assert_eq!(user(&mut ann, ANN).await, "ann");
         for _ in 0..6 {
@@ -181,8 +187,9 @@ fn a_login_stays_on_its_instance_despite_balancing_and_ejection() {
 fn a_login_stays_in_its_split_and_is_not_retried() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (mut near, (_one, first), (_two, second)) =
-            (node(&mesh), instance(&mesh).await, instance(&mesh).await);
+        let mut near = node(&mesh);
+        let (_one, first) = instance(&mesh).await;
+        let (_two, second) = instance(&mesh).await;
         let half = |branch| SplitPlan {
             weight: 5_000,
             branch,
@@ -203,8 +210,9 @@ fn a_login_stays_in_its_split_and_is_not_retried() {
 fn each_route_of_a_connection_has_its_own_login() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (mut near, (_one, first), (_two, second)) =
-            (node(&mesh), instance(&mesh).await, instance(&mesh).await);
+        let mut near = node(&mesh);
+        let (_one, first) = instance(&mesh).await;
+        let (_two, second) = instance(&mesh).await;
         near.routes = vec![route(r#"{"PathPrefix":"/other"}"#, 1), route("{}", 0)];
         let mut ann = Client::new(near.caller(&mesh, "web", "db", &[first, second]).await).await;
         let other = "GET /other HTTP/1.1|Host: db";
@@ -224,7 +232,8 @@ fn a_login_that_a_route_adds_serves_one_request() {
         let mut robot = route(r#"{"PathPrefix":"/robot"}"#, 0);
         robot.splits[0].request.set = vec![("authorization".into(), "%REQ(x-as)% robot".into())];
         for is_local in [false, true] {
-            let (mut near, mut far) = (node(&mesh), node(&mesh));
+            let mut near = node(&mesh);
+            let mut far = node(&mesh);
             near.routes = vec![robot.clone()];
             far.routes = vec![robot.clone()];
             let near = (!is_local).then_some(&near);
@@ -245,7 +254,9 @@ fn a_login_that_a_route_adds_serves_one_request() {
 fn the_connection_of_a_mirrored_login_is_closed() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (mut near, (_one, db), two) = (node(&mesh), instance(&mesh).await, node(&mesh));
+        let mut near = node(&mesh);
+        let (_one, db) = instance(&mesh).await;
+        let two = node(&mesh);
         let (app, mut ended) = application().await;
         let shadow = two.called(&mesh, "db", app, ALLOW_WEB).await;
         let mut copied = route("{}", 0);
@@ -278,7 +289,9 @@ fn the_connection_of_a_mirrored_login_is_closed() {
 fn each_request_of_a_logged_in_client_is_authorized() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far, (app, mut ended)) = (node(&mesh), node(&mesh), application().await);
+        let near = node(&mesh);
+        let far = node(&mesh);
+        let (app, mut ended) = application().await;
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
         let mut ann = Client::new(near.caller(&mesh, "web", "db", &[db]).await).await;
         assert_eq!(user(&mut ann, ANN).await, "ann");
@@ -298,7 +311,8 @@ fn each_request_of_a_logged_in_client_is_authorized() {
 fn logins_are_limited_and_other_requests_are_not_affected() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (far, (app, mut ended)) = (node(&mesh), application().await);
+        let far = node(&mesh);
+        let (app, mut ended) = application().await;
         let web = upstream(&mesh, None, &far, app).await;
         let mut clients = Vec::new();
         // The service allows 100 connections.
@@ -322,7 +336,8 @@ fn a_login_is_refused_if_the_other_proxy_does_not_pin() {
         let mesh = TestMesh::new(CLUSTER);
         // The last release, and a proxy without tunnels such as Envoy.
         for protocols in [&[ALPN_PORTS, ALPN][..], &[]] {
-            let (near, mut other) = (node(&mesh), node(&mesh));
+            let near = node(&mesh);
+            let mut other = node(&mesh);
             other.protocols = Some(protocols);
             let web = upstream(&mesh, Some(&near), &other, application().await.0).await;
             assert_refused(web, "the service's proxy").await;
@@ -363,7 +378,9 @@ fn a_login_survives_a_response_that_precedes_the_body() {
 fn a_login_goes_to_an_upgraded_instance_and_ejects_no_other() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, mut old, (_new, upgraded)) = (node(&mesh), node(&mesh), instance(&mesh).await);
+        let near = node(&mesh);
+        let mut old = node(&mesh);
+        let (_new, upgraded) = instance(&mesh).await;
         old.protocols = Some(&[ALPN_PORTS, ALPN]);
         let (app, _) = application().await;
         let old = (old.called(&mesh, "db", app, ALLOW_WEB).await, old);
@@ -391,14 +408,16 @@ fn a_login_is_not_sent_to_an_application_with_http2() {
                     .unwrap();
             }
         });
-        let (mut near, mut far) = (node(&mesh), node(&mesh));
+        let mut near = node(&mesh);
+        let mut far = node(&mesh);
         far.http = Some(HttpSettings {
             uses_http2: true,
             ..HTTP
         });
         let mut public = route(r#"{"PathPrefix":"/public"}"#, 0);
         public.splits[0].request.remove = vec!["authorization".into()];
-        (near.http, near.routes) = (far.http, vec![public]);
+        near.http = far.http;
+        near.routes = vec![public];
         let web = upstream(&mesh, Some(&near), &far, app).await;
         assert_refused(web, "HTTP/2").await;
         assert_eq!(ask(web, &ANN.replace("/ ", "/public ")).await.0, 200);

@@ -44,7 +44,9 @@ async fn recorder(status: Option<u16>) -> (SocketAddr, mpsc::UnboundedReceiver<S
 
 /// A caller of `db` whose requests are mirrored to `shadow`.
 async fn mirrored(mesh: &TestMesh, shadow: SocketAddr) -> (SocketAddr, [Node; 3]) {
-    let (mut near, one, two) = (node(mesh), node(mesh), node(mesh));
+    let mut near = node(mesh);
+    let one = node(mesh);
+    let two = node(mesh);
     let mut copied = route("{}", 0);
     copied.mirrors = vec![MirrorPlan {
         branch: 1,

@@ -122,7 +122,9 @@ impl ProxyShard {
         };
         let client = Rc::new(client);
         let open = |between| {
-            let (shard, service, outbound) = (self.clone(), service.clone(), outbound.clone());
+            let shard = self.clone();
+            let service = service.clone();
+            let outbound = outbound.clone();
             let client = client.clone();
             spawn_boxed(async move {
                 let downstream = HttpConnection::new(between);
@@ -130,7 +132,8 @@ impl ProxyShard {
                 calling.await;
             });
         };
-        let (id, name) = (&service.id, &outbound.name);
+        let id = &service.id;
+        let name = &outbound.name;
         let departure = self
             .connections
             .drain_requested(|config| upstream(config, id, name).is_some());

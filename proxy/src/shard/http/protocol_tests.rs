@@ -58,10 +58,8 @@ fn an_application_with_another_protocol_is_the_stated_cause() {
             (true, b"", "closes the connection without an answer"),
         ];
         for (uses_http2, answer, expected) in cases {
-            let (near, far) = (
-                of_version(&mesh, *uses_http2),
-                of_version(&mesh, *uses_http2),
-            );
+            let near = of_version(&mesh, *uses_http2);
+            let far = of_version(&mesh, *uses_http2);
             let app = speaking(answer).await;
             let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
             let web = near.caller(&mesh, "web", "db", &[db]).await;
@@ -80,7 +78,8 @@ fn an_application_with_another_protocol_is_the_stated_cause() {
 fn an_application_that_has_answered_in_http_may_close_a_connection() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let app = listener.local_addr().unwrap();
         tokio::spawn(async move {

@@ -13,7 +13,8 @@ use crate::testing::run;
 fn a_denied_request_is_recorded_and_an_allowed_one_is_not() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let permissions = r#"[{"Name":"web","Permissions":[
             {"Action":"deny","HTTP":{"PathPrefix":"/admin"}},
             {"Action":"allow","HTTP":{"PathPrefix":"/"}}]}]"#;
@@ -38,12 +39,14 @@ fn a_denied_request_is_recorded_and_an_allowed_one_is_not() {
 fn both_proxies_record_a_request_without_application_under_one_id() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let nowhere = free().await;
         let db = far.called(&mesh, "db", nowhere, ALLOW_WEB).await;
         let web = near.caller(&mesh, "web", "db", &[db]).await;
         assert_eq!(ask(web, "GET /a HTTP/1.1|Host: db").await.0, 503);
-        let (called, calling) = (far.record(|_| true).await, near.record(|_| true).await);
+        let called = far.record(|_| true).await;
+        let calling = near.record(|_| true).await;
         for seen in [&called, &calling] {
             assert_eq!((seen.status, &*seen.path), (503, "/a"));
             assert_eq!(seen.reason, "proxy.no_application");
@@ -69,7 +72,8 @@ fn both_proxies_record_a_request_without_application_under_one_id() {
 fn a_request_that_cannot_be_read_is_recorded_too() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let db = far
             .called(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
@@ -97,7 +101,8 @@ fn is_tapped(seen: &ObservedRequest) -> bool {
 fn a_marked_request_is_recorded_with_the_decisions_of_both_proxies() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let app = application("db").await;
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
         let web = near.caller(&mesh, "web", "db", &[db]).await;
@@ -131,7 +136,8 @@ fn a_marked_request_is_recorded_with_the_decisions_of_both_proxies() {
 fn a_trail_has_route_split_and_retries() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (mut near, far) = (node(&mesh), node(&mesh));
+        let mut near = node(&mesh);
+        let far = node(&mesh);
         let db = far
             .called(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
@@ -170,7 +176,8 @@ fn a_trail_has_route_split_and_retries() {
 fn audit_mode_denies_no_request_and_records_those_it_would_deny() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, mut far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let mut far = node(&mesh);
         far.audits_all = true;
         let db = far
             .called(&mesh, "db", application("db").await, ALLOW_WEB)

@@ -150,7 +150,8 @@ impl ProxyShard {
         // The response goes directly to the client, which may use HTTP/1.0.
         request.head.is_1_1 = call.request.head.is_1_1;
         request.head.keeps_alive = call.request.head.keeps_alive;
-        let (cookies, changes) = (call.cookies(), call.response_changes());
+        let cookies = call.cookies();
+        let changes = call.response_changes();
         let passing = InboundRequest {
             request: &request,
             port,
@@ -201,7 +202,8 @@ impl ProxyShard {
         flow: &mut MessageTransfer,
         mut declines: impl FnMut(&ReceivedResponse<'_>, Option<&str>) -> bool,
     ) -> AttemptOutcome {
-        let (pool, name) = (PoolKey::Upstream(key), &call.pair.destination);
+        let pool = PoolKey::Upstream(key);
+        let name = &call.pair.destination;
         let is_idempotent = call.request.is_idempotent();
         let keeps_login = pins.is_logged_in() && call.request.has_no_more();
         let mut attempts = ConnectionAttempts::default();
@@ -229,7 +231,8 @@ impl ProxyShard {
             );
             let summary = call.request.summary();
             // What follows from a response of the other proxy that is not forwarded.
-            let (mut withheld, mut refusal_bytes) = (None, None);
+            let mut withheld = None;
+            let mut refusal_bytes = None;
             let forward_response = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
                 let reason = is_proxy.then(|| proxy_reason(&response)).flatten();
                 let unprocessed = UNPROCESSED_REASONS
@@ -470,7 +473,8 @@ fn proxy_error(answered: &ReceivedResponse<'_>, reason: &str) -> ErrorResponse {
 /// Classifies a response for the retry conditions. `word`: reason id if the upstream proxy has created the response. It
 /// counts like the same failure of a service on this node.
 fn failure_of(answered: &ReceivedResponse<'_>, word: Option<&str>) -> AttemptFailure {
-    let (head, bytes) = (answered.head, answered.bytes);
+    let head = answered.head;
+    let bytes = answered.bytes;
     let value = |name| forward::value(&head.fields, bytes, name);
     if value("x-envoy-ratelimited").is_some() {
         return AttemptFailure::RateLimited;
@@ -510,7 +514,8 @@ impl RoutedRequest<'_> {
         chunks: bool,
         out: &mut ForwardedResponse,
     ) {
-        let (cookies, changes) = (self.cookies(), self.response_changes());
+        let cookies = self.cookies();
+        let changes = self.response_changes();
         let changes = response.changes_with(&changes, &self.tokens.response);
         let removed: &[&str] = match (is_proxy, is_refusal && self.is_from_outside) {
             (false, _) => &[REASON],

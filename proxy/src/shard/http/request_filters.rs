@@ -39,7 +39,8 @@ pub(super) async fn admit<A: RelayStream>(
     client: &DownstreamClient,
     downstream: &mut HttpConnection<A>,
 ) -> Result<(), ErrorResponse> {
-    let (request, filters) = (call.request, call.route.filters.as_deref());
+    let request = call.request;
+    let filters = call.route.filters.as_deref();
     downstream.compression = None;
     if let Some(filters) = filters {
         let address = client
@@ -90,10 +91,8 @@ pub(super) async fn admit<A: RelayStream>(
         }
     }
     if call.tokens != VerifiedTokens::default() && !call.branch.hash.is_empty() {
-        let (source, rng) = (
-            client.address.map(|address| address.ip()),
-            &mut *shard.context.rng.borrow_mut(),
-        );
+        let source = client.address.map(|address| address.ip());
+        let rng = &mut *shard.context.rng.borrow_mut();
         call.hashed = request.authorized(&call.tokens).with_view(|seen| {
             hash_request(&call.branch.hash, seen, source, &mut call.new_cookies, rng)
         });
@@ -243,11 +242,14 @@ impl<'a> TakenAllowances<'a> {
 
 /// Whether the client would come back to these routes for ever.
 fn is_redirect_loop(call: &RoutedRequest<'_>) -> bool {
-    let (request, routes) = (call.request, &call.outbound.routes);
-    let (scheme, authority) = (request.scheme(), request.authority());
+    let request = call.request;
+    let routes = &call.outbound.routes;
+    let scheme = request.scheme();
+    let authority = request.authority();
     let origin =
         crate::filter::redirect::RedirectAddress::default().location(scheme, authority, "/");
-    let (mut target, mut method) = (request.target().to_owned(), request.method());
+    let mut target = request.target().to_owned();
+    let mut method = request.method();
     let mut route: Option<&RequestRoute> = Some(call.route);
     for _ in 0..REDIRECTS_MAX {
         let Some((now, (status, address))) =

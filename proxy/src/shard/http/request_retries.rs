@@ -375,7 +375,8 @@ impl ProxyShard {
     ) -> RequestOutcome {
         let mut tried: Vec<EndpointKey> = Vec::new();
         // `unseen`: attempts in which no application received the request. `again`: retries that the route permitted.
-        let (mut unseen, mut again) = (0, 0);
+        let mut unseen = 0;
+        let mut again = 0;
         let mut last = None;
         let mut has_failed_over = call.is_copy;
         let mut _permit;
@@ -687,7 +688,8 @@ fn write_call(
     } else {
         FAULT_DELAY
     };
-    let (service, pair) = (call.service, call.pair);
+    let service = call.service;
+    let pair = call.pair;
     let finished = FinishedRequest {
         request: call.request,
         changes: &call.tokens,

@@ -168,7 +168,8 @@ fn note_route(
         && !route.conditions.is_empty()
     {
         notes.note(|| {
-            let (number, service) = (at + 1, &outbound.destination);
+            let number = at + 1;
+            let service = &outbound.destination;
             let owner = if outbound.branch_pairs.is_empty() {
                 format!("service-router {service}")
             } else {

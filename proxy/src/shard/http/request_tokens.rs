@@ -159,7 +159,8 @@ impl RequestTokens {
             let verified = inbound.tokens.verify(seen, &verdict.tokens, cache, arrived);
             let mut decision = verdict.decision;
             if let Err(refusal) = &verified {
-                (decision.allowed, decision.reason) = (false, refusal.reason);
+                decision.allowed = false;
+                decision.reason = refusal.reason;
             }
             (decision, verified)
         })

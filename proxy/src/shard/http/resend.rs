@@ -99,7 +99,8 @@ mod tests {
 
     #[test]
     fn only_a_request_that_no_application_has_seen_or_that_is_harmless_is_resent() {
-        let (tls, nothing) = (Some(SpokenProtocol::Tls), Some(SpokenProtocol::Nothing));
+        let tls = Some(SpokenProtocol::Tls);
+        let nothing = Some(SpokenProtocol::Nothing);
         for (other_protocol, can_resend, is_unprocessed, may_be_stale, expected) in [
             (None, true, true, false, Resend),
             (None, true, false, true, Resend),

@@ -105,7 +105,8 @@ async fn calls(mesh: &TestMesh, app: SocketAddr, near: bool, two: bool, route: R
     let mut caller = None;
     if !near {
         let mut other = node(mesh);
-        (other.http, other.routes) = (http, vec![route]);
+        other.http = http;
+        other.routes = vec![route];
         caller = Some(other);
     }
     let here = near.then_some("db-proxy");
@@ -292,13 +293,16 @@ fn an_unprocessed_http2_request_is_sent_again_with_its_body() {
 fn a_body_goes_along_to_the_instance_that_listens() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, one, two) = (node(&mesh), node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let one = node(&mesh);
+        let two = node(&mesh);
         let without = one.called(&mesh, "db", free().await, ALLOW_WEB).await;
         let with = two
             .called(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
         let web = near.caller(&mesh, "web", "db", &[without, with]).await;
-        let (long, longer) = ("x".repeat(50_000), "x".repeat(3_000_000));
+        let long = "x".repeat(50_000);
+        let longer = "x".repeat(3_000_000);
         let cases = [
             (
                 "POST / HTTP/1.1|Host: db|Content-Length: 3||end".to_owned(),

@@ -49,7 +49,9 @@ pub(super) fn again(most: u32, on: RetryCondition) -> RoutePlan {
 fn the_first_route_that_takes_a_request_decides() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (mut near, one, two) = (node(&mesh), node(&mesh), node(&mesh));
+        let mut near = node(&mesh);
+        let one = node(&mesh);
+        let two = node(&mesh);
         let mut admin = route(r#"{"PathPrefix":"/admin/"}"#, 1);
         admin.prefix_rewrite = "/".to_owned();
         let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
@@ -110,7 +112,9 @@ async fn whole_response(at: SocketAddr, fields: &str) -> String {
 fn a_client_stays_with_the_version_that_it_got() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (mut near, one, two) = (node(&mesh), node(&mesh), node(&mesh));
+        let mut near = node(&mesh);
+        let one = node(&mesh);
+        let two = node(&mesh);
         let split = |branch| SplitPlan {
             weight: 5_000,
             branch,
@@ -185,7 +189,8 @@ fn a_route_injects_its_faults_until_they_end() {
             until: UnixMillis(now),
             ..plan(None, abort)
         };
-        let (short, long) = (Duration::from_millis(5), Duration::from_secs(600));
+        let short = Duration::from_millis(5);
+        let long = Duration::from_secs(600);
         let cases = [
             (plan(None, abort), "X-Test: 1", "404 Not Found", FAULT_ABORT),
             (
@@ -299,7 +304,8 @@ fn a_request_is_retried_by_the_policy_of_its_route() {
 fn a_route_has_only_so_much_time() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (mut near, far) = (node(&mesh), node(&mesh));
+        let mut near = node(&mesh);
+        let far = node(&mesh);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let db = far
             .called(&mesh, "db", listener.local_addr().unwrap(), ALLOW_WEB)
@@ -333,7 +339,8 @@ fn a_route_has_only_so_much_time() {
 fn a_body_that_cannot_be_read_is_not_read_again() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (mut near, far) = (node(&mesh), node(&mesh));
+        let mut near = node(&mesh);
+        let far = node(&mesh);
         near.routes = vec![again(5, RetryCondition::ServerError)];
         let db = far
             .called(&mesh, "db", application("db").await, ALLOW_WEB)
@@ -351,7 +358,8 @@ fn a_body_that_cannot_be_read_is_not_read_again() {
 fn a_request_to_a_starting_service_is_retried() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (mut near, far) = (node(&mesh), node(&mesh));
+        let mut near = node(&mesh);
+        let far = node(&mesh);
         near.routes = vec![again(1_000, RetryCondition::ConnectFailure)];
         let place = free().await;
         let db = far.called(&mesh, "db", place, ALLOW_WEB).await;

@@ -162,7 +162,8 @@ pub(super) async fn ask(at: SocketAddr, lines: &str) -> (u16, String, String) {
 fn requests_share_what_is_open() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let db = far
             .called(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
@@ -201,7 +202,8 @@ fn requests_share_what_is_open() {
 fn the_second_proxy_accepts_as_many_headers_as_the_first_forwards() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let db = far
             .called(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
@@ -225,7 +227,8 @@ fn the_second_proxy_accepts_as_many_headers_as_the_first_forwards() {
 fn a_drained_proxy_does_not_wait_for_idle_clients() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let app = application("db").await;
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
         let web = near.caller(&mesh, "web", "db", &[db]).await;
@@ -274,7 +277,8 @@ fn requests_for_a_named_port_reach_it_or_are_refused() {
 fn the_permissions_of_an_intention_decide_each_request() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let permissions = r#"[{"Name":"web","Permissions":[
             {"Action":"deny","HTTP":{"PathPrefix":"/admin"}},
             {"Action":"allow","HTTP":{"PathPrefix":"/","Methods":["GET"]}}]}]"#;
@@ -353,7 +357,8 @@ fn services_of_one_node_meet_by_the_same_rules() {
 fn a_malformed_request_is_not_forwarded() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let db = far
             .called(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
@@ -396,9 +401,12 @@ fn a_malformed_request_is_not_forwarded() {
 fn a_request_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, mut new, old) = (node(&mesh), node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let mut new = node(&mesh);
+        let old = node(&mesh);
         new.has_intentions = false;
-        let (new_app, old_app) = (application("new").await, application("old").await);
+        let new_app = application("new").await;
+        let old_app = application("old").await;
         let unserved = new.called(&mesh, "db", new_app, ALLOW_WEB).await;
         let served = old.called(&mesh, "db", old_app, ALLOW_WEB).await;
         let web = near.caller(&mesh, "web", "db", &[unserved, served]).await;
@@ -419,7 +427,9 @@ fn a_request_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
 fn an_unprocessed_request_goes_to_another_endpoint() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, one, two) = (node(&mesh), node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let one = node(&mesh);
+        let two = node(&mesh);
         // A proxy without its application, an address without a listener, and a healthy endpoint.
         let without = one.called(&mesh, "db", free().await, ALLOW_WEB).await;
         let with = two
@@ -443,7 +453,8 @@ fn an_unprocessed_request_goes_to_another_endpoint() {
 fn an_upgraded_connection_is_carried_until_it_is_denied() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let app = application("db").await;
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
         let web = near.caller(&mesh, "web", "db", &[db]).await;
@@ -494,12 +505,14 @@ async fn application_of_two() -> SocketAddr {
 fn http2_and_grpc_calls_get_refusals_in_their_protocol() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (mut near, mut far) = (node(&mesh), node(&mesh));
+        let mut near = node(&mesh);
+        let mut far = node(&mesh);
         let two = HttpSettings {
             uses_http2: true,
             ..HTTP
         };
-        (near.http, far.http) = (Some(two), Some(two));
+        near.http = Some(two);
+        far.http = Some(two);
         let db = far
             .called(&mesh, "db", application_of_two().await, ALLOW_WEB)
             .await;
@@ -548,12 +561,14 @@ fn http2_and_grpc_calls_get_refusals_in_their_protocol() {
 fn a_stream_begins_before_its_first_message() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (mut near, mut far) = (node(&mesh), node(&mesh));
+        let mut near = node(&mesh);
+        let mut far = node(&mesh);
         let two = HttpSettings {
             uses_http2: true,
             ..HTTP
         };
-        (near.http, far.http) = (Some(two), Some(two));
+        near.http = Some(two);
+        far.http = Some(two);
         let app = application_of_two().await;
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
         let web = near.caller(&mesh, "web", "db", &[db]).await;
@@ -577,7 +592,8 @@ fn a_stream_begins_before_its_first_message() {
 fn a_client_that_disconnects_ends_its_request() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let app = listener.local_addr().unwrap();
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
@@ -601,7 +617,8 @@ fn a_client_that_disconnects_ends_its_request() {
 fn an_answer_without_length_arrives_whole() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let far = node(&mesh);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let app = listener.local_addr().unwrap();
         tokio::spawn(async move {
@@ -636,7 +653,8 @@ fn an_answer_without_length_arrives_whole() {
 fn more_requests_than_a_service_takes_are_refused() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, mut far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let mut far = node(&mesh);
         far.rates = vec![RateLimitPlan {
             test: HttpMatch::from_json(r#"{"PathPrefix":"/slow"}"#).unwrap(),
             per_second: 1,
@@ -668,7 +686,8 @@ fn fields_with_underscores_are_what_the_mesh_makes_of_them() {
             (UnderscoreHeaders::Drop, 200),
             (UnderscoreHeaders::Reject, 400),
         ] {
-            let (near, mut far) = (node(&mesh), node(&mesh));
+            let near = node(&mesh);
+            let mut far = node(&mesh);
             far.http = Some(HttpSettings {
                 underscores,
                 hides_caller: true,
@@ -697,7 +716,8 @@ fn a_service_of_the_same_node_reads_requests_by_its_own_rules() {
         node.called(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
         node.http = Some(HTTP);
-        let (nowhere, here) = (free().await, Some("db-proxy"));
+        let nowhere = free().await;
+        let here = Some("db-proxy");
         let web = node
             .caller_of(&mesh, "web", mesh.spiffe("db"), &[nowhere], here)
             .await;

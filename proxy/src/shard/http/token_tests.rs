@@ -37,7 +37,8 @@ pub(super) fn corp(keys: &[&TestKey]) -> JwtProviderPlan {
 fn the_application_gets_verified_claims_and_nothing_else() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, mut far) = (node(&mesh), node(&mesh));
+        let near = node(&mesh);
+        let mut far = node(&mesh);
         let key = TestKey::new("1", "EdDSA");
         far.jwt_providers = vec![corp(&[&key])];
         let app = application("db").await;
@@ -71,10 +72,13 @@ fn the_application_gets_verified_claims_and_nothing_else() {
 fn a_request_waits_for_the_new_key_of_its_token() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, mut far) = (node(&mesh), node(&mesh));
-        let (old, new) = (TestKey::new("1", "EdDSA"), TestKey::new("2", "EdDSA"));
+        let near = node(&mesh);
+        let mut far = node(&mesh);
+        let old = TestKey::new("1", "EdDSA");
+        let new = TestKey::new("2", "EdDSA");
         far.jwt_providers = vec![corp(&[&old])];
-        let (bind, app) = (free().await, application("db").await);
+        let bind = free().await;
+        let app = application("db").await;
         far.call_at(&mesh, "db", bind, app, NEEDS_TOKEN).await;
         let web = near.caller(&mesh, "web", "db", &[bind]).await;
         for (keys, expected) in [(vec![&old, &new], 200), (vec![&old], 401)] {

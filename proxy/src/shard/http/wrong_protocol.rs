@@ -64,7 +64,8 @@ impl ErrorResponse {
         if refusal.reason != WRONG_PROTOCOL {
             return refusal.into();
         }
-        let (source, destination) = (&pair.source, &pair.destination);
+        let source = &pair.source;
+        let destination = &pair.destination;
         let detail = format!(
             "{destination} is declared with an HTTP protocol, but the application of {source} {}",
             refusal.detail

@@ -106,9 +106,11 @@ fn what_an_application_answers_arrives_whatever_is_removed_meanwhile() {
         let mesh = TestMesh::new(CLUSTER);
         for speaks_http in [true, false] {
             for change in Change::ALL {
-                let (mut near, mut far) = (Node::new(&mesh), Node::new(&mesh));
+                let mut near = Node::new(&mesh);
+                let mut far = Node::new(&mesh);
                 let http = speaks_http.then(HttpSettings::default);
-                (near.http, far.http) = (http, http);
+                near.http = http;
+                far.http = http;
                 let app = Application::new().await;
                 let db = far.called(&mesh, "db", app.address, ALLOW_WEB).await;
                 let web = near.caller(&mesh, "web", "db", &[db]).await;
@@ -127,7 +129,8 @@ fn what_an_application_answers_arrives_whatever_is_removed_meanwhile() {
                     // Read until the peer closes the connection.
                     let _ = query.read_to_end(&mut Vec::new()).await;
                 });
-                let (mut found, mut buffer) = (0, vec![0; 100_000]);
+                let mut found = 0;
+                let mut buffer = vec![0; 100_000];
                 while found < BYTES {
                     let read = client.read(&mut buffer).await;
                     let read = read.unwrap_or_else(|error| panic!("{change:?}: {error}"));
@@ -181,7 +184,8 @@ async fn assert_echoes(client: &mut TcpStream, when: &str) {
 async fn drain_one(mesh: &TestMesh, removes_caller: bool) {
     // Only the proxy of the removed service uses the test clock.
     let clock = Arc::new(TestClock::default());
-    let (draining, other) = (Node::with_clock(mesh, clock.clone()), Node::new(mesh));
+    let draining = Node::with_clock(mesh, clock.clone());
+    let other = Node::new(mesh);
     let (near, far) = if removes_caller {
         (&draining, &other)
     } else {

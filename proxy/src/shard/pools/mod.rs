@@ -250,7 +250,8 @@ impl ConnectionPools {
             tunnel.check_timeouts(0);
         }
         self.pins.sweep();
-        let (now, configured) = (Instant::now(), self.configured.borrow());
+        let now = Instant::now();
+        let configured = self.configured.borrow();
         self.application_http1.borrow_mut().sweep(now, |_| true);
         self.upstream_http1
             .borrow_mut()
@@ -308,7 +309,8 @@ impl ConnectionPools {
             return Ok(UpstreamConnection::Tunnel(tunnel));
         }
         let turn = self.tunnels.borrow_mut().handshake_semaphore(&key);
-        let (dials, is_reached) = (Cell::new(false), Cell::new(false));
+        let dials = Cell::new(false);
+        let is_reached = Cell::new(false);
         let dialing = async {
             let permit = match turn {
                 // The semaphore is never closed.

@@ -184,10 +184,8 @@ impl ConnectionPin {
 impl PinnedConnection {
     /// `false`: it has unexpected data, the other side has closed it or is about to, or its tunnel is closing.
     fn is_open(&mut self) -> bool {
-        let (connection, cx) = (
-            &mut self.connection,
-            &mut Context::from_waker(Waker::noop()),
-        );
+        let connection = &mut self.connection;
+        let cx = &mut Context::from_waker(Waker::noop());
         connection.input.is_empty()
             && connection.poll_more(cx).is_pending()
             && connection.io.is_reusable()

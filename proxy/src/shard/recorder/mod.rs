@@ -330,15 +330,11 @@ impl ShardRecorder {
     /// The wall clock has only milliseconds. The origin is moved only as far as needed to agree with it, so it gets more exact.
     fn clock_origin(&self) -> Duration {
         let clock = &self.context.clock;
-        let (before, wall, after) = (
-            clock.monotonic(),
-            Duration::from_millis(clock.wall().get()),
-            clock.monotonic(),
-        );
-        let (earliest, latest) = (
-            wall.saturating_sub(after),
-            (wall + Duration::from_millis(1)).saturating_sub(before),
-        );
+        let before = clock.monotonic();
+        let wall = Duration::from_millis(clock.wall().get());
+        let after = clock.monotonic();
+        let earliest = wall.saturating_sub(after);
+        let latest = (wall + Duration::from_millis(1)).saturating_sub(before);
         self.clock_origin
             .update(|origin| origin.max(earliest).min(latest));
         self.clock_origin.get()

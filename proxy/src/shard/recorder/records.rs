@@ -302,7 +302,8 @@ impl FinishedRequest<'_> {
                 ..observed
             }
         });
-        let (decision, is_audited) = (self.notes.decision.borrow(), &self.notes.is_audited);
+        let decision = self.notes.decision.borrow();
+        let is_audited = &self.notes.is_audited;
         with_decision(described, decision.as_ref(), is_audited.get())
     }
 }
@@ -344,7 +345,8 @@ fn with_decision(
     let Some(decision) = decision else {
         return observed;
     };
-    (observed.rule, observed.rule_index) = (rule(decision), decision.index);
+    observed.rule = rule(decision);
+    observed.rule_index = decision.index;
     observed.audited = is_audited;
     if is_audited && observed.reason.is_empty() {
         AUDITED.clone_into(&mut observed.reason);
@@ -372,7 +374,8 @@ fn known_trail(
     let is_denied = decision.is_some_and(|decision| !decision.allowed && !is_audited);
     // A denial is the reason itself.
     if !is_denied && !observed.reason.is_empty() {
-        let (reason, detail) = (&observed.reason, &observed.detail);
+        let reason = &observed.reason;
+        let detail = &observed.detail;
         trail.push(if detail.is_empty() {
             reason.clone()
         } else {
@@ -414,7 +417,8 @@ pub(in crate::shard) fn denial(decision: &IntentionDecision) -> String {
             )
         }
         (_, Some(_)) => {
-            let (rule, index) = (rule(decision), decision.index);
+            let rule = rule(decision);
+            let index = decision.index;
             format!("the intention {rule}, last changed at index {index}, does not allow it")
         }
         (_, None) => "no intention applies, and the default policy denies it".to_owned(),
@@ -423,7 +427,8 @@ pub(in crate::shard) fn denial(decision: &IntentionDecision) -> String {
 
 /// Why an open connection has failed; `None`: it ended regularly, or after a timeout that the user has set.
 pub(in crate::shard) fn failure_detail(reason: ResetReason, pair: &ServicePair) -> Option<String> {
-    let (source, destination) = (&pair.source, &pair.destination);
+    let source = &pair.source;
+    let destination = &pair.destination;
     Some(match reason {
         ResetReason::Idle | ResetReason::Drained => return None,
         ResetReason::Reset => "one of the two applications reset the connection".to_owned(),

@@ -127,7 +127,8 @@ pub(super) fn in_container(service: &MeshService, plan: ContainerPlan) -> Arc<Me
 async fn the_address_of_a_replica_is_that_replica_unless_an_entry_says_otherwise() {
     let services = TwoServices::new(None).await;
     let target = |name, healthy| services.target(name, healthy, BalancingPolicy::default());
-    let (both, other) = (&["other", "db-proxy"][..], &["other"][..]);
+    let both = &["other", "db-proxy"][..];
+    let other = &["other"][..];
     let subset = "v2.db.default.dc1.internal.test.consul";
     let far = "db.default.dc2.internal.test.consul";
     for (case, targets, expected) in [
@@ -272,7 +273,8 @@ async fn only_port_80_of_a_virtual_address_stands_for_the_port_of_the_service() 
 #[tokio::test]
 async fn an_allowed_caller_learns_of_a_listener_without_a_connection_to_it() {
     let mesh = TestMesh::new(CLUSTER);
-    let (near, mut far) = (Node::new(&mesh), Node::new(&mesh));
+    let near = Node::new(&mesh);
+    let mut far = Node::new(&mesh);
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();
     far.ports

@@ -59,7 +59,8 @@ fn gateway(
 fn a_mesh_gateway_forwards_by_server_name() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (first, second) = (Node::new(&mesh), Node::new(&mesh));
+        let first = Node::new(&mesh);
+        let second = Node::new(&mesh);
         let one = application("one:").await;
         let one = first.called(&mesh, "db", one, ALLOW_WEB).await;
         let two = application("two:").await;

@@ -85,7 +85,8 @@ impl Node {
 
     pub(in crate::shard) fn with_clock(mesh: &TestMesh, clock: Arc<dyn Clock>) -> Self {
         let tls = ProxyTls::new(mesh.bundle());
-        let (lines, sockets) = (Arc::<LineQueue>::default(), Default::default());
+        let lines = Arc::<LineQueue>::default();
+        let sockets = Default::default();
         Self {
             running: ShardHandle::start_with(0, &tls, clock, 1, sockets, Some(lines.clone()))
                 .unwrap(),

@@ -31,7 +31,8 @@ fn a_caller_of_a_peer_needs_trust_an_export_and_an_intention() {
                 Some("identity.trust_domain.foreign"),
             ),
         ] {
-            let (mut near, mut far) = (Node::new(&west), Node::new(&east));
+            let mut near = Node::new(&west);
+            let mut far = Node::new(&east);
             near.tls.replace(trust(&west, ("east", &east)));
             near.peer = Some("east".into());
             if is_trusted {
@@ -63,7 +64,8 @@ fn a_withdrawn_export_ends_the_tunnels_of_the_peer() {
     run(async {
         let east = TestMesh::new(CLUSTER);
         let west = TestMesh::new("22222222-2222-3333-4444-555555555555");
-        let (mut near, mut far) = (Node::new(&west), Node::new(&east));
+        let mut near = Node::new(&west);
+        let mut far = Node::new(&east);
         near.tls.replace(trust(&west, ("east", &east)));
         near.peer = Some("east".into());
         far.tls.replace(trust(&east, ("west", &west)));
@@ -89,7 +91,8 @@ fn a_local_service_never_answers_for_that_of_a_peer() {
     run(async {
         let east = TestMesh::new(CLUSTER);
         let west = TestMesh::new("22222222-2222-3333-4444-555555555555");
-        let (mut near, far) = (Node::new(&west), Node::new(&west));
+        let mut near = Node::new(&west);
+        let far = Node::new(&west);
         near.tls.replace(trust(&west, ("east", &east)));
         near.peer = Some("east".into());
         let db = far

@@ -54,11 +54,9 @@ fn source(name: &str, action: &str) -> Value {
 
 #[tokio::test]
 async fn the_most_specific_intention_among_the_names_of_a_port_decides() {
-    let (none, allow, deny) = (
-        source("other", "allow"),
-        source("web", "allow"),
-        source("web", "deny"),
-    );
+    let none = source("other", "allow");
+    let allow = source("web", "allow");
+    let deny = source("web", "deny");
     for (of_account, of_service, port, expected) in [
         (&none, &none, 80, Some("db")),
         (&none, &allow, 80, Some("db")),

@@ -76,7 +76,9 @@ impl FaultDisk {
     pub fn plan(&self, plan: FaultPlan) {
         let mut model = self.model.lock();
         model.dead = false;
-        (model.changes, model.writes, model.syncs) = (0, 0, 0);
+        model.changes = 0;
+        model.writes = 0;
+        model.syncs = 0;
         model.plan = plan;
     }
 

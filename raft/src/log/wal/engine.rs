@@ -228,7 +228,8 @@ impl WalEngine {
         self.open_segment(size)?;
         // The seal, which says that a successor exists, is written only now that the successor is durable.
         let old = &self.segments[self.segments.len() - 2];
-        let (file, at) = (Arc::clone(&old.file), old.end);
+        let file = Arc::clone(&old.file);
+        let at = old.end;
         let zero = LogPosition {
             term: 0,
             leader: 0,
@@ -263,7 +264,8 @@ impl WalEngine {
             + vote_len.next_multiple_of(8)
             + size
             + SEAL_BYTES;
-        let (wanted, folder) = (self.segment_bytes.max(needed), self.disk.path(""));
+        let wanted = self.segment_bytes.max(needed);
+        let folder = self.disk.path("");
         let SpareFile {
             name: aside,
             file,
@@ -292,7 +294,8 @@ impl WalEngine {
             max_index: None,
             end: HEADER_BLOCK,
         });
-        (self.synced, self.prepare_again_at) = (HEADER_BLOCK, 0);
+        self.synced = HEADER_BLOCK;
+        self.prepare_again_at = 0;
         self.restate(vote)?;
         self.write()?;
         self.sync(file_again.as_ref())?;
@@ -391,7 +394,8 @@ impl LogEngine for WalEngine {
         }
         self.flush()?;
         self.needs_end_mark = true;
-        let (end, capacity) = (self.active().end, self.active().header.capacity);
+        let end = self.active().end;
+        let capacity = self.active().header.capacity;
         if end > capacity / 2 && end >= self.prepare_again_at {
             self.prepare_again_at = end + capacity / 2 / PREPARATIONS_MAX;
             self.spares.prepare(self.segment_bytes);

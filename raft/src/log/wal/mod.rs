@@ -113,7 +113,8 @@ impl WriteAheadLog {
     ) -> Result<Self, LogError> {
         let lock = disk.lock().map_err(|e| opening(&*disk, "lock", e))?;
         let found = recover::recover_log(&*disk)?;
-        let (disk_bytes_end, torn) = (found.segments.last().map(|s| s.end), found.torn);
+        let disk_bytes_end = found.segments.last().map(|s| s.end);
+        let torn = found.torn;
         let next_number =
             clean_up_after_recovery(&*disk, &found).map_err(|e| opening(&*disk, "clean up", e))?;
         let salt = found
@@ -156,8 +157,10 @@ impl WriteAheadLog {
             cache_bytes: options.cache_bytes,
             idle_after: options.idle_after,
         };
-        let (engine, reader) = (Box::new(engine), Box::new(reader));
-        let (recovered, counters) = (found.recovered, Arc::clone(&stats));
+        let engine = Box::new(engine);
+        let reader = Box::new(reader);
+        let recovered = found.recovered;
+        let counters = Arc::clone(&stats);
         let front = if has_threads {
             full_disk.enable();
             LogFrontend::start("raft-log", engine, reader, recovered, limits, counters)

@@ -49,7 +49,8 @@ impl EntryFetcher for SegmentReader {
         locations: &[RecordLocation],
         out: &mut Vec<LogEntry>,
     ) -> io::Result<()> {
-        let (mut rest, mut index) = (locations, first);
+        let mut rest = locations;
+        let mut index = first;
         while let Some(head) = rest.first() {
             let count = run_length(rest);
             let (run, later) = rest.split_at(count);

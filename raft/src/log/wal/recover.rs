@@ -257,7 +257,8 @@ impl SegmentScan<'_> {
 
     /// Searches behind the end for records which prove that the invalid record was durable once.
     fn check_after_end(&mut self, bad: RecordError) -> Result<Option<(u64, u64)>, LogError> {
-        let (end, capacity) = (self.segment.end, self.segment.header.capacity);
+        let end = self.segment.end;
+        let capacity = self.segment.header.capacity;
         let mut stale_end = end;
         let mut at = end + ALIGN;
         while let Some(candidate) = self.find_tag(at, capacity)? {
@@ -405,7 +406,8 @@ impl ScanWindow {
             let size = len.max(WINDOW as u64).min(segment.header.capacity - at);
             self.bytes
                 .resize(usize::try_from(size).unwrap_or(usize::MAX), 0);
-            (self.epoch, self.start) = (segment.header.epoch, at);
+            self.epoch = segment.header.epoch;
+            self.start = at;
             let read = segment.file.read_at(at, &mut self.bytes);
             read.map_err(|e| io_error(disk, &segment.name, "read", e))?;
         }
@@ -493,7 +495,8 @@ impl RecordReplay {
         };
         let missing = self.tail.len() - self.locations.len() as u64;
         if missing > 0 {
-            let (from, to) = (self.tail.first, self.tail.first + missing - 1);
+            let from = self.tail.first;
+            let to = self.tail.first + missing - 1;
             return Err(LogError::Missing {
                 file: disk.path(&segment_name(oldest.header.prev_epoch)),
                 what: format!(

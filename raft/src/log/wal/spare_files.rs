@@ -86,7 +86,8 @@ impl SpareFilePool {
         let number = self.next_number();
         self.shared.state.lock().wanted = Some((number, capacity));
         if self.helper.is_none() {
-            let (disk, shared) = (Arc::clone(&self.disk), Arc::clone(&self.shared));
+            let disk = Arc::clone(&self.disk);
+            let shared = Arc::clone(&self.shared);
             let helper = std::thread::Builder::new()
                 .name("raft-log-zero".to_owned())
                 .stack_size(128 << 10);
@@ -177,7 +178,8 @@ fn make(
 ) -> io::Result<Option<SpareFile>> {
     let name = spare_name(number);
     let file = disk.create(&name, capacity)?;
-    let (mut at, mut synced) = (0, 0);
+    let mut at = 0;
+    let mut synced = 0;
     while at < capacity {
         if shared.state.lock().closing {
             return Ok(None);

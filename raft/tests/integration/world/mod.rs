@@ -129,7 +129,9 @@ struct NetDialer {
 
 impl RaftDialer for NetDialer {
     fn dial(&self, peer: &Peer) -> BoxFuture<'static, io::Result<Box<dyn RaftStream>>> {
-        let (net, from, address) = (self.net.clone(), self.from, peer.address.clone());
+        let net = self.net.clone();
+        let from = self.from;
+        let address = peer.address.clone();
         async move {
             let found = net.listeners.lock().get(&address).cloned();
             let (to, node) =
@@ -311,7 +313,8 @@ impl World {
     /// Keeps a copy of the disk of server `n`, which is stopped.
     pub fn save_disk(&self, n: usize) {
         assert!(self.servers[n].node.is_none(), "stop it first");
-        let (dir, copy) = (self.dir(n), self.dir(n).with_extension("older"));
+        let dir = self.dir(n);
+        let copy = self.dir(n).with_extension("older");
         let copied = std::process::Command::new("cp")
             .arg("-a")
             .args([dir, copy])

@@ -107,7 +107,8 @@ impl CertificateOrders<'_> {
 
     /// The account of another certificate with these settings.
     fn shared_account(&self, settings: &AcmeCertificate) -> Option<v1::AcmeAccount> {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let entries = state
             .read(&trace)
             .config_entries(Kind::AcmeCertificate)

@@ -87,7 +87,8 @@ pub(super) async fn run(server: &ServerCore, ca: &CertificateAuthority, client: 
         creating_account: tokio::sync::Mutex::default(),
         tracked: Mutex::default(),
     };
-    let (mut running, mut busy) = (FuturesUnordered::new(), BTreeSet::new());
+    let mut running = FuturesUnordered::new();
+    let mut busy = BTreeSet::new();
     loop {
         let entries = duty.entries();
         duty.track(&entries);
@@ -132,7 +133,8 @@ fn settings_of(entry: &ParsedConfigEntry) -> Option<&AcmeCertificate> {
 
 impl CertificateOrders<'_> {
     fn entries(&self) -> Vec<Arc<ParsedConfigEntry>> {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         let found = state.read(&trace).config_entries(Kind::AcmeCertificate);
         found.rows.into_iter().cloned().collect()
     }
@@ -283,7 +285,8 @@ impl CertificateOrders<'_> {
     }
 
     fn possible_check(&self, certificate: &str, failures: u32) -> Option<HostnameCheck> {
-        let (state, trace) = (self.server.state(), ReadTrace::off());
+        let state = self.server.state();
+        let trace = ReadTrace::off();
         gateways::possible_check(&state.read(&trace), certificate, failures)
     }
 

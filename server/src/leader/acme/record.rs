@@ -90,7 +90,10 @@ impl<'a> CertificateRecord<'a> {
             KeptProgress::Waiting if state.reason == failure.reason => return Ok(false),
             KeptProgress::Waiting | KeptProgress::Order => {}
             KeptProgress::Account => state.order = None,
-            KeptProgress::Nothing => (state.order, state.account) = (None, None),
+            KeptProgress::Nothing => {
+                state.order = None;
+                state.account = None;
+            }
         }
         failure.reason.clone_into(&mut state.reason);
         state.message.clone_from(&failure.message);

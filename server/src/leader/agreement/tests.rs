@@ -93,7 +93,8 @@ async fn cluster() -> [Server; 3] {
     ];
     servers[0].barrier().await.unwrap();
     for server in &servers[1..] {
-        let (raft, peer) = (&servers[0].parts.core.raft, server.parts.core.own_peer());
+        let raft = &servers[0].parts.core.raft;
+        let peer = server.parts.core.own_peer();
         raft.add_learner(peer.clone()).await.unwrap();
         raft.promote(peer.id).await.unwrap();
     }

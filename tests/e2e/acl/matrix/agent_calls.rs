@@ -88,7 +88,8 @@ struct AgentDialer(ServerTransport);
 
 impl ServerDialer for AgentDialer {
     fn dial(&self, address: &str) -> BoxFuture<'static, DialResult> {
-        let (transport, address) = (self.0.clone(), address.to_owned());
+        let transport = self.0.clone();
+        let address = address.to_owned();
         let greeting = v1::AgentGreeting {
             datacenter: "dc1".to_owned(),
             node_name: "n1".to_owned(),

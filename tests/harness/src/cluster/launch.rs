@@ -28,7 +28,8 @@ impl World {
     /// The command line of an agent. One that is new to a running cluster gets its tokens from there.
     pub fn command(&self, n: usize) -> Command {
         let agent = &self.agents[&n];
-        let (bind, client) = (self.address(n), self.client_address(n));
+        let bind = self.address(n);
+        let client = self.client_address(n);
         let mut command = agent_command(weft(), &self.node(n), bind, client);
         isolate_environment(&mut command);
         let has_keys = self.profile.has_keys() && !agent.is_outsider;
@@ -72,7 +73,8 @@ impl World {
 
     /// What an operator puts on the agent's machine, once, and the arguments that name it.
     fn key_arguments(&self, n: usize) -> Vec<String> {
-        let (agent, folder) = (&self.agents[&n], self.config_dir(n));
+        let agent = &self.agents[&n];
+        let folder = self.config_dir(n);
         if !folder.exists() {
             std::fs::create_dir(&folder).unwrap();
             create_sealing_key(&folder);
@@ -90,7 +92,8 @@ impl World {
     }
 
     fn install_server(&self, n: usize, folder: &Path) {
-        let (files, node) = (self.files(), self.node(n));
+        let files = self.files();
+        let node = self.node(n);
         files.install(&node, &self.address(n), folder);
         if self.profile == Profile::Production && !files.has_server(&node) {
             let token = json!({

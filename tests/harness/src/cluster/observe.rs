@@ -20,7 +20,8 @@ impl World {
 
     /// Waits until an agent answers a linearizable read.
     pub fn wait_ready(&self, n: usize) {
-        let (api, node) = (self.at(n), self.node(n));
+        let api = self.at(n);
+        let node = self.node(n);
         self.until(&format!("{node} to answer a linearizable read"), || {
             let reply = api.get("/v1/kv/weft-is-there?consistent").ok()?;
             (reply.status == 404 || reply.status == 200).then_some(())

@@ -140,7 +140,8 @@ async fn put(mut call: ApiCall, name: String) -> Result<ApiReply, ApiError> {
     let state = current_state(&call).await?;
     let known = find(&state, &request.method.name);
     request.check(known.as_deref())?;
-    let (mut method, mut config) = (request.method, request.config);
+    let mut method = request.method;
+    let mut config = request.config;
     if let Some(known) = &known {
         restore_secrets(&mut config, &parse_config(known));
         method.name.clone_from(&known.name);

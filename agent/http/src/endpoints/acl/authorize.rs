@@ -43,7 +43,9 @@ pub(crate) async fn check(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             row.text(name)
                 .map_err(|error| decode_failed(DECODE_FAILED, &error))
         };
-        let (resource, access, segment) = (text("Resource")?, text("Access")?, text("Segment")?);
+        let resource = text("Resource")?;
+        let access = text("Access")?;
+        let segment = text("Segment")?;
         let (kind, level) = parse_right(&resource, &access)
             .map_err(|why| ApiError::bad_request("acl.right.invalid", why))?;
         refuse_partition(row)?;

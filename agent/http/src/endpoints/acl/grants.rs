@@ -123,7 +123,8 @@ fn resolve_links(
     (kind, unknown): (&str, &'static str),
     find: impl Fn(&RequestedLink) -> Option<String>,
 ) -> Result<Vec<String>, ApiError> {
-    let (mut ids, mut known) = (Vec::with_capacity(links.len()), BTreeSet::new());
+    let mut ids = Vec::with_capacity(links.len());
+    let mut known = BTreeSet::new();
     for link in links {
         let id = find(link).ok_or_else(|| {
             let text = if link.id.is_empty() {
@@ -180,7 +181,8 @@ impl GrantedIdentities {
 }
 
 fn service(object: &JsonObject<'_>) -> Result<v1::AclServiceIdentity, DecodeError> {
-    let (namespace, name) = (input::namespace(object, "")?, object.text("ServiceName")?);
+    let namespace = input::namespace(object, "")?;
+    let name = object.text("ServiceName")?;
     if let Some((prefix, _)) = name.split_once('/')
         && !namespace.is_empty()
         && !prefix.eq_ignore_ascii_case(&namespace)
@@ -217,7 +219,8 @@ fn invalid(text: String) -> ApiError {
 }
 
 fn check_service(service: &v1::AclServiceIdentity, owner: GrantOwner) -> Result<(), String> {
-    let (name, record) = (&service.service_name, owner.as_str());
+    let name = &service.service_name;
+    let record = owner.as_str();
     if name.is_empty() {
         return Err(format!(
             "Service identity is missing the service name field on this {record}"

@@ -17,7 +17,8 @@ pub(crate) async fn status(call: ApiCall) -> Result<ApiReply, ApiError> {
     let deps = &call.api.deps;
     let report = deps.operator.replication().await?;
     // Only a secondary datacenter has one.
-    let (is_enabled, report) = (report.is_some(), report.unwrap_or_default());
+    let is_enabled = report.is_some();
+    let report = report.unwrap_or_default();
     let progress = report.subjects.iter().find(|one| one.subject == "acl");
     let none = v1::ReplicationProgress::default();
     let progress = progress.unwrap_or(&none);

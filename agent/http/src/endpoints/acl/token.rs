@@ -160,7 +160,8 @@ pub(crate) async fn get_own(call: ApiCall) -> Result<ApiReply, ApiError> {
     if secret.is_empty() {
         return Err(unknown());
     }
-    let (hash, clock) = (secret_hash(secret), &call.api.deps.clock);
+    let hash = secret_hash(secret);
+    let clock = &call.api.deps.clock;
     show_record(
         &call,
         |pass| unexpired(pass.reader.acl_token_by_hash(&hash), clock.wall()),

@@ -121,7 +121,8 @@ pub(crate) async fn explain(call: ApiCall) -> Result<ApiReply, ApiError> {
         let explanation = cause::of_unknown_token(&right, origin, datacenter);
         return Ok(answer(&call, &right, None, &explanation));
     };
-    let (token, defaults) = (Arc::new(token), call.api.deps.access.defaults());
+    let token = Arc::new(token);
+    let defaults = call.api.deps.access.defaults();
     let authorizer = TokenAuthorizer::new(Arc::clone(&token), defaults);
     let facts = DecisionFacts {
         state: &state,

@@ -19,7 +19,8 @@ use crate::request::rows::RowSelection;
 /// Requires write access to the check's service, or to this node for a node check. An unknown service needs no
 /// permission, because the registration fails.
 fn require(call: &ApiCall, service_id: &str, given_id: &str) -> Result<(), ApiError> {
-    let (guard, deps) = (&call.guard, &call.api.deps);
+    let guard = &call.guard;
+    let deps = &call.api.deps;
     if service_id.is_empty() {
         let node = deps.info.node_name.as_bytes();
         return guard.require(AclResource::Node, node, AclAccess::Write);
@@ -117,7 +118,8 @@ pub(crate) async fn update(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let id = call.required_name_or(StatusCode::NOT_FOUND, "Missing check ID")?;
     let body = call.json(&schemas::agent::CHECK_UPDATE).await?;
     let object = JsonObject::root(&body)?;
-    let (word, output) = (object.text("Status")?, object.text("Output")?);
+    let word = object.text("Status")?;
+    let output = object.text("Output")?;
     let status = CheckStatus::parse(&word).ok_or_else(|| {
         ApiError::bad_request(
             "local.check.status",

@@ -48,7 +48,8 @@ const HEADERS_MAX: usize = 64;
 
 /// `source` calls `destination`.
 pub(crate) async fn call(call: ApiCall) -> Result<ApiReply, ApiError> {
-    let (source, destination) = (named(&call, "source")?, named(&call, "destination")?);
+    let source = named(&call, "source")?;
+    let destination = named(&call, "destination")?;
     let key = |text| {
         ServiceName::parse(&call.service_key(text))
             .key()
@@ -168,7 +169,8 @@ fn kubernetes_target(
     source: &str,
     text: &str,
 ) -> Result<Option<KubernetesTarget>, ApiError> {
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     let target = KubernetesTarget::read(state.read(&trace), source, text);
     if target.is_some() {
         call.guard.require(
@@ -182,7 +184,8 @@ fn kubernetes_target(
 
 /// `text` as a host outside the mesh; `None`: it is the name of a service.
 fn outside_target(call: &ApiCall, text: &str) -> Option<OutsideTarget> {
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     OutsideTarget::read(state.read(&trace), text)
 }
 
@@ -384,7 +387,8 @@ fn require_service(call: &ApiCall, key: &str) -> Result<(), ApiError> {
     };
     require(&call.qualified_name(key))?;
     // With the namespace `team`, the key of `api` is also that of `team/api` in `default`.
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     let registered = state.read(&trace).service_name(key);
     if registered.is_in_default() {
         require(&registered.to_string())
@@ -411,7 +415,8 @@ async fn catch_up(call: &ApiCall) -> Result<bool, ApiError> {
 
 /// Nodes with proxies of these services, in lower case.
 fn nodes_of(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     let reader = state.read(&trace);
     let proxies = services.iter().flat_map(|service| {
         let gateways = reader
@@ -432,7 +437,8 @@ fn nodes_of(call: &ApiCall, services: &[&str]) -> BTreeSet<String> {
 
 /// Nodes with instances of a service that gossip has declared failed, in lower case.
 fn failed_nodes_of(call: &ApiCall, service: &str) -> BTreeSet<String> {
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     let rows = state.read(&trace).health_service(service).rows;
     let checks = rows.iter().flat_map(|row| &row.checks);
     checks
@@ -564,7 +570,8 @@ async fn observe_until(
 
 /// Whether a node has an agent that is alive.
 fn is_alive(call: &ApiCall, node: &str) -> bool {
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     let checks = state.read(&trace).checks_of_node(node).rows;
     checks
         .iter()
@@ -573,7 +580,8 @@ fn is_alive(call: &ApiCall, node: &str) -> bool {
 
 /// The name by which the proxies of `source` know `destination`, which may be a service of another cluster.
 fn probed_name(call: &ApiCall, source: &str, destination: &str) -> String {
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     weft_explain::upstream_name(
         state.read(&trace),
         &call.api.deps.info.datacenter,
@@ -610,7 +618,8 @@ fn with_facts<T>(
     explain: impl FnOnce(&ClusterFacts<'_>) -> T,
 ) -> T {
     let deps = &call.api.deps;
-    let (state, trace) = (deps.backend.state(), ReadTrace::off());
+    let state = deps.backend.state();
+    let trace = ReadTrace::off();
     let shows = |resource: AclResource, name: &str| {
         call.guard
             .allows(resource, name.as_bytes(), AclAccess::Read)

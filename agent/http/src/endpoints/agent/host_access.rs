@@ -44,10 +44,8 @@ pub(crate) fn authorize(
     if !call.guard.is_enforced() || service.kind.is_empty() || mesh::runs_in_nomad_job(service) {
         return Ok(());
     }
-    let (deps, proxy) = (
-        &call.api.deps,
-        serde_json::from_str::<Value>(&service.proxy_json).unwrap_or_default(),
-    );
+    let deps = &call.api.deps;
+    let proxy = serde_json::from_str::<Value>(&service.proxy_json).unwrap_or_default();
     let upstreams = || proxy["Upstreams"].as_array().into_iter().flatten();
     let paths = upstreams()
         .map(|upstream| &upstream["LocalBindSocketPath"])

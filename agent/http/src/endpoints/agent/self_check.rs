@@ -82,7 +82,8 @@ pub(crate) async fn history(call: ApiCall) -> Result<ApiReply, ApiError> {
 
 /// The state of each token that this agent uses, as the servers have it now. Empty without ACLs.
 pub(crate) async fn own_tokens(call: ApiCall) -> Result<ApiReply, ApiError> {
-    let (deps, access) = (&call.api.deps, &call.api.deps.access);
+    let deps = &call.api.deps;
+    let access = &call.api.deps.access;
     let slots = [
         ("agent", TokenSlot::Agent),
         ("dns", TokenSlot::Dns),

@@ -235,7 +235,8 @@ fn compare(
     context: &PlanContext,
 ) -> ConfigPlan {
     let traces = (ReadTrace::off(), ReadTrace::off());
-    let (before, after) = (before.read(&traces.0), after.read(&traces.1));
+    let before = before.read(&traces.0);
+    let after = after.read(&traces.1);
     let calls = known_calls(before, rates);
     let mut plan = ConfigPlan::default();
     let rerouted: Vec<_> = changed
@@ -285,7 +286,8 @@ fn compare(
     if changed.iter().any(|(kind, _)| changes_decisions(*kind)) {
         for (call, requests_per_minute) in &calls {
             let outcome = |reader| call_outcome(reader, call, context.default_policy);
-            let (old, new) = (outcome(before), outcome(after));
+            let old = outcome(before);
+            let new = outcome(after);
             if old.word != new.word {
                 plan.decisions.push(DecisionChange {
                     source: call.0.clone(),

@@ -96,7 +96,8 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             intention_policy: intention_policy(&call),
             knows_certificates: call.origin_datacenter().is_none(),
         };
-        let (old, new) = (Arc::clone(&before), after.clone());
+        let old = Arc::clone(&before);
+        let new = after.clone();
         let problems = tokio::task::spawn_blocking(move || check.problems(&old, &new)).await;
         let problems =
             problems.map_err(|error| ApiError::internal("config.plan", error.to_string()))?;
@@ -176,7 +177,8 @@ fn operations(
             "the body must be a list of at most {OPERATIONS_MAX} operations"
         ))
     })?;
-    let (mut operations, mut named) = (Vec::new(), BTreeSet::new());
+    let mut operations = Vec::new();
+    let mut named = BTreeSet::new();
     for (at, item) in items.iter().enumerate() {
         let object = JsonObject::root(item).ok();
         let field = |name: &str| {

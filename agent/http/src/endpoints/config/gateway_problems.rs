@@ -45,7 +45,8 @@ impl GatewayCheck {
             return Vec::new();
         }
         let trace = ReadTrace::off();
-        let (before, after) = (before.read(&trace), after.read(&trace));
+        let before = before.read(&trace);
+        let after = after.read(&trace);
         let kinds = [Kind::ApiGateway, Kind::HttpRoute, Kind::TcpRoute];
         let mut problems = Vec::new();
         for entry in kinds

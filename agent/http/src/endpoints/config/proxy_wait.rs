@@ -112,7 +112,8 @@ impl ProxyWait {
         let Some((wait, _permit)) = self.requested else {
             return Ok(reply);
         };
-        let (api, observer) = (&call.api, observer(call)?);
+        let api = &call.api;
+        let observer = observer(call)?;
         let state = api.deps.backend.state();
         let index = match call.written_index() {
             // The state was as requested already.

@@ -118,7 +118,8 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 
 /// `None`: the token is for `node`.
 fn requested_group(body: &JsonObject<'_>, node: &str) -> Result<Option<v1::JoinGroup>, ApiError> {
-    let (node_prefix, uses_max) = (body.text("NodePrefix")?, body.unsigned32("MaxUses")?);
+    let node_prefix = body.text("NodePrefix")?;
+    let uses_max = body.unsigned32("MaxUses")?;
     let (reason, problem) = match (node, node_prefix.as_str()) {
         ("", "") => (
             "join_token.node",

@@ -96,7 +96,8 @@ async fn act(
     let datacenter = &deps.info.datacenter;
     let wan = deps.wan.iter().map(|wan| (WAN, wan));
     let pools = [("LAN", &deps.membership)].into_iter().chain(wan);
-    let (mut reports, mut errors) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut errors = Vec::new();
     for (pool, members) in pools {
         match members.keyring(action, key).await {
             Err(text) => errors.push(format!("{datacenter} ({pool}) error: {text}")),
@@ -119,7 +120,8 @@ fn member_errors(
     datacenter: &str,
     pool: &str,
 ) -> Vec<String> {
-    let (failures, nodes) = (report.errors.len(), report.nodes);
+    let failures = report.errors.len();
+    let nodes = report.nodes;
     if failures == 0 {
         return Vec::new();
     }

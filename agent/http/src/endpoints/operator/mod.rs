@@ -64,7 +64,8 @@ pub(crate) async fn remove_peer(call: ApiCall) -> Result<ApiReply, ApiError> {
             .filter(|value| !value.is_empty())
             .map(str::to_owned)
     };
-    let (id, address) = (given("id"), given("address"));
+    let id = given("id");
+    let address = given("address");
     match (&id, &address) {
         (None, None) => {
             let text = "Must specify either ?id with the server's ID or ?address with IP:port of peer to remove";

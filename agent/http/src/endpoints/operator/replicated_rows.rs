@@ -21,7 +21,8 @@ use crate::request::reply::ApiReply;
 pub(crate) async fn config_entries(call: ApiCall) -> Result<ApiReply, ApiError> {
     let has_namespaces = call.query.get("namespaces").is_some();
     send(&call, |pass| {
-        let (found, namespaces) = (pass.reader.shared_config_entries(), pass.reader.namespaces());
+        let found = pass.reader.shared_config_entries();
+let namespaces = pass.reader.namespaces();
         let index = found.index.max(namespaces.index).get();
         let mut rows = v1::PrimaryRows {
             config_entries: found.rows,

@@ -32,7 +32,8 @@ pub(crate) fn require_enforcement(
     call: &ApiCall,
     entry: &ParsedConfigEntry,
 ) -> Result<(), ApiError> {
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     let ignoring = members(call).into_iter().filter_map(|member| {
         let version = Some(supported_version(&member.tags))
             .filter(|version| *version < ENFORCES_ALL_VERSION)?;
@@ -101,7 +102,8 @@ fn reply(call: &ApiCall, status: &UpgradeStatus) -> ApiReply {
 }
 
 fn write_member(json: &mut JsonWriter, call: &ApiCall, member: &PoolMember) {
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     let version = supported_version(&member.tags);
     let proxies = state.read(&trace).node_services(&member.name).rows;
     let ignores = proxies

@@ -75,7 +75,8 @@ async fn instances_in(
     name: &str,
     query: &PreparedQuery,
 ) -> Option<Arc<CatalogState>> {
-    let (views, topic) = (datacenters?.views(name)?, instances_topic(query));
+    let views = datacenters?.views(name)?;
+    let topic = instances_topic(query);
     let known = views.wait(&topic, views.first_wait()).await;
     let current = match known {
         Ok(_) => views.sync(CONFIRMATION).await,

@@ -23,7 +23,8 @@ pub(super) fn parse(
 ) -> Result<String, ApiError> {
     refuse_partition(service)?;
     refuse_conflicting(service, "Namespace")?;
-    let (name, written) = (service.text("Service")?, service.text("Namespace")?);
+    let name = service.text("Service")?;
+    let written = service.text("Namespace")?;
     let namespace = match written.as_str() {
         "" => call.namespace().to_owned(),
         text if is_template && text.contains(VARIABLE) && !text.contains('/') => text.to_owned(),

@@ -36,7 +36,8 @@ mod tests {
 
     #[test]
     fn only_the_first_requests_wait_for_reports() {
-        let (period, s) = (ObservationPeriod::default(), Duration::from_secs);
+        let period = ObservationPeriod::default();
+        let s = Duration::from_secs;
         assert_eq!(period.note_request(s(100)), s(100) + FIRST_REPORTS);
         for later in [101, 110, 129, 148] {
             assert_eq!(period.note_request(s(later)), s(100) + FIRST_REPORTS);

@@ -133,6 +133,7 @@ fn printable_path(path: &str) -> String {
         return escaped;
     }
     let half = PATH_BYTES_MAX / 2;
-    let (start, end) = (&escaped[..half], &escaped[escaped.len() - half..]);
+    let start = &escaped[..half];
+    let end = &escaped[escaped.len() - half..];
     format!("{start}...{end}")
 }

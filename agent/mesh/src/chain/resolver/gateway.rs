@@ -22,7 +22,8 @@ pub(crate) fn resolve_rules(
 ) -> DiscoveryChain {
     let mut walk = ChainResolver::new(datacenter, fetch);
     for rule in rules {
-        let (branches, problems) = (walk.chain.branches.len(), walk.chain.problems.len());
+        let branches = walk.chain.branches.len();
+        let problems = walk.chain.problems.len();
         let mut route = walk.gateway_route(rule);
         // Each rule has its own budget, so that the entries of one service cannot break the rules of others.
         if std::mem::take(&mut walk.budget).is_exceeded() {
@@ -32,7 +33,8 @@ pub(crate) fn resolve_rules(
             walk.chain.origins.retain(|at, _| *at < branches);
             walk.chain.problems.truncate(problems);
             walk.chain.problems.push(too_large(&rule.source));
-            (route.splits, route.split_hash) = (vec![walk.nowhere()], Vec::new());
+            route.splits = vec![walk.nowhere()];
+            route.split_hash = Vec::new();
             route.mirrors.clear();
         }
         walk.chain.routes.push(route);

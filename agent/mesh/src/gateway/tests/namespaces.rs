@@ -44,7 +44,8 @@ impl TestCluster {
     }
 
     fn chain(&self, service: &str) -> ChainGraph {
-        let (state, trace) = (self.catalog.state(), ReadTrace::off());
+        let state = self.catalog.state();
+        let trace = ReadTrace::off();
         let request = ChainRequest {
             service,
             datacenter: "dc1",
@@ -74,13 +75,12 @@ impl TestCluster {
         let key = |name| key_in(namespace, name);
         let mut all = self.links(&key("out"));
         all.extend(self.exported(&format!("of-{namespace}")));
-        let (state, trace) = (self.catalog.state(), ReadTrace::off());
+        let state = self.catalog.state();
+        let trace = ReadTrace::off();
         let reader = state.read(&trace);
         for service in SERVICES.map(key) {
-            let (mesh, ingress) = (
-                reader.connect_instances(&service).rows,
-                reader.ingress_instances(&service).rows,
-            );
+            let mesh = reader.connect_instances(&service).rows;
+            let ingress = reader.ingress_instances(&service).rows;
             all.extend(
                 mesh.iter()
                     .chain(&ingress)
@@ -134,7 +134,8 @@ fn staging_entry(kind: usize, name: &str, other: &str) -> Value {
         5 => json!({"Kind": "service-router", "Routes": [{"Destination": {"Service": other}}]}),
         _ => return gateway_entries("staging")[kind - 6].clone(),
     };
-    (entry["Namespace"], entry["Name"]) = ("staging".into(), name.into());
+    entry["Namespace"] = "staging".into();
+    entry["Name"] = name.into();
     entry
 }
 
@@ -214,7 +215,8 @@ async fn an_ingress_gateway_has_hosts_for_the_namespaces_that_it_names() {
 #[tokio::test]
 async fn a_route_is_bound_to_a_gateway_in_another_namespace() {
     let mut cluster = TestCluster::with_namespaces();
-    let ([.., gateway, _], [.., mut route]) = (gateway_entries(""), gateway_entries("shop"));
+    let [.., gateway, _] = gateway_entries("");
+    let [.., mut route] = gateway_entries("shop");
     route["Parents"][0]["Namespace"] = "default".into();
     cluster.write(gateway);
     cluster.write(route);
@@ -224,7 +226,8 @@ async fn a_route_is_bound_to_a_gateway_in_another_namespace() {
         "{:?}",
         cluster.listeners()
     );
-    let (mut json, trace) = (JsonWriter::default(), ReadTrace::off());
+    let mut json = JsonWriter::default();
+    let trace = ReadTrace::off();
     let bound = cluster
         .catalog
         .state()

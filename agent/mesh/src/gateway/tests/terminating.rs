@@ -74,7 +74,8 @@ async fn a_gateway_leads_to_the_services_outside_the_mesh_that_it_is_linked_to()
                 policy: Default::default(),
                 before: None,
             };
-            let (mut unknown, mut problems) = (BTreeSet::new(), Vec::new());
+            let mut unknown = BTreeSet::new();
+            let mut problems = Vec::new();
             let plan = compiler.external_plan(&catalog, &known, &mut unknown, &mut problems);
             assert!(unknown.is_empty());
             let instances = plan.map(|plan| {

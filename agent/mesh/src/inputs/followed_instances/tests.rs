@@ -79,7 +79,9 @@ fn web() -> DiscoveryTarget {
 
 /// Compares the followed results with those from scratch. Returns how many instances were judged.
 fn check_round(followed: &FollowedInstances, catalog: &Catalog, runs_here: bool) -> usize {
-    let (trace, target, judged) = (ReadTrace::off(), web(), Cell::new(0));
+    let trace = ReadTrace::off();
+    let target = web();
+    let judged = Cell::new(0);
     let reader = catalog.state().read(&trace);
     let here = ("N0", &(|_: &str| runs_here) as &dyn Fn(&str) -> bool);
     let (_, found) = followed.endpoints(
@@ -109,7 +111,8 @@ fn check_round(followed: &FollowedInstances, catalog: &Catalog, runs_here: bool)
 
 #[test]
 fn only_the_instance_that_has_changed_is_judged() {
-    let (followed, mut catalog) = (FollowedInstances::default(), Catalog::new());
+    let followed = FollowedInstances::default();
+    let mut catalog = Catalog::new();
     let sidecar = |node, status| TestSidecar {
         node,
         port: node,

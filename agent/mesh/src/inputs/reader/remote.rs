@@ -68,7 +68,8 @@ impl CatalogInputReader {
     /// An upstream for each imported service, by its virtual address; `None`: not known yet. Services that share an address get
     /// none, so that no call reaches the wrong one.
     pub(super) fn imported_upstreams(&self) -> Option<BTreeMap<IpAddr, Value>> {
-        let (mut upstreams, mut shared) = (BTreeMap::new(), Vec::new());
+        let mut upstreams = BTreeMap::new();
+        let mut shared = Vec::new();
         for peering in self.peerings()? {
             let names = self.catalog.read(
                 &ViewTopic::of_peer(&peering.name, ViewTopic::Services),
@@ -528,7 +529,8 @@ fn remote_instance(
             return None;
         }
         // Only gateways reach it, so its own address need not be valid here.
-        (address, port) = (BEHIND_GATEWAY.0.to_owned(), BEHIND_GATEWAY.1);
+        address = BEHIND_GATEWAY.0.to_owned();
+        port = BEHIND_GATEWAY.1;
     }
     let service = Arc::new(v1::Service {
         address,
@@ -565,7 +567,8 @@ fn own_address(row: &InstanceHealth<'_>) -> (String, u32) {
 
 /// The address for callers in other clusters: the tagged one, else the instance's own, else that of its node.
 fn wan_address(row: &InstanceHealth<'_>) -> (String, u32) {
-    let (node, service) = (row.node, row.service);
+    let node = row.node;
+    let service = row.service;
     let tagged = service.tagged_addresses.get(WAN);
     let tagged = tagged.filter(|wan| !wan.address.is_empty());
     if let Some(wan) = tagged {

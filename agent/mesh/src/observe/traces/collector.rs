@@ -266,7 +266,8 @@ impl TraceCollector {
 
 impl SpanQueue {
     fn take_batch(&mut self) -> Vec<QueuedSpans> {
-        let (mut batch, mut room) = (Vec::new(), BATCH_BYTES);
+        let mut batch = Vec::new();
+        let mut room = BATCH_BYTES;
         while room > 0
             && let Some(mut spans) = self.waiting.pop_front()
         {

@@ -31,7 +31,8 @@ impl QueuedSpans {
 
     /// What describes the sender of the spans, which runs on `host`.
     pub(super) fn resource(&self, host: &str) -> Vec<OtlpAttribute> {
-        let (instance, version) = (&self.export.instance, &self.export.version);
+        let instance = &self.export.instance;
+        let version = &self.export.version;
         // The id of a service is unique only on its machine.
         let instance = if instance.is_empty() {
             String::new()

@@ -49,10 +49,8 @@ fn entry<'p>(plan: &'p ClusterPlan, kind: &str) -> &'p Value {
 
 #[test]
 fn a_route_says_why_it_is_not_accepted_or_resolved() {
-    let (edge, web) = (
-        json!({"name": "edge", "namespace": "shop"}),
-        json!({"name": "web", "port": 80}),
-    );
+    let edge = json!({"name": "edge", "namespace": "shop"});
+    let web = json!({"name": "web", "port": 80});
     let cases = [
         (
             "shop",

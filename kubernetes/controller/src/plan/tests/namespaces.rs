@@ -206,7 +206,8 @@ fn an_intention_never_admits_another_namespace_in_any_order_of_starts() {
                 cluster.pod(&format!("{namespace}/backup"), "backup", json!({}));
                 cluster.settle();
             }
-            let (plan, db) = (cluster.plan(), if is_mirrored { "shop/db" } else { "db" });
+            let plan = cluster.plan();
+            let db = if is_mirrored { "shop/db" } else { "db" };
             let sources =
                 &plan.entries[&("service-intentions".to_owned(), db.to_owned())].entry["sources"];
             let admits = |uid| {

@@ -150,7 +150,8 @@ fn no_port_gets_a_new_name_while_an_agent_would_not_apply_the_intentions() {
     assert_eq!(guards(&plan, "shop-a"), "store");
     assert_eq!(resolved_refs(&plan), "ResolvedRefs");
 
-    let (name, owner) = ("store-data".to_owned(), "kubernetes/shop".to_owned());
+    let name = "store-data".to_owned();
+    let owner = "kubernetes/shop".to_owned();
     cluster.owners.namespaces.insert(name, owner);
     let plan = cluster.plan();
     assert_eq!(guards(&plan, "shop-a"), "store-data of store");

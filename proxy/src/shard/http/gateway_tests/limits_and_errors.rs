@@ -33,7 +33,8 @@ fn a_port_may_allow_larger_heads_than_the_default() {
         let mesh = TestMesh::new(CLUSTER);
         let mut gateway = TestGateway::new(&mesh, free().await);
         let at = gateway.port(vec![plain(API)]).await;
-        let (port, head_bytes_max) = (&mut gateway.plan.gateway_ports[0], 96 << 10);
+        let port = &mut gateway.plan.gateway_ports[0];
+        let head_bytes_max = 96 << 10;
         port.head_bytes_max = head_bytes_max;
         port.http = Some(HttpSettings {
             head_bytes_max,

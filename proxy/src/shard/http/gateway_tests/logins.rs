@@ -7,7 +7,8 @@ use super::*;
 fn a_login_survives_a_denied_request_but_not_a_change_of_the_client() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (far, (app, _)) = (node(&mesh), application().await);
+        let far = node(&mesh);
+        let (app, _) = application().await;
         let root =
             r#"[{"Name":"edge","Permissions":[{"Action":"allow","HTTP":{"PathExact":"/"}}]}]"#;
         let mut gateway = TestGateway::new(&mesh, far.called(&mesh, "db", app, root).await);

@@ -53,7 +53,8 @@ fn a_route_requires_a_token_and_forwards_its_claims() {
             }
         }
         let keys = &mut gateway.plan.gateway_ports[0].jwt_providers[0].keys;
-        (keys.key_set, keys.has_failed) = (None, true);
+        keys.key_set = None;
+        keys.has_failed = true;
         gateway.start().await;
         let head = format!("GET / HTTP/1.1|Host: a|Authorization: Bearer {buyer}");
         let answer = ask_at(at, &head).await;

@@ -15,7 +15,8 @@ const DENY_API: &str = r#"[{"Name":"api","Action":"deny"},{"Name":"*","Action":"
 fn a_denied_connection_is_recorded_with_its_rule() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (Node::new(&mesh), Node::new(&mesh));
+        let near = Node::new(&mesh);
+        let far = Node::new(&mesh);
         let app = application("db:").await;
         for (sources, reason, rule, verdict) in [
             (
@@ -55,8 +56,10 @@ fn a_denied_connection_is_recorded_with_its_rule() {
 fn a_record_names_the_address_that_does_not_listen() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, far) = (Node::new(&mesh), Node::new(&mesh));
-        let (nowhere, gone) = (free().await, free().await);
+        let near = Node::new(&mesh);
+        let far = Node::new(&mesh);
+        let nowhere = free().await;
+        let gone = free().await;
         let db = far.called(&mesh, "db", nowhere, ALLOW_WEB).await;
         let hint = "in a container, 127.0.0.1 is the container itself";
         let web = near.caller(&mesh, "web", "db", &[db]).await;
@@ -96,7 +99,8 @@ fn a_caller_without_identity_is_recorded_with_its_address() {
 fn audit_mode_denies_no_connection_and_records_those_it_would_deny() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, mut far) = (Node::new(&mesh), Node::new(&mesh));
+        let near = Node::new(&mesh);
+        let mut far = Node::new(&mesh);
         let app = application("db:").await;
         let allow_all = r#"[{"Name":"*","Action":"allow"}]"#;
         let db = far.called(&mesh, "db", app, allow_all).await;

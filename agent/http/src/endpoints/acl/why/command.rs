@@ -160,7 +160,8 @@ fn policy_name(right: &AskedRight) -> String {
     });
     let slug: String = slug.collect();
     let slug = slug.trim_matches('-');
-    let (resource, access) = (right.resource.as_str(), right.access.as_str());
+    let resource = right.resource.as_str();
+    let access = right.access.as_str();
     if slug.is_empty() {
         format!("{resource}-{access}")
     } else {

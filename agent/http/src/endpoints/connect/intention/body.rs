@@ -100,10 +100,8 @@ pub(super) fn parse_legacy_intention(
             .unwrap_or_default()
             .to_owned()
     };
-    let (name, destination) = (
-        named(body, "Source", known[0]),
-        named(body, "Destination", known[1]),
-    );
+    let name = named(body, "Source", known[0]);
+    let destination = named(body, "Destination", known[1]);
     let mut errors = Vec::new();
     for (field, value) in [
         ("SourceName", name.name()),

@@ -77,7 +77,8 @@ async fn write_whole_entry(
 ) -> Result<(), ApiError> {
     for _ in 0..TRIES_MAX {
         call.barrier(ReadConsistency::Default).await?;
-        let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+        let state = call.api.deps.backend.state();
+        let trace = ReadTrace::off();
         let before = state
             .read(&trace)
             .config_entry(

@@ -26,10 +26,8 @@ fn default_policy(call: &ApiCall) -> DefaultPolicy {
 }
 
 pub(crate) async fn check(call: ApiCall) -> Result<ApiReply, ApiError> {
-    let (source, destination) = (
-        service_name(&call, "source")?,
-        service_name(&call, "destination")?,
-    );
+    let source = service_name(&call, "source")?;
+    let destination = service_name(&call, "destination")?;
     let kind = call.query.get("source-type").unwrap_or_default();
     if !matches!(kind, "" | "consul") {
         return Err(ApiError::bad_request(
@@ -94,7 +92,8 @@ pub(crate) async fn authorize(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         return Ok(authorized(false, why, "identity.trust_domain.foreign"));
     }
     let default = default_policy(&call);
-    let (mut index, mut entries) = (0, [None, None, None]);
+    let mut index = 0;
+    let mut entries = [None, None, None];
     for (name, entry) in entry_names(&target).iter().zip(&mut entries) {
         // The view of all entries silently lacks the namespaces that this agent may not read. That of one is refused then.
         let topic = if ServiceName::parse(name).is_in_default() {

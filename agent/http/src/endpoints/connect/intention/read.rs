@@ -38,10 +38,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 pub(crate) async fn get_exact(call: ApiCall) -> Result<ApiReply, ApiError> {
-    let (source, destination) = (
-        service_name(&call, "source")?,
-        service_name(&call, "destination")?,
-    );
+    let source = service_name(&call, "source")?;
+    let destination = service_name(&call, "destination")?;
     let same = |row: &IntentionRow<'_>| {
         row.source().name.eq_ignore_ascii_case(&source) && row.source().peer.is_empty()
     };

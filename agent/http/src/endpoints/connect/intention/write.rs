@@ -21,10 +21,8 @@ use crate::request::reply::ApiReply;
 
 pub(crate) async fn put_exact(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     let wait = ProxyWait::prepare(&call)?;
-    let (source, destination) = (
-        service_name(&call, "source")?,
-        service_name(&call, "destination")?,
-    );
+    let source = service_name(&call, "source")?;
+    let destination = service_name(&call, "destination")?;
     let body = call.json(&schemas::mesh::EXACT_INTENTION).await?;
     let mut wanted = read_source(&body)?;
     for (side, key) in [("Source", &source), ("Destination", &destination)] {
@@ -43,10 +41,8 @@ pub(crate) async fn put_exact(mut call: ApiCall) -> Result<ApiReply, ApiError> {
 
 pub(crate) async fn delete_exact(call: ApiCall) -> Result<ApiReply, ApiError> {
     let wait = ProxyWait::prepare(&call)?;
-    let (source, destination) = (
-        service_name(&call, "source")?,
-        service_name(&call, "destination")?,
-    );
+    let source = service_name(&call, "source")?;
+    let destination = service_name(&call, "destination")?;
     write(&call, &destination, IntentionChange::Remove { source }).await?;
     let reply = ApiReply::json_bool(true);
     wait.finish(&call, reply, concerned(&destination)).await
@@ -78,7 +74,8 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
         );
         return Err(ApiError::internal("intention.duplicate", text));
     }
-    let (id, now) = (ids::new_uuid(), rfc3339(call.api.deps.clock.wall()));
+    let id = ids::new_uuid();
+    let now = rfc3339(call.api.deps.clock.wall());
     wanted.insert("LegacyID".to_owned(), json!(id));
     wanted.insert("LegacyCreateTime".to_owned(), json!(now));
     wanted.insert("LegacyUpdateTime".to_owned(), json!(now));
@@ -188,7 +185,8 @@ async fn find(
     is: impl Fn(&IntentionRow<'_>) -> bool,
 ) -> Result<Option<ExistingIntention>, ApiError> {
     call.barrier(ReadConsistency::Default).await?;
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     let entries = state
         .read(&trace)
         .config_entries(Kind::ServiceIntentions)

@@ -149,7 +149,8 @@ impl<'a> RevokedMachine<'a> {
 
     /// The servers do not know which join tokens are on the disk, but any token for the name may be.
     fn join_token_step(&self, state: &CatalogState) -> Option<String> {
-        let (trace, node) = (ReadTrace::off(), self.node.to_ascii_lowercase());
+        let trace = ReadTrace::off();
+        let node = self.node.to_ascii_lowercase();
         let admits_node = |token: &v1::JoinToken| {
             let group = token.group.as_ref();
             token.used_millis == 0

@@ -83,7 +83,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let mut rows: Vec<_> = sums.into_iter().collect();
     rows.sort_by_key(|(_, sum)| Reverse(sum.requests));
     rows.truncate(CALLS_MAX);
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     let reader = state.read(&trace);
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {

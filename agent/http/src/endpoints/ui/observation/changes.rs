@@ -52,7 +52,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         is_visible
     });
     let changes = changes.take(usize::try_from(limit).unwrap_or_default());
-    let (state, trace) = (call.api.deps.backend.state(), ReadTrace::off());
+    let state = call.api.deps.backend.state();
+    let trace = ReadTrace::off();
     let reader = state.read(&trace);
     let reply = ApiReply::json_from(|json| {
         json.object(|json| {
@@ -141,7 +142,8 @@ fn may_see(call: &ApiCall, change: &CatalogChange) -> bool {
         let guard = &call.guard;
         guard.allows(resource, name.as_bytes(), AclAccess::Read)
     };
-    let (name, node) = (change.name.as_str(), change.node.as_str());
+    let name = change.name.as_str();
+    let node = change.node.as_str();
     match change.kind {
         ChangedKind::ConfigEntry => {
             let (kind, name) = name.split_once('/').unwrap_or((name, ""));

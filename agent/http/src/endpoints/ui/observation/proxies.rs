@@ -51,7 +51,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
 }
 
 fn is_visible(call: &ApiCall, row: &ProxyRow<'_>) -> bool {
-    let (service, node) = (&row.proxy.service, &row.report.node_name);
+    let service = &row.proxy.service;
+    let node = &row.report.node_name;
     is_listed(call, ServiceName::parse(service))
         && call
             .guard

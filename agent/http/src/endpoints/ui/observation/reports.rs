@@ -61,7 +61,8 @@ pub(crate) async fn observe(
     request: v1::ObserveRequest,
     expected: ExpectedNodes,
 ) -> Result<ApiObservations, ApiError> {
-    let (api, observer) = (&call.api, observer(call)?);
+    let api = &call.api;
+    let observer = observer(call)?;
     let expected = expected_nodes(call, expected);
     let give_up_at = api.observed.note_request(api.deps.clock.monotonic());
     loop {
@@ -101,7 +102,8 @@ fn expected_nodes(call: &ApiCall, expected: ExpectedNodes) -> BTreeMap<String, S
     let by_name = |name: &str| (name.to_ascii_lowercase(), name.to_owned());
     match expected {
         ExpectedNodes::WithProxies => {
-            let (state, trace) = (deps.backend.state(), ReadTrace::off());
+            let state = deps.backend.state();
+            let trace = ReadTrace::off();
             let instances = state.read(&trace).all_instances().rows;
             let proxies = instances
                 .iter()

@@ -24,7 +24,8 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
     let after = number(&call, "after")?.unwrap_or_default();
     authorize(&call, &tap)?;
     // A marked request is followed through both proxies.
-    let (id, is_marked) = (tap.id.clone(), tap.only_marked);
+    let id = tap.id.clone();
+    let is_marked = tap.only_marked;
     let request = v1::ObserveRequest {
         tap: Some(tap),
         tapped_after_millis: after,
@@ -96,7 +97,8 @@ fn parse(call: &ApiCall) -> Result<v1::RequestTap, ApiError> {
 /// Requires write access to one of the services, because paths may contain secrets. Recording the requests of all
 /// services needs `operator:write`.
 fn authorize(call: &ApiCall, tap: &v1::RequestTap) -> Result<(), ApiError> {
-    let (guard, service) = (&call.guard, AclResource::Service);
+    let guard = &call.guard;
+    let service = AclResource::Service;
     let services = [tap.destination.as_bytes(), tap.source.as_bytes()];
     let mut named = services.into_iter().filter(|name| !name.is_empty());
     let Some(first) = named.clone().next() else {

@@ -433,7 +433,8 @@ mod tests {
             series(Some("v1"), &[(101, [10, 1, 0])]),
             failed,
         ];
-        let (mut calls, gateways) = (calls(&WINDOW, &all), BTreeSet::from(["web"]));
+        let mut calls = calls(&WINDOW, &all);
+        let gateways = BTreeSet::from(["web"]);
         let (_, clients) = take_clients(&mut calls, &gateways).pop_first().unwrap();
         assert_eq!(
             (
