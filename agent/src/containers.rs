@@ -33,7 +33,8 @@ const HELPER_PAUSE: Duration = Duration::from_secs(5);
 /// The work of following containers. If that is turned off, it only removes what an earlier agent has registered for them.
 pub(crate) fn follow(
     config: &RuntimeConfig,
-    (local, access): (&LocalState, &AccessControl),
+    local: &LocalState,
+    access: &AccessControl,
     mesh: &NodeMesh,
     api: InProcessApi,
     registry: &mut Registry,

@@ -95,7 +95,7 @@ impl ServerIdentity {
     ) -> anyhow::Result<String> {
         if let Some(signer) = self.cluster_signer() {
             let roots = cluster_ca::trusted_roots(&self.record().unwrap_or_default());
-            return verified_renewal((old, public_key), &signer?, &roots, now);
+            return verified_renewal(old, public_key, &signer?, &roots, now);
         }
         let ca_file = self
             .options
@@ -104,7 +104,7 @@ impl ServerIdentity {
             .context("tls.internal_rpc has no ca_file")?;
         let with = |(certificate, key): (PathBuf, PathBuf)| {
             let signer = pki::read_pair((&certificate, &key))?;
-            verified_renewal((old, public_key), &signer, &read_certificates(ca_file), now)
+            verified_renewal(old, public_key, &signer, &read_certificates(ca_file), now)
         };
         let stem = ca_file.file_stem().unwrap_or_default().to_string_lossy();
         let root = (
@@ -199,7 +199,8 @@ impl ServerIdentity {
 
 /// The chain of a renewed certificate with this public key, if one of `roots` accepts it.
 pub(crate) fn verified_renewal(
-    (old, public_key): (&CertificateFields, &[u8]),
+    old: &CertificateFields,
+    public_key: &[u8],
     signer: &PemKeyPair,
     roots: &[DerCertificate],
     now: UnixMillis,

@@ -64,7 +64,8 @@ pub(crate) fn over_rounds(
 pub(crate) fn ratios_by_round(
     samples: &[RowSample],
     row: &str,
-    (system, other): (&str, &str),
+    system: &str,
+    other: &str,
     figure: &str,
 ) -> Vec<f64> {
     let these = || samples.iter().filter(|s| s.row == row);

@@ -288,7 +288,7 @@ impl BenchmarkRun {
 
     /// The p99 of each round as a multiple of the peer's. It varies too much for a median to describe it.
     fn p99_by_round(&self, row: &str, system: &str, peer: &str) -> Option<String> {
-        let ratios = ratios_by_round(&self.samples, row, (system, peer), "p99_us");
+        let ratios = ratios_by_round(&self.samples, row, system, peer, "p99_us");
         let ratios: Vec<_> = ratios.iter().map(|ratio| format!("{ratio:.2}")).collect();
         (!ratios.is_empty()).then(|| format!("p99 {} of its p99", ratios.join(" / ")))
     }
@@ -309,7 +309,7 @@ impl BenchmarkRun {
         ];
         let mut ratios = figures
             .into_iter()
-            .map(|figure| ratios_by_round(&self.samples, row, (system, other), figure));
+            .map(|figure| ratios_by_round(&self.samples, row, system, other, figure));
         let ratios = ratios.find(|ratios| !ratios.is_empty())?;
         Some(format!("uses {:.2} of {label} CPU", median(&ratios)))
     }

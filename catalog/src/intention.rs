@@ -52,7 +52,7 @@ pub fn is_wildcard(name: &str) -> bool {
 }
 
 /// Whether a source, with its peer, applies to a caller. The case of names does not matter.
-fn source_matches((source, peer): (&str, &str), caller: CallingService<'_>) -> bool {
+fn source_matches(source: &str, peer: &str, caller: CallingService<'_>) -> bool {
     peer.eq_ignore_ascii_case(caller.peer)
         && ServiceName::parse(source).covers(ServiceName::parse(caller.service))
 }
@@ -144,7 +144,7 @@ impl<'a> IntentionRule<'a> {
     /// Whether the rule applies to this caller. The case of names does not matter.
     #[must_use]
     pub fn matches(&self, caller: CallingService<'_>) -> bool {
-        source_matches((self.callers(), &self.source.peer), caller)
+        source_matches(self.callers(), &self.source.peer, caller)
     }
 
     /// The key of the services to which the rule applies, unless one with a higher precedence does.

@@ -97,7 +97,7 @@ impl<'a> KvClient<'a> {
             None => TcpStream::connect_timeout(&self.address, limit)
                 .map_err(|_| KvRequestError::NotSent)?,
         };
-        let response = self.exchange(&mut stream, (method, path, body), deadline);
+        let response = self.exchange(&mut stream, method, path, body, deadline);
         let response = response.map_err(|_| KvRequestError::NoResponse)?;
         self.connection = Some(stream);
         Ok(response)
@@ -106,7 +106,9 @@ impl<'a> KvClient<'a> {
     fn exchange(
         &self,
         stream: &mut TcpStream,
-        (method, path, body): (&str, &str, &str),
+        method: &str,
+        path: &str,
+        body: &str,
         deadline: Duration,
     ) -> io::Result<KvResponse> {
         stream.set_nodelay(true)?;

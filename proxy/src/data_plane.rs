@@ -400,13 +400,7 @@ impl DataPlane {
                 Some((_, outbound)) => Arc::clone(outbound),
                 None => {
                     let before = was.map_or(&[][..], |(_, outbound)| &outbound.branches);
-                    Arc::new(self.outbound(
-                        plan,
-                        wanted,
-                        &mut proof,
-                        (gate, of_services),
-                        before,
-                    )?)
+                    Arc::new(self.outbound(plan, wanted, &mut proof, gate, of_services, before)?)
                 }
             });
         }
@@ -518,7 +512,8 @@ impl DataPlane {
         service: &ServicePlan,
         plan: &UpstreamPlan,
         proof: &mut PreparedIdentity,
-        (gate, of_services): (ConcurrencyLimit, HashMap<Arc<str>, ConcurrencyLimit>),
+        gate: ConcurrencyLimit,
+        of_services: HashMap<Arc<str>, ConcurrencyLimit>,
         before: &[UpstreamBranch],
     ) -> Result<OutboundListener, SnapshotFault> {
         let branches = plan.branches.iter();

@@ -81,7 +81,7 @@ impl RequestTokenVerifier {
     ) -> Result<VerifiedTokens, TokenRefusal> {
         let mut verified = VerifiedTokens::default();
         for requirement in requirements {
-            self.satisfy(requirement, request, (&mut *cache, now), &mut verified)?;
+            self.satisfy(requirement, request, &mut *cache, now, &mut verified)?;
         }
         Ok(verified)
     }
@@ -98,7 +98,8 @@ impl RequestTokenVerifier {
         &self,
         requirement: &JwtRequirement,
         request: &RequestAttributes<'_>,
-        (cache, now): (&mut VerifiedTokenCache, UnixMillis),
+        cache: &mut VerifiedTokenCache,
+        now: UnixMillis,
         verified: &mut VerifiedTokens,
     ) -> Result<(), TokenRefusal> {
         let mut refusal = TokenRefusal::new("jwt.missing", "the request needs a token");

@@ -174,7 +174,8 @@ impl ReplicaDuties {
     pub async fn perform(
         &mut self,
         raft: &RaftNode,
-        (members, removed): (&[Arc<GossipMember>], &[Arc<GossipMember>]),
+        members: &[Arc<GossipMember>],
+        removed: &[Arc<GossipMember>],
         datacenter: &str,
     ) {
         let replica = &self.replica;

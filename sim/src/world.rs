@@ -358,7 +358,7 @@ impl<N: SimulatedNode> World<N> {
             if host.waiting < SOCKET_DATAGRAMS_MAX {
                 host.waiting += 1;
                 let at = host.paused_until;
-                self.push_datagram(at, (from, to), data, true);
+                self.push_datagram(at, from, to, data, true);
             }
             return;
         }
@@ -438,17 +438,18 @@ impl<N: SimulatedNode> World<N> {
         }
         if self.network.duplicates > 0.0 && self.rng.random_bool(self.network.duplicates) {
             let at = self.now + self.random_delay();
-            self.push_datagram(at, (from, to), data.clone(), false);
+            self.push_datagram(at, from, to, data.clone(), false);
         }
         let at = self.now + self.random_delay();
-        self.push_datagram(at, (from, to), data, false);
+        self.push_datagram(at, from, to, data, false);
     }
 
     /// `held`: whether the datagram waits in the socket buffer of a paused host.
     fn push_datagram(
         &mut self,
         at: Duration,
-        (from, to): (SocketAddr, SocketAddr),
+        from: SocketAddr,
+        to: SocketAddr,
         data: Vec<u8>,
         held: bool,
     ) {

@@ -56,7 +56,8 @@ impl CallerResolver<'_> {
     /// The keys that `text` stands for in a label of `project` on the service `destination`, and a warning if it may be a mistake.
     pub(crate) async fn keys(
         &mut self,
-        (project, destination): (&str, &str),
+        project: &str,
+        destination: &str,
         text: &str,
     ) -> Result<(BTreeSet<String>, Option<String>), String> {
         let service = ServiceName::parse_in(project, text);

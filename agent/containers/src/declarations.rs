@@ -359,7 +359,7 @@ async fn wanted_entries(
         for text in &*allowed {
             for project in &projects {
                 let project = project.as_deref().unwrap_or_default();
-                let (keys, warning) = resolver.keys((project, key), text).await?;
+                let (keys, warning) = resolver.keys(project, key, text).await?;
                 all.extend(keys);
                 warnings.extend(warning.filter(|_| projects.len() == 1));
             }

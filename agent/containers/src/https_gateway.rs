@@ -129,7 +129,7 @@ pub(crate) async fn write(
         let has_listener = listeners.iter().any(|one| one["Name"] == name);
         let written = if has_listener || is_from_labels(&gateway) {
             let was = items(&certificates).find(|one| one["Name"] == name);
-            let change = certificate_change(acme, (&name, host), was.unwrap_or(&Value::Null));
+            let change = certificate_change(acme, &name, host, was.unwrap_or(&Value::Null));
             send(api, LABELS_GATEWAY, Vec::from_iter(change)).await
         } else {
             Err(format!(
@@ -176,7 +176,8 @@ fn new_gateway() -> Value {
 /// `None`: the stored certificate has these settings, or is an operator's.
 fn certificate_change(
     acme: &DockerAcmeConfig,
-    (name, host): (&str, &str),
+    name: &str,
+    host: &str,
     stored: &Value,
 ) -> Option<Value> {
     let (key, value) = META_MARK;

@@ -150,7 +150,7 @@ impl InstancePlanner {
                 };
                 let project = self.project(one, &host, &results.placements);
                 let mut planned =
-                    self.plan_one((one, state), (namespace, project), &mut former, token)?;
+                    self.plan_one(one, state, namespace, project, &mut former, token)?;
                 planned.warnings.extend(problems);
                 Ok(planned)
             });
@@ -282,8 +282,10 @@ impl InstancePlanner {
     /// The oldest container of the mesh in a subnet takes its `former` addresses, so that a change rewrites a single registration.
     fn plan_one(
         &self,
-        (one, state): (&LabelledContainer<'_>, &RunningContainer),
-        (namespace, project): (&str, Option<ContainerProject>),
+        one: &LabelledContainer<'_>,
+        state: &RunningContainer,
+        namespace: &str,
+        project: Option<ContainerProject>,
         former: &mut BTreeMap<IpAddr, AddressOwner>,
         token: &str,
     ) -> Result<PlannedContainer, String> {

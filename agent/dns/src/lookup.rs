@@ -142,7 +142,7 @@ pub(crate) fn find<'a>(
         }
         QueriedName::Mesh { name, way, .. } => mesh_instances(&read, name, *way, rules),
         QueriedName::Query { name, .. } => {
-            execute_prepared_query((state, &read), name, rules, rng).or_empty_non_terminal(name)
+            execute_prepared_query(state, &read, name, rules, rng).or_empty_non_terminal(name)
         }
         QueriedName::Virtual { name, .. } => match read.virtual_address(name).rows {
             Some(_) if !rules.reader.shows_service(name) => {
@@ -327,7 +327,8 @@ fn mesh_instances<'a>(
 }
 
 fn execute_prepared_query<'a>(
-    (state, read): (&CatalogState, &StateReader<'a>),
+    state: &CatalogState,
+    read: &StateReader<'a>,
     name: &str,
     rules: &LookupRules<'_>,
     rng: &mut impl rand::Rng,

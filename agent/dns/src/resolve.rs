@@ -295,7 +295,7 @@ impl DnsResolver {
             DecodedPacket::Question(question) => {
                 let kind = question.queries.first().map(|query| query.query_type());
                 let progress = QueryProgress::default();
-                let step = self.reply((question, Some(packet)), source, progress, rng);
+                let step = self.reply(question, Some(packet), source, progress, rng);
                 if let (Some(kind), QueryOutcome::Reply(_)) = (kind, &step) {
                     self.observe_duration(kind, begun);
                 }
@@ -344,7 +344,8 @@ impl DnsResolver {
     /// With the `packet` of the question, the response may be kept.
     fn reply(
         &self,
-        (question, packet): (Box<Message>, Option<&[u8]>),
+        question: Box<Message>,
+        packet: Option<&[u8]>,
         source: QuerySource,
         progress: QueryProgress,
         rng: &mut SmallRng,
@@ -441,10 +442,10 @@ impl DnsResolver {
             let Some(response) = EncodedResponse::new(&question, &compiled, sections, via) else {
                 return self.servfail(&question, &compiled, EmptyResponseCause::NotSendable);
             };
-            self.cache_response(packet, inputs, (order, orders), &response);
+            self.cache_response(packet, inputs, order, orders, &response);
             return self.count(response);
         }
-        let unknown = self.follow_aliases(&mut sections, (&owner, qtype), zone, &own, rng);
+        let unknown = self.follow_aliases(&mut sections, &owner, qtype, zone, &own, rng);
         if let Some(missing) = unknown.filter(|_| progress.views < WAITS_MAX) {
             return self.wait_for_data(question, compiled, source, missing, progress);
         }
@@ -465,7 +466,8 @@ impl DnsResolver {
     fn follow_aliases(
         &self,
         sections: &mut ResponseSections,
-        (owner, qtype): (&Name, RecordType),
+        owner: &Name,
+        qtype: RecordType,
         zone: ZoneSnapshot<'_>,
         own: &Arc<CompiledOptions>,
         rng: &mut SmallRng,
@@ -637,7 +639,7 @@ impl DnsResolver {
                     let id = u64::from(question.metadata.id);
                     let mut rng = SmallRng::seed_from_u64(begun.as_nanos() as u64 ^ id << 48);
                     let source = QuerySource::new(via, client, begun, &mut rng);
-                    match self.reply((question, None), source, progress, &mut rng) {
+                    match self.reply(question, None, source, progress, &mut rng) {
                         QueryOutcome::Pending(later) => return Box::pin(self.finish(*later)).await,
                         step => step,
                     }

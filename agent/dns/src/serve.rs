@@ -99,7 +99,7 @@ impl DnsServer {
         let tcp = tcp.map_err(failed)?;
         let recursion = RecursorClient::with_entropy(deps.metrics.clone()).map_err(failed)?;
         let resolver = Arc::new(DnsResolver::new(options, deps, recursion));
-        spawn_listeners((udp, tcp), resolver.clone(), seed, stop);
+        spawn_listeners(udp, tcp, resolver.clone(), seed, stop);
         Ok(Self { local, resolver })
     }
 
@@ -117,7 +117,8 @@ impl DnsServer {
 
 /// Not async, so that the loops are compiled with this crate's optimization and not the caller's.
 fn spawn_listeners(
-    (udp, tcp): (DnsUdpSocket, TcpListener),
+    udp: DnsUdpSocket,
+    tcp: TcpListener,
     resolver: Arc<DnsResolver>,
     seed: u64,
     stop: CancellationToken,

@@ -164,7 +164,8 @@ impl<'a> ObservedTraffic<'a> {
         {
             traffic.order_by_time(
                 &recent,
-                (last_success, now),
+                last_success,
+                now,
                 !pair.method.is_empty() || !pair.path.is_empty(),
             );
         }
@@ -183,7 +184,8 @@ impl<'a> ObservedTraffic<'a> {
     fn order_by_time(
         &mut self,
         recent: &[ObservedFailure<'a>],
-        (last_success, now): (u64, u64),
+        last_success: u64,
+        now: u64,
         is_specific: bool,
     ) {
         let is_of_caller = |failure: &&ObservedFailure<'_>| failure.request.outbound;

@@ -162,7 +162,8 @@ fn policy(cluster: &ClusterFacts<'_>, caller: &str, target: &OutsideTarget) -> E
         cluster.reader,
         Kind::ServiceDefaults,
         &name,
-        ("Destination", hosts),
+        "Destination",
+        hosts,
     );
     step.because("egress.denied")
         .decided_by(mesh)

@@ -124,7 +124,8 @@ pub(crate) fn set_field(
     reader: StateReader<'_>,
     kind: Kind,
     name: &str,
-    (field, content): (&str, Value),
+    field: &str,
+    content: Value,
 ) -> String {
     change_entry(reader, kind, name, |entry| entry[field] = content)
 }

@@ -319,7 +319,7 @@ async fn respond(
     if is_translated {
         head.headers.remove(ACCEPT_ENCODING);
     }
-    let result = match dispatch(api, routes, (head, source), &mut facts).await {
+    let result = match dispatch(api, routes, head, source, &mut facts).await {
         Ok(reply) if is_translated => {
             Box::pin(wan_addresses::translated(reply, &api.deps.info.datacenter)).await
         }
@@ -364,7 +364,8 @@ async fn respond(
 async fn dispatch(
     api: &Arc<HttpApi>,
     routes: Option<&PathRoutes>,
-    (head, source): (Parts, RequestSource),
+    head: Parts,
+    source: RequestSource,
     facts: &mut RequestFacts,
 ) -> Result<ApiReply, ApiError> {
     let path = head.uri.path();
@@ -447,7 +448,7 @@ async fn dispatch(
     }
     let origin = (client, is_forwarded);
     if let (Some(primary), false) = (api.deps.primary.as_deref(), head.method == Method::GET) {
-        let change = api.forward_to_primary(primary, route, (&head, body), &query, origin);
+        let change = api.forward_to_primary(primary, route, &head, body, &query, origin);
         // Boxed, because it is large, and other requests do not need it.
         match Box::pin(change).await? {
             ForwardOutcome::Answered(reply) => {

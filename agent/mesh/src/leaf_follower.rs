@@ -63,7 +63,8 @@ impl LeafFollower {
             }
             let one = follow(
                 self.leaves.clone(),
-                (service.clone(), owner.clone()),
+                service.clone(),
+                owner.clone(),
                 self.known.clone(),
                 self.changed.clone(),
             );
@@ -133,7 +134,8 @@ impl Drop for LeafFollower {
 
 async fn follow(
     leaves: LeafCertificates,
-    (service, owner): (String, String),
+    service: String,
+    owner: String,
     known: Arc<Mutex<BTreeMap<String, LeafResult>>>,
     changed: Arc<Notify>,
 ) {

@@ -80,7 +80,8 @@ pub(super) async fn run(
     let _ = state.control.clock.set(deps.clock.clone());
     let woken = Arc::new(Notify::new());
     let runtime = start_runtime(
-        (&state.process_metrics, &state.records.queue),
+        &state.process_metrics,
+        &state.records.queue,
         &config,
         &deps.clock,
         &woken,
@@ -541,7 +542,7 @@ impl MeshReconciler {
         for gateway in &terminating {
             let registered = services.get(&gateway.service.id);
             let registered = registered.map_or(&gateway.service, |local| &local.service);
-            self.compile_terminating((registered, gateway), &seen, &mut made);
+            self.compile_terminating(registered, gateway, &seen, &mut made);
         }
         self.trust_peers(&seen, &mut made);
         self.add_envoy_problems(&mut made);
@@ -692,7 +693,7 @@ impl MeshReconciler {
         let mut plan = compiled.plan;
         self.add_container(&mut plan, &mut problems);
         let plan = (plan, problems);
-        self.add_gateway((registered, before), plan, seen, made);
+        self.add_gateway(registered, before, plan, seen, made);
     }
 
     /// Whether an earlier agent's plan stays in force: the registration is unchanged, and this agent's data may be

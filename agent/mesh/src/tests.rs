@@ -94,7 +94,7 @@ fn upstream_chain(
     match &key.place {
         ClusterPlace::Local => resolver::resolve(name, protocol, "dc1", fetch),
         ClusterPlace::Datacenter(at) if at == "dc2" => {
-            resolver::resolve_at(name, protocol, (at, "dc1"), fetch)
+            resolver::resolve_at(name, protocol, at, "dc1", fetch)
         }
         ClusterPlace::Peer(peer) if peer == "east" => {
             resolve_in_peer(name, protocol, (peer, "dc1"), &mut |_, _| Some(None))

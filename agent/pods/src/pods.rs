@@ -154,7 +154,7 @@ impl KnownPods {
                     network: Some(network),
                     is_one_off: false,
                 }));
-                for body in registrations((&record.name, mesh), service, &pod) {
+                for body in registrations(&record.name, mesh, service, &pod) {
                     match ServiceDefinition::parse(&body, UnknownKeys::Ignore) {
                         Ok(ServiceDefinition { service, .. }) => {
                             let local = LocalService {
@@ -205,11 +205,7 @@ pub(crate) fn capture_rules(mesh: &MeshPod, settings: &ClusterSettings) -> Captu
 }
 
 /// The bodies that would register a name of a pod, and its proxy.
-fn registrations(
-    (name, mesh): (&str, &MeshPod),
-    service: &PodService,
-    pod: &PodOrigin,
-) -> Vec<Value> {
+fn registrations(name: &str, mesh: &MeshPod, service: &PodService, pod: &PodOrigin) -> Vec<Value> {
     let key = ServiceName::parse(&service.name);
     let namespace = key.namespace();
     let own = key.name();

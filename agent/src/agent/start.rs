@@ -467,7 +467,8 @@ fn start_workload_discovery(
 ) {
     let containers = crate::containers::follow(
         &base.config,
-        (&parts.local, &parts.access),
+        &parts.local,
+        &parts.access,
         mesh,
         api.clone(),
         &mut base.registry.lock(),

@@ -173,7 +173,7 @@ impl ClusterCaManager {
             certificates([&signer.certificate]).len() == 1 && signer.certificate != record.root,
             "SignerCert must be one intermediate of the CA"
         );
-        verified_renewal((&own, &key), signer, &root, self.server.clock().wall()).map(drop)
+        verified_renewal(&own, &key, signer, &root, self.server.clock().wall()).map(drop)
     }
 
     fn status(

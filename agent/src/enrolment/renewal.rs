@@ -60,7 +60,8 @@ impl CertificateRenewal {
         config: &RuntimeConfig,
         sealing: &SealingKey,
         tls: &ConfiguredTls,
-        (gossip, access): (&Arc<Gossip>, &AccessControl),
+        gossip: &Arc<Gossip>,
+        access: &AccessControl,
         clock: Arc<dyn Clock>,
         seed: u64,
     ) -> Option<Self> {

@@ -150,7 +150,7 @@ async fn turns(
     for (name, _, row) in rows {
         let each = pairs
             .iter()
-            .map(|pair| measure(*row, (pair, speech), plan.time));
+            .map(|pair| measure(*row, pair, speech, plan.time));
         let mut results = Vec::new();
         if let MeshRow::Load(MeshLoad::Long { .. } | MeshLoad::Connect { .. }) = row {
             results = in_turns(each).await;
@@ -180,7 +180,8 @@ impl MeshBenchmark {
 
 async fn measure(
     row: MeshRow,
-    (pair, speech): (&ProxyPair, ApplicationProtocol),
+    pair: &ProxyPair,
+    speech: ApplicationProtocol,
     time: Duration,
 ) -> Result<RowFigures> {
     match row {

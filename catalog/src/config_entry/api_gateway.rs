@@ -559,14 +559,16 @@ impl HttpRule {
                 let known = ["exact", "prefix", "present", "regex", "suffix"];
                 check_text_match(
                     &place,
-                    (&header.name, &header.matching, &header.value),
+                    &header.name,
+                    &header.matching,
+                    &header.value,
                     &known,
                 )?;
             }
             for query in &matching.query {
                 let place = format!("{place} query {:?}", query.name);
                 let known = ["exact", "present", "regex"];
-                check_text_match(&place, (&query.name, &query.matching, &query.value), &known)?;
+                check_text_match(&place, &query.name, &query.matching, &query.value, &known)?;
             }
         }
         for (at, service) in self.services.iter().enumerate() {
@@ -592,7 +594,9 @@ impl HttpRule {
 /// Checks name, kind and value of a condition.
 fn check_text_match(
     place: &str,
-    (name, matching, value): (&str, &str, &str),
+    name: &str,
+    matching: &str,
+    value: &str,
     known: &[&str],
 ) -> Result<(), ConfigEntryError> {
     if name.is_empty() {

@@ -358,7 +358,7 @@ impl ParsedConfigEntry {
             return Err(ConfigEntryKindError::Canary.into());
         }
         let name = take_text(&mut rest, "Name")?.unwrap_or_default();
-        let name = namespaces::to_keys(kind, (namespace, &name), &mut rest)?;
+        let name = namespaces::to_keys(kind, namespace, &name, &mut rest)?;
         // Users may send back an entry as they received it, with the fields that the server adds.
         for computed in COMPUTED {
             rest.retain(|key, _| !same_name(key, computed));
@@ -460,7 +460,7 @@ impl ParsedConfigEntry {
         let mut name = text("Name");
         if let Value::Object(members) = &mut content {
             members.retain(|key, _| !COMPUTED.contains(&key.as_str()));
-            let qualified = namespaces::to_keys(Kind::parse(&text("Kind"))?, ("", &name), members)?;
+            let qualified = namespaces::to_keys(Kind::parse(&text("Kind"))?, "", &name, members)?;
             let qualified = ServiceName::parse(&qualified);
             name = qualified.key().into_owned();
             if !qualified.is_in_default() {

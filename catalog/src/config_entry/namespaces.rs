@@ -83,7 +83,8 @@ impl Kind {
 /// entry that names none. The stored form is accepted too.
 pub(super) fn to_keys(
     kind: Kind,
-    (requested, name): (&str, &str),
+    requested: &str,
+    name: &str,
     members: &mut JsonMembers,
 ) -> Result<String, ConfigEntryError> {
     if let Some(Value::String(namespace)) = members.remove(STORED_NAMESPACE) {

@@ -27,7 +27,7 @@ pub(super) fn conditions(entry: &ParsedConfigEntry) -> Vec<GatewayCondition> {
         None => (("Issued", false, "Failed"), failure(state)),
     };
     let mut out = vec![GatewayCondition::new(issued.0, issued.1, ("", "", ""))];
-    out.extend(renewal_failure(entry, ("", "")));
+    out.extend(renewal_failure(entry, "", ""));
     out
 }
 
@@ -45,16 +45,13 @@ pub(super) fn renewal_conditions<'a>(
     names.dedup();
     let failures = names.into_iter().filter_map(|name| {
         let entry = find(name)?;
-        renewal_failure(entry, (kind, name))
+        renewal_failure(entry, kind, name)
     });
     failures.collect()
 }
 
 /// The condition that a certificate could not be renewed; `None`: it is in order, or there is none yet.
-fn renewal_failure(
-    entry: &ParsedConfigEntry,
-    (kind, name): (&str, &str),
-) -> Option<GatewayCondition> {
+fn renewal_failure(entry: &ParsedConfigEntry, kind: &str, name: &str) -> Option<GatewayCondition> {
     let state = entry
         .acme
         .as_deref()

@@ -74,7 +74,7 @@ pub fn bind(
                     .filter_map(|group| bound_listener(&listeners, group))
                     .collect(),
                 conditions: listeners.conditions(),
-                unserved_routes: unserved_routes((gateway, body), routes, facts),
+                unserved_routes: unserved_routes(gateway, body, routes, facts),
             }
         }
         ConfigEntryBody::IngressGateway(body) => ingress::bind(gateway, body, facts),
@@ -83,7 +83,8 @@ pub fn bind(
 }
 
 fn unserved_routes(
-    (entry, gateway): (&ParsedConfigEntry, &ApiGateway),
+    entry: &ParsedConfigEntry,
+    gateway: &ApiGateway,
     routes: &[Arc<ParsedConfigEntry>],
     facts: &dyn GatewayFacts,
 ) -> Vec<String> {
@@ -248,7 +249,7 @@ fn bound_listener(listeners: &ApiGatewayListeners<'_>, group: &[usize]) -> Optio
         hostname: first.hostname.clone(),
         redirects_to_https: is_http && !has_tls && wants_https(listeners.entry),
         tls,
-        hosts: bound_hosts(&first.hostname, (&routes, &refused), &settings),
+        hosts: bound_hosts(&first.hostname, &routes, &refused, &settings),
         max_request_headers_kb: sizes.max().unwrap_or_default(),
     })
 }
@@ -280,7 +281,8 @@ fn tls_settings(gateway: &ApiGateway, listeners: &[&ApiListener], is_broken: boo
 /// The second routes are not accepted: their rules keep their requests, but call no service.
 fn bound_hosts(
     listener: &str,
-    (routes, refused): (&[GatewayRoute<'_>], &[GatewayRoute<'_>]),
+    routes: &[GatewayRoute<'_>],
+    refused: &[GatewayRoute<'_>],
     settings: &RuleSettings<'_>,
 ) -> Vec<BoundHost> {
     let mut hosts: BTreeMap<HostOrder, Vec<OrderedRule>> = BTreeMap::new();

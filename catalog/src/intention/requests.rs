@@ -147,7 +147,7 @@ impl CompiledIntention {
     }
 
     fn applies_to(&self, caller: CallingService<'_>) -> bool {
-        source_matches((&self.source, &self.peer), caller)
+        source_matches(&self.source, &self.peer, caller)
     }
 }
 

@@ -159,7 +159,7 @@ impl Simulation {
             self.watch = Some((now, known));
             return;
         };
-        let Some((index, record)) = self.store.poll(WATCHED, sent_index, (start, WAIT)) else {
+        let Some((index, record)) = self.store.poll(WATCHED, sent_index, start, WAIT) else {
             return;
         };
         self.answers.push(WatchAnswer {

@@ -298,7 +298,8 @@ impl PlantedStore {
         &self,
         key: usize,
         sent_index: u64,
-        (start, wait): (u64, u64),
+        start: u64,
+        wait: u64,
     ) -> Option<(u64, Option<KvRecord>)> {
         let is_missed = |version: &KeyVersion| {
             (start..start + 10).contains(&version.at) && version.index > sent_index

@@ -196,7 +196,7 @@ impl<'a> GatewayBuilder<'a> {
                 Some(certificate)
             });
             let certificates: Vec<_> = certificates.collect();
-            listener.tls = self.server((port, plan), tls, &certificates);
+            listener.tls = self.server(port, plan, tls, &certificates);
         }
         listener
     }
@@ -241,7 +241,8 @@ impl<'a> GatewayBuilder<'a> {
 
     fn server(
         &mut self,
-        (port, listener): (&GatewayPortPlan, &GatewayListenerPlan),
+        port: &GatewayPortPlan,
+        listener: &GatewayListenerPlan,
         plan: &GatewayTlsPlan,
         certificates: &[Arc<PublicCertificate>],
     ) -> Option<Arc<ServerConfig>> {

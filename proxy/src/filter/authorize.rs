@@ -241,7 +241,7 @@ impl RequestAuthorizer {
         headers.extend(own);
         let body = request.body.as_ref().map_or(&[][..], |(body, _)| body);
         let target = format!("{}{}", http.path_prefix, request.target);
-        message((request.method, &target, request.host), &headers, body)
+        message(request.method, &target, request.host, &headers, body)
     }
 
     fn grpc_question(
@@ -296,11 +296,9 @@ impl RequestAuthorizer {
         headers.extend_from_slice(&request.trace);
         headers.extend(fixed(&grpc.initial_metadata));
         message(
-            (
-                "POST",
-                "/envoy.service.auth.v3.Authorization/Check",
-                &grpc.authority,
-            ),
+            "POST",
+            "/envoy.service.auth.v3.Authorization/Check",
+            &grpc.authority,
             &headers,
             &body,
         )
@@ -602,7 +600,9 @@ fn pair(name: &str, value: &str) -> (String, String) {
 }
 
 fn message(
-    (method, target, host): (&str, &str, &str),
+    method: &str,
+    target: &str,
+    host: &str,
     headers: &HeaderList,
     body: &[u8],
 ) -> (BytesMut, BytesMut) {

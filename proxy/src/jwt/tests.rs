@@ -78,7 +78,9 @@ fn verify(
     verifier: &RequestTokenVerifier,
     providers: Value,
     cache: &mut VerifiedTokenCache,
-    (lines, query, now): (&str, &str, i64),
+    lines: &str,
+    query: &str,
+    now: i64,
 ) -> Result<VerifiedTokens, TokenRefusal> {
     let wanted = requirement(providers);
     with_request(lines, query, |request| {
@@ -239,7 +241,7 @@ fn assert_token(verifier: &RequestTokenVerifier, what: &str, token: &str, expect
     let mut cache = VerifiedTokenCache::default();
     // The second time, valid tokens are known.
     for _ in 0..2 {
-        let result = verify(verifier, providers.clone(), &mut cache, (&lines, "", NOW));
+        let result = verify(verifier, providers.clone(), &mut cache, &lines, "", NOW);
         assert_eq!(reason(&result), expected, "{what}: {result:?}");
     }
 }
@@ -253,12 +255,7 @@ fn all_algorithms_with_a_public_key_are_verified() {
         let verifier = RequestTokenVerifier::new(&[corp(&[&TestKey::new("k0", "ES256"), &key])]);
         let lines = format!("authorization: bearer {}", key.sign(&claims(&json!({}))));
         let cache = &mut VerifiedTokenCache::default();
-        let result = verify(
-            &verifier,
-            json!([{"Name": "Corp"}]),
-            cache,
-            (&lines, "", NOW),
-        );
+        let result = verify(&verifier, json!([{"Name": "Corp"}]), cache, &lines, "", NOW);
         assert_eq!(reason(&result), "", "{algorithm}: {result:?}");
     }
 }
@@ -275,7 +272,9 @@ fn a_known_token_is_refused_when_it_expires_and_when_the_keys_change() {
             &verifier,
             json!([{"Name": "corp"}]),
             cache,
-            (&lines, "", now),
+            &lines,
+            "",
+            now,
         ))
     };
     assert_eq!(ask(&old, NOW), "");
@@ -366,7 +365,9 @@ fn tokens_are_found_at_the_providers_locations() {
             &verifier,
             json!([{"Name": "corp"}]),
             cache,
-            (&lines, &query, NOW),
+            &lines,
+            &query,
+            NOW,
         );
         assert_eq!(reason(&result), expected, "{lines} {query}");
         if let Ok(verified) = result {
@@ -426,12 +427,7 @@ fn a_token_waits_for_the_newest_keys_once() {
             ..corp(&[&known])
         };
         let verifier = RequestTokenVerifier::new(&[provider]);
-        let result = verify(
-            &verifier,
-            json!([{"Name": "corp"}]),
-            cache,
-            (&lines, "", now),
-        );
+        let result = verify(&verifier, json!([{"Name": "corp"}]), cache, &lines, "", now);
         let waits = result
             .as_ref()
             .err()

@@ -229,7 +229,8 @@ impl ProxyShard {
     pub(super) async fn serve_plaintext(
         &self,
         service: &MeshService,
-        (inbound, application): (&InboundListener, &TcpOrUnixAddress),
+        inbound: &InboundListener,
+        application: &TcpOrUnixAddress,
         (stream, address): (AppSocket, Option<SocketAddr>),
     ) {
         if inbound.plaintext != PlaintextPolicy::Accept {

@@ -89,7 +89,7 @@ impl ContainerListeners {
                 Some((same, sockets)) if same == ports => Ok(sockets),
                 // Without the policy its calls to the outside would be denied. Until it is captured, they wait.
                 None if config.egress.is_none() && service.gateway_ports.is_empty() => continue,
-                _ => self.listen((&service.id, &ports), &container.namespace, given),
+                _ => self.listen(&service.id, &ports, &container.namespace, given),
             };
             match sockets {
                 Ok(sockets) => _ = self.open.insert(namespace.clone(), (ports, sockets)),
@@ -123,7 +123,8 @@ impl ContainerListeners {
 
     fn listen(
         &self,
-        (id, ports): (&Arc<str>, &ContainerPorts),
+        id: &Arc<str>,
+        ports: &ContainerPorts,
         namespace: &NetworkNamespace,
         given: &mut Vec<PassedListener>,
     ) -> io::Result<Vec<ContainerSocket>> {

@@ -114,9 +114,7 @@ impl ContainerNames {
             .strip_suffix(&container.plan.domain)
             .and_then(|rest| rest.strip_suffix('.'))
         {
-            let answer = self
-                .answer_in_domain(container, (&query, packet), rest)
-                .await;
+            let answer = self.answer_in_domain(container, &query, packet, rest).await;
             if answer.as_deref().and_then(response_code) == Some(ResponseCode::NXDomain)
                 && let Some(resolved) = ask_resolver_in_domain(container, packet).await
             {
@@ -254,7 +252,8 @@ impl ContainerNames {
     async fn answer_in_domain(
         &self,
         container: &CapturedContainer,
-        (query, packet): (&Message, &[u8]),
+        query: &Message,
+        packet: &[u8],
         name: &str,
     ) -> Option<Vec<u8>> {
         let Some(wanted) = ServiceQuery::parse(name) else {
@@ -311,7 +310,7 @@ impl ContainerNames {
             return Ok(found);
         }
         let is_silent = Cell::new(false);
-        let ask = async |name, kind| self.records(container, (name, kind), &is_silent).await;
+        let ask = async |name, kind| self.records(container, name, kind, &is_silent).await;
         let mut found = project::find(wanted, container.plan.project.as_ref(), ask).await?;
         // A service loses its address with its last instance, but may have a failover.
         if found.virtual_address.is_none() {
@@ -336,7 +335,7 @@ impl ContainerNames {
         let here = config.services.iter().find_map(|local| {
             let name = ServiceName::parse(&local.name);
             let plan = &local.container()?.plan;
-            let is_meant = wanted.means(own, (name, plan.project.as_ref()));
+            let is_meant = wanted.means(own, name, plan.project.as_ref());
             Some(found(
                 name.namespace(),
                 plan.virtual_address.filter(|_| is_meant)?,
@@ -364,7 +363,8 @@ impl ContainerNames {
     async fn records(
         &self,
         container: &CapturedContainer,
-        (name, kind): (String, RecordType),
+        name: String,
+        kind: RecordType,
         is_silent: &Cell<bool>,
     ) -> Result<Vec<String>, ResponseCode> {
         let last = self.last_answers.borrow().get(&name).cloned();

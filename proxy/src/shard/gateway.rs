@@ -78,7 +78,7 @@ impl ProxyShard {
         let passes_tls = listener.is_some_and(|listener| listener.passes_tls);
         if port.http.is_some() && !passes_tls {
             return self
-                .serve_outside_requests(service, port, client, (local, received))
+                .serve_outside_requests(service, port, client, local, received)
                 .await;
         }
         let upstream = listener.and_then(|listener| {
@@ -104,7 +104,7 @@ impl ProxyShard {
                     self.recorder.turn_client_away(&service.name, &cause);
                     return self
                         .recorder
-                        .write_refusal(&service, &pair, (&cause, false), ends);
+                        .write_refusal(&service, &pair, &cause, false, ends);
                 }
                 let local = local.replay(received);
                 self.forward_connection((&service, upstream), &pair, ends, local, None)

@@ -89,7 +89,7 @@ impl CallerHandshakes {
         } else {
             &service.identity.plain_server
         };
-        self.handshake_with(service, stream, (received, config.clone()), &is_admitted)
+        self.handshake_with(service, stream, received, config.clone(), &is_admitted)
             .await
     }
 
@@ -99,7 +99,8 @@ impl CallerHandshakes {
         &self,
         service: &MeshService,
         stream: TcpStream,
-        (received, config): (BytesMut, Arc<ServerConfig>),
+        received: BytesMut,
+        config: Arc<ServerConfig>,
         is_admitted: &dyn Fn(Option<&str>) -> bool,
     ) -> Result<AuthenticatedConnection, RefusalCause> {
         let handshake = handshake::accept(config, stream, received).await;

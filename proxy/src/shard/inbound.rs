@@ -58,7 +58,7 @@ impl ProxyShard {
             && let Some(application) = captured::wanted_application(&stream, &inbound)
         {
             return self
-                .serve_plaintext(&service, (&inbound, application), (stream.into(), address))
+                .serve_plaintext(&service, &inbound, application, (stream.into(), address))
                 .await;
         }
         let proving = self.handshakes.authenticate(&service, stream);
@@ -124,7 +124,8 @@ impl ProxyShard {
         let began = self.context.clock.monotonic();
         let (_permit, application) = match self
             .admit(
-                (service, inbound),
+                service,
+                inbound,
                 port.as_deref(),
                 caller,
                 caller.source_in_pod(),
@@ -214,13 +215,13 @@ impl ProxyShard {
                 return Box::pin(self.serve_direct_http(service, own_port, caller, pipe)).await;
             }
             return self
-                .answer_requests((service, port), caller, HttpConnection::new(pipe))
+                .answer_requests(service, port, caller, HttpConnection::new(pipe))
                 .await;
         }
         let pair = pair(service, caller);
         let began = self.context.clock.monotonic();
         let (_permit, application) = match self
-            .admit((service, inbound), port, caller, caller.source_in_pod())
+            .admit(service, inbound, port, caller, caller.source_in_pod())
             .await
         {
             Ok(admitted) => admitted,
@@ -248,7 +249,8 @@ impl ProxyShard {
     pub(super) async fn call_local_service(
         &self,
         from: &Arc<MeshService>,
-        (outbound, port): (Option<&OutboundListener>, Option<&str>),
+        outbound: Option<&OutboundListener>,
+        port: Option<&str>,
         to: &Arc<MeshService>,
         local: AppSocket,
         mut counter: ByteCounter,
@@ -274,7 +276,7 @@ impl ProxyShard {
             .and_then(|_| local.peer())
             .map(|address| address.ip());
         let began = self.context.clock.monotonic();
-        let (_permit, application) = match self.admit((to, inbound), port, &caller, source).await {
+        let (_permit, application) = match self.admit(to, inbound, port, &caller, source).await {
             Ok(admitted) => admitted,
             Err(cause) => {
                 self.recorder
@@ -324,7 +326,8 @@ impl ProxyShard {
     /// Authorizes a caller and connects to the application's `port`, or to an instance outside the mesh.
     async fn admit(
         &self,
-        (service, inbound): (&Arc<MeshService>, &InboundListener),
+        service: &Arc<MeshService>,
+        inbound: &InboundListener,
         port: Option<&str>,
         caller: &AuthenticatedCaller,
         source: Option<IpAddr>,

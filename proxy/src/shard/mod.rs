@@ -322,7 +322,7 @@ impl ShardHandle {
                 questions: ConcurrencyLimit::new(http::QUESTIONS_MAX),
                 context,
             });
-            let running = shard.clone().run(number == 0, (ports, given), inbox);
+            let running = shard.clone().run(number == 0, ports, given, inbox);
             runtime.block_on(running);
             // This ends the remaining connections, which are counted then.
             drop(runtime);
@@ -408,7 +408,8 @@ impl ProxyShard {
     async fn run(
         self: Rc<Self>,
         listens_at_paths: bool,
-        (ports, given): (SharedPorts, Vec<PassedListener>),
+        ports: SharedPorts,
+        given: Vec<PassedListener>,
         mut inbox: mpsc::Receiver<ShardCommand>,
     ) {
         let began = self.context.clock.monotonic();

@@ -40,7 +40,7 @@ impl ProxyShard {
     ) {
         if let Some(http) = outbound.http {
             return self
-                .call_requests((service, outbound), http, local, None, call)
+                .call_requests(service, outbound, http, local, None, call)
                 .await;
         }
         let pair = outbound_pair(&service, outbound.destination.clone());
@@ -69,7 +69,7 @@ impl ProxyShard {
         let port = NumberedPort::from(to).name();
         let counter = self.recorder.opened(&pair);
         let (outcome, refused) = self
-            .call_local_service(service, (None, Some(&port)), called, local, counter)
+            .call_local_service(service, None, Some(&port), called, local, counter)
             .await;
         if let Some(local) = refused {
             local.abort_on_close();
@@ -207,7 +207,8 @@ impl ProxyShard {
             UpstreamConnection::SameNode(target) => {
                 self.call_local_service(
                     service,
-                    (Some(outbound), port.as_deref()),
+                    Some(outbound),
+                    port.as_deref(),
                     &target,
                     local,
                     counter,

@@ -212,7 +212,7 @@ async fn route_requests(
         };
         shard
             .handshakes
-            .handshake_with(&service, stream, (received, config), &is_admitted)
+            .handshake_with(&service, stream, received, config, &is_admitted)
             .await
     };
     let (caller, stream) = shard.handshakes.in_time(HELLO_TIMEOUT, handshake).await?;
@@ -221,13 +221,7 @@ async fn route_requests(
     };
     let socket = OutsideTlsStream::Rustls(stream).into();
     shard
-        .call_requests(
-            (service, outbound),
-            http,
-            socket,
-            Some(Rc::new(caller)),
-            None,
-        )
+        .call_requests(service, outbound, http, socket, Some(Rc::new(caller)), None)
         .await;
     Ok(())
 }

@@ -83,7 +83,7 @@ impl ProxyShard {
                 let inbound = service.inbound.as_ref().unwrap_or(&inbound);
                 let caller = (AppSocket::from(stream).replay(received), address);
                 return self
-                    .serve_plaintext(&service, (inbound, &TcpOrUnixAddress::Tcp(wanted)), caller)
+                    .serve_plaintext(&service, inbound, &TcpOrUnixAddress::Tcp(wanted), caller)
                     .await;
             }
         };

@@ -46,7 +46,7 @@ impl CertificateAuthority {
             &sign.node,
         );
         let id = id.map_err(|why| invalid_request(why.reason(), why.to_string()))?;
-        let leaf = self.sign_port(&row, (&id, &names), &sign.csr).await?;
+        let leaf = self.sign_port(&row, &id, &names, &sign.csr).await?;
         tracing::info!(ca.serial = %leaf.serial, ca.root = %leaf.root_id, node.name = %sign.node, "certificate of an agent's ports signed");
         Ok(leaf)
     }

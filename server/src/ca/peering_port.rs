@@ -29,7 +29,7 @@ impl CertificateAuthority {
             datacenter: name.datacenter.clone(),
         };
         let leaf = self
-            .sign_port(&row, (&id, &[name.to_string()]), &sign.csr)
+            .sign_port(&row, &id, &[name.to_string()], &sign.csr)
             .await?;
         tracing::info!(ca.serial = %leaf.serial, ca.root = %leaf.root_id, caller = %sign.caller, "certificate of a peering port signed");
         Ok(leaf)
@@ -39,7 +39,8 @@ impl CertificateAuthority {
     pub(super) async fn sign_port(
         &self,
         row: &v1::MeshCa,
-        (id, names): (&SpiffeId, &[String]),
+        id: &SpiffeId,
+        names: &[String],
         csr: &[u8],
     ) -> Result<v1::CaLeaf, CaError> {
         let signing = self.open_active_root(row)?;

@@ -52,7 +52,8 @@ impl ServerPeerings {
     pub(super) async fn trade_token(
         &self,
         wanted: &v1::Peering,
-        (servers, token): (&PeerServers, &PeeringToken),
+        servers: &PeerServers,
+        token: &PeeringToken,
         secret: &Secret<String>,
     ) -> Result<(), PeeringError> {
         if !is_through_gateways(&self.core.state()) {

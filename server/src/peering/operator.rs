@@ -138,8 +138,7 @@ impl PeeringOperator for ServerPeerings {
             roots: token.ca.clone(),
             addresses: record.server_addresses.clone(),
         };
-        self.trade_token(&record, (&servers, &token), &secret)
-            .await?;
+        self.trade_token(&record, &servers, &token, &secret).await?;
         // Unconditional: the trade has voided the earlier secret, so this record has the only valid one.
         let written = self.write(Change::Put(record), None).await;
         written.map_err(|why| {

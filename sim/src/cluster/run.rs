@@ -229,7 +229,8 @@ impl ClusterRun {
             number,
             self.scheduler.process(self.rng.random()),
             self.disks.entry(number).or_default().clone(),
-            (self.network.clone(), self.gossip.clone()),
+            self.network.clone(),
+            self.gossip.clone(),
             self.begun,
             self.rng.random(),
         );

@@ -89,7 +89,8 @@ impl SimulatedServer {
         number: u64,
         process: SimulatedProcess,
         disk: ServerDisk,
-        (network, gossip): (SimulatedNetwork, GossipPool),
+        network: SimulatedNetwork,
+        gossip: GossipPool,
         begun: Instant,
         seed: u64,
     ) -> Result<Self, String> {
@@ -157,7 +158,7 @@ async fn perform_duties(number: u64, server: SimulatedServer, gossip: GossipPool
         sleep(ReplicaDuties::INTERVAL).await;
         let (members, removed) = gossip.members(number);
         duties
-            .perform(&server.raft, (&members, &removed), DATACENTER)
+            .perform(&server.raft, &members, &removed, DATACENTER)
             .await;
     }
 }

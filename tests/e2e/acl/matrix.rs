@@ -85,7 +85,7 @@ fn run(stage: &Stage, sample: &Sample) -> Vec<String> {
     ];
     let responses: Vec<(Caller, Response)> = callers
         .iter()
-        .map(|(caller, token)| (*caller, send(stage, (sample.method, &path), &body, token)))
+        .map(|(caller, token)| (*caller, send(stage, sample.method, &path, &body, token)))
         .collect();
     let mut problems: Vec<String> = responses
         .iter()
@@ -111,7 +111,7 @@ fn run(stage: &Stage, sample: &Sample) -> Vec<String> {
     problems
 }
 
-fn send(stage: &Stage, (method, path): (&str, &str), body: &str, token: &str) -> Response {
+fn send(stage: &Stage, method: &str, path: &str, body: &str, token: &str) -> Response {
     let api = stage.api.with_token(token);
     // These responses never end.
     let is_endless = path.ends_with("/monitor") || path.contains("/ui/events?");

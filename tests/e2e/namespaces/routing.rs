@@ -16,7 +16,7 @@ fn create_namespace(w: &World, name: &str) {
 }
 
 /// Starts a service with its sidecar at the server. Its application answers with `NAMESPACE/NAME`.
-fn start(w: &World, (namespace, name): (&str, &str), port: u16, upstreams: Value) -> Application {
+fn start(w: &World, namespace: &str, name: &str, port: u16, upstreams: Value) -> Application {
     let key = format!("{namespace}/{name}");
     let application = Application::start(&key, &format!("{}:{port}", w.address(1)));
     let mut sidecar = proxy(name, port + 12_000, application.address(), &[]);
@@ -51,7 +51,7 @@ fn a_gateway_serves_the_same_name_of_two_namespaces() {
     );
     let _web = [("default", 9_000), ("shop", 9_001)].map(|(namespace, port)| {
         intend(&at, "shop/front", &format!("{namespace}/web"), "allow");
-        start(&w, (namespace, "web"), port, json!([]))
+        start(&w, namespace, "web", port, json!([]))
     });
     let services = json!([{"Name": "*"}, {"Name": "web", "Namespace": "default"}]);
     at.write_entry(
@@ -111,7 +111,7 @@ fn a_peer_calls_a_service_in_a_namespace_that_it_does_not_have() {
     create_namespace(&west, "mail");
     start_mesh_gateway(&east);
     let _db = [("default", 9_000), ("shop", 9_001)]
-        .map(|(namespace, port)| start(&east, (namespace, "db"), port, json!([])));
+        .map(|(namespace, port)| start(&east, namespace, "db", port, json!([])));
     let post = |w: &World, path: &str, body: Value| {
         w.until(path, || {
             let reply = w
@@ -136,7 +136,7 @@ fn a_peer_calls_a_service_in_a_namespace_that_it_does_not_have() {
     );
     let upstream = json!([{"DestinationName": "db", "DestinationNamespace": "shop", "DestinationPeer": "east",
         "LocalBindAddress": west.address(1), "LocalBindPort": 9_191}]);
-    let _web = start(&west, ("mail", "web"), 9_000, upstream);
+    let _web = start(&west, "mail", "web", 9_000, upstream);
     answers(&west, 9_191, "shop/db");
 
     let exported =
@@ -174,10 +174,10 @@ fn a_secondary_datacenter_follows_namespaces_and_calls_into_them() {
     });
     start_mesh_gateway(&first);
     let _db = [("default", 9_000), ("shop", 9_001)]
-        .map(|(namespace, port)| start(&first, (namespace, "db"), port, json!([])));
+        .map(|(namespace, port)| start(&first, namespace, "db", port, json!([])));
     let upstream = json!([{"DestinationName": "db", "MeshGateway": {"Mode": "remote"},
         "LocalBindAddress": second.address(1), "LocalBindPort": 9_191}]);
-    let _web = start(&second, ("shop", "web"), 9_000, upstream);
+    let _web = start(&second, "shop", "web", 9_000, upstream);
     answers(&second, 9_191, "shop/db");
 
     // A namespace that is still in use there stays, and delays nothing else.

@@ -66,7 +66,8 @@ impl From<TemporaryCredentials> for AwsCredentials {
 pub(super) async fn find(
     context: &DiscoveryContext,
     query: &CloudJoinQuery,
-    (metadata, region): (&InstanceMetadata<'_>, &str),
+    metadata: &InstanceMetadata<'_>,
+    region: &str,
 ) -> Result<AwsCredentials, DiscoveryError> {
     let parameters = AwsCredentials::new(
         query.get("access_key_id"),
@@ -90,7 +91,7 @@ pub(super) async fn find(
     }
     let named = context.variable(&["AWS_PROFILE"]);
     match (
-        of_profile(context, (metadata, region), named.unwrap_or("default"), 0).await?,
+        of_profile(context, metadata, region, named.unwrap_or("default"), 0).await?,
         named,
     ) {
         (Some(found), _) => Ok(found),
@@ -135,7 +136,8 @@ async fn of_machine(
 /// `depth`: number of profiles that have led to this one.
 async fn of_profile(
     context: &DiscoveryContext,
-    (metadata, region): (&InstanceMetadata<'_>, &str),
+    metadata: &InstanceMetadata<'_>,
+    region: &str,
     name: &str,
     depth: usize,
 ) -> Result<Option<AwsCredentials>, DiscoveryError> {
@@ -165,7 +167,7 @@ async fn of_profile(
             .map(Some);
         }
         (_, Some(other), _) if other != name && depth < PROFILE_CHAIN_MAX => {
-            Box::pin(of_profile(context, (metadata, region), other, depth + 1)).await?
+            Box::pin(of_profile(context, metadata, region, other, depth + 1)).await?
         }
         (_, _, Some("Environment")) => of_environment(context),
         (_, _, Some(_)) => Some(of_machine(context, metadata).await?),

@@ -33,7 +33,7 @@ pub(crate) async fn addresses(
     let region = region(context, query, &metadata).await?;
     let caller = AwsCaller {
         client: CloudHttpClient::for_api(context)?,
-        credentials: credentials::find(context, query, (&metadata, &region)).await?,
+        credentials: credentials::find(context, query, &metadata, &region).await?,
         url: match query.get("endpoint") {
             Some(endpoint) => endpoint.to_owned(),
             None => api_url(context, "EC2", &context.endpoints.aws_ec2, &region),

@@ -112,7 +112,8 @@ impl DnsResolver {
         &self,
         packet: &[u8],
         inputs: ResponseInputs,
-        (order, orders): (usize, usize),
+        order: usize,
+        orders: usize,
         response: &EncodedResponse,
     ) {
         let query = &packet[ID_BYTES..];

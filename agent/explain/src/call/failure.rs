@@ -38,7 +38,9 @@ pub(super) fn failure_step(
     if let Some(step) = super::probe::probe_fault(
         cluster,
         &failure,
-        (&case.destination.name, &place, node.as_deref()),
+        &case.destination.name,
+        &place,
+        node.as_deref(),
     ) {
         return Some(step);
     }
@@ -89,7 +91,8 @@ pub(super) fn failure_step(
                 case.facts.cluster.reader,
                 Kind::ServiceDefaults,
                 &case.destination.name,
-                ("Protocol", json!("tcp")),
+                "Protocol",
+                json!("tcp"),
             )),
         "proxy.rate" => LIMITS
             .failed(format!(
@@ -102,7 +105,8 @@ pub(super) fn failure_step(
                 case.facts.cluster.reader,
                 Kind::ServiceDefaults,
                 &case.destination.name,
-                ("RateLimits", json!(null)),
+                "RateLimits",
+                json!(null),
             )),
         "proxy.limit" | "proxy.pending" | "proxy.handshakes" | "proxy.tunnels" => {
             limit_reached(case, &failure)
@@ -483,7 +487,8 @@ fn too_slow(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
                 reader,
                 Kind::ServiceDefaults,
                 destination,
-                ("LocalRequestTimeoutMs", json!(took.max(1_000) * 4)),
+                "LocalRequestTimeoutMs",
+                json!(took.max(1_000) * 4),
             )),
     }
 }

@@ -300,7 +300,7 @@ impl<'a> RouteSearch<'a> {
                 }
             }
             GatewayDecision::Redirect { rule, location } => {
-                self.redirect(&request, (port, host), rule, &location)
+                self.redirect(&request, port, host, rule, &location)
             }
             GatewayDecision::NoRoute => {
                 let text =
@@ -326,7 +326,8 @@ impl<'a> RouteSearch<'a> {
     fn redirect(
         &self,
         request: &str,
-        (port, host): (u16, &str),
+        port: u16,
+        host: &str,
         rule: Option<&BoundRule>,
         location: &str,
     ) -> ExplainStep {

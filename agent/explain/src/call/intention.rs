@@ -236,7 +236,8 @@ fn judged(
                 reader,
                 Kind::ServiceDefaults,
                 service,
-                ("Protocol", json!("http")),
+                "Protocol",
+                json!("http"),
             ),
         ),
         "intention.jwt" => (
@@ -247,7 +248,8 @@ fn judged(
                 reader,
                 Kind::ServiceDefaults,
                 service,
-                ("Protocol", json!("http")),
+                "Protocol",
+                json!("http"),
             ),
         ),
         "intention.deny" if is_of_other_namespace(caller, decision) => (
@@ -266,7 +268,7 @@ fn judged(
         _ if !rule.is_empty() => (
             format!("no permission of the intention {rule} allows {request}"),
             change_intentions(case, decision, |entry| {
-                permit(entry, decision, (method, path));
+                permit(entry, decision, method, path);
             }),
         ),
         _ => (
@@ -370,7 +372,7 @@ fn change_intentions(
 }
 
 /// Adds a permission for one request before the others of the deciding source.
-fn permit(entry: &mut Value, decision: &IntentionDecision, (method, path): (&str, &str)) {
+fn permit(entry: &mut Value, decision: &IntentionDecision, method: &str, path: &str) {
     let Some(rule) = &decision.matched else {
         return;
     };

@@ -231,8 +231,7 @@ impl RemoteCall<'_, '_> {
         let reason = request.reason.as_str();
         let detail = crate::failure_cause(request);
         let there = format!("in the cluster of {place}");
-        if let Some(step) =
-            probe::probe_fault(&self.facts.cluster, failure, (service, &there, None))
+        if let Some(step) = probe::probe_fault(&self.facts.cluster, failure, service, &there, None)
         {
             return step;
         }

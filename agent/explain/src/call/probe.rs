@@ -80,7 +80,9 @@ pub(super) fn observed_steps<'a>(
 pub(super) fn probe_fault(
     cluster: &ClusterFacts<'_>,
     failure: &ObservedFailure<'_>,
-    (service, place, node): (&str, &str, Option<&str>),
+    service: &str,
+    place: &str,
+    node: Option<&str>,
 ) -> Option<ExplainStep> {
     let request = failure.request;
     let from = cluster.node_name(failure.node);

@@ -318,7 +318,8 @@ fn problem(
                 .mended_by(free_port(
                     detail,
                     &observed.listen,
-                    (proxy.id(), &node),
+                    proxy.id(),
+                    &node,
                     other,
                 )),
         );

@@ -172,7 +172,7 @@ fn registered_upstream(
         return UPSTREAM
             .failed(text)
             .because("proxy.listen")
-            .mended_by(free_port(detail, &bind, (proxy.id(), &node), other));
+            .mended_by(free_port(detail, &bind, proxy.id(), &node, other));
     }
     let caller = &case.caller.name;
     let destination = &case.destination.name;
@@ -218,7 +218,8 @@ fn missing_port(
 pub(super) fn free_port(
     detail: &str,
     address: &str,
-    (id, node): (&str, &str),
+    id: &str,
+    node: &str,
     other: String,
 ) -> String {
     if detail.ends_with(OWN_CONFLICT) {

@@ -86,6 +86,7 @@ fn set_protocol(case: &CallCase<'_>, protocol: &str) -> String {
         case.facts.cluster.reader,
         Kind::ServiceDefaults,
         &case.destination.name,
-        ("Protocol", json!(protocol)),
+        "Protocol",
+        json!(protocol),
     )
 }

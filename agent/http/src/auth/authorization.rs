@@ -128,7 +128,8 @@ impl RouteAuthorization {
     pub(crate) fn require_for_id(
         &self,
         resource: AclResource,
-        (name, id): (&str, &str),
+        name: &str,
+        id: &str,
         access: AclAccess,
     ) -> Result<(), ApiError> {
         self.require(resource, name.as_bytes(), access)

@@ -144,7 +144,8 @@ fn write_service(
     match reader.txn_service(node, &wanted) {
         Some(stored) => call.guard.require_for_id(
             AclResource::Service,
-            (&stored.qualified_name(), id),
+            &stored.qualified_name(),
+            id,
             AclAccess::Write,
         ),
         None => Ok(()),
@@ -158,7 +159,8 @@ fn write_owner(call: &ApiCall, check: &v1::Check) -> Result<(), ApiError> {
     } else {
         call.guard.require_for_id(
             AclResource::Service,
-            (&check.qualified_service_name(), &check.id),
+            &check.qualified_service_name(),
+            &check.id,
             AclAccess::Write,
         )
     }

@@ -196,7 +196,7 @@ async fn written(call: &mut ApiCall, in_path: &str) -> Result<v1::Namespace, Api
         }
     };
     let partition = body.text("Partition")?;
-    refuse_enterprise_scope(Some(&partition), ("field", "Partition"), "Partitions are")?;
+    refuse_enterprise_scope(Some(&partition), "field", "Partition", "Partitions are")?;
     if let Some(acls) = body.object("ACLs")?
         && !(acls.objects("PolicyDefaults")?.is_empty() && acls.objects("RoleDefaults")?.is_empty())
     {

@@ -88,7 +88,7 @@ fn peering_arguments(body: &Value) -> Result<JsonObject<'_>, ApiError> {
     }
     let object = JsonObject::root(body)?;
     let partition = object.text("Partition")?;
-    refuse_enterprise_scope(Some(&partition), ("field", "Partition"), "Partitions are")?;
+    refuse_enterprise_scope(Some(&partition), "field", "Partition", "Partitions are")?;
     Ok(object)
 }
 

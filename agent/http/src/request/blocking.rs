@@ -174,7 +174,7 @@ async fn run_read(
     let (found, waited) = if options.index == 0 {
         let state = eyes.state();
         let trace = ReadTrace::off();
-        let found = evaluate_read((&state, eyes.peer(call)), None, &trace, &look);
+        let found = evaluate_read(&state, eyes.peer(call), None, &trace, &look);
         (found, false)
     } else {
         let _slot = api
@@ -195,7 +195,8 @@ async fn run_read(
         let reserved = Box::pin(api.response_memory.wait_for_room(reply)).await?;
         call.renew_permissions().await?;
         let found = evaluate_read(
-            (&eyes.state(), eyes.peer(call)),
+            &eyes.state(),
+            eyes.peer(call),
             None,
             &ReadTrace::off(),
             &look,
@@ -226,19 +227,15 @@ fn read_by_lease(
         return None;
     }
     let term = backend.begin_lease_read()?;
-    let found = evaluate_read(
-        (&backend.state(), call.peer()),
-        None,
-        &ReadTrace::off(),
-        look,
-    );
+    let found = evaluate_read(&backend.state(), call.peer(), None, &ReadTrace::off(), look);
     // Not earlier: there may have been another leader while the state was read.
     backend.end_lease_read(term).then_some(found)
 }
 
 /// `peer`: the cluster whose imported services are read in place of the state's own.
 fn evaluate_read(
-    (state, peer): (&CatalogState, Option<&str>),
+    state: &CatalogState,
+    peer: Option<&str>,
     since: Option<u64>,
     trace: &ReadTrace,
     look: &ReadQuery<'_>,
@@ -508,7 +505,7 @@ impl<'a> BlockingWait<'a> {
         }
         let trace = ReadTrace::on();
         let peer = self.source.peer(self.call);
-        let found = evaluate_read((&state, peer), Some(self.index), &trace, look);
+        let found = evaluate_read(&state, peer, Some(self.index), &trace, look);
         self.is_ahead = found.index.max(1) < self.index;
         (trace.into_topics(), self.is_newer(&found).then_some(found))
     }
@@ -557,7 +554,7 @@ impl<'a> BlockingWait<'a> {
     fn evaluate_at_end(&self, look: &ReadQuery<'_>) -> ReadResult {
         let state = self.source.state();
         let peer = self.source.peer(self.call);
-        evaluate_read((&state, peer), None, &ReadTrace::off(), look)
+        evaluate_read(&state, peer, None, &ReadTrace::off(), look)
     }
 }
 

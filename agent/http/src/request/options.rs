@@ -126,7 +126,7 @@ fn cache_control(headers: &HeaderMap) -> CacheControl {
 /// Refuses requests for a partition.
 pub(crate) fn check_scope(query: &QueryString) -> Result<(), ApiError> {
     let name = "partition";
-    refuse_enterprise_scope(query.get(name), ("query parameter", name), "Partitions are")
+    refuse_enterprise_scope(query.get(name), "query parameter", name, "Partitions are")
 }
 
 /// Refuses requests whose headers name a partition.
@@ -134,13 +134,14 @@ pub(crate) fn check_scope_headers(headers: &HeaderMap) -> Result<(), ApiError> {
     let name = "X-Consul-Partition";
     headers.get_all(name).iter().try_for_each(|value| {
         let sent = String::from_utf8_lossy(value.as_bytes());
-        refuse_enterprise_scope(Some(&sent), ("header", name), "Partitions are")
+        refuse_enterprise_scope(Some(&sent), "header", name, "Partitions are")
     })
 }
 
 pub(crate) fn refuse_enterprise_scope(
     value: Option<&str>,
-    (place, name): (&str, &str),
+    place: &str,
+    name: &str,
     what: &str,
 ) -> Result<(), ApiError> {
     let value = value.unwrap_or_default();

@@ -83,7 +83,8 @@ impl HttpApi {
         &self,
         primary: &dyn RequestRelay,
         route: &ApiRoute,
-        (head, body): (&Parts, RelayBody),
+        head: &Parts,
+        body: RelayBody,
         query: &QueryString,
         (client, is_forwarded): (Option<IpAddr>, bool),
     ) -> Result<ForwardOutcome, ApiError> {

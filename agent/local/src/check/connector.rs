@@ -68,7 +68,7 @@ impl CheckConnector {
     ) -> Result<TlsStream<TcpStream>, String> {
         let own = self.agent_tls.as_ref().map(|source| source());
         let name = target.name(host);
-        tls::connect(stream, name, (target.skip_verify, own), protocols).await
+        tls::connect(stream, name, target.skip_verify, own, protocols).await
     }
 }
 

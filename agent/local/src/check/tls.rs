@@ -20,7 +20,8 @@ use weft_identity::tls::InsecureVerifier;
 pub(super) async fn connect(
     stream: TcpStream,
     server_name: &str,
-    (skip_verify, own): (bool, Option<Arc<ClientConfig>>),
+    skip_verify: bool,
+    own: Option<Arc<ClientConfig>>,
     protocols: &[&str],
 ) -> Result<TlsStream<TcpStream>, String> {
     let bare = server_name

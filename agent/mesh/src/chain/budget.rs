@@ -108,7 +108,7 @@ mod tests {
     }
 
     /// A splitter with equal splits to `PREFIX-0`, `PREFIX-1` and so on. The first has `headers`.
-    fn splitter(name: &str, (prefix, splits): (&str, u32), headers: Value) -> Value {
+    fn splitter(name: &str, prefix: &str, splits: u32, headers: Value) -> Value {
         let split = |number| json!({"Weight": 100.0 / f64::from(splits), "Service": format!("{prefix}-{number}")});
         let mut splits: Vec<Value> = (0..splits).map(split).collect();
         splits[0]["RequestHeaders"] = headers;
@@ -138,28 +138,28 @@ mod tests {
                 "routes and the headers of a split",
                 [
                     router(400, |_| json!({})),
-                    splitter("web", ("db", 1), large.clone()),
+                    splitter("web", "db", 1, large.clone()),
                 ],
             ),
             (
                 "the headers of a route and splits",
                 [
                     router(1, |_| json!({"RequestHeaders": large})),
-                    splitter("web", ("db", 400), Value::Null),
+                    splitter("web", "db", 400, Value::Null),
                 ],
             ),
             (
                 "the headers of a split and splits",
                 [
-                    splitter("web", ("db", 1), large.clone()),
-                    splitter("db-0", ("api", 400), Value::Null),
+                    splitter("web", "db", 1, large.clone()),
+                    splitter("db-0", "api", 400, Value::Null),
                 ],
             ),
             (
                 "routes and splits",
                 [
                     router(400, |_| json!({})),
-                    splitter("web", ("db", 1_000), Value::Null),
+                    splitter("web", "db", 1_000, Value::Null),
                 ],
             ),
             (
@@ -181,8 +181,8 @@ mod tests {
     #[test]
     fn the_other_rules_of_a_gateway_keep_their_services() {
         let entries = [
-            splitter("web", ("db", 1), headers(100_000)),
-            splitter("db-0", ("api", 400), Value::Null),
+            splitter("web", "db", 1, headers(100_000)),
+            splitter("db-0", "api", 400, Value::Null),
         ];
         let rules = ["shop", "web", "api-0"].map(|name| BoundRule {
             source: format!("the rule for {name}"),
@@ -203,10 +203,7 @@ mod tests {
 
     #[test]
     fn thousands_of_routes_fit() {
-        for below in [
-            splitter("web", ("db", 10), headers(200)),
-            resolver(1, 2_000),
-        ] {
+        for below in [splitter("web", "db", 10, headers(200)), resolver(1, 2_000)] {
             let chain = chain_of(&[router(5_000, |_| json!({})), below]);
             assert_eq!((chain.routes.len(), chain.problems), (5_001, Vec::new()));
         }

@@ -311,13 +311,13 @@ impl GraphCompiler<'_, '_> {
             };
             let Some(below) = below else {
                 let next = self.resolver(to, &split.service_subset)?;
-                add_split(&mut splits, (split.clone(), weight, next));
+                add_split(&mut splits, split.clone(), weight, next);
                 continue;
             };
             for inner in below {
                 let weight = nested_weight(u64::from(weight), inner.weight);
                 let definition = below_split(split, inner.definition);
-                add_split(&mut splits, (definition, weight, inner.next));
+                add_split(&mut splits, definition, weight, inner.next);
             }
         }
         above.pop();
@@ -523,10 +523,7 @@ fn is_default(target: &FollowedTarget) -> bool {
 }
 
 /// Adds a split, or its weight to an equal one.
-fn add_split(
-    splits: &mut Vec<GraphSplit>,
-    (definition, weight, next): (ServiceSplit, u32, String),
-) {
+fn add_split(splits: &mut Vec<GraphSplit>, definition: ServiceSplit, weight: u32, next: String) {
     let is_same = |other: &&mut GraphSplit| {
         let other_definition = ServiceSplit {
             weight: definition.weight,

@@ -132,14 +132,15 @@ pub(crate) fn resolve(
     datacenter: &str,
     fetch: &mut ChainEntryReader<'_>,
 ) -> DiscoveryChain {
-    resolve_at(service, protocol, (datacenter, datacenter), fetch)
+    resolve_at(service, protocol, datacenter, datacenter, fetch)
 }
 
 /// Like [`resolve`], for a service in the datacenter `at`. `own`: the local one, whose entries apply.
 pub(crate) fn resolve_at(
     service: &str,
     protocol: &str,
-    (at, own): (&str, &str),
+    at: &str,
+    own: &str,
     fetch: &mut ChainEntryReader<'_>,
 ) -> DiscoveryChain {
     let mut walk = ChainResolver {
@@ -296,7 +297,8 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         let place = format!("Routes[{at}] of service-router {service}");
         let (request, response) = self.changes(
             &place,
-            (&destination.request_headers, &destination.response_headers),
+            &destination.request_headers,
+            &destination.response_headers,
         );
         let shares = match destination.redirect {
             Some(_) => self.no_destination(),
@@ -382,7 +384,8 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
     fn changes(
         &mut self,
         place: &str,
-        (request, response): (&Option<HeaderModifiers>, &Option<HeaderModifiers>),
+        request: &Option<HeaderModifiers>,
+        response: &Option<HeaderModifiers>,
     ) -> (HeaderChanges, HeaderChanges) {
         let mut read = |headers: &Option<HeaderModifiers>| match headers {
             Some(headers) => self.header_changes(place, headers),
@@ -487,7 +490,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             };
             let place = format!("a split of service-splitter {service}");
             let (request, response) =
-                self.changes(&place, (&split.request_headers, &split.response_headers));
+                self.changes(&place, &split.request_headers, &split.response_headers);
             let weight = u64::try_from(split.weight.hundredths).unwrap_or_default();
             let mut below = self.shares(to, &split.service_subset, above);
             self.spend_on_changes(&mut below.splits, &request, &response);

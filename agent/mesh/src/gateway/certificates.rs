@@ -82,7 +82,8 @@ impl GatewayCertificates<'_> {
     pub(super) fn find(
         &self,
         usage: CertificateUse,
-        (kind, name): (Kind, &str),
+        kind: Kind,
+        name: &str,
         entry: Option<&ParsedConfigEntry>,
         named_since: u64,
     ) -> Option<UsableCertificate> {

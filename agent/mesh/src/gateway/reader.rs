@@ -189,7 +189,7 @@ impl<'a> GatewayReader<'a> {
         let named_since = self.own_index.get();
         let find = |entry: Option<Arc<ParsedConfigEntry>>| {
             let certificates = &self.certificates;
-            certificates.find(usage, (kind, name), entry.as_deref(), named_since)
+            certificates.find(usage, kind, name, entry.as_deref(), named_since)
         };
         let found = entry.and_then(find);
         if found.is_none() {

@@ -30,7 +30,7 @@ impl GatewayKeySource for LeafCertificates {
         let own = ServerKey::ephemeral().map_err(|_| LeafError::Key)?;
         let token = self.inner.local.service_token(gateway);
         let signer = &self.inner.signer;
-        let found = signer.certificate_key((gateway, certificate), &token, own.public_key());
+        let found = signer.certificate_key(gateway, certificate, &token, own.public_key());
         let found = found.await?;
         let opened = own.open(KEY_PURPOSE.as_bytes(), &found.sealed);
         let opened = opened.map_err(|why| LeafError::Unreachable(why.to_string()))?;

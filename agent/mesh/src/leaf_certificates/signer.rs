@@ -98,7 +98,8 @@ impl LeafSigner {
     /// as the service.
     pub(super) async fn certificate_key(
         &self,
-        (gateway, certificate): (&str, &str),
+        gateway: &str,
+        certificate: &str,
         token: &str,
         public_key: &[u8],
     ) -> Result<v1::CaSealedCertificateKey, LeafError> {

@@ -138,7 +138,7 @@ impl NodeMesh {
             let first = traffic_steps::step_number(server, known_since);
             let first = first.max(position.first_step);
             (
-                traffic_steps::traffic_steps(&history, &telemetry, (now, server), first),
+                traffic_steps::traffic_steps(&history, &telemetry, now, server, first),
                 traffic_steps::first_open_step(&history, now, server),
                 known_since,
                 (

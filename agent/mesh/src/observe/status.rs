@@ -145,7 +145,7 @@ pub(crate) fn proxy_statuses(
         );
     }
     for (id, gateway) in &made.terminating {
-        let row = terminating_gateway(made, (id, gateway));
+        let row = terminating_gateway(made, id, gateway);
         rows.insert(id.clone(), row);
     }
     for (id, (service, other)) in &made.external_proxies {
@@ -203,7 +203,8 @@ pub(crate) fn proxy_statuses(
 /// first is shown.
 fn terminating_gateway(
     made: &CompiledMesh,
-    (id, gateway): (&str, &RunningTerminatingGateway),
+    id: &str,
+    gateway: &RunningTerminatingGateway,
 ) -> ProxyStatus {
     let plans = made.snapshot.services.iter();
     let plans: Vec<_> = plans.filter(|plan| plan.registration() == id).collect();

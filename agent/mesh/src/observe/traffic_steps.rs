@@ -30,7 +30,8 @@ const USUAL_ENDS: [&str; 3] = ["proxy.reset", "proxy.idle", "proxy.drained"];
 pub(crate) fn traffic_steps(
     history: &TrafficHistory,
     telemetry: &ProxyMetrics,
-    (now, clock): (Duration, ServerClock),
+    now: Duration,
+    clock: ServerClock,
     first: u64,
 ) -> Vec<v1::TrafficStep> {
     let number_at = |time| step_number(clock, time);
@@ -188,7 +189,7 @@ mod tests {
             }
         }
         let first = step_number(clock, at(1_000));
-        let steps = traffic_steps(&history, &telemetry, (at(1_031), clock), first);
+        let steps = traffic_steps(&history, &telemetry, at(1_031), clock, first);
         // The intervals from 1,503 to 1,513 s, then to 1,528 s, then the rest.
         assert_eq!(requests(&steps), [(100, 10), (101, 15), (102, 6)]);
         let call = &steps[2].calls[0];
@@ -198,7 +199,7 @@ mod tests {
         );
         let open = first_open_step(&history, at(1_031), clock);
         assert_eq!(open, 102);
-        let again = traffic_steps(&history, &telemetry, (at(1_034), clock), open);
+        let again = traffic_steps(&history, &telemetry, at(1_034), clock, open);
         assert_eq!(requests(&again), [(102, 6)]);
     }
 
@@ -210,7 +211,7 @@ mod tests {
         telemetry.answered(&pair("a"), 200, None, Duration::ZERO, (0, 0));
         history.end_interval(at(700), &telemetry);
         let clock = ServerClock::new(700_000, at(700));
-        let steps = traffic_steps(&history, &telemetry, (at(700), clock), 46);
+        let steps = traffic_steps(&history, &telemetry, at(700), clock, 46);
         assert_eq!(requests(&steps), [(46, 1)]);
     }
 

@@ -59,7 +59,7 @@ impl MeshReconciler {
             }
             made.snapshot.index = made.snapshot.index.max(compiled.index);
             let plan = (compiled.plan, compiled.problems);
-            self.add_gateway((registered, before), plan, seen, made);
+            self.add_gateway(registered, before, plan, seen, made);
         }
         if self.routing_gateway != was_routing {
             // The next reconciliation requests its certificate.
@@ -157,7 +157,8 @@ impl MeshReconciler {
     /// Adds the plan of a gateway to the snapshot, with the problems found. `before`: the plan in force.
     pub(super) fn add_gateway(
         &mut self,
-        (registered, before): (&v1::Service, Option<Arc<ServicePlan>>),
+        registered: &v1::Service,
+        before: Option<Arc<ServicePlan>>,
         (plan, mut problems): (ServicePlan, Vec<ProxyProblem>),
         seen: &CatalogInputs,
         made: &mut CompiledMesh,

@@ -62,7 +62,8 @@ impl MeshReconciler {
     /// without the settings of config entries.
     pub(super) fn compile_terminating(
         &mut self,
-        (registered, gateway): (&v1::Service, &TerminatingGateway),
+        registered: &v1::Service,
+        gateway: &TerminatingGateway,
         seen: &CatalogInputs,
         made: &mut CompiledMesh,
     ) {
@@ -144,7 +145,7 @@ impl MeshReconciler {
             .iter()
             .filter(|was| was.name.eq_ignore_ascii_case(&link.name));
         let in_force: Vec<_> = in_force.cloned().collect();
-        let plan = self.sidecar_plan((registered, link, in_force.first()), seen, index, problems);
+        let plan = self.sidecar_plan(registered, link, in_force.first(), seen, index, problems);
         let Some((_, resolver)) = self.inputs.entry(Kind::ServiceResolver, &link.name) else {
             unknown.insert(format!("the service-resolver of {}", link.name));
             return in_force;
@@ -192,7 +193,9 @@ impl MeshReconciler {
     /// The plan that a sidecar of a linked service would have, without its application. `was`: one in force.
     fn sidecar_plan(
         &self,
-        (registered, link, was): (&v1::Service, &LinkedService, Option<&Arc<ServicePlan>>),
+        registered: &v1::Service,
+        link: &LinkedService,
+        was: Option<&Arc<ServicePlan>>,
         seen: &CatalogInputs,
         index: &mut u64,
         problems: &mut Vec<ProxyProblem>,

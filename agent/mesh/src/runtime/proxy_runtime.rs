@@ -86,7 +86,8 @@ impl ProxyRuntime {
 
 /// Prepares the runtime of the proxies: a separate process, or threads of this agent.
 pub(crate) async fn start_runtime(
-    (metrics, records): (&ProxyProcessMetrics, &Arc<LineQueue>),
+    metrics: &ProxyProcessMetrics,
+    records: &Arc<LineQueue>,
     config: &MeshConfig,
     clock: &Arc<dyn Clock>,
     woken: &Arc<Notify>,

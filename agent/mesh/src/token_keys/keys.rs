@@ -146,9 +146,11 @@ impl ProviderKeys {
         let known = Arc::new(Mutex::new(known));
         let wanted = Arc::new(Notify::new());
         let task = tokio::spawn(keep_current(
-            (provider.to_owned(), source.clone()),
+            provider.to_owned(),
+            source.clone(),
             known.clone(),
-            (wanted.clone(), self.changed.clone()),
+            wanted.clone(),
+            self.changed.clone(),
             fetcher,
         ));
         FollowedKeys {
@@ -163,9 +165,11 @@ impl ProviderKeys {
 
 /// Fetches the keys of a provider again and again.
 async fn keep_current(
-    (provider, source): (String, ProviderKeySource),
+    provider: String,
+    source: ProviderKeySource,
     known: Arc<Mutex<KnownKeys>>,
-    (wanted, changed): (Arc<Notify>, Arc<Notify>),
+    wanted: Arc<Notify>,
+    changed: Arc<Notify>,
     fetcher: KeyFetcher,
 ) {
     let mut failures = 0;

@@ -33,7 +33,8 @@ pub(super) fn start(base: &AgentBase, parts: &ClusterParts) {
         &base.config,
         &base.sealing,
         &base.tls,
-        (&parts.gossip, &parts.access),
+        &parts.gossip,
+        &parts.access,
         base.clock.clone(),
         base.seed,
     ) {

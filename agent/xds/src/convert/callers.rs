@@ -62,7 +62,8 @@ impl CallerAccess {
             let callers = |path: &str| (CallerSet::matching(&trust.domain, path), own.clone());
             access.add_cluster(
                 plan,
-                (peer, RemainingCallers::not_revoked(trust)),
+                peer,
+                RemainingCallers::not_revoked(trust),
                 &callers,
                 out,
             );
@@ -99,7 +100,7 @@ impl CallerAccess {
                 let value = |value| header_condition(value_matcher(PEER_CALLER, value));
                 (gateway.clone(), vec![value(caller), not(value(several))])
             };
-            self.add_cluster(plan, (peer, RemainingCallers::default()), &callers, out);
+            self.add_cluster(plan, peer, RemainingCallers::default(), &callers, out);
         }
     }
 
@@ -108,7 +109,8 @@ impl CallerAccess {
     fn add_cluster(
         &mut self,
         plan: &InboundPlan,
-        (peer, mut remaining): (&str, RemainingCallers),
+        peer: &str,
+        mut remaining: RemainingCallers,
         callers: &dyn Fn(&str) -> (CallerSet, Conjunction),
         out: &mut EnvoyResources,
     ) {

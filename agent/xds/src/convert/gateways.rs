@@ -45,7 +45,7 @@ impl EnvoyResources {
                 .first()
                 .and_then(|host| plan.upstreams.iter().find(|one| one.name == host.upstream));
             let mut chain = match (port.http, first) {
-                (Some(http), _) => self.ingress_requests(plan, (&name, served), http),
+                (Some(http), _) => self.ingress_requests(plan, &name, served, http),
                 (None, Some(upstream)) => self.upstream_chain(plan, upstream, tls),
                 (None, None) => continue,
             };
@@ -65,7 +65,8 @@ impl EnvoyResources {
     fn ingress_requests(
         &mut self,
         plan: &ServicePlan,
-        (name, served): (&str, &GatewayListenerPlan),
+        name: &str,
+        served: &GatewayListenerPlan,
         http: HttpSettings,
     ) -> FilterChain {
         let upstreams = served.hosts.iter().filter_map(|host| {
@@ -130,7 +131,8 @@ impl EnvoyResources {
     pub(super) fn linked_service(
         &mut self,
         plan: &ServicePlan,
-        (inbound, external): (&InboundPlan, &ExternalServicePlan),
+        inbound: &InboundPlan,
+        external: &ExternalServicePlan,
         tls: &TlsMaterial<'_>,
     ) -> FilterChain {
         let label = match external.subset.as_str() {
@@ -151,7 +153,7 @@ impl EnvoyResources {
         let names = names.flat_map(|name| [any_instance(&name), name]).collect();
         for_names(
             names,
-            self.inbound_chain((plan, inbound), (&name, &name), tls),
+            self.inbound_chain(plan, inbound, (&name, &name), tls),
         )
     }
 

@@ -54,9 +54,11 @@ const CONNECT_ATTEMPTS: u32 = 3;
 /// What serves callers in the mesh. `access`: the callers of a service without HTTP; otherwise the routes decide about each
 /// request. `authorizers`: settings of Envoy's filter for each authorization service.
 pub(super) fn inbound_chain(
-    (service, plan): (&ServicePlan, &InboundPlan),
+    service: &ServicePlan,
+    plan: &InboundPlan,
     (name, cluster): (&str, &str),
-    (access, authorizers): (Option<CallerAccess>, Vec<Any>),
+    access: Option<CallerAccess>,
+    authorizers: Vec<Any>,
     tls: &TlsMaterial<'_>,
 ) -> FilterChain {
     // The filter for connections decides when the caller sends something. Some applications send first.

@@ -110,14 +110,11 @@ impl EnvoyResources {
         self.add_exposed_paths(plan);
         let inbound = plan.inbound.as_ref()?;
         if let Some(external) = &inbound.external {
-            return Some(self.linked_service(plan, (inbound, external), tls));
+            return Some(self.linked_service(plan, inbound, external, tls));
         }
         self.add_cluster(cluster::application_cluster(inbound));
-        let chain = self.inbound_chain(
-            (plan, inbound),
-            (listener::PUBLIC, cluster::APPLICATION),
-            tls,
-        );
+        let chain =
+            self.inbound_chain(plan, inbound, (listener::PUBLIC, cluster::APPLICATION), tls);
         let bind = TcpOrUnixAddress::Tcp(inbound.bind);
         self.add_listener(listener::listener(
             listener::PUBLIC,
@@ -131,7 +128,8 @@ impl EnvoyResources {
     /// What serves the callers of a service. `names`: that of its routes, and of the cluster with its application.
     fn inbound_chain(
         &mut self,
-        (service, plan): (&ServicePlan, &InboundPlan),
+        service: &ServicePlan,
+        plan: &InboundPlan,
         names: (&str, &str),
         tls: &TlsMaterial<'_>,
     ) -> FilterChain {
@@ -168,9 +166,11 @@ impl EnvoyResources {
             self.ignore("named ports: callers reach only the default port of the service");
         }
         listener::inbound_chain(
-            (service, plan),
+            service,
+            plan,
             names,
-            (access, authorizers.unwrap_or_default()),
+            access,
+            authorizers.unwrap_or_default(),
             tls,
         )
     }

@@ -77,7 +77,7 @@ pub(crate) async fn round(
         if rows.is_empty() {
             continue;
         }
-        if let Err(error) = run_on_link(link, &rows, weft, (data, plan.time), found).await {
+        if let Err(error) = run_on_link(link, &rows, weft, data, plan.time, found).await {
             found(weft.name, format!("delay.{name}"), Err(error));
         }
     }
@@ -101,7 +101,8 @@ async fn run_on_link(
     link: LinkSettings,
     rows: &[DelayRow],
     weft: &BenchSystem,
-    (data, time): (&Path, Duration),
+    data: &Path,
+    time: Duration,
     found: MeshRowSink<'_>,
 ) -> Result<()> {
     let folder = tempfile::Builder::new().prefix("delay").tempdir_in(data)?;
@@ -112,7 +113,7 @@ async fn run_on_link(
     for alike in rows.chunk_by(|a, b| (a.load, a.route.protocol) == (b.load, b.route.protocol)) {
         let load = alike[0].load;
         let protocol = alike[0].route.protocol;
-        let run = |address| measure(load, (SocketAddr::from(address), protocol), time, &received);
+        let run = |address| measure(load, SocketAddr::from(address), protocol, time, &received);
         let direct = run((FAR, protocol.port())).await.context("directly")?;
         for row in alike {
             let figures = run(row.route.entry)
@@ -141,7 +142,8 @@ fn start_servers(received: &ReceivedBytes) -> Result<JoinSet<Result<()>>> {
 
 async fn measure(
     load: FarLoad,
-    (address, protocol): (SocketAddr, TransferProtocol),
+    address: SocketAddr,
+    protocol: TransferProtocol,
     time: Duration,
     received: &ReceivedBytes,
 ) -> Result<FarMeasurement> {

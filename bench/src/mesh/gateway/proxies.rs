@@ -83,7 +83,7 @@ impl BenchGateway {
         let mut command = match kind {
             GatewayKind::Weft => pair_of(site, "gateway", entry, receiver.address),
             GatewayKind::Envoy => {
-                let config = envoy(site, (entry, receiver.address), routes);
+                let config = envoy(site, entry, receiver.address, routes);
                 fs::write(site.path("gateway.json"), config.to_string())?;
                 envoy_command(site, "gateway.json")
             }
@@ -108,7 +108,7 @@ impl BenchGateway {
 }
 
 /// A gateway with the work of weft's: TLS, one host, routes by path, `x-forwarded-for`, and mutual TLS to the service.
-fn envoy(site: &ProxyTestbed, (entry, to): (SocketAddr, SocketAddr), routes: usize) -> Value {
+fn envoy(site: &ProxyTestbed, entry: SocketAddr, to: SocketAddr, routes: usize) -> Value {
     let names: Vec<String> = (0..routes).map(|number| format!("db-{number}")).collect();
     let more = names
         .iter()

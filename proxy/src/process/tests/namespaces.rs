@@ -5,7 +5,7 @@ use weft_catalog::intention::CallingService;
 
 use super::*;
 
-fn entry((namespace, name): (&str, &str), sources: &Value) -> Option<Arc<ParsedConfigEntry>> {
+fn entry(namespace: &str, name: &str, sources: &Value) -> Option<Arc<ParsedConfigEntry>> {
     let entry = json!({"Kind": "service-intentions", "Namespace": namespace, "Name": name, "Sources": sources});
     Some(Arc::new(ParsedConfigEntry::parse(&entry).unwrap()))
 }
@@ -60,11 +60,11 @@ fn an_older_process_allows_no_more_than_a_new_one() {
         {"Namespace": "shop", "Name": "*", "Action": "allow"}, {"Name": "api", "Action": "allow"}]);
     for (entries, expected) in [
         (
-            [entry(("", "db"), &closed), None, None],
+            [entry("", "db", &closed), None, None],
             ["intention.deny", "intention.allow"],
         ),
         (
-            [None, None, entry(("*", "*"), &closed)],
+            [None, None, entry("*", "*", &closed)],
             ["intention.unknown"; 2],
         ),
     ] {

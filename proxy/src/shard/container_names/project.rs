@@ -112,7 +112,8 @@ impl ServiceQuery {
     pub(super) fn means(
         &self,
         caller: Option<&ProjectPlan>,
-        (service, of): (ServiceName<'_>, Option<&ProjectPlan>),
+        service: ServiceName<'_>,
+        of: Option<&ProjectPlan>,
     ) -> bool {
         let is_of = |project: &str| of.is_some_and(|of| of.name == project);
         self.is_local()
@@ -297,7 +298,7 @@ mod tests {
         let test = project("test");
         let means = |caller, name, key, of| {
             let query = ServiceQuery::parse(name).unwrap();
-            query.means(caller, (ServiceName::parse(key), Some(of)))
+            query.means(caller, ServiceName::parse(key), Some(of))
         };
         assert!(means(Some(&test), "db.virtual", "test/db", &test));
         assert!(means(Some(&live), "db.virtual", "db", &live));

@@ -92,7 +92,8 @@ impl ProxyShard {
                     caller.source_in_pod(),
                     address,
                     limit,
-                    (uses_http2, needs_new),
+                    uses_http2,
+                    needs_new,
                 )
                 .await?,
                 None,
@@ -125,7 +126,8 @@ impl ProxyShard {
             start_http2(
                 self,
                 connected.socket,
-                (&instance.address, instance.pool_key()),
+                &instance.address,
+                instance.pool_key(),
                 limit,
             )
             .await?
@@ -201,7 +203,8 @@ pub(super) async fn forward_to_port<A: RelayStream>(
                 None,
                 &address,
                 limit,
-                (uses_http2, attempts.needs_new),
+                uses_http2,
+                attempts.needs_new,
             )
             .await
             .map_err(|cause| {
@@ -212,7 +215,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
             })?,
         };
         let mut open = pins
-            .pin((&shard.pools, pool), open, Some(&address), quota)
+            .pin(&shard.pools, pool, open, Some(&address), quota)
             .map_err(not_pinned)?;
         flow.prepare_for(&open, request);
         flow.restart(head());
@@ -263,7 +266,8 @@ async fn connect_local(
     source: Option<IpAddr>,
     address: &TcpOrUnixAddress,
     limit: Duration,
-    (uses_http2, needs_new): (bool, bool),
+    uses_http2: bool,
+    needs_new: bool,
 ) -> Result<PooledConnection, RefusalCause> {
     let key = PoolKey::of_application(address, source);
     if let Some(open) = shard.pools.take(key, needs_new, uses_http2).await {
@@ -271,7 +275,7 @@ async fn connect_local(
     }
     let socket = dial_from(source, service, address, limit).await?;
     if uses_http2 {
-        start_http2(shard, socket, (address, key), limit).await
+        start_http2(shard, socket, address, key, limit).await
     } else {
         Ok(HttpTransport::local(socket).into())
     }
@@ -280,7 +284,8 @@ async fn connect_local(
 pub(super) async fn start_http2(
     shard: &ProxyShard,
     socket: AppSocket,
-    (address, key): (&TcpOrUnixAddress, PoolKey<'_>),
+    address: &TcpOrUnixAddress,
+    key: PoolKey<'_>,
     limit: Duration,
 ) -> Result<PooledConnection, RefusalCause> {
     let failed =

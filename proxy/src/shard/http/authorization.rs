@@ -77,7 +77,8 @@ pub(super) struct RequestSender<'a> {
 pub(super) async fn authorize_request<A: RelayStream>(
     shard: &ProxyShard,
     (service, authorizers): (&Arc<MeshService>, &[RequestAuthorizer]),
-    (request, source): (&ParsedRequest, RequestSender<'_>),
+    request: &ParsedRequest,
+    source: RequestSender<'_>,
     downstream: &mut HttpConnection<A>,
     verified: &mut VerifiedTokens,
 ) -> Result<(), ErrorResponse> {
@@ -376,7 +377,8 @@ async fn ask_service(
     let pins = PinnedConnections::for_own_request();
     let mut call = route(
         shard,
-        (service, outbound),
+        service,
+        outbound,
         http,
         (&client, &pins),
         request,

@@ -70,7 +70,8 @@ impl ProxyShard {
         service: Arc<MeshService>,
         port: Arc<GatewayPort>,
         client: OutsideClient,
-        (mut local, received): (AppSocket, BytesMut),
+        mut local: AppSocket,
+        received: BytesMut,
     ) {
         let relay_handle = RelayHandle::new(self.context.tick.clone());
         let requests = OutgoingHandle::Requests(Rc::downgrade(&relay_handle));
@@ -201,8 +202,10 @@ impl ProxyShard {
                 break;
             }
             let serving = self.serve_request(
-                (service, port),
-                (connection, &pins),
+                service,
+                port,
+                connection,
+                &pins,
                 &mut downstream,
                 &mut request,
             );
@@ -217,8 +220,10 @@ impl ProxyShard {
 
     async fn serve_request<A: RelayStream>(
         &self,
-        (service, port): (&Arc<MeshService>, &GatewayPort),
-        (connection, pins): (&OutsideConnection, &PinnedConnections),
+        service: &Arc<MeshService>,
+        port: &GatewayPort,
+        connection: &OutsideConnection,
+        pins: &PinnedConnections,
         downstream: &mut HttpConnection<A>,
         request: &mut ParsedRequest,
     ) -> ConnectionReuse {
@@ -246,14 +251,8 @@ impl ProxyShard {
         match choose_upstream(service, port, &connection.server_name, request) {
             Ok(upstream) => {
                 let http = upstream.http.or(port.http).unwrap_or_default();
-                self.call_request(
-                    (service, upstream),
-                    http,
-                    (client, pins),
-                    downstream,
-                    request,
-                )
-                .await
+                self.call_request((service, upstream), http, client, pins, downstream, request)
+                    .await
             }
             Err(refused) => {
                 record_unrouted(

@@ -142,7 +142,8 @@ impl InboundRequest<'_> {
         &mut self,
         downstream: &mut HttpConnection<A>,
         application: &mut PooledConnection,
-        (headers, tokens): (HeaderOverrides<'_>, &VerifiedTokens),
+        headers: HeaderOverrides<'_>,
+        tokens: &VerifiedTokens,
         clock: &dyn Clock,
     ) -> (Result<ExchangeOutcome, ExchangeError>, Duration) {
         let request = self.request;
@@ -257,8 +258,7 @@ impl ProxyShard {
         let serving = pin!(async {
             let mut downstream = HttpConnection::new(io);
             if !is_http2(&mut downstream, idle.unwrap_or_default()).await {
-                let answering =
-                    self.answer_requests((service, port.as_deref()), caller, downstream);
+                let answering = self.answer_requests(service, port.as_deref(), caller, downstream);
                 return answering.await;
             }
             let open = |between| {
@@ -267,7 +267,7 @@ impl ProxyShard {
                 spawn_boxed(async move {
                     let downstream = HttpConnection::new(between);
                     let answering =
-                        shard.answer_requests((&service, port.as_deref()), &caller, downstream);
+                        shard.answer_requests(&service, port.as_deref(), &caller, downstream);
                     answering.await;
                 });
             };
@@ -296,7 +296,8 @@ impl ProxyShard {
     /// service was removed or no longer uses HTTP, remaining requests are served with its last configuration.
     pub(in super::super) async fn answer_requests<A: RelayStream>(
         &self,
-        (service, port): (&Arc<MeshService>, Option<&str>),
+        service: &Arc<MeshService>,
+        port: Option<&str>,
         caller: &Rc<AuthenticatedCaller>,
         mut downstream: HttpConnection<A>,
     ) {
@@ -519,7 +520,8 @@ impl ProxyShard {
         };
         self.send_to_application(
             call,
-            (inbound, address),
+            inbound,
+            address,
             downstream,
             passing,
             (headers, tokens),
@@ -531,7 +533,8 @@ impl ProxyShard {
     async fn send_to_application<A: RelayStream>(
         &self,
         call: &InboundCall<'_>,
-        (inbound, address): (&InboundListener, &TcpOrUnixAddress),
+        inbound: &InboundListener,
+        address: &TcpOrUnixAddress,
         downstream: &mut HttpConnection<A>,
         passing: &mut InboundRequest<'_>,
         (headers, tokens): (HeaderOverrides<'_>, &VerifiedTokens),
@@ -569,7 +572,7 @@ impl ProxyShard {
                 CalledInstance::pool_key,
             );
             let mut application =
-                match pins.pin((&self.pools, pool), application, Some(address), quota) {
+                match pins.pin(&self.pools, pool, application, Some(address), quota) {
                     Ok(application) => application,
                     Err(refused) => return ApplicationOutcome::not_pinned(*refused),
                 };
@@ -580,7 +583,8 @@ impl ProxyShard {
                 .send(
                     downstream,
                     &mut application,
-                    (headers, tokens),
+                    headers,
+                    tokens,
                     &*self.context.clock,
                 )
                 .await;

@@ -70,11 +70,7 @@ impl ProxyShard {
             };
             let services = (call.service, &inbound.authorizers[..]);
             Box::pin(authorize_request(
-                self,
-                services,
-                (request, source),
-                downstream,
-                tokens,
+                self, services, request, source, downstream, tokens,
             ))
             .await?;
         }

@@ -143,7 +143,8 @@ impl<'a> RequestPins<'a> {
     /// `application`: as for [`Self::take`].
     pub(super) fn pin(
         self,
-        (pools, pool): (&ConnectionPools, PoolKey<'_>),
+        pools: &ConnectionPools,
+        pool: PoolKey<'_>,
         mut open: PooledConnection,
         application: Option<&TcpOrUnixAddress>,
         quota: PinQuota<'_>,

@@ -63,7 +63,8 @@ impl ProxyShard {
     /// Forwards the HTTP/1 or HTTP/2 requests of one connection.
     pub(in super::super) async fn call_requests(
         self: &Rc<Self>,
-        (service, outbound): (Arc<MeshService>, Arc<OutboundListener>),
+        service: Arc<MeshService>,
+        outbound: Arc<OutboundListener>,
         http: HttpSettings,
         mut local: AppSocket,
         peer_caller: Option<Rc<AuthenticatedCaller>>,
@@ -193,13 +194,8 @@ impl ProxyShard {
             request.head.keeps_alive &= now.is_some() && !self.connections.is_draining();
             let (service, outbound) = now.unwrap_or_else(|| (service.clone(), outbound.clone()));
             let destination = (&service, &*outbound);
-            let calling = self.call_request(
-                destination,
-                http,
-                (client, &pins),
-                &mut downstream,
-                &request,
-            );
+            let calling =
+                self.call_request(destination, http, client, &pins, &mut downstream, &request);
             match calling.await {
                 ConnectionReuse::Next if request.head.keeps_alive => {}
                 ConnectionReuse::Next | ConnectionReuse::End => break,

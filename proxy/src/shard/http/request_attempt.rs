@@ -58,7 +58,8 @@ impl ProxyShard {
     pub(super) async fn try_endpoint<A: RelayStream>(
         &self,
         call: &RoutedRequest<'_>,
-        (target, endpoint): (&UpstreamTarget, &Endpoint),
+        target: &UpstreamTarget,
+        endpoint: &Endpoint,
         downstream: &mut HttpConnection<A>,
         flow: &mut MessageTransfer,
         again: u32,
@@ -329,7 +330,7 @@ impl ProxyShard {
             return Ok(pinned);
         }
         let open = self
-            .connect_upstream(call, (target, endpoint), key, needs_new)
+            .connect_upstream(call, target, endpoint, key, needs_new)
             .await
             .map_err(|cause| call.unreachable(target, cause, self.context.clock.monotonic()))?;
         let quota = PinQuota {
@@ -337,7 +338,7 @@ impl ProxyShard {
             destination: &call.pair.destination,
             max: call.outbound.gate.max,
         };
-        let pinned = pins.pin((&self.pools, PoolKey::Upstream(key)), open, None, quota);
+        let pinned = pins.pin(&self.pools, PoolKey::Upstream(key), open, None, quota);
         pinned.map_err(|refused| {
             Box::new(match refused.reason {
                 // During an upgrade, the proxy of another instance may pin logins already.
@@ -351,7 +352,8 @@ impl ProxyShard {
     async fn connect_upstream(
         &self,
         call: &RoutedRequest<'_>,
-        (target, endpoint): (&UpstreamTarget, &Endpoint),
+        target: &UpstreamTarget,
+        endpoint: &Endpoint,
         key: &TunnelKey,
         needs_new: bool,
     ) -> Result<PooledConnection, RefusalCause> {
@@ -402,7 +404,8 @@ impl ProxyShard {
                 return Box::pin(start_http2(
                     self,
                     stream.into(),
-                    (&address, PoolKey::Upstream(key)),
+                    &address,
+                    PoolKey::Upstream(key),
                     limit,
                 ))
                 .await;

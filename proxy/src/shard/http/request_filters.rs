@@ -82,7 +82,8 @@ pub(super) async fn admit<A: RelayStream>(
             Box::pin(authorize_request(
                 shard,
                 services,
-                (request, source),
+                request,
+                source,
                 downstream,
                 &mut call.tokens,
             ))

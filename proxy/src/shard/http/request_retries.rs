@@ -202,7 +202,8 @@ fn retry_cause(attempt: &AttemptOutcome, response: ResponseSummary) -> String {
 /// Adds an attempt to the trail of a request. `tries`: number of earlier ones. `cause`: why the last one is repeated.
 fn note_attempt(
     call: &RoutedRequest<'_>,
-    (target, endpoint): (&UpstreamTarget, &Endpoint),
+    target: &UpstreamTarget,
+    endpoint: &Endpoint,
     tries: u32,
     cause: Option<String>,
 ) {
@@ -224,7 +225,8 @@ impl ProxyShard {
         &self,
         (service, outbound): (&Arc<MeshService>, &OutboundListener),
         http: HttpSettings,
-        (client, pins): (&DownstreamClient, &PinnedConnections),
+        client: &DownstreamClient,
+        pins: &PinnedConnections,
         downstream: &mut HttpConnection<A>,
         request: &ParsedRequest,
     ) -> ConnectionReuse {
@@ -232,7 +234,8 @@ impl ProxyShard {
         let began = self.context.clock.monotonic();
         let mut call = route(
             self,
-            (service, outbound),
+            service,
+            outbound,
             http,
             (client, pins),
             request,
@@ -269,7 +272,7 @@ impl ProxyShard {
             match outcome {
                 // The permit is held as long as the upgraded connection is open.
                 RequestOutcome::Upgraded(upstream) => {
-                    let relaying = self.relay_out((service, outbound), pair, downstream, upstream);
+                    let relaying = self.relay_out(service, outbound, pair, downstream, upstream);
                     let bytes = Box::pin(relaying).await;
                     call.notes
                         .response
@@ -424,14 +427,14 @@ impl ProxyShard {
             let (_, tries) = call.last_attempt.get();
             call.last_attempt.set((Some(endpoint.address), tries + 1));
             if call.notes.may_be_tapped() {
-                note_attempt(call, (target, &endpoint), tries, cause.take());
+                note_attempt(call, target, &endpoint, tries, cause.take());
             }
             if call.branch.is_failover(target) && !std::mem::replace(&mut has_failed_over, true) {
                 self.recorder.metrics().of(call.pair).failovers += 1;
             }
             let active = endpoint.state.begin();
             let result = self
-                .try_endpoint(call, (target, &endpoint), downstream, flow, again)
+                .try_endpoint(call, target, &endpoint, downstream, flow, again)
                 .await;
             call.notes.response.set(flow.response);
             cause = call
@@ -491,7 +494,8 @@ impl ProxyShard {
 
     async fn relay_out<A: RelayStream>(
         &self,
-        (service, outbound): (&MeshService, &OutboundListener),
+        service: &MeshService,
+        outbound: &OutboundListener,
         pair: &ServicePair,
         downstream: &mut HttpConnection<A>,
         upstream: HttpConnection<HttpTransport>,

@@ -33,7 +33,8 @@ const WHOLE: u32 = 10_000;
 /// Selects the route, the split and the branch of a request.
 pub(super) fn route<'a>(
     shard: &ProxyShard,
-    (service, outbound): (&'a Arc<MeshService>, &'a OutboundListener),
+    service: &'a Arc<MeshService>,
+    outbound: &'a OutboundListener,
     http: HttpSettings,
     (client, pins): (&'a DownstreamClient, &'a PinnedConnections),
     request: &'a ParsedRequest,

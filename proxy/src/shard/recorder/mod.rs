@@ -194,7 +194,7 @@ impl ShardRecorder {
     ) {
         self.telemetry.borrow_mut().refused(pair, cause.reason);
         self.log_refusal(pair, cause);
-        self.write_refusal(service, pair, (cause, true), ends);
+        self.write_refusal(service, pair, cause, true, ends);
     }
 
     /// Writes a refused connection to the access log and to taps. `has_failed`: `weft explain` sees it too.
@@ -202,7 +202,8 @@ impl ShardRecorder {
         &self,
         service: &MeshService,
         pair: &ServicePair,
-        (cause, has_failed): (&RefusalCause, bool),
+        cause: &RefusalCause,
+        has_failed: bool,
         ends: ConnectionAddresses<'_>,
     ) {
         let ended = (Duration::ZERO, has_failed, cause.decision.as_deref());

@@ -7,7 +7,7 @@ use super::*;
 const ALLOW_PEER: &str = r#"[{"Name":"web","Peer":"west","Action":"allow"}]"#;
 
 /// The trust of a cluster that calls another one `name`.
-fn trust(own: &TestMesh, (name, other): (&str, &TestMesh)) -> FederatedTrust {
+fn trust(own: &TestMesh, name: &str, other: &TestMesh) -> FederatedTrust {
     let mut trust = FederatedTrust::from(own.bundle());
     trust.add_peer(name.into(), other.bundle()).unwrap();
     trust
@@ -33,10 +33,10 @@ fn a_caller_of_a_peer_needs_trust_an_export_and_an_intention() {
         ] {
             let mut near = Node::new(&west);
             let mut far = Node::new(&east);
-            near.tls.replace(trust(&west, ("east", &east)));
+            near.tls.replace(trust(&west, "east", &east));
             near.peer = Some("east".into());
             if is_trusted {
-                far.tls.replace(trust(&east, ("west", &west)));
+                far.tls.replace(trust(&east, "west", &west));
             }
             far.exported_to = vec![exported_to.into()];
             let db = far.called(&east, "db", app, sources).await;
@@ -66,9 +66,9 @@ fn a_withdrawn_export_ends_the_tunnels_of_the_peer() {
         let west = TestMesh::new("22222222-2222-3333-4444-555555555555");
         let mut near = Node::new(&west);
         let mut far = Node::new(&east);
-        near.tls.replace(trust(&west, ("east", &east)));
+        near.tls.replace(trust(&west, "east", &east));
         near.peer = Some("east".into());
-        far.tls.replace(trust(&east, ("west", &west)));
+        far.tls.replace(trust(&east, "west", &west));
         far.exported_to = vec!["west".into()];
         let app = application("db:").await;
         let db = far.called(&east, "db", app, ALLOW_PEER).await;
@@ -93,7 +93,7 @@ fn a_local_service_never_answers_for_that_of_a_peer() {
         let west = TestMesh::new("22222222-2222-3333-4444-555555555555");
         let mut near = Node::new(&west);
         let far = Node::new(&west);
-        near.tls.replace(trust(&west, ("east", &east)));
+        near.tls.replace(trust(&west, "east", &east));
         near.peer = Some("east".into());
         let db = far
             .called(&west, "db", application("db:").await, ALLOW_WEB)

@@ -49,7 +49,8 @@ async fn secure_application(name: &'static str) -> (SocketAddr, String) {
 /// A service that the gateway `out` is linked to; `v2.db` is a subset of one.
 fn linked(
     mesh: &TestMesh,
-    (name, port): (&str, SocketAddr),
+    name: &str,
+    port: SocketAddr,
     instance: SocketAddr,
     tls: Option<ExternalTlsPlan>,
 ) -> Arc<ServicePlan> {
@@ -121,12 +122,12 @@ fn a_gateway_stands_for_each_of_its_services() {
             index: 1,
             trust: Some(Arc::new(mesh.trust())),
             services: vec![
-                linked(&mesh, ("db", port), application("db:").await, None),
-                linked(&mesh, ("v2.db", port), application("v2:").await, None),
-                linked(&mesh, ("mail", port), secure, tls(MAIL)),
+                linked(&mesh, "db", port, application("db:").await, None),
+                linked(&mesh, "v2.db", port, application("v2:").await, None),
+                linked(&mesh, "mail", port, secure, tls(MAIL)),
                 // The instance proves neither this name nor its address.
-                linked(&mesh, ("post", port), secure, tls("post.example")),
-                linked(&mesh, ("pop", port), secure, tls("")),
+                linked(&mesh, "post", port, secure, tls("post.example")),
+                linked(&mesh, "pop", port, secure, tls("")),
             ],
             taps: Arc::default(),
             egress: None,

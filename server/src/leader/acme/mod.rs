@@ -277,7 +277,7 @@ impl CertificateOrders<'_> {
         let after = |failure: AcmeFailure| failure.after(client.retry_after());
         let account = self.account(settings, &client, record).await;
         let account = account.map_err(after)?;
-        let certificate = self.order(settings, (&account, check), record).await;
+        let certificate = self.order(settings, &account, check, record).await;
         let certificate = certificate.map_err(after)?;
         let until = rfc3339(UnixMillis(certificate.not_after_millis));
         record.complete(certificate).await?;

@@ -38,7 +38,8 @@ impl CertificateOrders<'_> {
     pub(super) async fn order(
         &self,
         settings: &AcmeCertificate,
-        (account, check): (&Account, HostnameCheck),
+        account: &Account,
+        check: HostnameCheck,
         record: &mut CertificateRecord<'_>,
     ) -> Result<v1::AcmeIssuedCertificate, AcmeFailure> {
         let open = self.open_order(settings, account, record).await;
@@ -104,7 +105,8 @@ impl CertificateOrders<'_> {
         let names: Vec<Identifier> = names.map(Identifier::Dns).collect();
         let order = new_order(
             account,
-            (&names, &settings.profile),
+            &names,
+            &settings.profile,
             replaced(settings, &record.state),
         )
         .await?;
@@ -136,7 +138,8 @@ pub(super) fn certificate_id(chain: &str) -> Option<CertificateIdentifier<'stati
 /// order.
 async fn new_order(
     account: &Account,
-    (names, profile): (&[Identifier], &str),
+    names: &[Identifier],
+    profile: &str,
     replaced: Option<String>,
 ) -> Result<Order, Error> {
     let order = || match profile {

@@ -99,8 +99,8 @@ impl RequestedGrants {
             row.map(|role| role.id.clone())
         };
         Ok(ResolvedGrants {
-            role_ids: resolve_links(&self.roles, ("role", "acl.role.unknown"), role)?,
-            policy_ids: resolve_links(&self.policies, ("policy", "acl.policy.unknown"), policy)?,
+            role_ids: resolve_links(&self.roles, "role", "acl.role.unknown", role)?,
+            policy_ids: resolve_links(&self.policies, "policy", "acl.policy.unknown", policy)?,
             identities: self.identities.checked(owner)?,
         })
     }
@@ -120,7 +120,8 @@ fn link(object: &JsonObject<'_>) -> Result<RequestedLink, DecodeError> {
 /// Ids of the linked records, without duplicates. `kind`: what they are, and the reason id if one does not exist.
 fn resolve_links(
     links: &[RequestedLink],
-    (kind, unknown): (&str, &'static str),
+    kind: &str,
+    unknown: &'static str,
     find: impl Fn(&RequestedLink) -> Option<String>,
 ) -> Result<Vec<String>, ApiError> {
     let mut ids = Vec::with_capacity(links.len());

@@ -29,7 +29,8 @@ fn require(call: &ApiCall, service_id: &str, given_id: &str) -> Result<(), ApiEr
         None => Ok(()),
         Some((local, _)) => guard.require_for_id(
             AclResource::Service,
-            (&local.service.qualified_name(), given_id),
+            &local.service.qualified_name(),
+            given_id,
             AclAccess::Write,
         ),
     }

@@ -139,7 +139,8 @@ pub(super) fn require_write(call: &ApiCall, id: &str) -> Result<(), ApiError> {
     };
     call.guard.require_for_id(
         AclResource::Service,
-        (&local.service.qualified_name(), id),
+        &local.service.qualified_name(),
+        id,
         AclAccess::Write,
     )
 }

@@ -485,7 +485,7 @@ async fn observe(
         settle_index,
         ..v1::ObserveRequest::default()
     };
-    observe_until(call, (service, request), REPORT_TIMEOUT, is_complete).await
+    observe_until(call, service, request, REPORT_TIMEOUT, is_complete).await
 }
 
 /// As [`observe`], once the live nodes of `probe` have run it, and those of `nodes` report. `None`: there is no such node.
@@ -527,12 +527,13 @@ async fn observe_probe(
         settle_index: 1,
         ..v1::ObserveRequest::default()
     };
-    Some(observe_until(call, (service, request), PROBE_TIMEOUT, is_complete).await)
+    Some(observe_until(call, service, request, PROBE_TIMEOUT, is_complete).await)
 }
 
 async fn observe_until(
     call: &ApiCall,
-    (service, request): (&str, v1::ObserveRequest),
+    service: &str,
+    request: v1::ObserveRequest,
     limit: Duration,
     is_complete: impl Fn(&v1::ObserveReply) -> bool,
 ) -> v1::ObserveReply {

@@ -85,7 +85,8 @@ pub(crate) fn authorize(
         {
             let required = call.guard.require_for_id(
                 AclResource::Service,
-                (&other.name, &format!("port {port}")),
+                &other.name,
+                &format!("port {port}"),
                 AclAccess::Write,
             );
             required.map_err(|refusal| {

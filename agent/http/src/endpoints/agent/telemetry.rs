@@ -53,7 +53,8 @@ pub(crate) async fn metrics(call: ApiCall) -> Result<ApiReply, ApiError> {
     Ok(ApiReply::json_from(|json| {
         write_json(
             json,
-            (&figures.samples(), &points),
+            &figures.samples(),
+            &points,
             clock.wall().get(),
             uptime,
         )
@@ -194,7 +195,8 @@ fn to_prometheus_text(open_metrics: &str) -> String {
 /// Totals of seconds are written as gauges: Consul's clients expect whole numbers in counters.
 fn write_json(
     json: &mut JsonWriter,
-    (samples, points): (&[MetricSample<'_>], &[ConsulMetric]),
+    samples: &[MetricSample<'_>],
+    points: &[ConsulMetric],
     now_millis: u64,
     uptime: Duration,
 ) {
@@ -247,7 +249,7 @@ fn write_json(
             for point in points {
                 if let MetricValue::Timer { count, sum } = point.value() {
                     json.object(|json| {
-                        write_times(json, point.name(), (count, sum), uptime);
+                        write_times(json, point.name(), count, sum, uptime);
                         point.write_labels(json.key("Labels"));
                     });
                 }
@@ -263,7 +265,7 @@ fn write_json(
                     |sample: &MetricSample<'_>| sample.value.parse::<f64>().unwrap_or_default();
                 let count = samples.iter().find(is_count).map_or(0.0, number);
                 json.object(|json| {
-                    write_times(json, name, (count, number(sample)), uptime);
+                    write_times(json, name, count, number(sample), uptime);
                     write_labels(json.key("Labels"), &sample.labels);
                 });
             }
@@ -276,7 +278,7 @@ fn rate(total: f64, uptime: Duration) -> String {
 }
 
 /// Writes count, sum and mean since the start. Minimum, maximum and standard deviation are not recorded.
-fn write_times(json: &mut JsonWriter, name: &str, (count, sum): (f64, f64), uptime: Duration) {
+fn write_times(json: &mut JsonWriter, name: &str, count: f64, sum: f64, uptime: Duration) {
     let mean = if count > 0.0 { sum / count } else { 0.0 };
     json.key("Name").string(name);
     json.key("Count").raw(&count.to_string());
@@ -337,7 +339,7 @@ mod tests {
     fn json_shows_gauges_and_totals() {
         let mut json = JsonWriter::default();
         let samples: Vec<_> = TEXT.lines().filter_map(MetricSample::parse).collect();
-        write_json(&mut json, (&samples, &[]), 0, Duration::from_secs(2));
+        write_json(&mut json, &samples, &[], 0, Duration::from_secs(2));
         let value: serde_json::Value = serde_json::from_slice(&json.into_bytes()).unwrap();
         assert_eq!(value["Timestamp"], "1970-01-01 00:00:00 +0000 UTC");
         let gauges = value["Gauges"].as_array().unwrap();
@@ -357,7 +359,7 @@ mod tests {
     fn seconds_are_not_counted() {
         let mut json = JsonWriter::default();
         let samples = [MetricSample::parse("waited_seconds_total 0.008").unwrap()];
-        write_json(&mut json, (&samples, &[]), 0, Duration::from_secs(2));
+        write_json(&mut json, &samples, &[], 0, Duration::from_secs(2));
         let value: serde_json::Value = serde_json::from_slice(&json.into_bytes()).unwrap();
         assert_eq!(value["Counters"], serde_json::json!([]));
         assert_eq!(value["Gauges"][0]["Value"], 0.008);

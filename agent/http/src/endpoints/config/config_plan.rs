@@ -132,7 +132,8 @@ pub(crate) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiRep
     let valid = |json: &mut JsonWriter| json.key("Valid").boolean(is_valid);
     plan_reply(
         call,
-        (before, after),
+        before,
+        after,
         vec![(change.kind, change.name)],
         warnings,
         valid,
@@ -143,7 +144,8 @@ pub(crate) async fn show(call: &ApiCall, change: PlannedChange) -> Result<ApiRep
 /// The plan for two states that differ in the `changed` entries. `first` writes the first members of the response.
 pub(super) async fn plan_reply(
     call: &ApiCall,
-    (before, after): (Arc<CatalogState>, CatalogState),
+    before: Arc<CatalogState>,
+    after: CatalogState,
     changed: Vec<(Kind, String)>,
     mut warnings: Vec<String>,
     first: impl Fn(&mut JsonWriter),

@@ -106,7 +106,7 @@ pub(crate) async fn put(mut call: ApiCall) -> Result<ApiReply, ApiError> {
             json.key("GatewayProblems")
                 .list(&problems, |json, problem| problem.write(json, &call));
         };
-        return config_plan::plan_reply(&call, (before, after), changed, warnings, first).await;
+        return config_plan::plan_reply(&call, before, after, changed, warnings, first).await;
     }
     if !changed.is_empty() {
         if call.write(command).await?.result != Some(v1::outcome::Result::Applied(true)) {

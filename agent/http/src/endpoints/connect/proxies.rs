@@ -35,7 +35,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         json.list(rows, |json, row| {
             let turned_away = deps.mesh.refused_handshakes(&row.service);
             let process = process.as_deref().filter(|_| row.run_by.is_empty());
-            proxy(json, row, (process, now), &turned_away);
+            proxy(json, row, process, now, &turned_away);
         });
     }))
 }
@@ -172,7 +172,8 @@ fn claimable_proxy_id(call: &ApiCall) -> Result<String, ApiError> {
 fn proxy(
     json: &mut JsonWriter,
     row: &ProxyStatus,
-    (process, now): (Option<&ProxyProcess>, i64),
+    process: Option<&ProxyProcess>,
+    now: i64,
     turned_away: &[(&'static str, u64)],
 ) {
     json.object(|json| {

@@ -237,7 +237,7 @@ impl CatalogInputReader {
                 };
                 // Config entries are the same in all datacenters.
                 let chain = with_entry_problems(&mut fetch, |fetch| {
-                    resolver::resolve_at(service, &key.protocol, (datacenter, own), fetch)
+                    resolver::resolve_at(service, &key.protocol, datacenter, own, fetch)
                 });
                 Some(self.with_peer_targets(chain, index))
             }
