@@ -103,7 +103,8 @@ impl KeyStore for PodRequests {
         )?;
         let response = self.send(request).await?;
         let number = |header: &str| response.headers().get(header)?.to_str().ok()?.parse().ok();
-        let (index, index_sum) = (number("x-consul-index"), number("x-weft-index-sum"));
+        let index = number("x-consul-index");
+        let index_sum = number("x-weft-index-sum");
         match (response.status(), index) {
             (StatusCode::OK, Some(index)) => Ok(ListedKeys {
                 index,

@@ -114,7 +114,8 @@ fn figures(
         bail!("no operation succeeded, {failed} failed, the last with status {status}");
     }
     #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
-    let (done, failed) = (done as f64, failed as f64);
+    let done = done as f64;
+    let failed = failed as f64;
     let mut micros = tally.micros.borrow_mut();
     let mut rss: Vec<f64> = Vec::new();
     for pid in pids {

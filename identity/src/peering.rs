@@ -225,10 +225,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_peer_accepts_only_the_cluster_that_it_knows() {
-        let (east, other) = (
-            port_name("dc1", "east.consul"),
-            port_name("dc2", "east.consul"),
-        );
+        let east = port_name("dc1", "east.consul");
+        let other = port_name("dc2", "east.consul");
         let (root, config) = cluster(&east);
         let (foreign_root, _) = cluster(&east);
         let roots = [root, foreign_root];

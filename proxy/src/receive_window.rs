@@ -156,7 +156,7 @@ impl RoundTripProbe {
         let is_due = !self.is_waiting() && self.samples < Self::SAMPLES;
         if is_due {
             self.sent_at = Some(now);
-            self.samples = self.samples + 1;
+            self.samples += 1;
         }
         is_due
     }

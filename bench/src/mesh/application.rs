@@ -259,7 +259,8 @@ pub(super) async fn run(
         bail!("{done} requests, for which the proxies used {used:?}");
     }
     #[expect(clippy::cast_precision_loss, reason = "counts far below 2^52")]
-    let (done, gib) = (done as f64, done as f64 / f64::from(1 << 30));
+    let done = done as f64;
+    let gib = done / f64::from(1 << 30);
     if matches!(load, MeshLoad::Bulk { .. }) {
         return Ok(RowFigures::from([
             ("mib_per_s", gib * 1024.0 / took.as_secs_f64()),

@@ -242,7 +242,10 @@ fn the_healthy_with_the_right_tags_and_metadata_are_selected() {
         &["n1", "n2", "n3"],
     );
     check(
-        &|q| (q.only_passing, q.ignore_check_ids) = (true, texts(&["c1"])),
+        &|q| {
+            q.only_passing = true;
+            q.ignore_check_ids = texts(&["c1"]);
+        },
         &["n1", "n2"],
     );
     check(&|q| q.tags = texts(&["a"]), &["n1", "n2"]);

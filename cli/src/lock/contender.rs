@@ -254,7 +254,8 @@ impl LockContender<'_> {
         loop {
             match self.watch(&index).await {
                 Ok(seen) if self.holds_lock(seen.pair.as_ref()) => {
-                    (index, failures) = (seen.index, 0)
+                    index = seen.index;
+                    failures = 0
                 }
                 Ok(_) => return,
                 Err(_) if failures < self.retries => {

@@ -503,14 +503,12 @@ fn changed_query(target: &str, ok: &OkResponse) -> Option<String> {
 
 impl ServiceAnswer {
     fn parse(mut bytes: &[u8], is_head: bool) -> Option<Self> {
-        let (mut head, summary) = (
-            ResponseHead::default(),
-            RequestSummary {
-                head: is_head,
-                upgrade: false,
-                chunks: true,
-            },
-        );
+        let mut head = ResponseHead::default();
+        let summary = RequestSummary {
+            head: is_head,
+            upgrade: false,
+            chunks: true,
+        };
         let mut length = head.parse(bytes, summary).ok()??;
         while head.status < 200 {
             bytes = &bytes[length..];

@@ -70,7 +70,7 @@ impl RequestCounter {
                 match head.parse(input) {
                     Ok(None) if self.parses < PARSES_MAX => return None,
                     Ok(Some(length)) => {
-                        *requests = *requests + 1;
+                        *requests += 1;
                         self.parses = 0;
                         (RequestPosition::Body(BodyParser::new(head.length)), length)
                     }
@@ -97,7 +97,7 @@ impl RequestCounter {
                 let stream = u32::from_be_bytes(stream);
                 // Trailers have the id of an earlier request.
                 if kind == HEADERS_FRAME && stream > *last_stream {
-                    *requests = *requests + 1;
+                    *requests += 1;
                     *last_stream = stream;
                 }
                 *payload_left = u32::from_be_bytes([0, a, b, c]) as usize;

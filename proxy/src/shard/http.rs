@@ -374,7 +374,7 @@ impl ParsedRequest {
         let mut count = 0;
         self.find_value(name, |value| {
             last = value;
-            count = count + 1;
+            count += 1;
             false
         });
         match count {

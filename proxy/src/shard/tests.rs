@@ -406,7 +406,9 @@ fn a_connection_goes_to_another_instance_if_the_application_does_not_listen() {
 fn a_connection_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        let (near, mut new, old) = (Node::new(&mesh), Node::new(&mesh), Node::new(&mesh));
+        let near = Node::new(&mesh);
+        let mut new = Node::new(&mesh);
+        let old = Node::new(&mesh);
         new.has_intentions = false;
         let new_app = application("new:").await;
         let old_app = application("old:").await;

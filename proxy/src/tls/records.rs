@@ -369,7 +369,8 @@ impl<Io: AsyncRead + Unpin> AsyncRead for RecordLayer<Io> {
                 }
                 if from > 0 {
                     raw.copy_within(from..to, 0);
-                    (from, to) = (0, to - from);
+                    to -= from;
+                    from = 0;
                 }
                 // An incomplete record is shorter than `most`.
                 let mut room = ReadBuf::new(&mut raw[to..most]);

@@ -77,7 +77,8 @@ impl StreamStatuses {
             match event {
                 // During a long transfer there are no heartbeats, but the peer is alive.
                 StreamEvent::Received => {
-                    (stream.received, stream.heartbeat) = (Some(now), Some(now))
+                    stream.received = Some(now);
+                    stream.heartbeat = Some(now);
                 }
                 StreamEvent::Heartbeat => stream.heartbeat = Some(now),
                 StreamEvent::Sent => stream.sent = Some(now),

@@ -179,10 +179,8 @@ async fn invite_agents(
         .set_cluster(server.state().cluster_id(), cluster)
         .await;
     for address in agents {
-        let (gossip, peer) = (
-            gossip.clone(),
-            SocketAddr::new(address, gossip.local().port),
-        );
+        let peer = SocketAddr::new(address, gossip.local().port);
+        let gossip = gossip.clone();
         tokio::spawn(async move {
             if let Err(error) = gossip.exchange_with(peer).await {
                 tracing::debug!(peer.addr = %peer, %error, "a node of the snapshot did not join");

@@ -319,7 +319,8 @@ impl Mesh {
 
     /// While callers get their proxies one by one, a service takes those that have none, and says who is left.
     fn callers_without_a_proxy_are_served_for_a_while(&self) {
-        let (db, name) = (format!("{}:5432", self.address(12)), "db");
+        let db = format!("{}:5432", self.address(12));
+        let name = "db";
         let unproven = || {
             let labels = ["source=\"(unproven)\"", "destination=\"db\""];
             counted(&self.at(12), "weft_proxy_connections_opened_total", &labels)

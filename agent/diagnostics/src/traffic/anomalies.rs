@@ -95,7 +95,8 @@ impl ReportedAnomaly {
 }
 
 fn problems(facts: &CheckFacts, id: &str) -> CheckResult {
-    let (all, calls) = (ReportedAnomaly::all(facts), RecentCall::all(facts));
+    let all = ReportedAnomaly::all(facts);
+    let calls = RecentCall::all(facts);
     let all = all?;
     let calls = calls?;
     let failing: Vec<_> = calls.iter().filter(|call| call.always_fails()).collect();

@@ -13,7 +13,8 @@ const FAULTS: &[FaultCase] = &[
     // ---- services and proxies in the catalog
     ("the caller is misspelt", |w| w.caller = "wbe", "caller", "weft explain call web db"),
     ("the destination is misspelt", |w| w.destination = "dbb", "destination", "weft explain call web db"),
-    ("both names are misspelt", |w| (w.caller, w.destination) = ("wbe", "dbb"), "caller", "weft explain call web db"),
+    ("both names are misspelt", |w| {w.caller = "wbe";
+w.destination = "dbb";}, "caller", "weft explain call web db"),
     ("the destination is not registered", |w| { w.remove("db"); w.remove("db-proxy"); }, "destination", "weft services register"),
     ("the token may not register the service", |w| { w.remove("db"); w.remove("db-proxy"); w.finding("n2", "agent.in_sync", "1 registrations differ"); }, "destination", "weft acl token create -for-service=db"),
     ("the caller has no sidecar", |w| w.remove("web-proxy"), "caller", "sidecar_service"),

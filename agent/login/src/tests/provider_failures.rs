@@ -11,11 +11,9 @@ fn valid_at(login: &TestLogin, key: &SigningKey) -> String {
 
 #[tokio::test]
 async fn new_keys_of_the_provider_work_at_once() {
-    let (old, new, newest) = (
-        SigningKey::new("1"),
-        SigningKey::new("2"),
-        SigningKey::new("3"),
-    );
+    let old = SigningKey::new("1");
+    let new = SigningKey::new("2");
+    let newest = SigningKey::new("3");
     let login = TestLogin::new();
     let config = key_set_config();
     login.provider.publish(&[&old]);

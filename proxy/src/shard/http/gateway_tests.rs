@@ -654,7 +654,10 @@ fn unusable_parts_affect_no_others() {
         };
         let suites = with(|tls| tls.cipher_suites = vec!["TLS_RSA_WITH_NULL_SHA".to_owned()]);
         let suites = gateway.port(suites).await;
-        let versions = with(|tls| (tls.accepts_tls12, tls.accepts_tls13) = (false, false));
+        let versions = with(|tls| {
+            tls.accepts_tls12 = false;
+            tls.accepts_tls13 = false;
+        });
         gateway.port(versions).await;
         let faults = gateway.apply().await;
         let reasons: Vec<_> = faults.iter().map(|fault| fault.reason).collect();
