@@ -146,7 +146,8 @@ fn start_nginx(address: IpAddr, dir: &Path) -> Result<Process> {
     let locations = READS.map(location).concat();
     let config = format!(
         "daemon off; master_process off; pid {folder}/nginx.pid; events {{}}
-        http {{ access_log off; open_file_cache max=16; keepalive_requests 1000000000; default_type application/json;
+        http {{ access_log off; open_file_cache max=16; keepalive_requests 1000000000; \
+         default_type application/json;
         server {{ listen {address}:{NGINX_PORT}; {locations} }} }}"
     );
     std::fs::write(dir.join("nginx.conf"), config)?;

@@ -124,7 +124,8 @@ impl EndedSession {
         let missing = self.missing;
         (missing < renewed + SESSION_TTL).then(|| {
             format!(
-                "session {id} with a TTL of {SESSION_TTL:?} was renewed at {renewed:.3?} and had ended at {missing:.3?}"
+                "session {id} with a TTL of {SESSION_TTL:?} was renewed at {renewed:.3?} and had \
+                 ended at {missing:.3?}"
             )
         })
     }

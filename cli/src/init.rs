@@ -195,11 +195,19 @@ fn next_steps(request: &InitRequest, summary: &InitSummary) -> [String; 2] {
     match &summary.servers[..] {
         [server] if server.directory == request.install_directory => {
             let setup = ShellCommand::new("weft setup").arg(server.directory.display());
-            [format!("Next: {start}"), format!("Or, to run the server as a systemd service: {setup}")]
+            [
+                format!("Next: {start}"),
+                format!("Or, to run the server as a systemd service: {setup}"),
+            ]
         }
         _ => [
-            "Next: copy each directory to any path on its server, and run `weft setup DIRECTORY` there.".to_owned(),
-            format!("Without systemd, copy its files to {}, and run: {start}", shell_path(&request.install_directory)),
+            "Next: copy each directory to any path on its server, and run `weft setup DIRECTORY` \
+             there."
+                .to_owned(),
+            format!(
+                "Without systemd, copy its files to {}, and run: {start}",
+                shell_path(&request.install_directory)
+            ),
         ],
     }
 }

@@ -87,11 +87,13 @@ fn revocation_lines(result: &NodeRevocationResponse, node: &str) -> Vec<String> 
     }
     lines.push("What remains to be done:".to_owned());
     match &result.remaining {
-            Some(steps) => lines.extend(steps.iter().map(|step| format!("  - {step}"))),
-            None => lines.push(
-                "  - Replace the gossip key (`weft keyring`) and the tokens of its services (`weft acl token delete`).".to_owned(),
-            ),
-        }
+        Some(steps) => lines.extend(steps.iter().map(|step| format!("  - {step}"))),
+        None => lines.push(
+            "  - Replace the gossip key (`weft keyring`) and the tokens of its services (`weft \
+             acl token delete`)."
+                .to_owned(),
+        ),
+    }
     lines
 }
 

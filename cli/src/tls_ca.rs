@@ -177,7 +177,8 @@ async fn replace(client: AgentHttpClient, args: &ReplaceCaArgs) -> CliResult {
             args.files.ca.display()
         );
         return Err(negative(text).hint(
-            "run this command in the directory of the new CA, or use -force to migrate to this CA instead",
+            "run this command in the directory of the new CA, or use -force to migrate to this CA \
+             instead",
         ));
     }
     let mut shown = String::new();
@@ -261,8 +262,10 @@ async fn retire(client: AgentHttpClient, args: &RetireCaArgs) -> CliResult {
 fn signer_request(files: &CaFileArgs) -> Result<ClusterSignerBody, CliFailure> {
     let named = (files.ca.as_path(), files.key.as_path());
     let ca = pki::read_pair(named).map_err(|cause| {
-        negative(cause)
-            .hint("run this command in the directory that contains the files of the CA, or specify the files with -ca and -key")
+        negative(cause).hint(
+            "run this command in the directory that contains the files of the CA, or specify the \
+             files with -ca and -key",
+        )
     })?;
     let signer = cluster_ca::create_server_signer(&ca, named, SystemClock::new().wall())
         .map_err(negative)?;

@@ -39,7 +39,8 @@ pub fn clock_refusal(node: &str, theirs: UnixMillis, ours: UnixMillis) -> Option
     let apart = Duration::from_millis(theirs.get().abs_diff(ours.get()));
     (apart > BACKDATED).then(|| {
         format!(
-            "the clocks of {node} ({}) and of the server ({}) differ by {}, and no certificate is created if they differ by more than {}; correct the clock that is wrong",
+            "the clocks of {node} ({}) and of the server ({}) differ by {}, and no certificate is \
+             created if they differ by more than {}; correct the clock that is wrong",
             rfc3339(theirs),
             rfc3339(ours),
             duration::format(Duration::from_secs(apart.as_secs())),

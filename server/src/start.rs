@@ -77,9 +77,13 @@ impl Server {
     ) -> BoxFuture<'static, Result<Self, ServerError>> {
         Box::pin(async move {
             let listener = listen(config.rpc_bind).map_err(|cause| ServerError::Io {
-            what: format!("cannot listen on the server port {}; is another server running there? change ports.server or bind_addr", config.rpc_bind),
-            cause,
-        })?;
+                what: format!(
+                    "cannot listen on the server port {}; is another server running there? change \
+                     ports.server or bind_addr",
+                    config.rpc_bind
+                ),
+                cause,
+            })?;
             let store = open_log(&config)?;
             let id = raft_id(&config, store.as_ref())?;
             if let Some(dir) = raft_dir(&config) {

@@ -273,15 +273,42 @@ impl clap::Args for AgentArgs {
         let mut command = command
             .about("Run an agent")
             .after_help(
-                "Examples:\n  weft agent -dev\n  weft agent -server -bootstrap-expect=3 -data-dir=/var/lib/weft -retry-join=10.0.0.11",
+                "Examples:\n  weft agent -dev\n  weft agent -server -bootstrap-expect=3 \
+                 -data-dir=/var/lib/weft -retry-join=10.0.0.11",
             )
-            .arg(Arg::new("dev").long("dev").action(ArgAction::SetTrue).help("Run a single in-memory server with all features, to try out weft"))
-            .arg(Arg::new("validate").long("validate").action(ArgAction::SetTrue).help("Validate flags and configuration files, and exit"))
-            .arg(value("config-file").value_name("FILE").help("Configuration file; may be repeated"))
-            .arg(value("config-dir").value_name("DIR").help("Directory of configuration files; may be repeated"))
-            .arg(value("hcl").value_name("TEXT").help("Configuration as text; may be repeated"))
-            .arg(Arg::new("config-format").long("config-format").help("Format of files without a known suffix: hcl or json")
-                .value_parser(clap::value_parser!(FileFormat)));
+            .arg(
+                Arg::new("dev")
+                    .long("dev")
+                    .action(ArgAction::SetTrue)
+                    .help("Run a single in-memory server with all features, to try out weft"),
+            )
+            .arg(
+                Arg::new("validate")
+                    .long("validate")
+                    .action(ArgAction::SetTrue)
+                    .help("Validate flags and configuration files, and exit"),
+            )
+            .arg(
+                value("config-file")
+                    .value_name("FILE")
+                    .help("Configuration file; may be repeated"),
+            )
+            .arg(
+                value("config-dir")
+                    .value_name("DIR")
+                    .help("Directory of configuration files; may be repeated"),
+            )
+            .arg(
+                value("hcl")
+                    .value_name("TEXT")
+                    .help("Configuration as text; may be repeated"),
+            )
+            .arg(
+                Arg::new("config-format")
+                    .long("config-format")
+                    .help("Format of files without a known suffix: hcl or json")
+                    .value_parser(clap::value_parser!(FileFormat)),
+            );
         for (name, _, help) in VALUES {
             command = command.arg(
                 value(name)

@@ -341,7 +341,9 @@ impl RecoveryReport {
         }
         (sure + unclear >= needed).then(|| {
             format!(
-                "recover.unclear: a server answers at the address of {}, but cannot be identified; with it there would be a quorum. If it is not the old server, add -lost=NAME",
+                "recover.unclear: a server answers at the address of {}, but cannot be \
+                 identified; with it there would be a quorum. If it is not the old server, add \
+                 -lost=NAME",
                 names("unclear")
             )
         })
@@ -364,7 +366,8 @@ impl RecoveryReport {
         );
         (newest.rank() > own).then(|| {
             format!(
-                "recover.not_newest: the log of {} ends at entry {} of term {}, this one at entry {} of term {}; recover {} and let this server join it with an empty raft folder",
+                "recover.not_newest: the log of {} ends at entry {} of term {}, this one at entry \
+                 {} of term {}; recover {} and let this server join it with an empty raft folder",
                 newest.node, newest.last_index, newest.last_term, own.2, own.1, newest.node
             )
         })

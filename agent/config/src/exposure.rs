@@ -129,7 +129,8 @@ fn rpc(config: &RuntimeConfig) -> Option<ExposedListener> {
         return (!encrypted && !is_loopback(address)).then(|| ExposedListener {
             reason: "exposure.rpc",
             message: format!(
-                "calls to the servers would be in clear text from {address}: tls.internal_rpc has no ca_file, or verify_outgoing is not true"
+                "calls to the servers would be in clear text from {address}: tls.internal_rpc has \
+                 no ca_file, or verify_outgoing is not true"
             ),
             fix: FIX_KEYS,
         });

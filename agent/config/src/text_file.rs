@@ -75,7 +75,8 @@ fn utf8(bytes: Vec<u8>) -> Result<String, String> {
         let line = before.iter().filter(|byte| **byte == b'\n').count() + 1;
         let byte = from.first().copied().unwrap_or_default();
         format!(
-            "line {line} has the byte 0x{byte:02X}, which is not UTF-8: the file is saved in another encoding, such as Windows-1252; save it as UTF-8"
+            "line {line} has the byte 0x{byte:02X}, which is not UTF-8: the file is saved in \
+             another encoding, such as Windows-1252; save it as UTF-8"
         )
     })
 }

@@ -131,7 +131,11 @@ pub(crate) async fn write(
         .await?;
     }
     if declared.is_audited && has_restrictions_of_others(&stored.intentions) {
-        return Err("weft.audit would also stop enforcing intentions that were not created from labels: remove the label, or delete those intentions".to_owned());
+        return Err(
+            "weft.audit would also stop enforcing intentions that were not created from labels: \
+             remove the label, or delete those intentions"
+                .to_owned(),
+        );
     }
     conflict.map_or(Ok(()), Err)
 }
@@ -228,7 +232,8 @@ async fn find_gateway(
         ([only], _) => Ok(key_of(only, "")),
         (_, Some(name)) => Ok(name.to_owned()),
         ([], _) => Err(
-            "weft.route needs an api-gateway entry, and the token for containers cannot see any; with docker.acme_email, the agent runs a gateway"
+            "weft.route needs an api-gateway entry, and the token for containers cannot see any; \
+             with docker.acme_email, the agent runs a gateway"
                 .to_owned(),
         ),
         _ => Err("there are several API gateways: name one with weft.gateway".to_owned()),

@@ -133,7 +133,8 @@ pub(crate) async fn write(
             send(api, LABELS_GATEWAY, Vec::from_iter(change)).await
         } else {
             Err(format!(
-                "the api-gateway {LABELS_GATEWAY} was not created from labels: delete it, or add a listener {name}"
+                "the api-gateway {LABELS_GATEWAY} was not created from labels: delete it, or add \
+                 a listener {name}"
             ))
         };
         match written {

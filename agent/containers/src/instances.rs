@@ -391,7 +391,14 @@ fn port_warnings(
     let closed = open
         .into_iter()
         .filter(|port| !rules.public_ports.contains(port));
-    let mut warnings: Vec<_> = closed.map(|port| format!("its published port {port} refuses all callers, because they have no certificate: weft.public={port} opens it")).collect();
+    let mut warnings: Vec<_> = closed
+        .map(|port| {
+            format!(
+                "its published port {port} refuses all callers, because they have no certificate: \
+                 weft.public={port} opens it"
+            )
+        })
+        .collect();
     if instance.port == 0 && (entries.route.is_some() || entries.protocol.is_some()) {
         warnings.push("its route or protocol has no port: add expose or weft.port".to_owned());
     }

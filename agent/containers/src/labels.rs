@@ -428,7 +428,12 @@ mod tests {
 
     #[test]
     fn compose_names_the_service_and_an_empty_list_allows_nobody() {
-        let service = parse(&written("com.docker.compose.service=DB weft.mesh=true weft.allow= weft.route=shop.example/api/v1 weft.meta.mesh=a")).unwrap().unwrap();
+        let service = parse(&written(
+            "com.docker.compose.service=DB weft.mesh=true weft.allow= \
+             weft.route=shop.example/api/v1 weft.meta.mesh=a",
+        ))
+        .unwrap()
+        .unwrap();
         let (_, entries) = service.mesh.unwrap();
         assert_eq!(
             (service.name.as_str(), service.meta["mesh"].as_str()),

@@ -317,9 +317,13 @@ fn protections(facts: &CheckFacts) -> CheckResult {
         .flatten();
     let ignoring = members.filter(|member| member["IgnoresProtections"] == true);
     let problems = ignoring.map(|member| {
- let node = field_text(member, "Node");
- CheckProblem::new(format!("the agent on {node} is too old to enforce an authorizer, rate limit or redirect of its proxies")).about("node", &node)
-});
+        let node = field_text(member, "Node");
+        CheckProblem::new(format!(
+            "the agent on {node} is too old to enforce an authorizer, rate limit or redirect of \
+             its proxies"
+        ))
+        .about("node", &node)
+    });
     pass_without(problems, CheckVerdict::Failed)
 }
 

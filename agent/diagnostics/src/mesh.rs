@@ -281,15 +281,21 @@ fn problems(facts: &CheckFacts) -> CheckResult {
     });
     fail_if_marked(found.map(|(proxy, one)| {
         let reason = field_text(one, "Reason");
-let service = field_text(proxy, "Service");
+        let service = field_text(proxy, "Service");
         if is_left_to_envoy(facts, one) {
             let text = format!(
-                "{}: an Envoy that rejects the agent's certificate probably still runs this proxy, with its last configuration ({reason}: {})",
+                "{}: an Envoy that rejects the agent's certificate probably still runs this \
+                 proxy, with its last configuration ({reason}: {})",
                 field_text(proxy, "ID"),
                 field_text(one, "Detail")
             );
             let problem = CheckProblem::new(text).with_remedy(GRPC_CA_HINT.to_owned());
-            return (true, problem.about("service", &service).suspecting("check", "mesh.grpc_ca"));
+            return (
+                true,
+                problem
+                    .about("service", &service)
+                    .suspecting("check", "mesh.grpc_ca"),
+            );
         }
         let remedy = match reason.as_str() {
             "proxy.process" if field_text(one, "Detail").contains("proxy.socket") => {
@@ -299,10 +305,9 @@ let service = field_text(proxy, "Service");
             "proxy.listen" if field_text(one, "Detail").contains("weft capture") => {
                 "start weft capture".to_owned()
             }
-            "proxy.listen" => {
-                "find the other program with ss -lntp and stop it, or give the proxy another port"
-                    .to_owned()
-            }
+            "proxy.listen" => "find the other program with ss -lntp and stop it, or give the \
+                               proxy another port"
+                .to_owned(),
             "proxy.view_refused" => format!("register {service} with a valid token"),
             reason => format!("weft explain {reason}"),
         };
@@ -380,16 +385,22 @@ fn services(facts: &CheckFacts) -> CheckResult {
         let id = format!("container:{}", instance.name());
         checks.get(&*instance.sibling(&id).key()).is_some()
     };
-    let tests = services.filter(|proxy| is_active(proxy) && !is_container(proxy)).filter_map(|service| {
-        let address = application_address(service)?;
-        let name = field_text(&service["Proxy"], "DestinationServiceName");
-        let closed = CheckProblem::new(format!("{name} does not accept connections at {address}"))
-            .with_remedy(format!("check that {name} is running and listens at {address}, or register the port that it uses"))
-            .about("service", &name)
-            .suspecting("service", &name);
-        let instance = field_text(&service["Proxy"], "DestinationServiceID");
-        Some(((instance, closed), LocalTest::Connect(address)))
-    });
+    let tests = services
+        .filter(|proxy| is_active(proxy) && !is_container(proxy))
+        .filter_map(|service| {
+            let address = application_address(service)?;
+            let name = field_text(&service["Proxy"], "DestinationServiceName");
+            let closed =
+                CheckProblem::new(format!("{name} does not accept connections at {address}"))
+                    .with_remedy(format!(
+                        "check that {name} is running and listens at {address}, or register the \
+                         port that it uses"
+                    ))
+                    .about("service", &name)
+                    .suspecting("service", &name);
+            let instance = field_text(&service["Proxy"], "DestinationServiceID");
+            Some(((instance, closed), LocalTest::Connect(address)))
+        });
     let mut failed = failed_tests(facts, tests)?;
     if !failed.is_empty()
         && let Some(starting) = later_starting_instances(facts)

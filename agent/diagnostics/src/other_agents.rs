@@ -49,8 +49,17 @@ fn silent(facts: &CheckFacts) -> CheckResult {
             .collect::<Vec<_>>()
     };
     let missing = named("Missing").into_iter().map(|node| {
-        let text = format!("the agent on {node} does not report, although gossip lists it as alive: it has just stopped, or it cannot reach a server");
-        (true, CheckProblem::new(text).with_remedy(ShellCommand::new("weft check").comment(format_args!("on {node}"))).about("node", node).suspecting("node", node))
+        let text = format!(
+            "the agent on {node} does not report, although gossip lists it as alive: it has just \
+             stopped, or it cannot reach a server"
+        );
+        (
+            true,
+            CheckProblem::new(text)
+                .with_remedy(ShellCommand::new("weft check").comment(format_args!("on {node}")))
+                .about("node", node)
+                .suspecting("node", node),
+        )
     });
     let pending = named("Pending").into_iter().map(|node| {
         (

@@ -235,15 +235,26 @@ fn unreachable(facts: &CheckFacts) -> Result<(Vec<CheckProblem>, bool), CheckVer
     let results = facts.test_all(
         addresses.map(|address| (address, LocalTest::ConnectServer(address.to_string()))),
     )?;
-    let problems: Vec<_> = results.iter().filter_map(|(address, result)| {
-        let problem = CheckProblem::new(format!("the agent cannot connect to the server at {address}, which responds on its gossip port: {}", result.as_ref().err()?));
-        let remedy = if problem.text.contains("Cannot assign requested address") {
-"the machine has no free local port: find the program that uses them with ss -tanp".to_owned()
-} else {
-format!("allow TCP from this machine to port {} of the servers", address.port())
-};
-        Some(problem.with_remedy(remedy))
-    }).collect();
+    let problems: Vec<_> = results
+        .iter()
+        .filter_map(|(address, result)| {
+            let problem = CheckProblem::new(format!(
+                "the agent cannot connect to the server at {address}, which responds on its \
+                 gossip port: {}",
+                result.as_ref().err()?
+            ));
+            let remedy = if problem.text.contains("Cannot assign requested address") {
+                "the machine has no free local port: find the program that uses them with ss -tanp"
+                    .to_owned()
+            } else {
+                format!(
+                    "allow TCP from this machine to port {} of the servers",
+                    address.port()
+                )
+            };
+            Some(problem.with_remedy(remedy))
+        })
+        .collect();
     let is_all = !problems.is_empty() && problems.len() == results.len();
     Ok((problems, is_all))
 }
@@ -302,10 +313,16 @@ fn healthy(facts: &CheckFacts) -> CheckResult {
         .filter(|server| server["Healthy"] != true)
         .map(|server| {
             let name = field_text(server, "Name");
-let status = field_text(server, "NodeStatus");
+            let status = field_text(server, "NodeStatus");
             let contact = field_text(server, "LastContact");
-            CheckProblem::new(format!("the server {name} is unhealthy: it is unreachable or lags behind the leader (last contact {contact} ago; gossip status: {status})"))
-.with_remedy(ShellCommand::new("journalctl -u weft").comment(format_args!("on {name}"))).about("node", &name).suspecting("node", &name) });
+            CheckProblem::new(format!(
+                "the server {name} is unhealthy: it is unreachable or lags behind the leader \
+                 (last contact {contact} ago; gossip status: {status})"
+            ))
+            .with_remedy(ShellCommand::new("journalctl -u weft").comment(format_args!("on {name}")))
+            .about("node", &name)
+            .suspecting("node", &name)
+        });
     pass_without(ill, CheckVerdict::Failed)
 }
 

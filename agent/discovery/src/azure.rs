@@ -91,7 +91,8 @@ pub(crate) async fn addresses(
     let variables = || context.variable(&["ARM_SUBSCRIPTION_ID", "AZURE_SUBSCRIPTION_ID"]);
     let subscription = query.get("subscription_id").or_else(variables);
     let subscription = subscription.ok_or_else(|| {
-        let message = "provider=azure needs subscription_id, or ARM_SUBSCRIPTION_ID in the agent's environment";
+        let message = "provider=azure needs subscription_id, or ARM_SUBSCRIPTION_ID in the \
+                       agent's environment";
         DiscoveryError::Setting(message.to_owned())
     })?;
     let caller = AzureCaller {
@@ -257,8 +258,9 @@ async fn access_token(
             found.map_err(|error| DiscoveryError::NoCredentials {
                 provider: "azure",
                 remedy: format!(
-                    "give the machine a managed identity, or set tenant_id, client_id and secret_access_key, or \
-                     ARM_TENANT_ID, ARM_CLIENT_ID and ARM_CLIENT_SECRET ({error})"
+                    "give the machine a managed identity, or set tenant_id, client_id and \
+                     secret_access_key, or ARM_TENANT_ID, ARM_CLIENT_ID and ARM_CLIENT_SECRET \
+                     ({error})"
                 ),
             })
         }

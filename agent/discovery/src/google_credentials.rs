@@ -153,8 +153,8 @@ async fn of_instance(context: &DiscoveryContext) -> Result<Secret<String>, Disco
     let found = found.map_err(|error| DiscoveryError::NoCredentials {
         provider: "gce",
         remedy: format!(
-            "give the instance a service account that may read Compute Engine, or set credentials_file or \
-             GOOGLE_APPLICATION_CREDENTIALS ({error})"
+            "give the instance a service account that may read Compute Engine, or set \
+             credentials_file or GOOGLE_APPLICATION_CREDENTIALS ({error})"
         ),
     })?;
     let token: AccessToken =

@@ -30,10 +30,10 @@ fn ok(body: &Value) -> (u16, String) {
 fn ec2_page(instances: &[(&str, &str)], next: &str) -> String {
     let instances = instances.iter().map(|(address, state)| {
         format!(
-            "<item><instanceId>i-1</instanceId><instanceState><name>{state}</name></instanceState>\
-             <privateIpAddress>{address}</privateIpAddress><ipAddress>192.0.2.9</ipAddress><networkInterfaceSet><item>\
-             <ipv6AddressesSet><item><ipv6Address>2001:db8::9</ipv6Address></item></ipv6AddressesSet></item>\
-             </networkInterfaceSet></item>"
+            "<item><instanceId>i-1</instanceId><instanceState><name>{state}</name></\
+             instanceState><privateIpAddress>{address}</privateIpAddress><ipAddress>192.0.2.9</\
+             ipAddress><networkInterfaceSet><item><ipv6AddressesSet><item><ipv6Address>2001:\
+             db8::9</ipv6Address></item></ipv6AddressesSet></item></networkInterfaceSet></item>"
         )
     });
     let instances: String = instances.collect();
@@ -492,13 +492,17 @@ async fn a_provider_refusal_has_a_remedy() {
             format!("{aws} access_key_id=AKIDNOBODY secret_access_key=s"),
             "AuthFailure: No. Check the access key",
         ),
-        (aws.to_owned(), "no credentials for aws: give the instance an IAM role"),
+        (
+            aws.to_owned(),
+            "no credentials for aws: give the instance an IAM role",
+        ),
         (
             "provider=gce project_name=shop tag_value=a".to_owned(),
             "Required permission. Grant compute.instances.list",
         ),
         (
-            "provider=azure subscription_id=x tenant_id=t client_id=c secret_access_key=s tag_name=a tag_value=b"
+            "provider=azure subscription_id=x tenant_id=t client_id=c secret_access_key=s \
+             tag_name=a tag_value=b"
                 .to_owned(),
             "AADSTS7000215. Check tenant_id, client_id and secret_access_key",
         ),

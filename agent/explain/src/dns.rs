@@ -164,7 +164,10 @@ fn is_datacenter(facts: &DnsFacts<'_>, name: &str) -> bool {
 
 fn other_datacenter(facts: &DnsFacts<'_>, datacenter: &str) -> ExplainStep {
     if is_datacenter(facts, datacenter) {
-        return ANSWER.ok(format!("DNS returns the records of the datacenter {datacenter} for this name; run this command there to see them"));
+        return ANSWER.ok(format!(
+            "DNS returns the records of the datacenter {datacenter} for this name; run this \
+             command there to see them"
+        ));
     }
     let text = format!(
         "the name is in the datacenter {datacenter}, but this datacenter is {}",

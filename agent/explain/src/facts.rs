@@ -34,7 +34,12 @@ pub fn clock_fault(report: &v1::NodeReport) -> Option<String> {
     let size =
         weft_proto::duration::format(std::time::Duration::from_secs(ahead.unsigned_abs() / 1_000));
     let side = if ahead > 0 { "ahead of" } else { "behind" };
-    (ahead.unsigned_abs() > SKEW_MIN_MILLIS).then(|| format!("the clock of {node} is {size} {side} that of its server, so its checks of certificate validity are wrong"))
+    (ahead.unsigned_abs() > SKEW_MIN_MILLIS).then(|| {
+        format!(
+            "the clock of {node} is {size} {side} that of its server, so its checks of \
+             certificate validity are wrong"
+        )
+    })
 }
 
 /// Facts about the cluster, for all explanations.

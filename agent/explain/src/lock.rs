@@ -165,7 +165,8 @@ impl<'a> LockCase<'a> {
         text.push(match session.lock_delay_millis {
             0 => format!("Ending the session {keys} (behaviour {})", session.behavior),
             delay => format!(
-                "Ending the session {keys} (behaviour {}), and they cannot be locked for another {}",
+                "Ending the session {keys} (behaviour {}), and they cannot be locked for another \
+                 {}",
                 session.behavior,
                 duration::format(Duration::from_millis(delay))
             ),

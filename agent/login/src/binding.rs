@@ -48,8 +48,8 @@ pub fn bind(
     for rule in rules.iter().filter(|rule| claims.matches(&rule.selector)) {
         grants.add(rule, &variable).map_err(|error| {
             let message = format!(
-                "binding rule {} cannot be applied to this login: {error}. An operator must correct the rule or the \
-                 claim mappings",
+                "binding rule {} cannot be applied to this login: {error}. An operator must \
+                 correct the rule or the claim mappings",
                 rule.id
             );
             LoginError::denied("login.bind_name", message)
@@ -188,7 +188,10 @@ fn templated_policy(
     let name = &rule.bind_name;
     let template = TEMPLATES.iter().find(|template| template.name == *name);
     let template = template.ok_or_else(|| {
-        format!("invalid BindName: there is no templated policy {name:?}; see `weft acl templated-policy list`")
+        format!(
+            "invalid BindName: there is no templated policy {name:?}; see `weft acl \
+             templated-policy list`"
+        )
     })?;
     if let Some(unknown) = rule.bind_vars.keys().find(|key| *key != "Name") {
         return Err(format!(

@@ -209,8 +209,8 @@ fn token(reader: &SettingsReader<'_>) -> Result<TokenSettings, LoginError> {
     let algorithms = names.iter().map(|name| {
         parse_algorithm(name).ok_or_else(|| {
             LoginError::invalid_method(format!(
-                "Invalid supported algorithm: {name}. weft verifies RS256, RS384, RS512, PS256, PS384, PS512, ES256, \
-                 ES384, ES512 and EdDSA"
+                "Invalid supported algorithm: {name}. weft verifies RS256, RS384, RS512, PS256, \
+                 PS384, PS512, ES256, ES384, ES512 and EdDSA"
             ))
         })
     });

@@ -470,7 +470,11 @@ fn requests_follow_routers_and_splitters() {
     for (entries, expected, problem) in [
         (json!([http]), straight.to_owned(), None),
         (json!([subsets]), straight.to_owned(), None),
-        (json!([http, subsets]), format!("{straight};  3s 100%=0"), None),
+        (
+            json!([http, subsets]),
+            format!("{straight};  3s 100%=0"),
+            None,
+        ),
         (
             json!([http, subsets, halves]),
             "v1.db:1 connect 5s or spare:5 connect 5s max 16384;  0ns 90%=0old 10%=1".to_owned(),
@@ -478,14 +482,15 @@ fn requests_follow_routers_and_splitters() {
         ),
         (
             json!([http, subsets, halves, below]),
-            "v1.db:1 connect 5s or spare:5 connect 5s or v2.db:2+3 connect 5s max 16384;  0ns 90%=0old 5%=1 5%=2"
+            "v1.db:1 connect 5s or spare:5 connect 5s or v2.db:2+3 connect 5s max 16384;  0ns \
+             90%=0old 5%=1 5%=2"
                 .to_owned(),
             None,
         ),
         (
             json!([http, subsets, router]),
-            "spare:5 connect 5s or v2.db:2+3 connect 5s or db:1+2+3 connect 5s max 16384; \
-             /a 1s 100%=0 again 3 on [ServerError, ConnectFailure][404]; /b 0ns 100%=1;  0ns 100%=2"
+            "spare:5 connect 5s or v2.db:2+3 connect 5s or db:1+2+3 connect 5s max 16384; /a 1s \
+             100%=0 again 3 on [ServerError, ConnectFailure][404]; /b 0ns 100%=1;  0ns 100%=2"
                 .to_owned(),
             Some("proxy.headers"),
         ),

@@ -141,7 +141,10 @@ impl ClusterCaManager {
     fn current(&self) -> Result<(ServerIdentity, ClusterCa), OperatorError> {
         let issuer = self.tls.rpc_context().and_then(|context| context.issuer());
         let (identity, issuer) = self.tls.server_identity().zip(issuer).ok_or_else(|| {
-            invalid("this cluster has no CA: its servers need a data_dir, and tls.internal_rpc with ca_file, cert_file and key_file, which `weft init` writes")
+            invalid(
+                "this cluster has no CA: its servers need a data_dir, and tls.internal_rpc with \
+                 ca_file, cert_file and key_file, which `weft init` writes",
+            )
         })?;
         let mut record = self
             .server

@@ -220,8 +220,10 @@ async fn request_from_servers(
         domain: ticket.domain.clone(),
         ..TlsSettings::default()
     };
-    let context = TlsContext::load(material, clock.wall())
-        .context("the join token's certificates cannot be used; create a new token with `weft join-token create`")?;
+    let context = TlsContext::load(material, clock.wall()).context(
+        "the join token's certificates cannot be used; create a new token with `weft join-token \
+         create`",
+    )?;
     // It was read, and the next attempt writes it again.
     let _ = std::fs::remove_file(ca_file);
     let request = v1::EnrolRequest {

@@ -143,7 +143,9 @@ impl EnrolmentService {
         let invalid = |why: String| OperatorError::Invalid(why);
         let (Some(context), Some(signer)) = (&self.context, self.signer()) else {
             return Err(invalid(
-                "this server cannot issue certificates: it needs tls.internal_rpc with ca_file, and join_tokens.cert_file and key_file; `weft init` writes all of them".into(),
+                "this server cannot issue certificates: it needs tls.internal_rpc with ca_file, \
+                 and join_tokens.cert_file and key_file; `weft init` writes all of them"
+                    .into(),
             ));
         };
         signer.map_err(|cause| OperatorError::Failed(cause.to_string()))?;
@@ -151,11 +153,14 @@ impl EnrolmentService {
             "" => (wanted.node.as_str(), wanted.node.clone(), "be"),
             prefix => (prefix, format!("{prefix}1"), "begin"),
         };
-        enrolment::agent_certificate_name(&example, self.datacenter_and_domain()).map_err(|_| {
-            invalid(format!(
-                "{node:?} cannot {what} the name of a node with a certificate: use letters, digits, - and _, in dot-separated labels of at most 63 characters"
-            ))
-        })?;
+        enrolment::agent_certificate_name(&example, self.datacenter_and_domain()).map_err(
+            |_| {
+                invalid(format!(
+                    "{node:?} cannot {what} the name of a node with a certificate: use letters, \
+                     digits, - and _, in dot-separated labels of at most 63 characters"
+                ))
+            },
+        )?;
         let roots = context.roots();
         let ca_der: Vec<_> = roots
             .iter()
@@ -423,7 +428,9 @@ impl EnrolmentService {
         let failed = |cause: String| EnrolmentRefusal::new("join.no_signer", cause);
         let Some(signer) = self.signer() else {
             return Err(failed(
-                "this server cannot issue certificates: join_tokens.cert_file and key_file are not set".into(),
+                "this server cannot issue certificates: join_tokens.cert_file and key_file are \
+                 not set"
+                    .into(),
             ));
         };
         let signer = signer.map_err(|cause| failed(cause.to_string()))?;
@@ -446,7 +453,8 @@ impl EnrolmentService {
             .unwrap_or_default();
         if issuer_among(&certificates([&signed.chain]), &roots, None).is_none() {
             return Err(failed(
-                "this server's signer belongs to a CA that the server does not trust: run `weft tls ca signer`"
+                "this server's signer belongs to a CA that the server does not trust: run `weft \
+                 tls ca signer`"
                     .into(),
             ));
         }

@@ -169,10 +169,9 @@ impl PrimaryFollower {
             ReplicationSubject::Ca => {
                 let row = rows.mesh_ca.ok_or("there is no CA yet")?;
                 if self.is_independent() && !self.has_followed_rest() {
-                    return Err(
-                        "the mesh switches to the primary datacenter's CA once everything else is replicated"
-                            .to_owned(),
-                    );
+                    return Err("the mesh switches to the primary datacenter's CA once \
+                                everything else is replicated"
+                        .to_owned());
                 }
                 self.take_over_ca(&row).await?;
                 self.send_cut_offs(&row).await?;

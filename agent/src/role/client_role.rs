@@ -273,7 +273,11 @@ impl TokenDirectory for ClientBackend {
         let reply = resolved.map_err(|error| ReadError::Unreachable(error.to_string()))?;
         // The permissions that this agent knows stay in force for as long as its views do.
         if reply.token.is_none() && self.views.are_foreign_to(&reply.unrestored_cluster_id) {
-            return Err(ReadError::Unreachable("the servers are a new cluster that does not know it, and no snapshot was restored yet".into()));
+            return Err(ReadError::Unreachable(
+                "the servers are a new cluster that does not know it, and no snapshot was \
+                 restored yet"
+                    .into(),
+            ));
         }
         Ok(reply.token)
     }

@@ -90,7 +90,10 @@ fn check_new(state: &CatalogState, name: &str) -> Result<(), v1::Refusal> {
     taken.next().map_or(Ok(()), |taken| {
         Err(conflict(
             "namespace.name_taken",
-            format!("a service or config entry in the namespace default is named {taken:?}: rename it, or choose a name other than {name}"),
+            format!(
+                "a service or config entry in the namespace default is named {taken:?}: rename \
+                 it, or choose a name other than {name}"
+            ),
         ))
     })
 }

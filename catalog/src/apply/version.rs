@@ -243,7 +243,10 @@ pub fn required_cluster_version(command: &Command) -> u32 {
 pub fn version_refusal(cluster_version: u32, command: &Command) -> Option<v1::Refusal> {
     let required = required_cluster_version(command);
     (required > cluster_version.max(1)).then(|| {
-        let text = format!("this change needs cluster version {required}, and the cluster is at {cluster_version}: {FINALIZE_HINT}");
+        let text = format!(
+            "this change needs cluster version {required}, and the cluster is at \
+             {cluster_version}: {FINALIZE_HINT}"
+        );
         conflict("upgrade.not_ready", text)
     })
 }

@@ -251,7 +251,11 @@ impl ApiListener {
                 || self.default.is_some()
                 || self.override_policy.is_some())
         {
-            return refuse("a tls listener passes TLS through, so it cannot have TLS, Default or Override: use tcp or http to terminate TLS at the gateway".to_owned());
+            return refuse(
+                "a tls listener passes TLS through, so it cannot have TLS, Default or Override: \
+                 use tcp or http to terminate TLS at the gateway"
+                    .to_owned(),
+            );
         }
         for certificate in &tls.certificates {
             check_certificate(certificate)?;

@@ -355,10 +355,13 @@ pub(super) fn ignored_parts(route: &HttpRoute) -> Vec<String> {
     };
     let rules = route.rules.iter().enumerate();
     let texts = rules.filter_map(|(at, rule)| match &rule.services[..] {
-        [] if rule.filters.redirect.is_none() => Some(format!("rule[{at}] names no service, so its requests get status 500")),
+        [] if rule.filters.redirect.is_none() => Some(format!(
+            "rule[{at}] names no service, so its requests get status 500"
+        )),
         [] | [_] => None,
         services if services.iter().any(|service| has_own(&service.filters)) => Some(format!(
-            "rule[{at}] has several services, so URLRewrite, RetryFilter and TimeoutFilter are ignored in the services' Filters: set them in the rule's Filters"
+            "rule[{at}] has several services, so URLRewrite, RetryFilter and TimeoutFilter are \
+             ignored in the services' Filters: set them in the rule's Filters"
         )),
         _ => None,
     });

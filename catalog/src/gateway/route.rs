@@ -103,7 +103,8 @@ impl<'a> GatewayRoute<'a> {
             RouteRefusal {
                 reason: "InvalidDiscoveryChain",
                 message: format!(
-                    "service {name:?} has protocol {protocol}, and {} needs {wanted}: set Protocol in its service-defaults",
+                    "service {name:?} has protocol {protocol}, and {} needs {wanted}: set \
+                     Protocol in its service-defaults",
                     self.entry.kind
                 ),
             }
@@ -149,7 +150,8 @@ impl<'a> GatewayRoute<'a> {
         }
         self.hosts_on(hostname).is_empty().then(|| {
             format!(
-                "listener {:?} accepts requests to {hostname}, which matches none of the route's Hostnames",
+                "listener {:?} accepts requests to {hostname}, which matches none of the route's \
+                 Hostnames",
                 listener.name
             )
         })

@@ -306,10 +306,10 @@ impl ApplyRun<'_> {
             _ if self.options.yes => Ok(()),
             (true, _) if !can_prompt || !is_destructive => Ok(()),
             (_, true) => confirm(&plan.risks),
-            (_, false) => {
-                Err(refusal(&plan.risks)
-                    .hint("if all of this is yours to remove, run the command once with -yes. Teams whose files have the same name each need their own -name"))
-            }
+            (_, false) => Err(refusal(&plan.risks).hint(
+                "if all of this is yours to remove, run the command once with -yes. Teams whose \
+                 files have the same name each need their own -name",
+            )),
         }
     }
 }

@@ -502,7 +502,10 @@ impl AgentResponse {
                 .hint("the token is the name of a file; use -token-file or WEFT_HTTP_TOKEN_FILE");
         }
         if self.has_path_prefix && self.status == StatusCode::NOT_FOUND {
-            return failure.hint("the path in the agent's address is put before /v1; remove it unless a reverse proxy serves the API there");
+            return failure.hint(
+                "the path in the agent's address is put before /v1; remove it unless a reverse \
+                 proxy serves the API there",
+            );
         }
         failure
     }

@@ -14,7 +14,10 @@ pub fn decode<T: DeserializeOwned + Default>(response: &Value) -> Result<T, CliF
             CliExit::Internal,
             format!("cannot read the agent's response: {error}"),
         )
-        .hint("check that the address is that of a weft or Consul agent, and use a weft binary at least as new as the agent")
+        .hint(
+            "check that the address is that of a weft or Consul agent, and use a weft binary at \
+             least as new as the agent",
+        )
     })
 }
 

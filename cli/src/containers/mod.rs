@@ -123,8 +123,12 @@ async fn read_report(client: &AgentHttpClient) -> Result<Value, CliFailure> {
         .await?;
     match response.status {
         StatusCode::OK => response.json(),
-        StatusCode::FORBIDDEN if client.token().is_none() => Err(response.failure_of_status().hint(
-            "set CONSUL_HTTP_TOKEN or -token-file to a token with operator:read; without one, the agent's log has each container's state and problems")),
+        StatusCode::FORBIDDEN if client.token().is_none() => {
+            Err(response.failure_of_status().hint(
+                "set CONSUL_HTTP_TOKEN or -token-file to a token with operator:read; without one, \
+                 the agent's log has each container's state and problems",
+            ))
+        }
         _ => Err(response.failure_of_status()),
     }
 }

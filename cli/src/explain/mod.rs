@@ -197,7 +197,10 @@ async fn service_or_unknown(client: AgentHttpClient, name: &str) -> CliResult {
                     CliExit::NotFound,
                     format!("{name:?} is a node, and not a service"),
                 );
-                return Err(failure.hint("`weft nodes -o wide` shows the failing check of each node, and `weft check` finds the cause"));
+                return Err(failure.hint(
+                    "`weft nodes -o wide` shows the failing check of each node, and `weft check` \
+                     finds the cause",
+                ));
             }
             let visibility = if inventory.is_filtered {
                 " that this token may read"
@@ -215,7 +218,9 @@ async fn service_or_unknown(client: AgentHttpClient, name: &str) -> CliResult {
     let hint = match closest {
         Some(closest) => format!("did you mean {closest}?"),
         None => reason::similar_ids_hint(name).unwrap_or_else(|| {
-            "`weft services list` shows the services, and \"Errors and exit codes\" in the guide has the reason ids".to_owned()
+            "`weft services list` shows the services, and \"Errors and exit codes\" in the guide \
+             has the reason ids"
+                .to_owned()
         }),
     };
     Err(CliFailure::new(CliExit::NotFound, message).hint(hint))

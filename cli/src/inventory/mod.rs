@@ -53,7 +53,9 @@ impl ClusterInventory {
             .await
             .is_ok_and(|inventory| inventory.is_filtered);
         is_filtered.then(|| {
-            "the result may be empty because of ACLs; set WEFT_HTTP_TOKEN or -token-file to a token that may read the services".to_owned()
+            "the result may be empty because of ACLs; set WEFT_HTTP_TOKEN or -token-file to a \
+             token that may read the services"
+                .to_owned()
         })
     }
 

@@ -53,7 +53,8 @@ pub(super) async fn log_in(
     let listener = listener.map_err(|error| {
         let text = format!("cannot listen on {listen} for the OIDC callback: {error}");
         CliFailure::new(CliExit::Negative, text).hint(
-            "use another port with -oidc-callback-listen-addr; the provider must allow that redirect URI",
+            "use another port with -oidc-callback-listen-addr; the provider must allow that \
+             redirect URI",
         )
     })?;
     let nonce = new_uuid();

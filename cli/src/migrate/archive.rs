@@ -73,7 +73,10 @@ impl ConsulArchive {
         let last_index = next_value(&mut rest)
             .and_then(|header| ConsulStateHeader::deserialize(header).ok())
             .map(|header| header.last_index)
-            .ok_or("the file is not a Consul snapshot; use `weft snapshot restore` for snapshots of weft")?;
+            .ok_or(
+                "the file is not a Consul snapshot; use `weft snapshot restore` for snapshots of \
+                 weft",
+            )?;
         let mut records = BTreeMap::<u8, Vec<Value>>::new();
         while let Some((&kind, after)) = rest.split_first() {
             rest = after;

@@ -265,7 +265,11 @@ async fn check_target(
         ));
     }
     if !has_all_rights(weft, "weft").await? && !records[&RecordKind::Token].is_empty() {
-        return refuse("Consul has ACLs and weft has none, so all data would be unprotected: enable ACLs in weft first".into());
+        return refuse(
+            "Consul has ACLs and weft has none, so all data would be unprotected: enable ACLs in \
+             weft first"
+                .into(),
+        );
     }
     let phase = state::read(weft).await?.phase();
     if phase == MigrationPhase::Finished {
@@ -280,7 +284,11 @@ async fn check_target(
             .await?
             .is_empty()
     {
-        return refuse("a bridge has run, so no further import is needed: `weft migrate bridge` and its -finish copy all changes".into());
+        return refuse(
+            "a bridge has run, so no further import is needed: `weft migrate bridge` and its \
+             -finish copy all changes"
+                .into(),
+        );
     }
     Ok(())
 }

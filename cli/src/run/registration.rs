@@ -140,7 +140,10 @@ impl<'a> ServiceRegistration<'a> {
             match self.register().await {
                 Ok(response) if response.status.is_success() => break,
                 Ok(response) if response.status == StatusCode::FORBIDDEN => {
-                    return Err(response.failure_of_status().hint("name the service in the machine's join token, allow it with weft machine services -add, or pass a token with -token-file"));
+                    return Err(response.failure_of_status().hint(
+                        "name the service in the machine's join token, allow it with weft machine \
+                         services -add, or pass a token with -token-file",
+                    ));
                 }
                 Ok(response)
                     if self.args.port.is_none()

@@ -57,7 +57,8 @@ pub(super) fn inspect_host(source: &SetupSource, dns: bool) -> Result<SetupHost,
     };
     if systemd_version < SYSTEMD_VERSION_MIN {
         return Err(refusal(format!(
-            "weft setup requires systemd {SYSTEMD_VERSION_MIN} or later, but this machine has {systemd_version}"
+            "weft setup requires systemd {SYSTEMD_VERSION_MIN} or later, but this machine has \
+             {systemd_version}"
         ))
         .hint(source.foreground_hint()));
     }
@@ -222,10 +223,14 @@ pub(super) fn future_config(
         .any(|path| path != Path::new(layout::DEFAULTS_FILE));
     if matches!(source, SetupSource::Installed) && !has_own_settings {
         return Err(CliFailure::usage(format!(
-            "weft setup requires a server's directory or a join token, because {} has no configuration",
+            "weft setup requires a server's directory or a join token, because {} has no \
+             configuration",
             layout::CONFIG_DIRECTORY
         ))
-        .hint("for a server, run `weft setup DIRECTORY` with its directory from `weft init`; for a client agent, run `weft setup -join-token-file=FILE`"));
+        .hint(
+            "for a server, run `weft setup DIRECTORY` with its directory from `weft init`; for a \
+             client agent, run `weft setup -join-token-file=FILE`",
+        ));
     }
     let mut files: BTreeMap<_, _> = installed
         .config_files()

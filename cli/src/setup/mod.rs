@@ -155,7 +155,8 @@ fn with_journal(failure: &CliFailure, since_millis: u64) -> CliFailure {
         format!("{failure}. The end of its log:{}", lines.concat())
     };
     CliFailure::new(exit, message).hint(
-        "correct the cause, and run `weft setup` again. The service keeps retrying until `systemctl disable --now weft`; `journalctl -u weft` shows the whole log",
+        "correct the cause, and run `weft setup` again. The service keeps retrying until \
+         `systemctl disable --now weft`; `journalctl -u weft` shows the whole log",
     )
 }
 

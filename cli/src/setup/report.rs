@@ -99,7 +99,10 @@ pub(super) fn change_lines(plan: &SetupPlan) -> Vec<String> {
         ServiceAction::Start => format!("Enabled and started {SERVICE}."),
         ServiceAction::Restart => format!("Restarted {SERVICE}."),
         ServiceAction::Unchanged if writes_units => {
-            format!("{SERVICE} is already running. To apply the new units, run `systemctl restart weft`.")
+            format!(
+                "{SERVICE} is already running. To apply the new units, run `systemctl restart \
+                 weft`."
+            )
         }
         ServiceAction::Unchanged => format!("{SERVICE} is already running."),
     });

@@ -178,8 +178,12 @@ fn load_server_config(directory: &Path) -> Result<RuntimeConfig, CliFailure> {
             .hint("copy the directory that `weft init` created for this server to this machine")
     })?;
     if !metadata.is_dir() {
-        return Err(refusal(format!("{} is not a directory", directory.display()))
-            .hint("name a server's directory from `weft init`, or pass a join token with -join-token-file=FILE"));
+        return Err(
+            refusal(format!("{} is not a directory", directory.display())).hint(
+                "name a server's directory from `weft init`, or pass a join token with \
+                 -join-token-file=FILE",
+            ),
+        );
     }
     let file = directory.join(CONFIG_FILE);
     if !file

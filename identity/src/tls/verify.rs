@@ -135,17 +135,26 @@ pub(super) fn explain(cause: &io::Error, material: &TlsSettings) -> String {
     let inner = cause.get_ref().and_then(|e| e.downcast_ref::<Error>());
     match inner {
         Some(Error::InvalidCertificate(error)) => certificate_reason(error, &ca),
-        Some(Error::NoCertificatesPresented) => {
-            "the peer sent no certificate, and verify_incoming requires one; set cert_file and key_file on the peer".to_owned()
-        }
+        Some(Error::NoCertificatesPresented) => "the peer sent no certificate, and \
+                                                 verify_incoming requires one; set cert_file and \
+                                                 key_file on the peer"
+            .to_owned(),
         Some(Error::AlertReceived(alert)) => {
-            format!("the peer rejected the handshake ({alert:?}); compare its ca_file with our cert_file, and the TLS versions")
+            format!(
+                "the peer rejected the handshake ({alert:?}); compare its ca_file with our \
+                 cert_file, and the TLS versions"
+            )
         }
-        Some(Error::InvalidMessage(_)) => "the peer does not use TLS on this port; check the port and the peer's tls settings".to_owned(),
-        Some(Error::PeerIncompatible(_)) => "no TLS version or cipher in common; see tls_min_version".to_owned(),
-        _ if cause.kind() == io::ErrorKind::UnexpectedEof => {
-            "the peer closed the connection; it may not use TLS on this port, or it rejected our certificate".to_owned()
+        Some(Error::InvalidMessage(_)) => "the peer does not use TLS on this port; check the port \
+                                           and the peer's tls settings"
+            .to_owned(),
+        Some(Error::PeerIncompatible(_)) => {
+            "no TLS version or cipher in common; see tls_min_version".to_owned()
         }
+        _ if cause.kind() == io::ErrorKind::UnexpectedEof => "the peer closed the connection; it \
+                                                              may not use TLS on this port, or it \
+                                                              rejected our certificate"
+            .to_owned(),
         _ => "the connection broke".to_owned(),
     }
 }
@@ -156,19 +165,33 @@ fn certificate_reason(error: &CertificateError, ca: &str) -> String {
             format!("the peer's certificate is not signed by a CA in {ca}")
         }
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-            "the peer's certificate has expired; create a new one for the peer, or correct the clock of this machine".to_owned()
+            "the peer's certificate has expired; create a new one for the peer, or correct the \
+             clock of this machine"
+                .to_owned()
         }
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-            "the peer's certificate is not valid yet; compare the clocks of both machines".to_owned()
+            "the peer's certificate is not valid yet; compare the clocks of both machines"
+                .to_owned()
         }
-        CertificateError::NotValidForName => "the peer's certificate is not valid for the expected name".to_owned(),
-        CertificateError::NotValidForNameContext { expected, presented } => format!(
+        CertificateError::NotValidForName => {
+            "the peer's certificate is not valid for the expected name".to_owned()
+        }
+        CertificateError::NotValidForNameContext {
+            expected,
+            presented,
+        } => format!(
             "the peer's certificate is not for {}, but for {}",
             expected.to_str(),
-            if presented.is_empty() { "no name".to_owned() } else { presented.join(", ") }
+            if presented.is_empty() {
+                "no name".to_owned()
+            } else {
+                presented.join(", ")
+            }
         ),
         CertificateError::InvalidPurpose | CertificateError::InvalidPurposeContext { .. } => {
-            "the peer's certificate is not for this use (a -cli certificate cannot accept connections)".to_owned()
+            "the peer's certificate is not for this use (a -cli certificate cannot accept \
+             connections)"
+                .to_owned()
         }
         _ => "the peer's certificate is not valid".to_owned(),
     }

@@ -113,7 +113,8 @@ impl ProviderVerifier {
             }
             TokenFormError::Algorithm(_) => TokenRefusal::new(
                 "jwt.algorithm",
-                "the token is not signed with a public key that is supported (RSA, ECDSA P-256 or P-384, Ed25519)",
+                "the token is not signed with a public key that is supported (RSA, ECDSA P-256 or \
+                 P-384, Ed25519)",
             ),
         })?;
         let claims = signed.unverified_claims().ok_or_else(|| {

@@ -47,7 +47,12 @@ impl ProcessStartup {
     pub(super) fn by_stdin() -> io::Result<Self> {
         let stdin = io::stdin().as_fd().try_clone_to_owned()?;
         let link = platform::UnixStream::from(stdin);
-        Self::receive(link).map_err(|why| invalid(&format!("standard input is not a socket of an agent ({why}); agents start this command themselves")))
+        Self::receive(link).map_err(|why| {
+            invalid(&format!(
+                "standard input is not a socket of an agent ({why}); agents start this command \
+                 themselves"
+            ))
+        })
     }
 
     /// Takes over from the process that listens at `path`, or else begins to listen there.

@@ -40,7 +40,8 @@ impl CertificateAuthority {
         let key = self.open_secret(KEY_PURPOSE, &issued.keys);
         let key = key.ok_or_else(|| {
             let text = format!(
-                "the key of acme-certificate {name:?} is not sealed for this server: weft acme renew {name} replaces it"
+                "the key of acme-certificate {name:?} is not sealed for this server: weft acme \
+                 renew {name} replaces it"
             );
             temporary_error("acme.key.sealed", text)
         })?;

@@ -398,7 +398,8 @@ fn key_kind(given: &Map<String, Value>) -> Result<RootKeyKind, CaConfigError> {
     let bits = number_field(given, "PrivateKeyBits")?.unwrap_or_default();
     let kind = name.and_then(|name| RootKeyKind::named(name, bits as u32));
     kind.ok_or_else(|| {
-        let text = "PrivateKeyType must be \"ec\" with PrivateKeyBits 256, 384 or 521, or \"rsa\" with 2048, 3072 or 4096";
+        let text = "PrivateKeyType must be \"ec\" with PrivateKeyBits 256, 384 or 521, or \"rsa\" \
+                    with 2048, 3072 or 4096";
         config_error("ca.config.key_type", text)
     })
 }

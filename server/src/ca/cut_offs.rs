@@ -166,7 +166,11 @@ impl CertificateAuthority {
             .map(|root| &root.intermediate);
         published.chain(own).try_fold(self.now(), |time, issuer| {
             cut_off_time(issuer, time).map_err(|left| {
-                let text = format!("the root in Vault is less than 5 minutes old, so a cut-off would miss its certificates: retry in {} s", left.as_secs() + 1);
+                let text = format!(
+                    "the root in Vault is less than 5 minutes old, so a cut-off would miss its \
+                     certificates: retry in {} s",
+                    left.as_secs() + 1
+                );
                 temporary_error("ca.vault.new_root", text)
             })
         })

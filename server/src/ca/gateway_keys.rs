@@ -91,7 +91,8 @@ impl CertificateAuthority {
             Some(Err(why)) => (Vec::new(), why.to_string()),
             None => (
                 Vec::new(),
-                "its private key is sealed for the servers of another cluster: write the entry again, with the key"
+                "its private key is sealed for the servers of another cluster: write the entry \
+                 again, with the key"
                     .to_owned(),
             ),
         };

@@ -578,7 +578,8 @@ fn authority_key(
         temporary_error(
             "ca.key.sealed",
             format!(
-                "the key of root {} is not sealed for this server: another server must lead, or `weft ca rotate -force` creates a new root",
+                "the key of root {} is not sealed for this server: another server must lead, or \
+                 `weft ca rotate -force` creates a new root",
                 root.id
             ),
         )

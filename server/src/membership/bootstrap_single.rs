@@ -33,7 +33,9 @@ impl Membership {
         let server = &self.server;
         let Some(join) = server.config.join.load_full() else {
             return Err(
-                "formation.unsure: the addresses to join are still looked up; the log says why if that fails".into(),
+                "formation.unsure: the addresses to join are still looked up; the log says why if \
+                 that fails"
+                    .into(),
             );
         };
         if !join.is_empty() {
@@ -94,7 +96,9 @@ fn unanswered_join(result: &JoinOutcome) -> Option<String> {
     let (address, cause) = result.errors.iter().find(silent)?;
     (result.contacted == 0).then(|| {
         format!(
-            "formation.unsure: -bootstrap with addresses to join, none of which answers ({address}: {cause}): they may have a cluster already; start one of them, or omit -join and -retry-join to form a new cluster in any case"
+            "formation.unsure: -bootstrap with addresses to join, none of which answers \
+             ({address}: {cause}): they may have a cluster already; start one of them, or omit \
+             -join and -retry-join to form a new cluster in any case"
         )
     })
 }

@@ -143,7 +143,8 @@ fn foreign_server(hello: &v1::HelloReply, ours: &str, recoveries: u64) -> Option
     }
     (hello.recoveries < recoveries && hello.initialized).then(|| {
         ForeignServer::OtherCluster(format!(
-            "{name} ({address}) holds data from before this cluster was recovered; stop it and move its raft folder away"
+            "{name} ({address}) holds data from before this cluster was recovered; stop it and \
+             move its raft folder away"
         ))
     })
 }

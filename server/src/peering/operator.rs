@@ -143,7 +143,8 @@ impl PeeringOperator for ServerPeerings {
         let written = self.write(Change::Put(record), None).await;
         written.map_err(|why| {
             PeeringError::Failed(format!(
-                "the other cluster has accepted the token, but this cluster could not store the peering ({why}): establish it with a new token"
+                "the other cluster has accepted the token, but this cluster could not store the \
+                 peering ({why}): establish it with a new token"
             ))
         })?;
         tracing::info!(peering.peer = %request.peer, peer.trust_domain = %servers.name.trust_domain, "established a peering");

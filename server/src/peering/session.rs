@@ -107,7 +107,8 @@ impl ServerPeerings {
             }
             if !peering.trust_domain.is_empty() && peering.trust_domain != facts.trust_domain {
                 return Err(PeeringWriteError::Refused(format!(
-                    "the trust domain of the peer was {} and is {} now: if that cluster was recreated, delete the peering and establish it again",
+                    "the trust domain of the peer was {} and is {} now: if that cluster was \
+                     recreated, delete the peering and establish it again",
                     peering.trust_domain, facts.trust_domain
                 )));
             }

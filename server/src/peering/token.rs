@@ -76,7 +76,8 @@ impl PeeringToken {
         }
         let name = PeeringPortName::parse(&token.server_name).ok_or_else(|| {
             format!(
-                "the peering token has the ServerName {:?}, but it must be like server.dc1.peering.TRUST-DOMAIN",
+                "the peering token has the ServerName {:?}, but it must be like \
+                 server.dc1.peering.TRUST-DOMAIN",
                 token.server_name
             )
         })?;

@@ -52,8 +52,12 @@ pub(crate) fn apply_peers_file(
             file.display()
         ))
     };
-    let entries: Vec<PeersFileEntry> = serde_json::from_str(&text)
-        .map_err(|cause| wrong(format!("not a list of servers, each {{\"id\", \"address\", \"non_voter\"}} or \"address\": {cause}")))?;
+    let entries: Vec<PeersFileEntry> = serde_json::from_str(&text).map_err(|cause| {
+        wrong(format!(
+            "not a list of servers, each {{\"id\", \"address\", \"non_voter\"}} or \"address\": \
+             {cause}"
+        ))
+    })?;
     let snapshots = raft_dir.join("snapshots");
     let Some(mut offline) = super::open_offline(store.clone(), Some(snapshots), clock.clone())?
     else {

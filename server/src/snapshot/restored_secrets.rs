@@ -53,8 +53,14 @@ impl RestoredSecrets {
             ca.filter(|ca| takes_ca && ca.roots.iter().any(|root| keys_are_lost(&root.keys)))
         {
             lost.push(match ca.provider.as_str() {
-                "vault" => "The credentials for Vault are lost: nothing is signed until connect.ca_config or `weft connect ca set-config` has them.".to_owned(),
-                _ => format!("The key of the mesh's CA is lost. The trust domain {} and its roots stay trusted, and a new root signs from now on.", ca.trust_domain),
+                "vault" => "The credentials for Vault are lost: nothing is signed until \
+                            connect.ca_config or `weft connect ca set-config` has them."
+                    .to_owned(),
+                _ => format!(
+                    "The key of the mesh's CA is lost. The trust domain {} and its roots stay \
+                     trusted, and a new root signs from now on.",
+                    ca.trust_domain
+                ),
             });
         }
         for entry in KINDS_WITH_SECRET

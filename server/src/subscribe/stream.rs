@@ -244,7 +244,9 @@ impl SubscriberStream {
         if is_new_cluster
             && (shared.identity.awaits_restore || self.permissions(&open.token).is_unknown())
         {
-            let message = "these servers are a new cluster: restore a snapshot, or give this agent a token from this cluster".to_owned();
+            let message = "these servers are a new cluster: restore a snapshot, or give this \
+                           agent a token from this cluster"
+                .to_owned();
             return Err(Some(refused(
                 "subscribe.awaiting_restore",
                 message,

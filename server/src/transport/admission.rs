@@ -154,7 +154,8 @@ impl AgentAdmission {
             self.is_from_here(certificate) && certificate.node.eq_ignore_ascii_case(claimed_node);
         (!is_own).then(|| {
             format!(
-                "the agent {claimed_node:?} has the certificate of {:?} in datacenter {:?}; start it with a join token of its own (`{}`)",
+                "the agent {claimed_node:?} has the certificate of {:?} in datacenter {:?}; start \
+                 it with a join token of its own (`{}`)",
                 certificate.node,
                 certificate.datacenter,
                 ShellCommand::new("weft join-token create").flag("node", claimed_node)

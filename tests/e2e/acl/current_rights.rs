@@ -52,16 +52,26 @@ fn a_response_that_lasts_ends_with_its_token() {
     let rules = r#"agent_prefix "" { policy = "read" } service_prefix "" { policy = "read" } node_prefix "" { policy = "read" }"#;
     let token = acl::token(&w.at(1), rules);
     let paths = ["/v1/agent/monitor", "/v1/internal/ui/events?topic=services"];
-    let streams = [1, 11].into_iter().flat_map(|n| paths.map(|path| (n, path))).map(|(n, path)| {
-        let mut stream = TcpStream::connect(format!("{}:8500", w.address(n))).unwrap();
-        let secret = &token.secret;
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nX-Consul-Token: {secret}\r\n\r\n").unwrap();
-        stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-        let mut status = [0; 12];
-        stream.read_exact(&mut status).unwrap();
-        assert_eq!(&status, b"HTTP/1.1 200", "{path}");
-        stream
-    });
+    let streams = [1, 11]
+        .into_iter()
+        .flat_map(|n| paths.map(|path| (n, path)))
+        .map(|(n, path)| {
+            let mut stream = TcpStream::connect(format!("{}:8500", w.address(n))).unwrap();
+            let secret = &token.secret;
+            write!(
+                stream,
+                "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nX-Consul-Token: \
+                 {secret}\r\n\r\n"
+            )
+            .unwrap();
+            stream
+                .set_read_timeout(Some(Duration::from_secs(10)))
+                .unwrap();
+            let mut status = [0; 12];
+            stream.read_exact(&mut status).unwrap();
+            assert_eq!(&status, b"HTTP/1.1 200", "{path}");
+            stream
+        });
     let streams: Vec<_> = streams.collect();
     w.at(1)
         .delete(&format!("/v1/acl/token/{}", token.accessor))

@@ -108,9 +108,13 @@ fn a_truncated_recursor_response_is_fetched_by_tcp_and_cut_for_the_client_only()
 #[test]
 fn a_host_name_comes_with_its_addresses() {
     let recursor = Recursor::start(Does::Addresses(vec![[192, 0, 2, 7]]));
-    let w = World::servers(1).clients(1)
+    let w = World::servers(1)
+        .clients(1)
         .with(format!("-hcl=recursors = [\"{}\"]", recursor.address))
-        .with("-hcl=dns_config { node_ttl = \"30s\" service_ttl = { \"*\" = \"5s\", \"web-*\" = \"10s\", \"web-a-*\" = \"15s\" } }")
+        .with(
+            "-hcl=dns_config { node_ttl = \"30s\" service_ttl = { \"*\" = \"5s\", \"web-*\" = \
+             \"10s\", \"web-a-*\" = \"15s\" } }",
+        )
         .start();
     let at = w.at(11);
     let server = w.address(11);

@@ -199,17 +199,24 @@ impl ConfigBuilder<'_> {
                     .resolve
                     .and_then(|resolve| resolve(name).or_else(|| resolve(&format!("{name}:53"))))
             };
-            match expanded.as_deref().map(|text| parse_recursor(text).or_else(|| by_name(text))) {
+            match expanded
+                .as_deref()
+                .map(|text| parse_recursor(text).or_else(|| by_name(text)))
+            {
                 Ok(Some(address)) if self.is_own(address, own) => self.problem(
                     ProblemCode::BadValue,
                     "recursors",
-                    format!("recursors: {text:?} is this agent's own DNS port; use another resolver, or change ports.dns"),
+                    format!(
+                        "recursors: {text:?} is this agent's own DNS port; use another resolver, \
+                         or change ports.dns"
+                    ),
                     None,
                 ),
                 Ok(Some(address)) => out.push(address),
                 Ok(None) => {
                     let message = format!(
-                        "recursors: {text:?} is not an address such as 9.9.9.9 or 9.9.9.9:53, nor a name that resolves"
+                        "recursors: {text:?} is not an address such as 9.9.9.9 or 9.9.9.9:53, nor \
+                         a name that resolves"
                     );
                     self.problem(ProblemCode::BadValue, "recursors", message, None);
                 }

@@ -42,9 +42,10 @@ fn acls_have_consuls_defaults() {
 #[test]
 fn acls_are_configured_as_for_consul() {
     let acl = ok(
-        "acl { enabled = true default_policy = \"deny\" down_policy = \"async-cache\" token_ttl = \"5s\"\n\
-         enable_key_list_policy = true enable_token_persistence = true enable_token_replication = true\n\
-         tokens { agent = \"8a1ef2ba-3c3c-4b0f-9d3a-2d1f6c7e5b4a\" dns = \"any-text\" replication = \"\" } }",
+        "acl { enabled = true default_policy = \"deny\" down_policy = \"async-cache\" token_ttl = \
+         \"5s\"\nenable_key_list_policy = true enable_token_persistence = true \
+         enable_token_replication = true\ntokens { agent = \
+         \"8a1ef2ba-3c3c-4b0f-9d3a-2d1f6c7e5b4a\" dns = \"any-text\" replication = \"\" } }",
     )
     .acl;
     assert!(acl.key_list_policy && acl.token_persistence && acl.token_replication);

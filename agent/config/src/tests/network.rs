@@ -44,7 +44,11 @@ fn addresses_are_resolved_and_advertised() {
 
 #[test]
 fn an_ipv6_address_stands_beside_the_one_at_which_the_agent_listens() {
-    let network = ok("bind_addr = \"10.0.0.7\" advertise_addr_ipv6 = \"fd00::5\" advertise_addr_wan_ipv6 = \"fd00::6\"").network;
+    let network = ok(
+        "bind_addr = \"10.0.0.7\" advertise_addr_ipv6 = \"fd00::5\" advertise_addr_wan_ipv6 = \
+         \"fd00::6\"",
+    )
+    .network;
     let tagged = ["lan", "lan_ipv4", "lan_ipv6", "wan", "wan_ipv6"]
         .map(|tag| &network.tagged_addresses[tag]);
     assert_eq!(

@@ -98,14 +98,20 @@ impl TestHost {
 
     /// The keys under which the containers are registered. Each is `PROJECT/NAME` and labels; `-` before it: it is stopped.
     async fn run(&mut self, containers: &[&str]) -> String {
-        let containers: Vec<_> = (1..).zip(containers).map(|(number, text)| {
-            let (service, labels) = text.split_once(' ').unwrap_or((text, ""));
-            let (project, name) = service.trim_start_matches('-').split_once('/').unwrap();
-            let labels = format!("com.docker.compose.project={project} weft.service={name} weft.mesh=true {labels}");
-            let made = container(number, &labels, &[(80, "")]);
-            let running = made.running.clone().filter(|_| !service.starts_with('-'));
-            Container { running, ..made }
-        }).collect();
+        let containers: Vec<_> = (1..)
+            .zip(containers)
+            .map(|(number, text)| {
+                let (service, labels) = text.split_once(' ').unwrap_or((text, ""));
+                let (project, name) = service.trim_start_matches('-').split_once('/').unwrap();
+                let labels = format!(
+                    "com.docker.compose.project={project} weft.service={name} weft.mesh=true \
+                     {labels}"
+                );
+                let made = container(number, &labels, &[(80, "")]);
+                let running = made.running.clone().filter(|_| !service.starts_with('-'));
+                Container { running, ..made }
+            })
+            .collect();
         let before = self.results.borrow().clone();
         let (_, host) = self.planner.plan(&containers, &before, "");
         self.writer.apply(&host).await;

@@ -57,7 +57,10 @@ fn login_namespace(facts: &CheckFacts) -> CheckResult {
                 && !own.iter().any(|rule| uses_variable(rule, variable))
         });
         problems.extend(unused.map(|variable| {
-            format!("no binding rule of {name} uses value.{variable}, so logins from all namespaces get the same permissions")
+            format!(
+                "no binding rule of {name} uses value.{variable}, so logins from all namespaces \
+                 get the same permissions"
+            )
         }));
     }
     pass_if_empty(problems, CheckVerdict::Warning)

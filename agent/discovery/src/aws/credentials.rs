@@ -127,8 +127,9 @@ async fn of_machine(
         .map_err(|error| DiscoveryError::NoCredentials {
             provider: "aws",
             remedy: format!(
-                "give the instance an IAM role that allows ec2:DescribeInstances, or set access_key_id and \
-                 secret_access_key, or AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY ({error})"
+                "give the instance an IAM role that allows ec2:DescribeInstances, or set \
+                 access_key_id and secret_access_key, or AWS_ACCESS_KEY_ID and \
+                 AWS_SECRET_ACCESS_KEY ({error})"
             ),
         })
 }

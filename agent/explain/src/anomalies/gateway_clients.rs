@@ -100,12 +100,28 @@ fn handshakes(facts: &TrafficFacts<'_>, served: &CallHistory<'_>) -> Option<Traf
 
 fn handshake_remedy(gateway: &str, reason: &str, example: &str) -> String {
     match reason {
-        _ if example.contains(NO_INTERMEDIATE) => "append the intermediate certificates to the certificate (the full chain), or make the clients trust its issuer".to_owned(),
-        "tls.refused_by_peer" | "tls.closed" => format!("give {gateway} a valid certificate from a CA that its clients trust"),
-        "gateway.certificate_name" => format!("add a certificate for that name to the listener of {gateway}"),
-        "gateway.proxy_protocol" => format!("use the PROXY protocol on both sides or on neither: in the load balancer, and with proxy_protocol and trusted_proxies in the registration of {gateway}"),
-        "tls.not_tls" | "gateway.unexpected_tls" => format!("use TLS on both sides or on neither: in the clients or their load balancer, and in the listener of {gateway}"),
-        "tls.no_certificate" | "tls.handshake" => format!("compare the TLS versions, cipher suites and client CA of the listener of {gateway} with those of its clients"),
+        _ if example.contains(NO_INTERMEDIATE) => "append the intermediate certificates to the \
+                                                   certificate (the full chain), or make the \
+                                                   clients trust its issuer"
+            .to_owned(),
+        "tls.refused_by_peer" | "tls.closed" => {
+            format!("give {gateway} a valid certificate from a CA that its clients trust")
+        }
+        "gateway.certificate_name" => {
+            format!("add a certificate for that name to the listener of {gateway}")
+        }
+        "gateway.proxy_protocol" => format!(
+            "use the PROXY protocol on both sides or on neither: in the load balancer, and with \
+             proxy_protocol and trusted_proxies in the registration of {gateway}"
+        ),
+        "tls.not_tls" | "gateway.unexpected_tls" => format!(
+            "use TLS on both sides or on neither: in the clients or their load balancer, and in \
+             the listener of {gateway}"
+        ),
+        "tls.no_certificate" | "tls.handshake" => format!(
+            "compare the TLS versions, cipher suites and client CA of the listener of {gateway} \
+             with those of its clients"
+        ),
         reason => format!("weft explain {reason}"),
     }
 }
@@ -123,15 +139,33 @@ fn own_answers(facts: &TrafficFacts<'_>, served: &CallHistory<'_>) -> Option<Tra
     let refusal = OWN_ANSWERS.iter().find_map(|reason| {
         let shift = shift_to(unrouted.with_reason(reason))?;
         let answer = match facts.sample(unrouted, reason) {
-            Some(sample) if sample.status > 0 => format!("status {}: {}", sample.status, sample.detail),
+            Some(sample) if sample.status > 0 => {
+                format!("status {}: {}", sample.status, sample.detail)
+            }
             _ => format!("an error ({reason})"),
         };
-        Some((shift, answer, format!("compare the host names and paths of the routes of {gateway} with those that clients use")))
+        Some((
+            shift,
+            answer,
+            format!(
+                "compare the host names and paths of the routes of {gateway} with those that \
+                 clients use"
+            ),
+        ))
     });
     let (shift, answer, remedy) = refusal.or_else(|| {
-        let shift = shift_to(unrouted.series(redirects)).filter(|shift| shift.percent == 100 && (served.destination.is_empty() || facts.is_expected(served)))?;
-        let remedy = format!("check the redirects of {gateway}; a load balancer that terminates TLS must send X-Forwarded-Proto and be in trusted_proxies");
-        Some((shift, "a redirect, and forwards none: this looks like a redirect loop".to_owned(), remedy))
+        let shift = shift_to(unrouted.series(redirects)).filter(|shift| {
+            shift.percent == 100 && (served.destination.is_empty() || facts.is_expected(served))
+        })?;
+        let remedy = format!(
+            "check the redirects of {gateway}; a load balancer that terminates TLS must send \
+             X-Forwarded-Proto and be in trusted_proxies"
+        );
+        Some((
+            shift,
+            "a redirect, and forwards none: this looks like a redirect loop".to_owned(),
+            remedy,
+        ))
     })?;
     Some(TrafficAnomaly {
         is_outage: shift.percent == 100,
@@ -158,15 +192,30 @@ fn taken_over(facts: &TrafficFacts<'_>, call: &CallHistory<'_>) -> Option<Traffi
         .iter()
         .filter(|other| is_service(other.destination) && other.destination != service);
     others.find_map(|other| {
-        let shift = series::shift(&requests, &other.requests()).filter(|shift| shift.percent == 100 && facts.is_credible(call, *shift))?;
-        let change = facts.change_before(call, shift.onset).filter(|change| change.name.contains("-route/"))?;
-        let winner = if (facts.shows_service)(other.destination) { other.destination } else { "another service" };
+        let shift = series::shift(&requests, &other.requests())
+            .filter(|shift| shift.percent == 100 && facts.is_credible(call, *shift))?;
+        let change = facts
+            .change_before(call, shift.onset)
+            .filter(|change| change.name.contains("-route/"))?;
+        let winner = if (facts.shows_service)(other.destination) {
+            other.destination
+        } else {
+            "another service"
+        };
         // An edit of the service's own route may be meant to move its requests.
         let is_own_route = change.before.contains(&format!("{service:?}"));
         Some(TrafficAnomaly {
             is_outage: !is_own_route,
-            detail: format!("the gateway {gateway} now sends the requests for {service} to {winner}, whose route takes precedence"),
-            remedy: facts.review_command(call, shift.onset).unwrap_or_else(|| ShellCommand::new("weft explain call").arg(gateway).arg(service).into()),
+            detail: format!(
+                "the gateway {gateway} now sends the requests for {service} to {winner}, whose \
+                 route takes precedence"
+            ),
+            remedy: facts.review_command(call, shift.onset).unwrap_or_else(|| {
+                ShellCommand::new("weft explain call")
+                    .arg(gateway)
+                    .arg(service)
+                    .into()
+            }),
             ..facts.anomaly(AnomalyKind::Routing, call, Some(shift.onset))
         })
     })

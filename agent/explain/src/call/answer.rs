@@ -69,7 +69,8 @@ pub(super) fn limits(case: &CallCase<'_>) -> ExplainStep {
             step.decided_by(Some(entry)).mended_by(remedy)
         }
         None => step.mended_by(format!(
-            "remove limits from the config of the upstream {upstream} of {caller}, and register it again"
+            "remove limits from the config of the upstream {upstream} of {caller}, and register \
+             it again"
         )),
     }
 }

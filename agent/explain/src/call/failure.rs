@@ -177,18 +177,46 @@ fn client_gone(case: &CallCase<'_>, failure: &ObservedFailure<'_>, place: &str) 
     let has_arrived = has_waited && (!request.outbound || case.traffic.is_probe_complete());
     let step = match request.progress.as_str() {
         "sent" if has_arrived => APPLICATION
-            .failed(format!("{name} {place} is slow: it does not answer {} before the client gives up. Most recently, {cause}", request_name(failure)))
-            .mended_by(format!("see the log of {name} for why it is slow, or raise the timeout in {}", case.caller.name)),
+            .failed(format!(
+                "{name} {place} is slow: it does not answer {} before the client gives up. Most \
+                 recently, {cause}",
+                request_name(failure)
+            ))
+            .mended_by(format!(
+                "see the log of {name} for why it is slow, or raise the timeout in {}",
+                case.caller.name
+            )),
         "first_byte" if failure.is_past_deadline() => APPLICATION
-            .failed(format!("{name} {place} is slow: it does not finish {} before the client's deadline. Most recently, {cause}", request_name(failure)))
-            .mended_by(format!("see the log of {name} for why it is slow, or raise the deadline in {}", case.caller.name)),
+            .failed(format!(
+                "{name} {place} is slow: it does not finish {} before the client's deadline. Most \
+                 recently, {cause}",
+                request_name(failure)
+            ))
+            .mended_by(format!(
+                "see the log of {name} for why it is slow, or raise the deadline in {}",
+                case.caller.name
+            )),
         "first_byte" => ANSWER
-            .warning(format!("clients disconnect before the responses of {name} end, which is normal only for streams. Most recently, {cause}"))
+            .warning(format!(
+                "clients disconnect before the responses of {name} end, which is normal only for \
+                 streams. Most recently, {cause}"
+            ))
             .mended_by(watch_failures(case)),
         _ if !has_waited => ANSWER
-            .failed(format!("{} disconnects after {} ms, without waiting for the response of {name}", case.caller.name, request.took_micros / 1_000))
-            .mended_by(format!("check the timeouts in {}, and whether it cancels requests", case.caller.name)),
-        _ => ANSWER.failed(format!("calls to {name} fail, and the cause is not known: {cause}")).mended_by(watch_failures(case)),
+            .failed(format!(
+                "{} disconnects after {} ms, without waiting for the response of {name}",
+                case.caller.name,
+                request.took_micros / 1_000
+            ))
+            .mended_by(format!(
+                "check the timeouts in {}, and whether it cancels requests",
+                case.caller.name
+            )),
+        _ => ANSWER
+            .failed(format!(
+                "calls to {name} fail, and the cause is not known: {cause}"
+            ))
+            .mended_by(watch_failures(case)),
     };
     step.because(&request.reason)
 }
@@ -297,9 +325,17 @@ fn no_endpoint(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Option<Exp
 
 fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> ExplainStep {
     if let Some(port) = case.facts.port {
-        return APPLICATION.failed(format!("the application does not accept connections at {}: {}", port.label, detail_of(failure)))
-.because("proxy.no_application")
-.mended_by("configure the application to listen at that port on the pod's address, not only on loopback, or correct the Service's targetPort");
+        return APPLICATION
+            .failed(format!(
+                "the application does not accept connections at {}: {}",
+                port.label,
+                detail_of(failure)
+            ))
+            .because("proxy.no_application")
+            .mended_by(
+                "configure the application to listen at that port on the pod's address, not only \
+                 on loopback, or correct the Service's targetPort",
+            );
     }
     let cluster = &case.facts.cluster;
     // The called proxy recorded it itself, or the caller's proxy knows its address.
@@ -334,7 +370,10 @@ fn no_application(case: &CallCase<'_>, failure: &ObservedFailure<'_>) -> Explain
             .any(|sign| detail.contains(sign))
     }) {
         return APPLICATION
-            .failed(format!("connections of the proxy on {node} to {name} at {address} fail without being refused: a firewall blocks them, or {name} does not accept them"))
+            .failed(format!(
+                "connections of the proxy on {node} to {name} at {address} fail without being \
+                 refused: a firewall blocks them, or {name} does not accept them"
+            ))
             .because("proxy.no_application")
             .mended_by(format!("allow TCP to {address} in the firewall of {node}"));
     }

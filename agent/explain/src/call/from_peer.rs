@@ -57,8 +57,14 @@ pub(super) fn explain(facts: &CallFacts<'_>) -> Option<Explanation> {
         true => INTENTION.ok(format!(
             "the intentions allow {service} of {peer} to call {destination}"
         )),
-        false if super::intention::is_explicit_deny(&decision) => INTENTION.failed(format!("an intention explicitly denies calls from {service} of the peer {peer} to {destination}, so this is the intended state")).because(decision.reason).decided_by(entries[0]),
-false => INTENTION
+        false if super::intention::is_explicit_deny(&decision) => INTENTION
+            .failed(format!(
+                "an intention explicitly denies calls from {service} of the peer {peer} to \
+                 {destination}, so this is the intended state"
+            ))
+            .because(decision.reason)
+            .decided_by(entries[0]),
+        false => INTENTION
             .failed(format!(
                 "no intention allows {service} of the peer {peer} to call {destination}"
             ))

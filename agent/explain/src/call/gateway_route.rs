@@ -305,12 +305,22 @@ impl<'a> RouteSearch<'a> {
             GatewayDecision::NoRoute => {
                 let text =
                     format!("{gateway} has no route for {request}, and responds with status 404");
-                match self.routes.host(port, host).and_then(|host| host.rules.last()) {
+                match self
+                    .routes
+                    .host(port, host)
+                    .and_then(|host| host.rules.last())
+                {
                     Some(rule) => {
-                        let text = format!("{text}: only the rules for the most specific host name apply, such as {}", self.source(rule));
+                        let text = format!(
+                            "{text}: only the rules for the most specific host name apply, such \
+                             as {}",
+                            self.source(rule)
+                        );
                         self.with_route(ROUTE.failed(text), rule)
                     }
-                    None => ROUTE.failed(text).mended_by(format!("add the host {host} to a listener and a route of {gateway}")),
+                    None => ROUTE.failed(text).mended_by(format!(
+                        "add the host {host} to a listener and a route of {gateway}"
+                    )),
                 }
                 .because("gateway.no_route")
             }

@@ -117,6 +117,9 @@ pub(super) fn lost_responses(case: &CallCase<'_>, from: &str, place: &str) -> Op
         return None;
     }
     let from = cluster.node_name(from);
-    let step = CONNECTION.failed(format!("{name} {place} answers quickly, but its responses do not arrive at {from}: the network between them loses packets"));
+    let step = CONNECTION.failed(format!(
+        "{name} {place} answers quickly, but its responses do not arrive at {from}: the network \
+         between them loses packets"
+    ));
     Some(step.mended_by(format!("check the MTU and the firewalls between {from} and {name} {place}; small packets still pass")))
 }

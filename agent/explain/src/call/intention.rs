@@ -520,7 +520,8 @@ pub(super) fn observed_denial(
     }
     is_other_default.then(|| {
         let text = format!(
-            "no intention applies, and the agent on {node} denies such calls, although the servers allow them"
+            "no intention applies, and the agent on {node} denies such calls, although the \
+             servers allow them"
         );
         let remedy = "set default_intention_policy = \"allow\" in the agent's configuration";
         INTENTION

@@ -192,7 +192,8 @@ impl RemoteCall<'_, '_> {
                 name => name,
             };
             return vec![step.because("proxy.not_imported").mended_by(format!(
-                "in the cluster of {place}: add {service} to Services of the exported-services entry, with Peer = {name:?} among its Consumers"
+                "in the cluster of {place}: add {service} to Services of the exported-services \
+                 entry, with Peer = {name:?} among its Consumers"
             ))];
         }
         let mut steps = vec![DESTINATION.ok(format!("{place} exports {service}"))];
@@ -211,11 +212,13 @@ impl RemoteCall<'_, '_> {
         steps.push(match instances.iter().filter(is_healthy).count() {
             0 => INSTANCES
                 .failed(format!(
-                    "no instance of {service} in the cluster of {place} passes its checks and is in the mesh"
+                    "no instance of {service} in the cluster of {place} passes its checks and is \
+                     in the mesh"
                 ))
                 .because("proxy.no_endpoint")
                 .mended_by(format!(
-                    "in the cluster of {place}: {}", ShellCommand::new("weft explain health").arg(service)
+                    "in the cluster of {place}: {}",
+                    ShellCommand::new("weft explain health").arg(service)
                 )),
             count => INSTANCES.ok(format!("{} can be called", counted(count, "instance"))),
         });
@@ -268,16 +271,21 @@ impl RemoteCall<'_, '_> {
         }
         if reason.starts_with("intention.") {
             return INTENTION
-                .failed(format!("the intentions of {place} deny calls from {caller} to {service}"))
+                .failed(format!(
+                    "the intentions of {place} deny calls from {caller} to {service}"
+                ))
                 .because(reason)
                 .mended_by(format!(
-                    "in the cluster of {place}: allow {caller} in the service-intentions entry of {service}, with the name of this cluster as its Peer"
+                    "in the cluster of {place}: allow {caller} in the service-intentions entry of \
+                     {service}, with the name of this cluster as its Peer"
                 ));
         }
         if reason.starts_with("proxy.connect") || reason.starts_with("tls.") {
             return CONNECTION
                 .failed(format!(
-                    "the proxy of {caller} cannot reach {service} through the mesh gateways to {place}, at {}. {detail}", request.upstream
+                    "the proxy of {caller} cannot reach {service} through the mesh gateways to \
+                     {place}, at {}. {detail}",
+                    request.upstream
                 ))
                 .because(reason)
                 .mended_by(format!(

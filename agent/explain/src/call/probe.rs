@@ -90,19 +90,33 @@ pub(super) fn probe_fault(
     let detail = &request.detail;
     let step = match request.reason.as_str() {
         "probe.packet_loss" => CONNECTION
-            .failed(format!("the network loses packets between {from} and {address} {place}: {detail}"))
-            .mended_by(on_node(format!("mtr --tcp --port {} {}", port_of(address), host_of(address)), &from)),
+            .failed(format!(
+                "the network loses packets between {from} and {address} {place}: {detail}"
+            ))
+            .mended_by(on_node(
+                format!("mtr --tcp --port {} {}", port_of(address), host_of(address)),
+                &from,
+            )),
         "probe.proxy_silent" => PROXIES
-            .failed(format!("the proxy at {address} {place} accepts connections, but does not respond to the TLS handshake"))
+            .failed(format!(
+                "the proxy at {address} {place} accepts connections, but does not respond to the \
+                 TLS handshake"
+            ))
             .mended_by(node.map_or_else(
                 || format!("check the mesh gateway at {address}, and its connection to {service}"),
                 |node| on_node("systemctl restart weft-proxy", node),
             )),
         "probe.application_silent" => APPLICATION
-            .failed(format!("{service} {place} accepts connections, but does not respond: its process is stopped or overloaded"))
+            .failed(format!(
+                "{service} {place} accepts connections, but does not respond: its process is \
+                 stopped or overloaded"
+            ))
             .mended_by(format!("restart {service} {place}")),
         "probe.local_port" => UPSTREAM
-            .failed(format!("programs on {from} cannot connect to {address}, where the proxy accepts calls to {service}: {detail}"))
+            .failed(format!(
+                "programs on {from} cannot connect to {address}, where the proxy accepts calls to \
+                 {service}: {detail}"
+            ))
             .mended_by(format!("allow TCP to {address} in the firewall of {from}")),
         _ => return None,
     };
@@ -140,11 +154,10 @@ pub(super) fn step(cluster: &ClusterFacts<'_>, traffic: &ObservedTraffic<'_>) ->
     {
         0 if reached == all => PROBE.ok(format!("{tried} reached the application just now")),
         0 => PROBE.ok(format!(
-            "{tried} completed the TLS handshake; that proxy does not report whether its application is reachable"
+            "{tried} completed the TLS handshake; that proxy does not report whether its \
+             application is reachable"
         )),
-        failed => PROBE.unknown(format!(
-            "{failed} of {tried} failed; see the steps above"
-        )),
+        failed => PROBE.unknown(format!("{failed} of {tried} failed; see the steps above")),
     }
 }
 
@@ -152,11 +165,22 @@ pub(super) fn step(cluster: &ClusterFacts<'_>, traffic: &ObservedTraffic<'_>) ->
 pub(super) fn unseen(traffic: &ObservedTraffic<'_>, silent_node: Option<&str>) -> String {
     let seen = match (silent_node, traffic.last_success) {
         (Some(node), _) => format!("the agent on {node} does not report"),
-        (_, Some(0)) if traffic.client_errors > 0 && !traffic.has_outdated_failures => "the application has answered every request with a status from 400 to 499".to_owned(),
-        _ if traffic.has_outdated_failures => "no call has succeeded since the last failure, but the settings or instances have changed since then".to_owned(),
-        (_, Some(1..)) => format!("the last call succeeded {} s ago", traffic.success_age / 1_000),
-        _ if traffic.requests > 0 => "there were calls in the last minute, but none has succeeded recently".to_owned(),
-_ if traffic.is_probe_complete() => "a connection reaches the application, but there was no request in the last minute".to_owned(),
+        (_, Some(0)) if traffic.client_errors > 0 && !traffic.has_outdated_failures => {
+            "the application has answered every request with a status from 400 to 499".to_owned()
+        }
+        _ if traffic.has_outdated_failures => "no call has succeeded since the last failure, but \
+                                               the settings or instances have changed since then"
+            .to_owned(),
+        (_, Some(1..)) => format!(
+            "the last call succeeded {} s ago",
+            traffic.success_age / 1_000
+        ),
+        _ if traffic.requests > 0 => {
+            "there were calls in the last minute, but none has succeeded recently".to_owned()
+        }
+        _ if traffic.is_probe_complete() => "a connection reaches the application, but there was \
+                                             no request in the last minute"
+            .to_owned(),
         _ => "no fault was found, but there was no call in the last minute".to_owned(),
     };
     format!("{UNCONFIRMED}: {seen}")

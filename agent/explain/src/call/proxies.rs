@@ -291,9 +291,15 @@ fn silent_agent(
             .failed(fault.text)
             .because(fault.reason)
             .mended_by(fault.remedy),
-        Some(_) => PROXIES.unknown(format!("the agent on {node} is unreachable")).because("call.no_report"),
+        Some(_) => PROXIES
+            .unknown(format!("the agent on {node} is unreachable"))
+            .because("call.no_report"),
         None => PROXIES
-            .warning(format!("the agent on {node} does not report {}: it may be down, or unable to reach the servers", proxy.id()))
+            .warning(format!(
+                "the agent on {node} does not report {}: it may be down, or unable to reach the \
+                 servers",
+                proxy.id()
+            ))
             .because("call.no_report")
             .mended_by(reconnect(&node)),
     }

@@ -300,7 +300,8 @@ pub(super) fn instances(case: &CallCase<'_>) -> ExplainStep {
                 .mended_by(fault.remedy),
             None => INSTANCES
                 .failed(format!(
-                    "no instance of {name}{subset} passes all of its checks, as its resolver requires (OnlyPassing)"
+                    "no instance of {name}{subset} passes all of its checks, as its resolver \
+                     requires (OnlyPassing)"
                 ))
                 .because("proxy.no_endpoint")
                 .mended_by(ShellCommand::new("weft explain health").arg(&target.service)),

@@ -262,7 +262,12 @@ fn virtual_address(case: &CallCase<'_>) -> ExplainStep {
     let destination = &case.destination.name;
     if let Some(port) = case.facts.port {
         if port.outside_pods > 0 {
-            return UPSTREAM.ok(format!("{} has the name {destination} in the mesh. It also routes to {} outside the mesh, where no TLS and no intentions apply", port.label, crate::counted_noun::counted(port.outside_pods, "endpoint")));
+            return UPSTREAM.ok(format!(
+                "{} has the name {destination} in the mesh. It also routes to {} outside the \
+                 mesh, where no TLS and no intentions apply",
+                port.label,
+                crate::counted_noun::counted(port.outside_pods, "endpoint")
+            ));
         }
         return UPSTREAM.ok(match port.guards.as_slice() {
             [] | [_] => format!("{} has the name {destination} in the mesh", port.label),
@@ -276,10 +281,13 @@ fn virtual_address(case: &CallCase<'_>) -> ExplainStep {
     let address = case.facts.cluster.reader.virtual_address(destination).rows;
     match address {
         Some(address) => UPSTREAM.ok(format!(
-            "{caller} has a transparent proxy, and reaches {destination} at its virtual address {address}"
+            "{caller} has a transparent proxy, and reaches {destination} at its virtual address \
+             {address}"
         )),
         None => UPSTREAM
-            .failed(format!("{destination} has no virtual address, because it is not in the mesh"))
+            .failed(format!(
+                "{destination} has no virtual address, because it is not in the mesh"
+            ))
             .because("proxy.no_upstream")
             .mended_by(super::registration::add_sidecar(destination)),
     }

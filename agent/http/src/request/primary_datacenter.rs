@@ -132,7 +132,8 @@ impl HttpApi {
         let answer = answer.map_err(|why| {
             let mut failure = ApiError::from(why);
             let text = format!(
-                "this change has to be made in the primary datacenter {:?}, which does not respond: {}; if there is none, set primary_datacenter = {:?}",
+                "this change has to be made in the primary datacenter {:?}, which does not \
+                 respond: {}; if there is none, set primary_datacenter = {:?}",
                 info.primary_datacenter, failure.text, info.datacenter
             );
             failure.text = text.into();

@@ -386,10 +386,32 @@ async fn gossip_keys_have_consuls_form_and_texts() {
         .check(&[
             ("POST /v1/operator/keyring", key, 200, ""),
             ("PUT /v1/operator/keyring?relay-factor=5", key, 200, ""),
-            ("DELETE /v1/operator/keyring", key, 500, "2 errors occurred:\n\t* dc1 (LAN) error: 1/2 nodes reported failure\n\t* n2: gossip key is the primary key; use another key first\n\n"),
-            ("POST /v1/operator/keyring", r#"{"Key":"bad"}"#, 500, "1 error occurred:\n\t* dc1 (LAN) error: gossip key ring is empty\n\n"),
-            ("GET /v1/operator/keyring?relay-factor=6", "", 400, "Bad request: Invalid relay-factor: Relay factor must be in range: [0, 5]"),
-            ("DELETE /v1/operator/keyring?local-only=true", key, 400, "Bad request: Invalid use of local-only: local-only can only be set for list requests"),
+            (
+                "DELETE /v1/operator/keyring",
+                key,
+                500,
+                "2 errors occurred:\n\t* dc1 (LAN) error: 1/2 nodes reported failure\n\t* n2: \
+                 gossip key is the primary key; use another key first\n\n",
+            ),
+            (
+                "POST /v1/operator/keyring",
+                r#"{"Key":"bad"}"#,
+                500,
+                "1 error occurred:\n\t* dc1 (LAN) error: gossip key ring is empty\n\n",
+            ),
+            (
+                "GET /v1/operator/keyring?relay-factor=6",
+                "",
+                400,
+                "Bad request: Invalid relay-factor: Relay factor must be in range: [0, 5]",
+            ),
+            (
+                "DELETE /v1/operator/keyring?local-only=true",
+                key,
+                400,
+                "Bad request: Invalid use of local-only: local-only can only be set for list \
+                 requests",
+            ),
         ])
         .await;
     let why = world.get("/v1/agent/members?why").await.json();

@@ -47,22 +47,70 @@ async fn wrong_paths_and_methods_get_consuls_error_texts() {
     world
         .check(&[
             ("GET /", "", 200, "Weft Agent"),
-            ("GET /v1/acl/create", "", 404, "Invalid URL path: not a recognized HTTP API endpoint\n"),
-            ("GET /nothing", "", 404, "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with '/v1/'\n"),
+            (
+                "GET /v1/acl/create",
+                "",
+                404,
+                "Invalid URL path: not a recognized HTTP API endpoint\n",
+            ),
+            (
+                "GET /nothing",
+                "",
+                404,
+                "Invalid URL path: if attempting to use the HTTP API, ensure the path starts with \
+                 '/v1/'\n",
+            ),
             ("POST /v1/kv/a", "", 405, "method POST not allowed"),
-            ("DELETE /v1/agent/services", "", 405, "method DELETE not allowed"),
+            (
+                "DELETE /v1/agent/services",
+                "",
+                405,
+                "method DELETE not allowed",
+            ),
             ("HEAD /v1/kv/a", "", 405, ""),
             ("OPTIONS /v1/kv/a", "", 200, ""),
-            ("OPTIONS /v1/nothing", "", 404, "Invalid URL path: not a recognized HTTP API endpoint\n"),
-            ("GET /v1/catalog/nodes?dc=mars", "", 500, "No path to datacenter"),
+            (
+                "OPTIONS /v1/nothing",
+                "",
+                404,
+                "Invalid URL path: not a recognized HTTP API endpoint\n",
+            ),
+            (
+                "GET /v1/catalog/nodes?dc=mars",
+                "",
+                500,
+                "No path to datacenter",
+            ),
             ("GET /v1/agent/services?dc=mars", "", 200, "{}"),
-            ("GET /v1/session/list?ns=team", "", 400, "Invalid query parameter: \"ns\" - sessions exist only in the namespace default: remove the namespace"),
-            ("GET /v1/catalog/nodes?partition=a", "", 400, "Invalid query parameter: \"partition\" - Partitions are a Consul Enterprise feature"),
+            (
+                "GET /v1/session/list?ns=team",
+                "",
+                400,
+                "Invalid query parameter: \"ns\" - sessions exist only in the namespace default: \
+                 remove the namespace",
+            ),
+            (
+                "GET /v1/catalog/nodes?partition=a",
+                "",
+                400,
+                "Invalid query parameter: \"partition\" - Partitions are a Consul Enterprise \
+                 feature",
+            ),
             ("GET /v1/catalog/nodes?ns=default&partition=", "", 200, "[]"),
-            ("GET /v1/catalog/nodes?stale&consistent", "", 400, "Cannot specify ?stale with ?consistent, conflicting semantics."),
+            (
+                "GET /v1/catalog/nodes?stale&consistent",
+                "",
+                400,
+                "Cannot specify ?stale with ?consistent, conflicting semantics.",
+            ),
             ("GET /v1/catalog/nodes?index=x", "", 400, "Invalid index"),
             ("GET /v1/catalog/nodes?wait=x", "", 400, "Invalid wait time"),
-            ("GET /v1/catalog/nodes?max_stale=x", "", 400, "Invalid max_stale value \"x\""),
+            (
+                "GET /v1/catalog/nodes?max_stale=x",
+                "",
+                400,
+                "Invalid max_stale value \"x\"",
+            ),
         ])
         .await;
     assert_eq!(

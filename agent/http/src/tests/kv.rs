@@ -127,7 +127,14 @@ async fn values_are_limited_by_the_bytes_that_arrive() {
     assert!(refused.text().contains("limits.kv_max_value_size"));
     let chunked = format!("{:x}\r\n{}\r\n0\r\n\r\n", 150, "z".repeat(150));
     let stream = tokio::net::TcpStream::connect(world.address).await.unwrap();
-    let refused = raw(stream, &format!("PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nTransfer-Encoding: chunked\r\n\r\n{chunked}")).await;
+    let refused = raw(
+        stream,
+        &format!(
+            "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nTransfer-Encoding: \
+             chunked\r\n\r\n{chunked}"
+        ),
+    )
+    .await;
     assert!(refused.starts_with("HTTP/1.1 413 "), "{refused}");
     assert_eq!(world.get("/v1/kv/a?raw").await.text(), "x".repeat(100));
     world.stop().await;
@@ -155,7 +162,12 @@ async fn a_client_with_an_oversized_value_receives_the_refusal() {
     assert!(answer.starts_with("HTTP/1.1 413 "), "{answer}");
     // A client that expects `100 Continue` is refused before it sends the body.
     let stream = tokio::net::TcpStream::connect(world.address).await.unwrap();
-    let refused = raw(stream, "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nExpect: 100-continue\r\nContent-Length: 101\r\n\r\n").await;
+    let refused = raw(
+        stream,
+        "PUT /v1/kv/a HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nExpect: \
+         100-continue\r\nContent-Length: 101\r\n\r\n",
+    )
+    .await;
     assert!(refused.starts_with("HTTP/1.1 413 "), "{refused}");
     world.stop().await;
 }

@@ -152,7 +152,8 @@ pub(crate) async fn exchange(
     headers: &str,
 ) -> Answer {
     let mut bytes = format!(
-        "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {}\r\n{headers}\r\n",
+        "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: \
+         {}\r\n{headers}\r\n",
         body.len()
     )
     .into_bytes();

@@ -374,7 +374,9 @@ impl ConnectionAcceptor {
         tracing::debug!(reason = %text, "connection refused");
         self.tasks.spawn(async move {
             let answer = format!(
-                "HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain\r\nRetry-After: 1\r\nX-Weft-Reason: http.connections\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{text}",
+                "HTTP/1.1 429 Too Many Requests\r\nContent-Type: text/plain\r\nRetry-After: \
+                 1\r\nX-Weft-Reason: http.connections\r\nConnection: close\r\nContent-Length: \
+                 {}\r\n\r\n{text}",
                 text.len()
             );
             // An error means that the client has disconnected already.

@@ -362,7 +362,8 @@ impl GatewayPortCompiler<'_> {
         };
         let ignored = services.iter().filter(is_ignored).map(|service| {
             let what = format!(
-                "the limits of {} for host {} have no effect, because it resolves to the instances of another service of this host: set the limits on that service",
+                "the limits of {} for host {} have no effect, because it resolves to the \
+                 instances of another service of this host: set the limits on that service",
                 service.name, host.hostname
             );
             ProxyProblem {

@@ -219,7 +219,8 @@ fn labels(pair: &ServicePair) -> [(&'static str, &str); 3] {
 fn durations(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let mut family = encoder.encode_descriptor(
         "weft_proxy_connection_seconds",
-        "Total duration of closed connections; divide by weft_proxy_connections_closed for the mean",
+        "Total duration of closed connections; divide by weft_proxy_connections_closed for the \
+         mean",
         None,
         MetricType::Counter,
     )?;
@@ -333,7 +334,8 @@ fn resources(usage: ResourceUsage, encoder: &mut DescriptorEncoder<'_>) -> fmt::
 fn mirrors(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let mut family = encoder.encode_descriptor(
         "weft_proxy_mirrored_requests",
-        "Requests that a route mirrors, by direction, source, destination and result: equal or different status class of the copy, or skipped",
+        "Requests that a route mirrors, by direction, source, destination and result: equal or \
+         different status class of the copy, or skipped",
         None,
         MetricType::Counter,
     )?;
@@ -360,7 +362,8 @@ fn mirrors(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt
 fn refusals(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
     let mut family = encoder.encode_descriptor(
         "weft_proxy_refusals",
-        "Connections that were refused or ended early, and requests that a proxy answered itself, by direction, source, destination and reason",
+        "Connections that were refused or ended early, and requests that a proxy answered itself, \
+         by direction, source, destination and reason",
         None,
         MetricType::Counter,
     )?;

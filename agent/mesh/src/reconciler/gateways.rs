@@ -93,7 +93,11 @@ impl MeshReconciler {
             .leaf_plan(ServiceName::parse(ROUTING_GATEWAY));
         plan.leaf = leaf.or_else(|| self.plan_in_force(&gateway.id)?.leaf.clone());
         problems.extend(refusal.clone().map(|problem| ProxyProblem {
-            detail: format!("to route the requests of peers, the gateway's token needs service:write for {ROUTING_GATEWAY}: {}", problem.detail),
+            detail: format!(
+                "to route the requests of peers, the gateway's token needs service:write for \
+                 {ROUTING_GATEWAY}: {}",
+                problem.detail
+            ),
             ..problem
         }));
         let service = self.inputs.routing_gateway(gateway, &services);

@@ -37,9 +37,9 @@ impl EnvoyResources {
             .map(|plan| self.authorizer(service, plan, is_http))
             .collect();
         if all.is_none() {
-            let text =
-                "Envoy refuses all callers, because it cannot call the service of builtin/ext-authz"
-                    .to_owned();
+            let text = "Envoy refuses all callers, because it cannot call the service of \
+                        builtin/ext-authz"
+                .to_owned();
             self.report("envoy.denied", text, ProblemSeverity::Critical);
         }
         all

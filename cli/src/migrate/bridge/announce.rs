@@ -40,7 +40,11 @@ pub(super) async fn run(bridge: &ClusterBridge) -> Result<Infallible, CliFailure
             shares_ca: shares_ca(bridge).await?,
             gossip_keys: gossip_keys.clone(),
         };
-        let problem = (!wanted.shares_ca).then(|| "the clusters have different CAs, so their proxies cannot call each other: the import must come before the bridge, and no root may be rotated during the migration".to_owned());
+        let problem = (!wanted.shares_ca).then(|| {
+            "the clusters have different CAs, so their proxies cannot call each other: the import \
+             must come before the bridge, and no root may be rotated during the migration"
+                .to_owned()
+        });
         bridge.set_problems("announcement", problem.into_iter().collect());
         if announced.as_ref() != Some(&wanted) {
             let response = send(

@@ -73,7 +73,8 @@ pub(super) async fn run(args: &MigrateBridgeArgs, agent: &AgentHttpClient) -> Cl
     })?;
     let taken = summary.as_ref().map(|taken| {
         format!(
-            "weft has taken over the data (keys: {}, sessions: {}, locks: {}); writes waited for {:.1} s.\n",
+            "weft has taken over the data (keys: {}, sessions: {}, locks: {}); writes waited for \
+             {:.1} s.\n",
             taken.keys, taken.sessions, taken.locks, taken.pause_seconds
         )
     });

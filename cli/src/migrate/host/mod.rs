@@ -110,22 +110,52 @@ pub(super) fn run(args: &MigrateHostArgs) -> CliResult {
             .map_err(|why| CliFailure::from(why).context(&directory.display().to_string()))?;
         let plan = match (&consul_processes(&["agent"])[..], saved) {
             (_, Some(plan)) if args.undo => return undo::run(&agent, &plan, args).await,
-            (_, None) if args.undo => return Err(CliFailure::new(CliExit::NotFound, format!("{} has no migration to roll back", directory.display()))),
-            ([_], Some(saved)) if !saved.weft.running().is_empty() => return Err(refusal("the agents of both Consul and weft run on this machine").hint("stop one of them")),
+            (_, None) if args.undo => {
+                return Err(CliFailure::new(
+                    CliExit::NotFound,
+                    format!("{} has no migration to roll back", directory.display()),
+                ));
+            }
+            ([_], Some(saved)) if !saved.weft.running().is_empty() => {
+                return Err(
+                    refusal("the agents of both Consul and weft run on this machine")
+                        .hint("stop one of them"),
+                );
+            }
             ([pid], saved) => {
                 let mut plan = SwitchPlan::make(&agent, args, &directory, *pid).await?;
                 // An interrupted command may have left proxies stopped.
-                plan.proxies.extend(saved.into_iter().flat_map(|saved| saved.proxies).filter(|proxy| proxy.running().is_empty()));
+                plan.proxies.extend(
+                    saved
+                        .into_iter()
+                        .flat_map(|saved| saved.proxies)
+                        .filter(|proxy| proxy.running().is_empty()),
+                );
                 plan
             }
             ([], Some(plan)) => plan,
-            ([], None) => return Err(CliFailure::new(CliExit::NotFound, "no `consul agent` runs on this machine").hint("run the command as root, beside the running agent; in a container, replace the image instead")),
-            (several, _) => return Err(CliFailure::new(CliExit::Negative, format!("several agents of Consul run on this machine: {several:?}"))),
+            ([], None) => {
+                return Err(CliFailure::new(
+                    CliExit::NotFound,
+                    "no `consul agent` runs on this machine",
+                )
+                .hint(
+                    "run the command as root, beside the running agent; in a container, replace \
+                     the image instead",
+                ));
+            }
+            (several, _) => {
+                return Err(CliFailure::new(
+                    CliExit::Negative,
+                    format!("several agents of Consul run on this machine: {several:?}"),
+                ));
+            }
         };
         if args.dry_run {
             let command = command_line(&plan.weft.program, &plan.weft.arguments);
             let text = format!(
-                "{} can be migrated, with {} services. The agent's command line would be:\n{command}",
+                "{} can be migrated, with {} services. The agent's command line would \
+                 be:\n{command}",
                 plan.node,
                 plan.services.len()
             );
@@ -240,8 +270,19 @@ async fn switch(agent: &AgentHttpClient, plan: &SwitchPlan, timeout: Duration) -
     let is_bridged = state::phase_name(agent).await? == MigrationPhase::Bridged.name();
     if is_bridged && plan.is_mirrored {
         expected.is_mirror = true;
-        expected.wait(&agent.for_cluster(CONSUL), None, timeout).await.map_err(|why| {
-why.context(&format!("{} runs weft, but Consul's hosts do not see it", plan.node)).hint("see `weft migrate status`, and repeat this command before you migrate another host") })?;
+        expected
+            .wait(&agent.for_cluster(CONSUL), None, timeout)
+            .await
+            .map_err(|why| {
+                why.context(&format!(
+                    "{} runs weft, but Consul's hosts do not see it",
+                    plan.node
+                ))
+                .hint(
+                    "see `weft migrate status`, and repeat this command before you migrate \
+                     another host",
+                )
+            })?;
     }
     let mut text = format!(
         "{} runs weft; its {} services were in the catalog after {seconds:.1} s.",

@@ -51,7 +51,13 @@ impl TargetCluster {
             .map(|(known, key)| known.contains(&fingerprint(key)));
         match is_accepted {
             Some(true) => Ok(false),
-            Some(false) if !sets_key => Err(refusal("weft does not have the gossip key of this host").hint("rotate weft's key in the same way as Consul's (`weft keyring -ignore-consul`), and restart the bridge")),
+            Some(false) if !sets_key => Err(refusal(
+                "weft does not have the gossip key of this host",
+            )
+            .hint(
+                "rotate weft's key in the same way as Consul's (`weft keyring -ignore-consul`), \
+                 and restart the bridge",
+            )),
             _ => Ok(sets_key),
         }
     }
@@ -69,7 +75,14 @@ pub(super) async fn target(
             let keys: Vec<String> =
                 get(agent, "/v1/kv/", &[("keys", ""), ("separator", "/")]).await?;
             if !keys.is_empty() || has_all_rights(agent, "Consul").await.is_err() {
-                return Err(refusal("no bridge has run, so this host would get keys and locks that are separate from Consul's").hint("start `weft migrate bridge`; if nothing writes to Consul's keys any more, add -force"));
+                return Err(refusal(
+                    "no bridge has run, so this host would get keys and locks that are separate \
+                     from Consul's",
+                )
+                .hint(
+                    "start `weft migrate bridge`; if nothing writes to Consul's keys any more, \
+                     add -force",
+                ));
             }
         }
         return Ok(TargetCluster {

@@ -45,7 +45,10 @@ impl CniConfigFile {
     /// The one that the runtime uses.
     pub(super) fn first(dir: &Path) -> anyhow::Result<Self> {
         let paths = config_files(dir)?;
-        let path = paths.first().context("cni.confDir has no configuration: set the value platform, or cni.confDir to the container runtime's directory")?;
+        let path = paths.first().context(
+            "cni.confDir has no configuration: set the value platform, or cni.confDir to the \
+             container runtime's directory",
+        )?;
         Self::read(path).with_context(|| format!("cannot read {} in cni.confDir", file_name(path)))
     }
 

@@ -91,7 +91,11 @@ pub(super) fn captured_late(objects: &ClusterObjects, late: &LatePods<'_>) -> Ve
     pods.map(|pod| ObjectWarning {
         object: ObjectReference::new("Pod", &pod.metadata),
         reason: "CapturedLate",
-        message: format!("the CNI plugin on {} did not hold this pod, so it ran outside the mesh at first; restart it to close the connections that it opened before the capture", pod.spec.node_name),
+        message: format!(
+            "the CNI plugin on {} did not hold this pod, so it ran outside the mesh at first; \
+             restart it to close the connections that it opened before the capture",
+            pod.spec.node_name
+        ),
     })
     .collect()
 }
@@ -120,7 +124,11 @@ pub(super) fn unprotected(
         .map(|pod| ObjectWarning {
             object: ObjectReference::new("Pod", &pod.metadata),
             reason: "Unprotected",
-            message: format!("weft-proxy does not run on {}; unless this pod was captured earlier, it is open to all callers", pod.spec.node_name),
+            message: format!(
+                "weft-proxy does not run on {}; unless this pod was captured earlier, it is open \
+                 to all callers",
+                pod.spec.node_name
+            ),
         })
         .collect()
 }

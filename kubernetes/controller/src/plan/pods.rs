@@ -183,7 +183,15 @@ impl ClusterPlanner<'_> {
             return None;
         }
         if pod.spec.host_network || self.is_excluded(&namespace.name) {
-            self.plan.warn(&object, ("NotCaptured", "pods on the host's network, in weft's namespace or in kube-system stay outside the mesh".to_owned()));
+            self.plan.warn(
+                &object,
+                (
+                    "NotCaptured",
+                    "pods on the host's network, in weft's namespace or in kube-system stay \
+                     outside the mesh"
+                        .to_owned(),
+                ),
+            );
             return None;
         }
         if annotations::belongs_to_consul(&pod.metadata, namespace) {

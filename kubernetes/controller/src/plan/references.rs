@@ -117,7 +117,8 @@ impl ClusterPlanner<'_> {
                 object: origin.clone(),
                 reason: "OtherNamespace",
                 message: format!(
-                    "{name} {means} the {name} of this namespace, not that of {holder}; to refer to the latter, add the namespace {DEFAULT_NAMESPACE}"
+                    "{name} {means} the {name} of this namespace, not that of {holder}; to refer \
+                     to the latter, add the namespace {DEFAULT_NAMESPACE}"
                 ),
             });
         }

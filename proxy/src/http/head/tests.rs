@@ -19,7 +19,8 @@ fn refused(lines: &str) -> (u16, &'static str) {
 #[test]
 fn a_request_is_read() {
     let (head, bytes) = request(
-        "POST /a?b=c HTTP/1.1|Host: web.example:80|x-Twice: 1|X-Twice:\t 2 |Content-Length: 12|Empty:",
+        "POST /a?b=c HTTP/1.1|Host: web.example:80|x-Twice: 1|X-Twice:\t 2 |Content-Length: \
+         12|Empty:",
     )
     .unwrap();
     let text = |range: &Range<usize>| String::from_utf8_lossy(&bytes[range.clone()]).into_owned();

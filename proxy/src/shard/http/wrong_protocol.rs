@@ -42,9 +42,9 @@ impl ErrorResponse {
         };
         let set = "set Protocol of its service-defaults to";
         let what = match found {
-            SpokenProtocol::Tls => {
-                "expects TLS: configure it to accept plain connections, because the proxies encrypt them".to_owned()
-            }
+            SpokenProtocol::Tls => "expects TLS: configure it to accept plain connections, \
+                                    because the proxies encrypt them"
+                .to_owned(),
             SpokenProtocol::Http1 | SpokenProtocol::Http2 => {
                 format!("does not answer in {expected}: {set} {other}")
             }
@@ -52,7 +52,8 @@ impl ErrorResponse {
                 format!("does not answer in {expected}: {set} the protocol that it speaks")
             }
             SpokenProtocol::Nothing => format!(
-                "closes the connection without an answer in {expected}: if it speaks another protocol, {set} that"
+                "closes the connection without an answer in {expected}: if it speaks another \
+                 protocol, {set} that"
             ),
         };
         let detail = format!("{name} is declared as {declared}, but its application {what}");

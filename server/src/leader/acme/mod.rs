@@ -269,10 +269,14 @@ impl CertificateOrders<'_> {
         settings: &AcmeCertificate,
         record: &mut CertificateRecord<'_>,
     ) -> Result<String, AcmeFailure> {
-        let check = self.possible_check(&record.name, record.state.failures).ok_or_else(|| {
-            let why = "certificate authorities check host names at port 80 or 443, but no gateway is registered that has a listener for HTTP or serves this certificate";
-            AcmeFailure::new("acme.no_listener", why, KeptProgress::Waiting)
-        })?;
+        let check = self
+            .possible_check(&record.name, record.state.failures)
+            .ok_or_else(|| {
+                let why = "certificate authorities check host names at port 80 or 443, but no \
+                           gateway is registered that has a listener for HTTP or serves this \
+                           certificate";
+                AcmeFailure::new("acme.no_listener", why, KeptProgress::Waiting)
+            })?;
         let client = self.directory_client(settings).await?;
         let after = |failure: AcmeFailure| failure.after(client.retry_after());
         let account = self.account(settings, &client, record).await;

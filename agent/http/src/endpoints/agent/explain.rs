@@ -374,7 +374,8 @@ fn headers(call: &ApiCall) -> Result<Vec<(String, String)>, ApiError> {
         .filter(|headers| headers.len() <= HEADERS_MAX)
         .ok_or_else(|| {
             let text = format!(
-                "Invalid query parameter \"header\": it has the form name:value, and there are at most {HEADERS_MAX}"
+                "Invalid query parameter \"header\": it has the form name:value, and there are at \
+                 most {HEADERS_MAX}"
             );
             ApiError::bad_request("explain.parameter", text)
         })

@@ -91,7 +91,8 @@ pub(crate) fn authorize(
             );
             required.map_err(|refusal| {
                 refusal.with_hint(
-                    "the proxy would connect to the port of another service, bypassing its intentions",
+                    "the proxy would connect to the port of another service, bypassing its \
+                     intentions",
                 )
             })?;
         }

@@ -87,7 +87,12 @@ fn machine_token<'a>(state: &'a CatalogState, node: &str) -> Result<&'a v1::AclT
         ));
     }
     state.machine_token(node).ok_or_else(|| {
-        let text = format!("no machine {node:?} has an ACL token from a join token: check the name with `weft members`; if it has departed, start it first, or revoke it with `weft revoke`; after a restore, wait a minute for its token to return, and start it with a new join token if it logs join.agent_token");
+        let text = format!(
+            "no machine {node:?} has an ACL token from a join token: check the name with `weft \
+             members`; if it has departed, start it first, or revoke it with `weft revoke`; after \
+             a restore, wait a minute for its token to return, and start it with a new join token \
+             if it logs join.agent_token"
+        );
         ApiError::not_found("machine.unknown", text)
     })
 }

@@ -22,23 +22,40 @@ pub(crate) async fn config_entries(call: ApiCall) -> Result<ApiReply, ApiError> 
     let has_namespaces = call.query.get("namespaces").is_some();
     send(&call, |pass| {
         let found = pass.reader.shared_config_entries();
-let namespaces = pass.reader.namespaces();
+        let namespaces = pass.reader.namespaces();
         let index = found.index.max(namespaces.index).get();
         let mut rows = v1::PrimaryRows {
             config_entries: found.rows,
             ..v1::PrimaryRows::default()
         };
         if has_namespaces {
-            rows.namespaces = namespaces.rows.into_iter().map(|row| v1::Namespace::clone(row)).collect();
+            rows.namespaces = namespaces
+                .rows
+                .into_iter()
+                .map(|row| v1::Namespace::clone(row))
+                .collect();
             return (index, Ok(rows));
         }
         let intentions = pass.reader.config_entries(Kind::ServiceIntentions).rows;
-        if intentions.iter().any(|entry| restricts_all_namespaces(entry)) {
-            let text = "the servers of the calling datacenter would ignore intentions with the Namespace \"*\": upgrade them";
-            return (index, Err(ApiError::new(StatusCode::CONFLICT, "replication.outdated", text)));
+        if intentions
+            .iter()
+            .any(|entry| restricts_all_namespaces(entry))
+        {
+            let text = "the servers of the calling datacenter would ignore intentions with the \
+                        Namespace \"*\": upgrade them";
+            return (
+                index,
+                Err(ApiError::new(
+                    StatusCode::CONFLICT,
+                    "replication.outdated",
+                    text,
+                )),
+            );
         }
         rows.config_entries.retain(|row| {
-            let entry = Kind::parse(&row.kind).ok().and_then(|kind| pass.reader.config_entry(kind, &row.name).rows);
+            let entry = Kind::parse(&row.kind)
+                .ok()
+                .and_then(|kind| pass.reader.config_entry(kind, &row.name).rows);
             entry.is_some_and(|entry| entry.service_name().is_in_default())
         });
         (index, Ok(rows))

@@ -316,7 +316,10 @@ async fn extend_to_consul(
         let id = &token.accessor_id;
         let deleted = call.api.delete_consul_token(id, call.token()).await;
         deleted.map_err(|why| {
-            format!("Consul may still accept its token {id} ({why}): use a management token of Consul, or run `consul acl token delete -id={id}`")
+            format!(
+                "Consul may still accept its token {id} ({why}): use a management token of \
+                 Consul, or run `consul acl token delete -id={id}`"
+            )
         })?;
     }
     Ok(())

@@ -152,6 +152,15 @@ impl<'a> ClusterPlanner<'a> {
             self.port_name(service, service.tcp_ports().next()?.port)
                 .filter(|_| gateways.routed_ports(&service.metadata).is_none())
         });
-        name.ok_or_else(|| ("BackendNotInMesh", format!("the Service {} is outside the mesh: give its namespace the label weft/mesh=enabled or permissive", service.metadata.path())))
+        name.ok_or_else(|| {
+            (
+                "BackendNotInMesh",
+                format!(
+                    "the Service {} is outside the mesh: give its namespace the label \
+                     weft/mesh=enabled or permissive",
+                    service.metadata.path()
+                ),
+            )
+        })
     }
 }

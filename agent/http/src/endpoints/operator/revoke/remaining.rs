@@ -85,7 +85,9 @@ impl<'a> RevokedMachine<'a> {
         has_acls: bool,
     ) -> Vec<String> {
         let mut steps = vec![
-            "Replace the gossip key, which all machines share (`weft keyring`). The revoked machine does not get the new key.".to_owned(),
+            "Replace the gossip key, which all machines share (`weft keyring`). The revoked \
+             machine does not get the new key."
+                .to_owned(),
         ];
         let earlier = state.revocation(self.node);
         if earlier.is_some_and(|earlier| !earlier.successor_key.is_empty()) {
@@ -135,7 +137,12 @@ impl<'a> RevokedMachine<'a> {
             return None;
         }
         if state.cluster_version() >= CREDENTIALS_MIN_VERSION {
-            return Some("Other datacenters accept its global token until they have replicated the deletion, normally within seconds (`/v1/acl/replication`). Then run this command again, to cut off the certificates that were requested meanwhile.".to_owned());
+            return Some(
+                "Other datacenters accept its global token until they have replicated the \
+                 deletion, normally within seconds (`/v1/acl/replication`). Then run this command \
+                 again, to cut off the certificates that were requested meanwhile."
+                    .to_owned(),
+            );
         }
         let services = self.remote_services.iter();
         let services: BTreeSet<_> = services
@@ -165,7 +172,8 @@ impl<'a> RevokedMachine<'a> {
             .collect();
         (!ids.is_empty()).then(|| {
             format!(
-                "If the machine had one of these join tokens for groups, replace it (`weft join-token revoke`), because it still admits other names: {}.",
+                "If the machine had one of these join tokens for groups, replace it (`weft \
+                 join-token revoke`), because it still admits other names: {}.",
                 ids.join(", ")
             )
         })
@@ -173,7 +181,9 @@ impl<'a> RevokedMachine<'a> {
 
     fn acl_token_steps(&self, state: &CatalogState, row: &v1::RevokedNode) -> Vec<String> {
         let mut steps = vec![
-            "Delete any other ACL tokens that were on the machine, such as those of its services (`weft acl token delete`), then run this command again before you reuse the name.".to_owned(),
+            "Delete any other ACL tokens that were on the machine, such as those of its services \
+             (`weft acl token delete`), then run this command again before you reuse the name."
+                .to_owned(),
         ];
         for token in &self.ambiguous_tokens {
             steps.push(format!(
