@@ -63,6 +63,12 @@ NETWORK_FAULTS=(nft:nftables vde_switch:vde-switch wirefilter:vde-wirefilter)
 
 need_vault() { need_conda vault 2.0.1 vault; }
 
+need_ui_packages() {
+  need_node
+  (cd ui && npm ci --ignore-scripts --silent --no-audit --no-fund)
+}
+
+RUFF=ruff==0.17.8
 TERRAFORM_PROVIDER=2.23.0
 
 need_nomad() {
@@ -83,12 +89,15 @@ need_docker() {
 
 install_for() {
   case $1 in
-    format) need_component fmt rustfmt ;;
+    format)
+      need_component fmt rustfmt
+      need_pip "$RUFF"
+      need_ui_packages ;;
     lints | macos | rustdoc) need_component clippy clippy ;;
     scripts)
       need_conda shellcheck 0.9.0 shellcheck
       need_conda actionlint 1.7.12 actionlint
-      need_pip ruff==0.17.8
+      need_pip "$RUFF"
       need_pip mypy==2.5.0 ;;
     deny) need_conda cargo-deny 0.19.0 cargo-deny ;;
     privileged | long_unit)
@@ -136,8 +145,7 @@ install_for() {
       need_namespaces ;;
     ui)
       need_deb chromium:chromium
-      need_node
-      (cd ui && npm ci --ignore-scripts --silent --no-audit --no-fund) ;;
+      need_ui_packages ;;
     credentials | revocations)
       need_deb python3:python3
       need_namespaces ;;
@@ -229,6 +237,12 @@ stage_programs() {
 
 stage_format() {
   cargo fmt --all --check
+  cargo fmt --manifest-path fuzz/Cargo.toml --check
+  tools/unformatted.py
+  local python
+  mapfile -t python < <(linted '\.py$')
+  ruff format --check --quiet "${python[@]}"
+  (cd ui && npm run --silent format:check)
 }
 
 stage_lints() {
