@@ -123,7 +123,9 @@ def build(targets: list[str]) -> dict[str, Path]:
     if built.returncode != 0:
         sys.exit(built.returncode)
     artifacts = [json.loads(line) for line in built.stdout.splitlines()]
-    return {artifact["target"]["name"]: Path(artifact["executable"]) for artifact in artifacts if artifact.get("executable")}
+    return {
+        artifact["target"]["name"]: Path(artifact["executable"]) for artifact in artifacts if artifact.get("executable")
+    }
 
 
 def process_cpu_seconds(pid: int) -> float:
@@ -180,7 +182,9 @@ def run_target(target: str, program: Path, minutes: float, cpu_seconds_max: floa
             if is_regular:
                 break
             # The machine was busy or paused.
-            if len(findings) == found_before and any(path.name.startswith("timeout-") and not path.exists() for path in written):
+            if len(findings) == found_before and any(
+                path.name.startswith("timeout-") and not path.exists() for path in written
+            ):
                 continue
             panic = output.rfind("\nthread ")
             message = output[panic:] if panic >= 0 else output[-MESSAGE_CHARACTERS_MAX:]
@@ -215,7 +219,9 @@ def reduce_corpus(program: Path, corpus: Path, found: Path) -> int:
             return len(list(found.iterdir()))
         names = {path.name for path in named}
         # Those that reach most are written first.
-        added = sorted((path for path in reduced.iterdir() if path.name not in names), key=lambda path: path.stat().st_mtime_ns)
+        added = sorted(
+            (path for path in reduced.iterdir() if path.name not in names), key=lambda path: path.stat().st_mtime_ns
+        )
         contents = [content for path in added if len(content := path.read_bytes()) <= INPUT_BYTES_MAX]
         size = sum(path.stat().st_size for path in named)
     kept = {}
@@ -255,9 +261,13 @@ def main() -> None:
     known = sorted(path.stem for path in (FUZZ / "src" / "bin").glob("*.rs"))
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--minutes", type=float, default=60, help="time for each target (default: 60)")
-    parser.add_argument("--until", type=float, metavar="MINUTES", help="repeat until each target has this CPU time in total")
+    parser.add_argument(
+        "--until", type=float, metavar="MINUTES", help="repeat until each target has this CPU time in total"
+    )
     parser.add_argument("--jobs", type=int, default=1, help="number of targets that run at a time (default: 1)")
-    parser.add_argument("--built", type=Path, metavar="FOLDER", help="run the targets in this folder, and build nothing")
+    parser.add_argument(
+        "--built", type=Path, metavar="FOLDER", help="run the targets in this folder, and build nothing"
+    )
     parser.add_argument("-o", dest="output", choices=["table", "json"], default="table", help="format of the result")
     parser.add_argument("targets", nargs="*", metavar="TARGET", help=f"default: all, which are {', '.join(known)}")
     arguments = parser.parse_args()
@@ -272,7 +282,9 @@ def main() -> None:
     is_table, totals = arguments.output == "table", Totals()
 
     def run(target: str) -> TargetResult:
-        missing_seconds = math.inf if arguments.until is None else math.ceil(arguments.until * 60) - totals.cpu_seconds(target)
+        missing_seconds = (
+            math.inf if arguments.until is None else math.ceil(arguments.until * 60) - totals.cpu_seconds(target)
+        )
         result = run_target(target, programs[target], arguments.minutes, missing_seconds)
         totals.add(result)
         if is_table:

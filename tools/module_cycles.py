@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Finds modules of a crate that import each other: they can only be understood together.
 
-    tools/module_cycles.py             every crate; exit code 1 if a cycle has more than three modules
-    tools/module_cycles.py proxy       one crate, with the imports of each cycle
+tools/module_cycles.py             every crate; exit code 1 if a cycle has more than three modules
+tools/module_cycles.py proxy       one crate, with the imports of each cycle
 """
 
 from __future__ import annotations
@@ -32,7 +32,10 @@ def code_of(path: Path) -> str:
 def is_group(folder: Path) -> bool:
     """Whether a folder only groups modules, which then count one by one."""
     declarations = folder / "mod.rs"
-    return declarations.exists() and not re.sub(r"(#\[.*\]\s*)*(pub(\(\w+\))? )?mod \w+;", "", code_of(declarations)).strip()
+    return (
+        declarations.exists()
+        and not re.sub(r"(#\[.*\]\s*)*(pub(\(\w+\))? )?mod \w+;", "", code_of(declarations)).strip()
+    )
 
 
 def modules_of(folder: Path) -> set[str]:
@@ -103,12 +106,18 @@ def reachable(imports: Imports, start: str) -> set[str]:
 def cycles_of(imports: Imports) -> set[frozenset[str]]:
     """Groups of modules of which each can reach every other."""
     reach = {module: reachable(imports, module) for module in list(imports)}
-    groups = {frozenset(other for other in reach if other in reach[module] and module in reach[other]) for module in reach}
+    groups = {
+        frozenset(other for other in reach if other in reach[module] and module in reach[other]) for module in reach
+    }
     return {group for group in groups if len(group) > 1}
 
 
 def main(crates: list[str]) -> int:
-    sources = sorted(path.parent / "src" for path in ROOT.glob("**/Cargo.toml") if "target" not in path.parts and any((path.parent / "src" / name).exists() for name in ("lib.rs", "main.rs")))
+    sources = sorted(
+        path.parent / "src"
+        for path in ROOT.glob("**/Cargo.toml")
+        if "target" not in path.parts and any((path.parent / "src" / name).exists() for name in ("lib.rs", "main.rs"))
+    )
     if crates:
         sources = [ROOT / crate / "src" for crate in crates]
     status = 0

@@ -46,14 +46,31 @@ UNKNOWN_DOCUMENT = re.compile(
 )
 # Associated types, which are indented, get their name from their trait.
 TYPE = re.compile(
-    r"^(?:\s*(?:pub(?:\([a-z: ]+\))? )?(?:struct|enum|trait|union)|(?:pub(?:\([a-z: ]+\))? )?type) ([A-Z]\w*)", re.MULTILINE
+    r"^(?:\s*(?:pub(?:\([a-z: ]+\))? )?(?:struct|enum|trait|union)|(?:pub(?:\([a-z: ]+\))? )?type) ([A-Z]\w*)",
+    re.MULTILINE,
 )
 # A type that ARCHITECTURE.md names.
 MAPPED_TYPE = re.compile(r"`([A-Z][a-z]+[A-Z]\w*)")
 # Parts of names that have a standard term: lifetime, request, update, received, output.
-NAME_PARTS = {"life", "asked", "news", "heard", "told", "said", "lent", "office", "seams", "dice", "whoever", "amiss", "anew"}
+NAME_PARTS = {
+    "life",
+    "asked",
+    "news",
+    "heard",
+    "told",
+    "said",
+    "lent",
+    "office",
+    "seams",
+    "dice",
+    "whoever",
+    "amiss",
+    "anew",
+}
 COMMENT_OR_TEXT = re.compile(r"""//[^\n]*|b?r(#*)".*?"\1|"(?:\\.|[^"\\])*"|'(?:\\.[^']*|[^'\\])'""", re.DOTALL)
-FUNCTION = re.compile(r"^( *)(?:pub(?:\([^)]*\))? )?(?:const )?(?:async )?fn (\w+)[^;{]*\{\n.*?^\1\}", re.DOTALL | re.MULTILINE)
+FUNCTION = re.compile(
+    r"^( *)(?:pub(?:\([^)]*\))? )?(?:const )?(?:async )?fn (\w+)[^;{]*\{\n.*?^\1\}", re.DOTALL | re.MULTILINE
+)
 # Interfaces of the operating system, and conditions on the system.
 SYSTEM_INTERFACE = re.compile(
     r"\b(?:os::(?:unix|linux|fd|macos|darwin|windows)|(?:rustix|nix|libc)::|(?:signal|io)::unix)"
@@ -111,7 +128,13 @@ def comments(text: str) -> Iterator[Comment]:
 
 
 def files_of(*patterns: str) -> list[str]:
-    listed = subprocess.run(["git", "ls-files", "-co", "--exclude-standard", *patterns], cwd=ROOT, capture_output=True, text=True, check=True)
+    listed = subprocess.run(
+        ["git", "ls-files", "-co", "--exclude-standard", *patterns],
+        cwd=ROOT,
+        capture_output=True,
+        text=True,
+        check=True,
+    )
     return [path for path in sorted(set(listed.stdout.split())) if (ROOT / path).exists()]
 
 
@@ -128,7 +151,7 @@ def words_of(name: str) -> int:
 def unclear_names(path: str, names: Iterable[str]) -> Iterator[str]:
     for name in sorted(set(names)):
         if NAME_PARTS & set(name.lower().split("_")):
-            yield f"{path}: the name {name!r}: use the field's term (ARCHITECTURE.md, \"Words we use\")"
+            yield f'{path}: the name {name!r}: use the field\'s term (ARCHITECTURE.md, "Words we use")'
 
 
 def script_and_adr_faults() -> Iterator[str]:
@@ -139,7 +162,7 @@ def script_and_adr_faults() -> Iterator[str]:
             yield from unclear_names(path, (token.string for token in tokens if token.type == tokenize.NAME))
     for path in files_of("docs/adr/*.md"):
         for word in sorted(set(NEVER.findall((ROOT / path).read_text()))):
-            yield f"{path}: {word!r}: use the field's term (ARCHITECTURE.md, \"Words we use\")"
+            yield f'{path}: {word!r}: use the field\'s term (ARCHITECTURE.md, "Words we use")'
 
 
 def crowded_folders() -> Iterator[str]:
@@ -158,7 +181,9 @@ def tests_that_never_run() -> Iterator[str]:
         file = ROOT / path
         module = file.parent if file.name == "mod.rs" else file.with_suffix("")
         parents = (module.parent / "main.rs", module.parent / "mod.rs", module.parent.with_suffix(".rs"))
-        if file.name != "main.rs" and not any(one.exists() and f"mod {module.name};" in one.read_text() for one in parents):
+        if file.name != "main.rs" and not any(
+            one.exists() and f"mod {module.name};" in one.read_text() for one in parents
+        ):
             yield f"{path}: its tests never run: add `mod {module.name};` to the parent module"
 
 
@@ -188,7 +213,7 @@ def faults(path: str, text: str) -> Iterator[str]:
         if comment.is_doc and (leaning := LEANING.match(comment.text)):
             yield f"{where}: a comment begins with {leaning[0]!r}: it has to make sense alone"
         for word in NEVER.findall(comment.text):
-            yield f"{where}: {word!r}: use the field's term (ARCHITECTURE.md, \"Words we use\")"
+            yield f'{where}: {word!r}: use the field\'s term (ARCHITECTURE.md, "Words we use")'
         for document in UNKNOWN_DOCUMENT.finditer(comment.text):
             yield f"{where}: {document[0]!r} is not in the tree: name the ADR, the RFC or Consul's page"
 
@@ -229,7 +254,11 @@ def main(arguments: list[str]) -> int:
     files = list(sources(folders))
     by_crate = figures_of(files)
     types = [found for figures in by_crate.values() for found in figures.types]
-    every = types if not folders else [found for figures in figures_of(list(sources([]))).values() for found in figures.types]
+    every = (
+        types
+        if not folders
+        else [found for figures in figures_of(list(sources([]))).values() for found in figures.types]
+    )
     uses = Counter(name for name, _ in every)
     if "--types" in arguments:
         for name, path in sorted(types, key=lambda found: found[1]):
@@ -242,14 +271,22 @@ def main(arguments: list[str]) -> int:
     rate = 1000 * voices / max(words, 1)
     if "--counts" in arguments:
         for crate, figures in sorted(by_crate.items()):
-            print(f"{crate:10} {1000 * figures.voices / max(figures.words, 1):5.1f} voices per 1,000 words of comments ({figures.words})")
+            print(
+                f"{crate:10} {1000 * figures.voices / max(figures.words, 1):5.1f} voices per 1,000 words of comments ({figures.words})"
+            )
         print(f"all {rate:.1f}; types {len(types)}, of one word {one_word:.0%}, sharing a name {shared:.0%}")
         return 0
     found = [fault for path, text in files for fault in faults(path, text)]
     if rate > VOICES_MAX:
         found.append(f"comments: {rate:.1f} voices per 1,000 words; at most {VOICES_MAX}: --counts shows where")
     if not folders:
-        found += [*unknown_types(files), *json_lookups(files), *crowded_folders(), *tests_that_never_run(), *script_and_adr_faults()]
+        found += [
+            *unknown_types(files),
+            *json_lookups(files),
+            *crowded_folders(),
+            *tests_that_never_run(),
+            *script_and_adr_faults(),
+        ]
         several = sorted(name for name, count in uses.items() if count > 1)
         found += [f"types: {name!r} is several types: give each a name that says which" for name in several]
         if one_word > ONE_WORD_TYPES_MAX:

@@ -31,7 +31,9 @@ def call():
 
 
 def resolve():
-    question = struct.pack(">6H", 1, 0x0100, 1, 0, 0, 0) + b"\x03api\x07service\x06consul\x00" + struct.pack(">HH", 1, 1)
+    question = (
+        struct.pack(">6H", 1, 0x0100, 1, 0, 0, 0) + b"\x03api\x07service\x06consul\x00" + struct.pack(">HH", 1, 1)
+    )
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.settimeout(TIMEOUT)
         sock.connect(("127.0.0.1", 8600))
@@ -59,7 +61,9 @@ def judge(calls, switches):
         times = {kind: [at for at, other, _ in inside if other == kind] for kind in ("resolve", "call")}
         gaps = {kind: round(at[-1] - at[0] + INTERVAL, 2) if at else 0 for kind, at in times.items()}
         print(f"{name}: gap on this host in seconds: {gaps}")
-    print(f"{len(rows)} requests; failures outside this host's own switches: {len(failures)}", *failures[:20], sep="\n  ")
+    print(
+        f"{len(rows)} requests; failures outside this host's own switches: {len(failures)}", *failures[:20], sep="\n  "
+    )
     return bool(failures) or len(rows) < 1 / INTERVAL
 
 

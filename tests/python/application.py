@@ -57,7 +57,9 @@ class ClusterWithServices(Cluster):
         if agent in self.servers:
             return super().options(agent)
         file = self.folder / f"{agent.node}.token"
-        write_secret(file, self.operator().put("/operator/join-token", {"Node": agent.node, "Services": ["web", "db"]})["Token"])
+        write_secret(
+            file, self.operator().put("/operator/join-token", {"Node": agent.node, "Services": ["web", "db"]})["Token"]
+        )
         return [f"-data-dir={agent.data_dir}", f"-join-token-file={file}"]
 
 
@@ -74,14 +76,22 @@ class Application:
         environment = self.environment | {"WEFT_HTTP_TOKEN": self.api.token if token is None else token}
         command = [self.folder / "weft", *arguments]
         done = subprocess.run(
-            command, env=environment, cwd=self.folder, stdin=subprocess.DEVNULL, text=True, capture_output=True, check=False
+            command,
+            env=environment,
+            cwd=self.folder,
+            stdin=subprocess.DEVNULL,
+            text=True,
+            capture_output=True,
+            check=False,
         )
         return done.returncode, done.stdout + done.stderr
 
     def run(self, log, *arguments):
         """`weft run` without a token."""
         command = [self.folder / "weft", "run", *arguments]
-        return self.stack.enter_context(Program(command, self.folder / f"{log}.log", env=self.environment, cwd=self.folder))
+        return self.stack.enter_context(
+            Program(command, self.folder / f"{log}.log", env=self.environment, cwd=self.folder)
+        )
 
     def run_db(self, port):
         (self.folder / str(port)).mkdir()
@@ -101,7 +111,10 @@ class Application:
 
     def entries(self):
         stored = self.api.get("/config/")
-        return [" ".join([f"{one['Kind']}/{one['Name']}", *sorted(source["Name"] for source in one.get("Sources", []))]) for one in stored]
+        return [
+            " ".join([f"{one['Kind']}/{one['Name']}", *sorted(source["Name"] for source in one.get("Sources", []))])
+            for one in stored
+        ]
 
 
 def call():
@@ -116,7 +129,15 @@ def check_run(app):
     first, _ = app.run_db(9001), app.run_db(9002)
     app.expect("a file is applied", app.apply("shop", SHOP), 0, "Applied shop: 2 created")
     until(lambda: len(app.api.get("/health/connect/db?passing")), 2)
-    once = ["-service=web", "-port=8080", "-upstream=db", "--", "sh", "-c", 'curl -sf "$WEFT_UPSTREAM_DB_ADDR" && exit 3']
+    once = [
+        "-service=web",
+        "-port=8080",
+        "-upstream=db",
+        "--",
+        "sh",
+        "-c",
+        'curl -sf "$WEFT_UPSTREAM_DB_ADDR" && exit 3',
+    ]
     app.expect("the program's first call works, and its exit code is kept", app.weft("run", *once, token=""), 3, "900")
     check("it is deregistered", [name for name in app.api.get("/agent/services") if "web" in name], [])
     web = app.run(
@@ -155,9 +176,16 @@ def check_run(app):
     finally:
         stop.set()
         thread.join()
-    check("an instance stops without a failed call", (code, sorted(answers, key=str)), (128 + signal.SIGTERM, ["9001", "9002"]))
+    check(
+        "an instance stops without a failed call",
+        (code, sorted(answers, key=str)),
+        (128 + signal.SIGTERM, ["9001", "9002"]),
+    )
     app.expect(
-        "a program that does not exist is an error", app.weft("run", "-service=db", "-port=9003", "--", "./absent", token=""), 1, "./absent"
+        "a program that does not exist is an error",
+        app.weft("run", "-service=db", "-port=9003", "--", "./absent", token=""),
+        1,
+        "./absent",
     )
     check(
         "neither stays registered",
@@ -168,7 +196,9 @@ def check_run(app):
 
 def check_restart(app):
     """A predecessor was killed while it drained."""
-    app.api.put("/agent/service/register", {"ID": "db-9004", "Name": "db", "Port": 9004, "Connect": {"SidecarService": {}}})
+    app.api.put(
+        "/agent/service/register", {"ID": "db-9004", "Name": "db", "Port": 9004, "Connect": {"SidecarService": {}}}
+    )
     app.api.put("/agent/service/maintenance/db-9004?enable=true&reason=weft+run+stops+it")
     again = app.run_db(9004)
     app.report.check("its successor gets calls", last_result(call, "9004"), "9004")
@@ -194,7 +224,9 @@ def check_worker(app):
     worker = app.run("worker", *flags, "sh", "-c", script)
     until(lambda: "ready" in worker.tail() and (app.folder / "stubborn").exists())
     until(lambda: len(app.api.get("/health/service/db-sidecar-proxy?passing")), 2)
-    app.report.check("a worker is no endpoint", [len(app.api.get(f"/health/{kind}/db")) for kind in ("service", "connect")], [1, 1])
+    app.report.check(
+        "a worker is no endpoint", [len(app.api.get(f"/health/{kind}/db")) for kind in ("service", "connect")], [1, 1]
+    )
     app.expect("its id cannot be taken", app.weft("run", *flags, "true", token=""), 6, "already running job")
     if not IS_PORTABLE:
         worker.process.send_signal(signal.SIGWINCH)
@@ -218,7 +250,9 @@ def check_daemon(app):
         app.expect_line("the drain waits for an open request", daemon, "(1 open)")
         (app.folder / "called").unlink()
         app.report.check("which is answered", slow.result(), "slow")
-    app.report.check("the daemon is stopped", (daemon.process.wait(60), is_running(app.folder / "daemon")), (143, False))
+    app.report.check(
+        "the daemon is stopped", (daemon.process.wait(60), is_running(app.folder / "daemon")), (143, False)
+    )
     for name, port, text in [
         ("maintenance outlasts a restart", 9005, "maintenance mode: new disk"),
         ("a wrong port is named", 9006, "listens on 0.0.0.0:9005, but not on 127.0.0.1:9006"),
@@ -232,7 +266,12 @@ def check_daemon(app):
 
 
 def check_rights(app):
-    app.expect("another service is refused", app.weft("run", "-service=bank", "-port=1", "--", "true", token=""), 4, "join token")
+    app.expect(
+        "another service is refused",
+        app.weft("run", "-service=bank", "-port=1", "--", "true", token=""),
+        4,
+        "join token",
+    )
 
     def status(path, *options):
         command = ["curl", "-so", "/dev/null", "-w", "%{http_code}", *options, f"http://127.0.0.1:8500/v1{path}"]
@@ -245,7 +284,9 @@ def check_rights(app):
         status("/agent/connect/ca/leaf/web"),
     ]
     app.report.check("other machines register nothing, and nobody gets a key", got, ["403"] * 3)
-    token = app.api.put("/acl/policy", {"Name": "joins", "Rules": 'operator = "write"\nnode_prefix "" { policy = "write" }'})
+    token = app.api.put(
+        "/acl/policy", {"Name": "joins", "Rules": 'operator = "write"\nnode_prefix "" { policy = "write" }'}
+    )
     token = app.api.put("/acl/token", {"Policies": [{"ID": token["ID"]}]})["SecretID"]
     app.expect(
         "a join token gives no rights that its maker lacks",
@@ -262,17 +303,32 @@ def check_apply(app):
     broken = SHOP + 'intention "api" "db" {}\nservice_splitter "cache" { splits = [{ weight = 100 }] }'
     app.expect("an invalid entry is named", app.apply("shop", broken), 1, "cache")
     narrow = app.cluster.token_of("db")
-    app.expect("so is a missing right", app.apply("mail", 'service_defaults "db" {}\nservice_defaults "mail" {}', token=narrow), 4, "mail")
+    app.expect(
+        "so is a missing right",
+        app.apply("mail", 'service_defaults "db" {}\nservice_defaults "mail" {}', token=narrow),
+        4,
+        "mail",
+    )
     check("none of them has written anything", app.entries(), shop)
     app.expect("the proxies are waited for", app.apply("shop", ROUTER + SHOP), 0, "2 of 2 proxies are up to date")
     app.apply("mail", 'intention "mailer" "db" {}')
-    app.expect("a peer's service is allowed", app.weft("intention", "create", "-peer=east", "shop", "db"), 0, "shop (peer east) => db")
+    app.expect(
+        "a peer's service is allowed",
+        app.weft("intention", "create", "-peer=east", "shop", "db"),
+        0,
+        "shop (peer east) => db",
+    )
     app.expect("and listed", app.weft("intention", "list"), 0, "shop (peer east)")
-    check("intentions are added to each other", app.entries()[1:], ["service-router/db", "service-intentions/db mailer shop web"])
+    check(
+        "intentions are added to each other",
+        app.entries()[1:],
+        ["service-router/db", "service-intentions/db mailer shop web"],
+    )
     app.weft("intention", "delete", "-peer=east", "shop", "db")
     # The router needs HTTP, so neither change is valid first.
     pruned = last_result(
-        lambda: app.apply("shop", 'service_defaults "db" { protocol = "tcp" }', "-prune", "-dry-run"), lambda got: "warning" in got[1]
+        lambda: app.apply("shop", 'service_defaults "db" { protocol = "tcp" }', "-prune", "-dry-run"),
+        lambda got: "warning" in got[1],
     )
     app.expect("a caller with traffic is warned about", pruned, 0, "warning: web => db would be denied")
     app.expect("entries are pruned", app.weft("apply", "-prune", "shop.hcl"), 0, "2 updated, 1 deleted")
@@ -283,7 +339,10 @@ def check_apply(app):
     }.items():
         (app.folder / f"{name}.json").write_text(json.dumps(entry | {"Name": "cache"}))
     app.expect(
-        "config write takes several files, in any order", app.weft("config", "write", "a.json", "b.json"), 0, "service-defaults/cache"
+        "config write takes several files, in any order",
+        app.weft("config", "write", "a.json", "b.json"),
+        0,
+        "service-defaults/cache",
     )
     app.expect("the history has them", app.weft("changes"), 0, "service-splitter/cache")
 

@@ -27,7 +27,22 @@ VERSION = "1.2.3-rc.1"
 PLATFORMS = ("linux-amd64", "linux-arm64", "darwin-arm64")
 TARBALL = f"weft-{VERSION}-linux-amd64.tar.gz"
 TIMEOUT_SECONDS = 60
-UTILITIES = ("cat", "chmod", "cp", "dirname", "grep", "gzip", "head", "mkdir", "mktemp", "mv", "rm", "rmdir", "sed", "tail")
+UTILITIES = (
+    "cat",
+    "chmod",
+    "cp",
+    "dirname",
+    "grep",
+    "gzip",
+    "head",
+    "mkdir",
+    "mktemp",
+    "mv",
+    "rm",
+    "rmdir",
+    "sed",
+    "tail",
+)
 # The script trusts plain HTTP only from 127.0.0.1, so this loopback address stands in for another host.
 OTHER_HOST = "127.0.0.2"
 
@@ -47,7 +62,9 @@ class Toolset:
 DEBIAN = Toolset("dash and curl", ("dash",), (*UTILITIES, "tar", "curl", "sha256sum"))
 GNU_WGET = Toolset("dash and GNU wget", ("dash",), (*UTILITIES, "tar", "wget", "sha256sum"))
 # BusyBox's wget uses openssl for TLS if that program is on PATH.
-ALPINE = Toolset("BusyBox", ("busybox", "sh"), (*(f"{name}=busybox" for name in (*UTILITIES, "tar", "wget", "sha256sum")), "openssl"))
+ALPINE = Toolset(
+    "BusyBox", ("busybox", "sh"), (*(f"{name}=busybox" for name in (*UTILITIES, "tar", "wget", "sha256sum")), "openssl")
+)
 MACOS = Toolset("bash, bsdtar and shasum", ("bash", "--posix"), (*UTILITIES, "tar=bsdtar", "curl", "shasum"))
 TOOLSETS = (DEBIAN, GNU_WGET, ALPINE, MACOS)
 
@@ -75,7 +92,9 @@ def write_release(folder, body=None, program_name="weft"):
         entry.size = len(content)
         with tarfile.open(folder / f"{name}.tar.gz", "w:gz") as archive:
             archive.addfile(entry, io.BytesIO(content))
-    lines = [f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in sorted(folder.glob("*.tar.gz"))]
+    lines = [
+        f"{hashlib.sha256(file.read_bytes()).hexdigest()}  {file.name}\n" for file in sorted(folder.glob("*.tar.gz"))
+    ]
     (folder / "SHA256SUMS").write_text("".join(lines))
 
 
@@ -150,7 +169,11 @@ class InstallScriptTest(unittest.TestCase):
 
     def trust_certificate(self):
         (self.top / "wgetrc").write_text(f"ca_certificate = {self.certificate}\n")
-        self.environment |= {"CURL_CA_BUNDLE": self.certificate, "SSL_CERT_FILE": self.certificate, "WGETRC": self.top / "wgetrc"}
+        self.environment |= {
+            "CURL_CA_BUNDLE": self.certificate,
+            "SSL_CERT_FILE": self.certificate,
+            "WGETRC": self.top / "wgetrc",
+        }
 
     def start(self, arguments, toolset, script=None):
         """Starts the script on standard input, as `curl | sh -s --` does."""
@@ -166,7 +189,13 @@ class InstallScriptTest(unittest.TestCase):
         command = [find_program(toolset.shell[0]), *toolset.shell[1:], "-s", "--", *arguments]
         with (script or SCRIPT).open() as source:
             return subprocess.Popen(
-                command, stdin=source, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, cwd=self.home, env=environment
+                command,
+                stdin=source,
+                stdout=subprocess.PIPE,
+                stderr=subprocess.STDOUT,
+                text=True,
+                cwd=self.home,
+                env=environment,
             )
 
     def run_script(self, *arguments, toolset=DEBIAN, script=None):
@@ -182,7 +211,9 @@ class InstallScriptTest(unittest.TestCase):
         code, output = self.run_script("--dir", self.directory, *arguments, toolset=toolset)
         self.assertEqual(code, 0, f"{toolset.name}: {output}")
         self.assertEqual(set(self.home_contents()), {self.directory.parent, self.directory, self.directory / "weft"})
-        self.assertEqual(subprocess.check_output([self.directory / "weft"], text=True), f"weft v{VERSION}\n{platform}\n")
+        self.assertEqual(
+            subprocess.check_output([self.directory / "weft"], text=True), f"weft v{VERSION}\n{platform}\n"
+        )
         return output
 
     def expect_refused(self, message, *arguments, toolsets=(DEBIAN, ALPINE)):
@@ -330,7 +361,9 @@ class InstallScriptTest(unittest.TestCase):
         self.directory.mkdir(parents=True)
         # The kernel refuses writes to a running executable, but not to a running script.
         shutil.copy(find_program("dash"), self.directory / "weft")
-        with subprocess.Popen([self.directory / "weft"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as running:
+        with subprocess.Popen(
+            [self.directory / "weft"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+        ) as running:
             code, output = self.run_script("--dir", self.directory, self.release)
             self.assertEqual(running.communicate("echo alive")[0], "alive\n")
         self.assertEqual(code, 0, output)
@@ -342,7 +375,10 @@ class InstallScriptTest(unittest.TestCase):
         earlier.mkdir()
         write_script(earlier / "weft", "echo old")
         for path, advice in [
-            ("", f'{default} is not on PATH. Add this line to the profile of your shell:\n  export PATH="{default}:$PATH"\n'),
+            (
+                "",
+                f'{default} is not on PATH. Add this line to the profile of your shell:\n  export PATH="{default}:$PATH"\n',
+            ),
             (f":{earlier}:{default}", f"{earlier}/weft comes first on PATH."),
             (f":{default}/", None),
         ]:
@@ -366,7 +402,10 @@ class InstallScriptTest(unittest.TestCase):
         built, out, name = self.top / "built", self.top / "out", f"weft-{VERSION}-darwin-arm64"
         built.mkdir()
         write_script(built / "weft-demo", "")
-        write_script(built / "weft", f'case $1 in man) mkdir "$2"; : >"$2/weft.1" ;; *) echo weft v{VERSION}; echo {commit} ;; esac')
+        write_script(
+            built / "weft",
+            f'case $1 in man) mkdir "$2"; : >"$2/weft.1" ;; *) echo weft v{VERSION}; echo {commit} ;; esac',
+        )
         options = {"env": os.environ | {"BUILT": "built"}, "cwd": self.top, "capture_output": True, "text": True}
         packed = subprocess.run([ROOT / "tools/release-macos.sh", "1.2.3", "out"], check=False, **options)
         self.assertIn("is not version 1.2.3", packed.stderr)
@@ -374,7 +413,12 @@ class InstallScriptTest(unittest.TestCase):
         self.assertEqual(packed.returncode, 0, packed.stderr)
         with tarfile.open(out / f"{name}.tar.gz") as archive:
             modes = {entry.name.removeprefix(f"{name}/"): entry.mode for entry in archive if entry.isfile()}
-        documents = ["LICENSE", "RELEASE.txt", "man/weft.1", *(f"completions/weft.{shell}" for shell in ("bash", "fish", "zsh"))]
+        documents = [
+            "LICENSE",
+            "RELEASE.txt",
+            "man/weft.1",
+            *(f"completions/weft.{shell}" for shell in ("bash", "fish", "zsh")),
+        ]
         self.assertEqual(modes, dict.fromkeys(["weft", "weft-demo", "try.sh"], 0o755) | dict.fromkeys(documents, 0o644))
         self.environment |= {"SYSTEM": "Darwin", "MACHINE": "arm64"}
         self.expect_installed(out, toolset=MACOS, platform=commit)

@@ -27,7 +27,14 @@ def base64url(data: bytes) -> str:
 def public_key() -> dict[str, str]:
     """The public key as a JSON Web Key. AQAB is 65537, the default exponent of openssl."""
     modulus = openssl("rsa", "-in", PRIVATE_KEY_FILE, "-noout", "-modulus").decode().strip().removeprefix("Modulus=")
-    return {"kty": "RSA", "use": "sig", "alg": "RS256", "kid": KEY_ID, "n": base64url(bytes.fromhex(modulus)), "e": "AQAB"}
+    return {
+        "kty": "RSA",
+        "use": "sig",
+        "alg": "RS256",
+        "kid": KEY_ID,
+        "n": base64url(bytes.fromhex(modulus)),
+        "e": "AQAB",
+    }
 
 
 def token(role: str) -> str:

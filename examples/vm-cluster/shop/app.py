@@ -1,4 +1,5 @@
 """Counts visits in Redis. Arguments: its own port, and that of Redis."""
+
 import http.server
 import socket
 import sys

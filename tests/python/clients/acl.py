@@ -93,8 +93,16 @@ def check_command_line(management, folder):
     report.check("but not the others", (code, "Permission denied" in output), (1, True))
     copy = made(management, "acl", "token", "clone", f"-id={token['AccessorID']}")
     report.check("a clone has the role too", [role["Name"] for role in copy["Roles"]], ["apps"])
-    changed = made(management, "acl", "token", "update", f"-id={copy['AccessorID']}", "-merge-roles",
-                   "-service-identity=cart", "-description=second")
+    changed = made(
+        management,
+        "acl",
+        "token",
+        "update",
+        f"-id={copy['AccessorID']}",
+        "-merge-roles",
+        "-service-identity=cart",
+        "-description=second",
+    )
     identities = [identity["ServiceName"] for identity in changed["ServiceIdentities"]]
     report.check("an update adds an identity", (changed["Description"], identities), ("second", ["cart"]))
     code, _ = run(management, "acl", "token", "delete", f"-id={copy['AccessorID']}")
@@ -111,8 +119,16 @@ def check_login(report, management, folder):
     """`consul login` with a token that a CI system has signed."""
     config = {"JWTValidationPubKeys": [PUBLIC_KEY], "BoundAudiences": ["mesh"], "ClaimMappings": {"team": "team"}}
     made(management, "acl", "auth-method", "create", "-name=ci", "-type=jwt", f"-config={json.dumps(config)}")
-    made(management, "acl", "binding-rule", "create", "-method=ci", "-bind-type=role", "-bind-name=apps",
-         '-selector=value.team == "pay"')
+    made(
+        management,
+        "acl",
+        "binding-rule",
+        "create",
+        "-method=ci",
+        "-bind-type=role",
+        "-bind-name=apps",
+        '-selector=value.team == "pay"',
+    )
     (folder / "jwt").write_text(LOGIN)
     sink = folder / "token"
     code, output = run("", "login", "-method=ci", f"-bearer-token-file={folder}/jwt", f"-token-sink-file={sink}")
@@ -172,7 +188,9 @@ def check_prometheus(tokens, folder):
 
     def targets():
         found = {job: [] for job in tokens}
-        for target in json.loads(ask(f"http://{listen}/api/v1/targets") or "{}").get("data", {}).get("activeTargets", []):
+        for target in (
+            json.loads(ask(f"http://{listen}/api/v1/targets") or "{}").get("data", {}).get("activeTargets", [])
+        ):
             found[target["labels"]["job"]].append(target["discoveredLabels"]["__meta_consul_service"])
         return {job: sorted(services) for job, services in found.items()}
 
@@ -182,8 +200,12 @@ def check_prometheus(tokens, folder):
         except RuntimeError:  # Before it is, Prometheus answers 503.
             return False
 
-    arguments = [prometheus, f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/prometheus",
-                 f"--web.listen-address={listen}"]
+    arguments = [
+        prometheus,
+        f"--config.file={folder}/prometheus.yml",
+        f"--storage.tsdb.path={folder}/prometheus",
+        f"--web.listen-address={listen}",
+    ]
     with Program(arguments, folder / "prometheus.log") as program:
         report.check("it starts", last_result(ready, True), True)
         wanted = {job: services for job, (_, services) in tokens.items()}

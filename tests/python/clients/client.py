@@ -57,7 +57,9 @@ check("the catalog forgets it", last_result(lambda: c.catalog.service("pyweb")[1
 check("put", c.kv.put("py/a", "one"), True)
 check("get", c.kv.get("py/a")[1]["Value"], b"one")
 check("a missing key", c.kv.get("py/none")[1], None)
-check("bytes survive", (c.kv.put("py/bytes", bytes(range(256))), c.kv.get("py/bytes")[1]["Value"])[1], bytes(range(256)))
+check(
+    "bytes survive", (c.kv.put("py/bytes", bytes(range(256))), c.kv.get("py/bytes")[1]["Value"])[1], bytes(range(256))
+)
 check("flags", (c.kv.put("py/flags", "x", flags=42), c.kv.get("py/flags")[1]["Flags"])[1], 42)
 check("recurse", sorted(k["Key"] for k in c.kv.get("py/", recurse=True)[1]), ["py/a", "py/bytes", "py/flags"])
 check("keys", c.kv.get("py/", keys=True)[1], ["py/a", "py/bytes", "py/flags"])

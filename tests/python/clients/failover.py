@@ -79,7 +79,11 @@ class Member:
                 "authentication": users,
                 "basebackup": [{"checkpoint": "fast"}, "no-sync"],
                 "parameters": {"unix_socket_directories": str(home), "fsync": "off", "shared_buffers": "16MB"},
-                "pg_hba": ["local all all trust", "host all all 127.0.0.0/8 trust", "host replication all 127.0.0.0/8 trust"],
+                "pg_hba": [
+                    "local all all trust",
+                    "host all all 127.0.0.0/8 trust",
+                    "host replication all 127.0.0.0/8 trust",
+                ],
             },
         }
 
@@ -124,7 +128,9 @@ def named(role: str) -> list[str]:
 def writes(address: str) -> str:
     """Whether PostgreSQL takes writes at an address, in its own words."""
     query = ["psql", "-h", address, "-U", "postgres", "-qAtXc", "CREATE TABLE t (n int); DROP TABLE t; SELECT 'yes'"]
-    return subprocess.run(query, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False).stdout.strip()
+    return subprocess.run(
+        query, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
+    ).stdout.strip()
 
 
 def is_primary(report: Report, what: str, member: Member, seconds: int = IN_DNS) -> None:

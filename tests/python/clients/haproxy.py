@@ -109,9 +109,16 @@ backends = [Backend(f"hweb-{n}", f"127.0.76.{n}", 9102 if n < 3 else 9103) for n
 
 
 def start(backend):
-    check = {"HTTP": f"http://{backend.address}:{backend.port}/health", "Interval": "1s", "Timeout": "1s", "Status": "passing"}
-    weft.put("/agent/service/register", {"ID": backend.name, "Name": "hweb", "Address": backend.address,
-                                         "Port": backend.port, "Check": check})
+    check = {
+        "HTTP": f"http://{backend.address}:{backend.port}/health",
+        "Interval": "1s",
+        "Timeout": "1s",
+        "Status": "passing",
+    }
+    weft.put(
+        "/agent/service/register",
+        {"ID": backend.name, "Name": "hweb", "Address": backend.address, "Port": backend.port, "Check": check},
+    )
 
 
 start(backends[0])
@@ -129,12 +136,22 @@ with tempfile.TemporaryDirectory() as folder:
         one, two, three = (f"{b.address}:{b.port}" for b in backends)
         expect("SRV fills the servers", "srv", [one, two])
         expect("A fills the servers", "plain", [one, two])
-        report.check("requests reach both, by SRV", last_result(lambda: through(9201), ["hweb-1", "hweb-2"]), ["hweb-1", "hweb-2"])
-        report.check("requests reach both, by A", last_result(lambda: through(9202), ["hweb-1", "hweb-2"]), ["hweb-1", "hweb-2"])
+        report.check(
+            "requests reach both, by SRV",
+            last_result(lambda: through(9201), ["hweb-1", "hweb-2"]),
+            ["hweb-1", "hweb-2"],
+        )
+        report.check(
+            "requests reach both, by A", last_result(lambda: through(9202), ["hweb-1", "hweb-2"]), ["hweb-1", "hweb-2"]
+        )
 
         start(backends[2])
         expect("a new instance joins, with its own port", "srv", [one, two, three])
-        report.check("and takes requests", last_result(lambda: through(9201), ["hweb-1", "hweb-2", "hweb-3"]), ["hweb-1", "hweb-2", "hweb-3"])
+        report.check(
+            "and takes requests",
+            last_result(lambda: through(9201), ["hweb-1", "hweb-2", "hweb-3"]),
+            ["hweb-1", "hweb-2", "hweb-3"],
+        )
 
         backends[0].healthy = False
         expect("an instance that fails its check is drained", "srv", [two, three])
@@ -153,17 +170,24 @@ with tempfile.TemporaryDirectory() as folder:
         # Many instances: more than 512 bytes by far, so EDNS or TCP has to carry them.
         removals = []
         for n in range(MANY):
-            service = {"ID": f"hmany-{n}", "Service": "hmany", "Port": 8000 + n, "Weights": {"Passing": weight(n), "Warning": 1}}
+            service = {
+                "ID": f"hmany-{n}",
+                "Service": "hmany",
+                "Port": 8000 + n,
+                "Weights": {"Passing": weight(n), "Warning": 1},
+            }
             removals.append(register(weft, f"hmany-{n}", f"127.1.7.{n + 1}", service))
         expect(f"{MANY} instances by SRV over UDP with EDNS", "udp", sorted(place(n) for n in range(MANY)))
         weights = servers("udp")
         lightest = min(weights.values(), default=0)
-        report.check("weights are taken over", [weights.get(place(n), 0) - lightest for n in range(10)], [0, 1, 2, 3, 4] * 2)
+        report.check(
+            "weights are taken over", [weights.get(place(n), 0) - lightest for n in range(10)], [0, 1, 2, 3, 4] * 2
+        )
         expect(f"{MANY} instances by A over TCP", "tcp", sorted(f"127.1.7.{n + 1}:80" for n in range(MANY)))
-        for remove in removals[MANY // 2:]:
+        for remove in removals[MANY // 2 :]:
             remove()
         expect("half of them go", "udp", sorted(place(n) for n in range(MANY // 2)))
-        for remove in removals[:MANY // 2]:
+        for remove in removals[: MANY // 2]:
             remove()
         if report.failed:
             print(program.tail())

@@ -28,11 +28,33 @@ def replaced_ca(part):
 
     for number, (service, ca) in enumerate([("pinned", old_ca), ("follows", agent.data_dir / "envoy-ca.json")], 1):
         host.service(service, 9000 + number, 21000 + number)
-        flags = [f"-sidecar-for={service}", f"-grpc-ca-file={ca}", f"-admin-bind={agent.address}:{19000 + number}", *host.flags(service)]
-        part.run(f"{service}-envoy", [part.weft, "connect", "envoy", *flags, f"-envoy-binary={ENVOY}", "--", "--concurrency", "1", "-l", "warning"])
+        flags = [
+            f"-sidecar-for={service}",
+            f"-grpc-ca-file={ca}",
+            f"-admin-bind={agent.address}:{19000 + number}",
+            *host.flags(service),
+        ]
+        part.run(
+            f"{service}-envoy",
+            [
+                part.weft,
+                "connect",
+                "envoy",
+                *flags,
+                f"-envoy-binary={ENVOY}",
+                "--",
+                "--concurrency",
+                "1",
+                "-l",
+                "warning",
+            ],
+        )
         part.soon(f"the Envoy of {service} connects", lambda name=service: has_envoy(name), True)
 
-    code, printed = run(server, f"mkdir {part.folder}/new && cd {part.folder}/new && weft tls ca create && weft tls ca replace && weft tls ca retire")
+    code, printed = run(
+        server,
+        f"mkdir {part.folder}/new && cd {part.folder}/new && weft tls ca create && weft tls ca replace && weft tls ca retire",
+    )
     part.report.check("the replacement names Envoy's flag", (code, "-grpc-ca-file" in printed), (0, True))
     agent.kill()
     cluster.start(agent)
@@ -41,9 +63,16 @@ def replaced_ca(part):
     part.soon("the agent logs that the other rejects its certificate", lambda: REASON in agent.log.read_text(), True)
     part.report.check("so that one has not returned", has_envoy("pinned"), False)
     _, printed = run(agent, "weft check")
-    part.report.check("weft check names the CA, and no other program", ["mesh.grpc_ca" in printed, "ss -lntp" in printed], [True, False])
+    part.report.check(
+        "weft check names the CA, and no other program",
+        ["mesh.grpc_ca" in printed, "ss -lntp" in printed],
+        [True, False],
+    )
 
     # A server accepts Envoys at its peering port.
-    with contextlib.suppress(ssl.SSLCertVerificationError), socket.create_connection((server.address, 8503)) as connection:
+    with (
+        contextlib.suppress(ssl.SSLCertVerificationError),
+        socket.create_connection((server.address, 8503)) as connection,
+    ):
         ssl.create_default_context(cafile=old_ca).wrap_socket(connection, server_hostname="localhost")
     part.soon("a server logs it too", lambda: REASON in server.log.read_text(), True)

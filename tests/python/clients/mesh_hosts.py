@@ -44,10 +44,25 @@ class Host(Api):
             # Consul 1.8.7 refuses the field, even if it is empty.
             of_peer = {"DestinationPeer": peer} if peer else {}
             bound.append({"DestinationName": other, "LocalBindAddress": self.address, "LocalBindPort": at} | of_peer)
-        proxy = {"DestinationServiceName": name, "DestinationServiceID": name, "LocalServiceAddress": self.address,
-                 "LocalServicePort": port, "Upstreams": bound, "Config": config}
-        own.put(register, {"Kind": "connect-proxy", "ID": f"{name}-proxy", "Name": f"{name}-sidecar-proxy",
-                           "Port": proxy_port, "Address": self.address, "Proxy": proxy})
+        proxy = {
+            "DestinationServiceName": name,
+            "DestinationServiceID": name,
+            "LocalServiceAddress": self.address,
+            "LocalServicePort": port,
+            "Upstreams": bound,
+            "Config": config,
+        }
+        own.put(
+            register,
+            {
+                "Kind": "connect-proxy",
+                "ID": f"{name}-proxy",
+                "Name": f"{name}-sidecar-proxy",
+                "Port": proxy_port,
+                "Address": self.address,
+                "Proxy": proxy,
+            },
+        )
 
     def intend(self, action, source, destination):
         """The one intention of the pair from now on; no action: none."""
@@ -65,7 +80,9 @@ class Host(Api):
 
     def call(self, port):
         """What answers at an upstream's port: the body, an error status, `CLOSED`, or the name of another error."""
-        with contextlib.closing(http.client.HTTPConnection(self.address, port, timeout=REQUEST_SECONDS_MAX)) as connection:
+        with contextlib.closing(
+            http.client.HTTPConnection(self.address, port, timeout=REQUEST_SECONDS_MAX)
+        ) as connection:
             try:
                 connection.request("GET", "/", headers={"Connection": "close"})
                 response = connection.getresponse()

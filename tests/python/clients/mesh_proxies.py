@@ -48,7 +48,9 @@ def standalone(part):
     pair(consul, part, {})
     for name in ("near", "far"):
         program = part.weft if name == "near" else CONSUL
-        part.run(f"consul-{name}", [program, "connect", "proxy", f"-sidecar-for={name}", f"-http-addr={consul.address}:8500"])
+        part.run(
+            f"consul-{name}", [program, "connect", "proxy", f"-sidecar-for={name}", f"-http-addr={consul.address}:8500"]
+        )
     both_ways(part, consul)
     described(part, consul)
 
@@ -57,7 +59,13 @@ def described(part, agent):
     """A proxy that flags describe, and that registers itself."""
     part.backend("api", agent.address, 9003)
     at = agent.address
-    arguments = ["-service=api", f"-service-addr={at}:9003", f"-listen={at}:21003", f"-upstream=near:{at}:9103", "-register"]
+    arguments = [
+        "-service=api",
+        f"-service-addr={at}:9003",
+        f"-listen={at}:21003",
+        f"-upstream=near:{at}:9103",
+        "-register",
+    ]
     proxy = part.run(f"api-{at}", [part.weft, "connect", "proxy", *arguments, *agent.flags("api", "api-proxy")])
     part.soon("a proxy that flags describe calls", lambda: agent.call(9103), "near")
     agent.service("caller", 9004, 21004, {"api": 9104})
@@ -85,8 +93,11 @@ def envoy(part):
     part.soon("the agent leaves it to others", lambda: (agent.carrier("far-proxy") or "")[:15], "another program")
     leaf = agent.get("/agent/connect/ca/leaf/far")
     roots = agent.get("/agent/connect/ca/roots")
-    files = {"cert.pem": leaf["CertPEM"], "key.pem": leaf["PrivateKeyPEM"],
-             "roots.pem": "".join(root["RootCert"] for root in roots["Roots"])}
+    files = {
+        "cert.pem": leaf["CertPEM"],
+        "key.pem": leaf["PrivateKeyPEM"],
+        "roots.pem": "".join(root["RootCert"] for root in roots["Roots"]),
+    }
     for name, text in files.items():
         (part.folder / name).write_text(text)
     configuration = part.folder / "envoy.json"
@@ -112,14 +123,22 @@ def static(folder, address, domain):
             "tls_certificates": [{"certificate_chain": file("cert.pem"), "private_key": file("key.pem")}],
             "validation_context": {"trusted_ca": file("roots.pem"), **more},
         }
-        return {"@type": f"type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.{kind}", "common_tls_context": common}
+        return {
+            "@type": f"type.googleapis.com/envoy.extensions.transport_sockets.tls.v3.{kind}",
+            "common_tls_context": common,
+        }
 
     def typed(filter, kind, **settings):
-        return {"name": f"envoy.filters.network.{filter}",
-                "typed_config": {"@type": f"type.googleapis.com/envoy.extensions.filters.network.{kind}", **settings}}
+        return {
+            "name": f"envoy.filters.network.{filter}",
+            "typed_config": {"@type": f"type.googleapis.com/envoy.extensions.filters.network.{kind}", **settings},
+        }
 
     forward = lambda to: typed("tcp_proxy", "tcp_proxy.v3.TcpProxy", stat_prefix=to, cluster=to)
-    rule = {"permissions": [{"any": True}], "principals": [{"authenticated": {"principal_name": {"exact": name("near")}}}]}
+    rule = {
+        "permissions": [{"any": True}],
+        "principals": [{"authenticated": {"principal_name": {"exact": name("near")}}}],
+    }
     allow = typed("rbac", "rbac.v3.RBAC", stat_prefix="callers", rules={"action": "ALLOW", "policies": {"near": rule}})
     inbound = context("DownstreamTlsContext")
     inbound["require_client_certificate"] = True
@@ -127,14 +146,24 @@ def static(folder, address, domain):
     outbound = context("UpstreamTlsContext", match_typed_subject_alt_names=[is_near])
     tls = lambda context: {"name": "envoy.transport_sockets.tls", "typed_config": context}
     cluster = lambda name, port: {
-        "name": name, "type": "STATIC", "connect_timeout": "5s",
-        "load_assignment": {"cluster_name": name, "endpoints": [{"lb_endpoints": [{"endpoint": {"address": place(port)}}]}]},
+        "name": name,
+        "type": "STATIC",
+        "connect_timeout": "5s",
+        "load_assignment": {
+            "cluster_name": name,
+            "endpoints": [{"lb_endpoints": [{"endpoint": {"address": place(port)}}]}],
+        },
     }
-    return {"static_resources": {
-        "listeners": [
-            {"name": "public", "address": place(21002),
-             "filter_chains": [{"transport_socket": tls(inbound), "filters": [allow, forward("application")]}]},
-            {"name": "near", "address": place(9102), "filter_chains": [{"filters": [forward("near")]}]},
-        ],
-        "clusters": [cluster("application", 9002), {**cluster("near", 21001), "transport_socket": tls(outbound)}],
-    }}
+    return {
+        "static_resources": {
+            "listeners": [
+                {
+                    "name": "public",
+                    "address": place(21002),
+                    "filter_chains": [{"transport_socket": tls(inbound), "filters": [allow, forward("application")]}],
+                },
+                {"name": "near", "address": place(9102), "filter_chains": [{"filters": [forward("near")]}]},
+            ],
+            "clusters": [cluster("application", 9002), {**cluster("near", 21001), "transport_socket": tls(outbound)}],
+        }
+    }

@@ -14,14 +14,26 @@ ADDRESS = "127.0.91.9"
 def sidecar(part, agent, service, admin_port):
     """The Envoy of a service (`web` or `shop/web`), started as Nomad and scripts for Consul do it."""
     namespace, _, name = service.rpartition("/")
-    arguments = ["connect", "envoy", f"-sidecar-for={name}", "-bootstrap", f"-admin-bind={agent.address}:{admin_port}",
-                 *agent.flags(service), *([f"-namespace={namespace}"] if namespace else [])]
+    arguments = [
+        "connect",
+        "envoy",
+        f"-sidecar-for={name}",
+        "-bootstrap",
+        f"-admin-bind={agent.address}:{admin_port}",
+        *agent.flags(service),
+        *([f"-namespace={namespace}"] if namespace else []),
+    ]
     label = service.replace("/", "-")
     written = subprocess.run([part.weft, *arguments], check=True, capture_output=True, text=True)
     configuration = part.folder / f"{label}-envoy.json"
     configuration.write_text(written.stdout)
-    envoy = part.run(f"{label}-envoy", [ENVOY, "-c", str(configuration), "--concurrency", "1", "--disable-hot-restart", "-l", "warning"])
-    part.soon(f"Envoy takes the proxy of {service} over", lambda: (agent.carrier(f"{service}-proxy") or "")[:6], "Envoy ")
+    envoy = part.run(
+        f"{label}-envoy",
+        [ENVOY, "-c", str(configuration), "--concurrency", "1", "--disable-hot-restart", "-l", "warning"],
+    )
+    part.soon(
+        f"Envoy takes the proxy of {service} over", lambda: (agent.carrier(f"{service}-proxy") or "")[:6], "Envoy "
+    )
     return envoy
 
 
@@ -64,7 +76,15 @@ def namespaces(part, agent):
     part.backend("staging/far", agent.address, 9006)
     agent.service("staging/far", 9006, 21006)
     agent.service("staging/near", 9007, 21007, {"far": 9106})
-    agent.put("/config", {"Kind": "service-intentions", "Namespace": "staging", "Name": "far", "Sources": [{"Name": "near", "Action": "allow"}]})
+    agent.put(
+        "/config",
+        {
+            "Kind": "service-intentions",
+            "Namespace": "staging",
+            "Name": "far",
+            "Sources": [{"Name": "near", "Action": "allow"}],
+        },
+    )
     sidecar(part, agent, "staging/far", 19006)
     sidecar(part, agent, "staging/near", 19007)
     part.soon("Envoys call each other within their namespace", lambda: agent.call(9106), "staging/far")
@@ -83,8 +103,14 @@ def requests(part, agent):
     part.allowed_and_denied(agent, "shop", "stock", lambda: agent.call(9103), "stock", 403)
     # The built-in proxy closes the connection of a caller that may send no request at all, and Envoy reports that as 503.
     part.allowed_and_denied(agent, "stock", "shop", lambda: agent.call(9104), "shop", 503)
-    permissions = [{"Action": "deny", "HTTP": {"PathPrefix": "/admin"}}, {"Action": "allow", "HTTP": {"PathPrefix": "/"}}]
-    agent.put("/config", {"Kind": "service-intentions", "Name": "stock", "Sources": [{"Name": "shop", "Permissions": permissions}]})
+    permissions = [
+        {"Action": "deny", "HTTP": {"PathPrefix": "/admin"}},
+        {"Action": "allow", "HTTP": {"PathPrefix": "/"}},
+    ]
+    agent.put(
+        "/config",
+        {"Kind": "service-intentions", "Name": "stock", "Sources": [{"Name": "shop", "Permissions": permissions}]},
+    )
     part.soon("Envoy denies some requests", lambda: status(9103, "/admin/x"), 403)
     part.report.check("also with another spelling", status(9103, "/a/%2e%2e/%61dmin"), 403)
     part.report.check("and allows others", status(9103, "/orders"), 200)
@@ -99,22 +125,43 @@ def requests(part, agent):
     agent.put("/config", {"Kind": "service-resolver", "Name": "stock", "ConnectTimeout": "7s"})
     agent.put("/config", {"Kind": "service-router", "Name": "stock", "Routes": [{"Destination": {"Service": "spare"}}]})
     part.soon("a route follows a change of its cluster", lambda: agent.call(9103), "spare")
-    part.report.check("Envoy has never waited in vain for endpoints", "initial fetch timed out" in (part.folder / "shop-envoy.log").read_text(), False)
+    part.report.check(
+        "Envoy has never waited in vain for endpoints",
+        "initial fetch timed out" in (part.folder / "shop-envoy.log").read_text(),
+        False,
+    )
 
 
 def peers(part):
     """Envoys of two peered clusters call each other through the clusters' mesh gateways."""
-    east, west = (part.agent(part.weft, address, name) for address, name in [("127.0.91.10", "east"), ("127.0.91.11", "west")])
+    east, west = (
+        part.agent(part.weft, address, name) for address, name in [("127.0.91.10", "east"), ("127.0.91.11", "west")]
+    )
     token = east.send("POST", "/peering/token", {"PeerName": "west"})["PeeringToken"]
     west.send("POST", "/peering/establish", {"PeerName": "east", "PeeringToken": token})
     for agent, own, peer, other in [(east, "orders", "west", "shop"), (west, "shop", "east", "orders")]:
-        agent.put("/agent/service/register", {"Kind": "mesh-gateway", "Name": "mesh-gateway", "Address": agent.address, "Port": 8443})
-        agent.put("/config", {"Kind": "exported-services", "Name": "default", "Services": [{"Name": own, "Consumers": [{"Peer": peer}]}]})
+        agent.put(
+            "/agent/service/register",
+            {"Kind": "mesh-gateway", "Name": "mesh-gateway", "Address": agent.address, "Port": 8443},
+        )
+        agent.put(
+            "/config",
+            {
+                "Kind": "exported-services",
+                "Name": "default",
+                "Services": [{"Name": own, "Consumers": [{"Peer": peer}]}],
+            },
+        )
         part.backend(own, agent.address, 9001)
         agent.service(own, 9001, 21001, {f"{other}@{peer}": 9101})
         sidecar(part, agent, own, 19001)
-    for agent, own, peer, caller, calling in [(east, "orders", "west", "shop", west), (west, "shop", "east", "orders", east)]:
+    for agent, own, peer, caller, calling in [
+        (east, "orders", "west", "shop", west),
+        (west, "shop", "east", "orders", east),
+    ]:
         for source, expected in [({"Name": caller, "Peer": peer}, own), ({"Name": caller}, CLOSED)]:
             agent.put("/config", {"Kind": "service-intentions", "Name": own, "Sources": [source | {"Action": "allow"}]})
-            part.soon(f"a call from {peer} while {source} is allowed", lambda calling=calling: calling.call(9101), expected)
+            part.soon(
+                f"a call from {peer} while {source} is allowed", lambda calling=calling: calling.call(9101), expected
+            )
         part.report.check("the Envoy has refused nothing", rejected(agent), [])

@@ -22,7 +22,11 @@ JOBS = [
     ("by-tag", "services: [pweb], tags: [azure]", ""),
     ("by-two-tags", "services: [pweb], tags: [azure, eu]", ""),
     ("by-node-meta", "node_meta: {rack: r7}", ""),
-    ("by-service-meta", "services: [pweb]", "{source_labels: [__meta_consul_service_metadata_version], regex: '2', action: keep}"),
+    (
+        "by-service-meta",
+        "services: [pweb]",
+        "{source_labels: [__meta_consul_service_metadata_version], regex: '2', action: keep}",
+    ),
     ("healthy", "services: [pweb]", "{source_labels: [__meta_consul_health], regex: critical, action: drop}"),
     ("by-tag-label", "{}", "{source_labels: [__meta_consul_tags], regex: '.*,azure,.*', action: keep}"),
     ("stale", "services: [pweb], allow_stale: true", ""),
@@ -98,31 +102,70 @@ remove_two = register(weft, "prom-2", "127.0.75.2", web(2, ["green"], "2"))
 with tempfile.TemporaryDirectory() as folder:
     folder = pathlib.Path(folder)
     (folder / "prometheus.yml").write_text(configuration())
-    arguments = [binary, f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/data",
-                 f"--web.listen-address={listen}"]
+    arguments = [
+        binary,
+        f"--config.file={folder}/prometheus.yml",
+        f"--storage.tsdb.path={folder}/data",
+        f"--web.listen-address={listen}",
+    ]
     with Program(arguments, folder / "log") as program:
         report.check("it starts", last_result(ready, True), True)
-        expect("targets appear", by_service=[ONE, TWO], by_tag=[ONE], by_two_tags=[ONE], by_node_meta=[ONE],
-               by_service_meta=[TWO], healthy=[ONE, TWO], by_tag_label=[ONE], stale=[ONE, TWO])
+        expect(
+            "targets appear",
+            by_service=[ONE, TWO],
+            by_tag=[ONE],
+            by_two_tags=[ONE],
+            by_node_meta=[ONE],
+            by_service_meta=[TWO],
+            healthy=[ONE, TWO],
+            by_tag_label=[ONE],
+            stale=[ONE, TWO],
+        )
         labels = labels_of(ONE)
-        wanted = {"node": "prom-1", "service": "pweb", "service_id": "pweb-1", "tags": ",azure,eu,", "dc": "dc1",
-                  "address": "127.0.75.1", "service_port": "9101", "health": "passing",
-                  "metadata_rack": "r7", "service_metadata_version": "1"}
+        wanted = {
+            "node": "prom-1",
+            "service": "pweb",
+            "service_id": "pweb-1",
+            "tags": ",azure,eu,",
+            "dc": "dc1",
+            "address": "127.0.75.1",
+            "service_port": "9101",
+            "health": "passing",
+            "metadata_rack": "r7",
+            "service_metadata_version": "1",
+        }
         report.check("labels of a target", {k: labels.get(f"__meta_consul_{k}") for k in wanted}, wanted)
         report.check("the server is scraped", last_result(lambda: query('up{job="weft"}'), ["1"]), ["1"])
-        report.check("and its metrics are kept", last_result(lambda: query('weft_raft_is_leader{job="weft"}'), ["1"]), ["1"])
+        report.check(
+            "and its metrics are kept", last_result(lambda: query('weft_raft_is_leader{job="weft"}'), ["1"]), ["1"]
+        )
 
         # One phase, four changes: a new instance, one that fails, one with other tags, none left on r7 but the new one.
         remove_three = register(weft, "prom-3", "127.0.75.3", web(3, ["azure"], "2"), {"rack": "r7"})
         register(weft, "prom-2", "127.0.75.2", web(2, ["green"], "2"), status="critical")
-        expect("a new one is found, a critical one dropped by its label", by_service=[ONE, TWO, THREE], by_tag=[ONE, THREE],
-               by_two_tags=[ONE], by_node_meta=[ONE, THREE], by_service_meta=[TWO, THREE], healthy=[ONE, THREE],
-               by_tag_label=[ONE, THREE], stale=[ONE, TWO, THREE])
+        expect(
+            "a new one is found, a critical one dropped by its label",
+            by_service=[ONE, TWO, THREE],
+            by_tag=[ONE, THREE],
+            by_two_tags=[ONE],
+            by_node_meta=[ONE, THREE],
+            by_service_meta=[TWO, THREE],
+            healthy=[ONE, THREE],
+            by_tag_label=[ONE, THREE],
+            stale=[ONE, TWO, THREE],
+        )
         register(weft, "prom-2", "127.0.75.2", web(2, ["azure"], "1"))
         remove_one()
-        expect("a changed one moves, a healthy one returns, a deregistered one goes", by_service=[TWO, THREE],
-               by_tag=[TWO, THREE], by_node_meta=[THREE], by_service_meta=[THREE], healthy=[TWO, THREE],
-               by_tag_label=[TWO, THREE], stale=[TWO, THREE])
+        expect(
+            "a changed one moves, a healthy one returns, a deregistered one goes",
+            by_service=[TWO, THREE],
+            by_tag=[TWO, THREE],
+            by_node_meta=[THREE],
+            by_service_meta=[THREE],
+            healthy=[TWO, THREE],
+            by_tag_label=[TWO, THREE],
+            stale=[TWO, THREE],
+        )
         remove_two()
         remove_three()
         expect("nothing is left")

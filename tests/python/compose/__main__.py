@@ -41,7 +41,9 @@ def compare_file(host, report, file):
     (host.folder / "plain.txt").write_text("".join(sorted(f"{key}: {result}\n" for key, result in plain.items())))
     # Two runs of a file in which nothing works would be equal too.
     listeners = {(one.name, *listener) for one in matrix.containers.values() for listener in one.listeners}
-    answers = {(result["container"], call.kind, result["port"]) for call, result in plain.items() if isinstance(result, dict)}
+    answers = {
+        (result["container"], call.kind, result["port"]) for call, result in plain.items() if isinstance(result, dict)
+    }
     report.check("every listener answers without weft", listeners - answers, set())
     unchanged = {key: [result] for key, result in plain.items()}
 
@@ -95,12 +97,18 @@ def passes(host, name):
 def main():
     known = [*FILES, *SCENARIOS]
     names = sys.argv[2:] or known
-    if len(sys.argv) < 2 or not os.environ.get("DOCKER_BIN") or not all(name in known or os.path.isfile(name) for name in names):
+    if (
+        len(sys.argv) < 2
+        or not os.environ.get("DOCKER_BIN")
+        or not all(name in known or os.path.isfile(name) for name in names)
+    ):
         sys.exit(f"{__doc__}\nThe names: {' '.join(known)}")
     if not in_own_network():
         sys.exit("cannot run here: Docker needs root")
     with tempfile.TemporaryDirectory(prefix="weft-compose-") as folder:
-        host = ComposeHost(pathlib.Path(folder), None if sys.argv[1] == "-" else pathlib.Path(sys.argv[1]).resolve(strict=True))
+        host = ComposeHost(
+            pathlib.Path(folder), None if sys.argv[1] == "-" else pathlib.Path(sys.argv[1]).resolve(strict=True)
+        )
         passed = sum(passes(host, name) for name in names)
     print(f"{passed} of {len(names)} passed")
     sys.exit(0 if passed == len(names) else 1)

@@ -71,7 +71,8 @@ class ComposeHost:
         self.start_docker(settings)
 
     def build_images(self):
-        self.shell("""
+        self.shell(
+            """
             cd "$(mktemp -d -p /var/lib)"
             chmod 755 .
             docker_copy_programs . /bin/{sh,bash} /usr/bin/{python3,sleep,head,timeout}
@@ -80,15 +81,20 @@ class ComposeHost:
             # Otherwise a hostname has only the address of the network that was attached first.
             mkdir -p etc && echo multi on >etc/host.conf
             tar -c . | docker import -c 'ENV PATH=/usr/bin:/bin' -c 'CMD ["stub", "serve"]' - stub
-        """, STUB)
+        """,
+            STUB,
+        )
         if self.weft:
             # The other programs of the image are not needed, and take seconds to copy.
-            self.shell("""
+            self.shell(
+                """
                 mkdir -p built
                 ln -sf "$1" built/weft
                 for program in demo kubernetes cni; do ln -sf /usr/bin/true built/weft-$program; done
                 docker_weft_image built
-            """, self.weft)
+            """,
+                self.weft,
+            )
 
     @contextlib.contextmanager
     def weft_running(self):
@@ -101,7 +107,9 @@ class ComposeHost:
             yield
         finally:
             for service in run(*WEFT_COMPOSE, "config", "--services").split():
-                (self.folder / f"weft-{service}.log").write_text(run(*WEFT_COMPOSE, "logs", "--no-log-prefix", service, check=False))
+                (self.folder / f"weft-{service}.log").write_text(
+                    run(*WEFT_COMPOSE, "logs", "--no-log-prefix", service, check=False)
+                )
             run("sh", ROOT / "deploy/compose/remove.sh")
 
     def statuses(self):

@@ -49,37 +49,61 @@ class ProbeCall(NamedTuple):
 
 def ports_of(container):
     listeners = set().union(*(one.listeners for one in container.group))
-    return listeners | ((container.owner.exposed | COMMON_PORTS) - {(transport(kind), port) for kind, port in listeners})
+    return listeners | (
+        (container.owner.exposed | COMMON_PORTS) - {(transport(kind), port) for kind, port in listeners}
+    )
 
 
 class CallMatrix:
     def __init__(self, host, project):
         self.containers = project.containers()
         self.running = [one for one in self.containers.values() if one.pid]
-        pids = {one.name: one.pid for one in self.running} | {name: one.process.pid for name, one in host.machines.items()}
+        pids = {one.name: one.pid for one in self.running} | {
+            name: one.process.pid for name, one in host.machines.items()
+        }
         self.namespaces = {mount_namespace(pid): name for name, pid in pids.items()}
-        self.addresses = {HOST_ADDRESS: NamedAddress("host", "uplink", "IPv4"), OUTSIDE_ADDRESS: NamedAddress("outside", "uplink", "IPv4")}
+        self.addresses = {
+            HOST_ADDRESS: NamedAddress("host", "uplink", "IPv4"),
+            OUTSIDE_ADDRESS: NamedAddress("outside", "uplink", "IPv4"),
+        }
         for one in self.running:
             for network, endpoint in one.networks.items():
-                for version, own, gateway in (("IPv4", "IPAddress", "Gateway"), ("IPv6", "GlobalIPv6Address", "IPv6Gateway")):
+                for version, own, gateway in (
+                    ("IPv4", "IPAddress", "Gateway"),
+                    ("IPv6", "GlobalIPv6Address", "IPv6Gateway"),
+                ):
                     self.addresses[endpoint[own]] = NamedAddress(one.name, network, version)
                     self.addresses[endpoint[gateway]] = NamedAddress("host", network, version)
         # The endpoints of an internal network have no gateway, but the host has an address there.
-        for network in json.loads(run("docker", "network", "inspect", "bridge", *{name for one in self.running for name in one.networks})):
+        for network in json.loads(
+            run("docker", "network", "inspect", "bridge", *{name for one in self.running for name in one.networks})
+        ):
             for subnet in network["IPAM"]["Config"] or []:
-                self.addresses[subnet.get("Gateway", "")] = NamedAddress("host", network["Name"], "IPv6" if ":" in subnet["Subnet"] else "IPv4")
+                self.addresses[subnet.get("Gateway", "")] = NamedAddress(
+                    "host", network["Name"], "IPv6" if ":" in subnet["Subnet"] else "IPv4"
+                )
         self.addresses.pop("", None)
 
     def probe(self):
         """The results by `ProbeCall`, and those of look-ups and states by a description."""
-        direct = [ProbeTarget("", address, ports_of(self.containers[one.owner])) for address, one in self.addresses.items() if one.owner in self.containers]
+        direct = [
+            ProbeTarget("", address, ports_of(self.containers[one.owner]))
+            for address, one in self.addresses.items()
+            if one.owner in self.containers
+        ]
         published = list(self.published(HOST_ADDRESS))
         callers = [
             ("host", [STUB], [*direct, *published, *self.published("127.0.0.1"), *self.published("::1")]),
             ("outside", [*OUTSIDE, STUB], published),
-            *((one.name, ["docker", "exec", "-i", one.id, "stub"], [*self.names(one), *direct, *published]) for one in self.running),
+            *(
+                (one.name, ["docker", "exec", "-i", one.id, "stub"], [*self.names(one), *direct, *published])
+                for one in self.running
+            ),
         ]
-        results = {f"state of {name}": (one.state["Status"], one.state["ExitCode"], one.health == "unhealthy") for name, one in self.containers.items()}
+        results = {
+            f"state of {name}": (one.state["Status"], one.state["ExitCode"], one.health == "unhealthy")
+            for name, one in self.containers.items()
+        }
         with concurrent.futures.ThreadPoolExecutor(len(callers)) as pool:
             for part in pool.map(lambda caller: dict(self.probe_from(*caller)), callers):
                 results |= part
@@ -107,15 +131,22 @@ class CallMatrix:
     def published(self, address):
         for one in self.running:
             for kind, port in ports_of(one):
-                for index, outer in enumerate(sorted({int(binding["HostPort"]) for binding in one.published.get((transport(kind), port), [])})):
-                    yield ProbeTarget(f"published by {one.name}, binding {index}", address, {(kind, outer)}, (one.name, port))
+                for index, outer in enumerate(
+                    sorted({int(binding["HostPort"]) for binding in one.published.get((transport(kind), port), [])})
+                ):
+                    yield ProbeTarget(
+                        f"published by {one.name}, binding {index}", address, {(kind, outer)}, (one.name, port)
+                    )
 
     def probe_from(self, caller, stub, targets):
         output = run(*stub, "probe", stdin=json.dumps([(target.host, sorted(target.ports)) for target in targets]))
         for target, (lookups, calls) in zip(targets, json.loads(output), strict=True):
             if target.title and not target.published:
                 for version, found in lookups.items():
-                    yield f"{caller} looks up {target.title} ({version})", found if isinstance(found, str) else sorted(map(self.named, found))
+                    yield (
+                        f"{caller} looks up {target.title} ({version})",
+                        found if isinstance(found, str) else sorted(map(self.named, found)),
+                    )
             for address, kind, port, result in calls:
                 named = self.named(address)
                 call = ProbeCall(caller, target.title, named, kind, *(target.published or (named.owner, port)))
@@ -126,7 +157,11 @@ class CallMatrix:
 
     def normalized(self, call, result):
         if isinstance(result, dict):
-            return result | {"container": self.namespaces.get(result["container"]), "local": self.named(result["local"]), "peer": self.named(result["peer"])}
+            return result | {
+                "container": self.namespaces.get(result["container"]),
+                "local": self.named(result["local"]),
+                "peer": self.named(result["peer"]),
+            }
         if result in ("timeout", "unreachable", "refused") and self.is_separated(call):
             return SEPARATED
         # Docker's proxy accepts first. How it ends a call that it cannot forward depends on whether the request has arrived.
@@ -134,6 +169,12 @@ class CallMatrix:
 
     def is_separated(self, call):
         caller = self.containers.get(call.caller)
-        if not caller or caller.owner.network_mode == "host" or call.address.network in ("none", *caller.owner.networks):
+        if (
+            not caller
+            or caller.owner.network_mode == "host"
+            or call.address.network in ("none", *caller.owner.networks)
+        ):
             return False
-        return call.address.owner in self.containers or not any(endpoint["Gateway"] for endpoint in caller.owner.networks.values())
+        return call.address.owner in self.containers or not any(
+            endpoint["Gateway"] for endpoint in caller.owner.networks.values()
+        )

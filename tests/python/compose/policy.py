@@ -42,7 +42,14 @@ def label_values(container, label):
 
 
 def allows(target, caller):
-    names = ["*", *(name for one in caller.group for name in (one.service, one.labels.get("weft.service") or one.labels["com.docker.compose.service"]))]
+    names = [
+        "*",
+        *(
+            name
+            for one in caller.group
+            for name in (one.service, one.labels.get("weft.service") or one.labels["com.docker.compose.service"])
+        ),
+    ]
     prefixes = ["", "*/", "default/", caller.labels["com.docker.compose.project"] + "/"]
     return any(prefix + name in label_values(target, "weft.allow") for prefix in prefixes for name in names)
 
@@ -53,5 +60,7 @@ def is_for_host(target, call):
 
 
 def service_port(container):
-    ports = [port for ports in (container.published, container.exposed) for kind, port in sorted(ports) if kind == "tcp"]
+    ports = [
+        port for ports in (container.published, container.exposed) for kind, port in sorted(ports) if kind == "tcp"
+    ]
     return int(container.labels.get("weft.port") or next(iter(ports), 0))

@@ -41,7 +41,10 @@ class ComposeContainer:
         self.extra_hosts = [re.split("[:=]", entry)[0] for entry in details["HostConfig"]["ExtraHosts"] or []]
         self.networks = details["NetworkSettings"]["Networks"]
         self.health = self.state.get("Health", {}).get("Status")
-        ports = {(key.split("/")[1], int(key.split("/")[0])): value for key, value in details["NetworkSettings"]["Ports"].items()}
+        ports = {
+            (key.split("/")[1], int(key.split("/")[0])): value
+            for key, value in details["NetworkSettings"]["Ports"].items()
+        }
         self.exposed = set(ports)
         self.published = {port: bindings for port, bindings in ports.items() if bindings}
         # The container that owns its network namespace, and all containers in that namespace.
@@ -59,7 +62,9 @@ class ComposeContainer:
         if self.state["Status"] == "exited":
             return True
         interval = self.config.get("Healthcheck", {}).get("Interval", 0)
-        if "stub serve" not in self.command or (self.health == "starting" and 0 < interval <= CHECK_INTERVAL_NANOSECONDS_MAX):
+        if "stub serve" not in self.command or (
+            self.health == "starting" and 0 < interval <= CHECK_INTERVAL_NANOSECONDS_MAX
+        ):
             return False
         try:
             return all(is_listening(self.pid, *listener) for listener in self.listeners)
@@ -99,4 +104,6 @@ class ComposeProject:
         """Waits until servers listen, jobs have ended and labelled containers are captured. It calls none of them."""
         until(lambda: [name for name, one in self.containers().items() if not one.is_ready()], [])
         until(lambda: run("ip", "-6", "-oneline", "address", "show", "tentative", "scope", "link"), "")
-        host.wait_captured([name for name, one in self.containers().items() if one.pid and one.in_mesh and "weft.mesh" in one.labels])
+        host.wait_captured(
+            [name for name, one in self.containers().items() if one.pid and one.in_mesh and "weft.mesh" in one.labels]
+        )

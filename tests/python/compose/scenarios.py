@@ -35,7 +35,11 @@ def docker_with(host, settings):
 
 def responder(project, output):
     """The container that has answered, or else the failure."""
-    names = (name for name, one in project.containers().items() if one.pid and one.listeners and mount_namespace(one.pid) in output)
+    names = (
+        name
+        for name, one in project.containers().items()
+        if one.pid and one.listeners and mount_namespace(one.pid) in output
+    )
     return next(names, output.strip('"'))
 
 
@@ -65,9 +69,15 @@ def waiting_for_a_port(host, report):
         def attempts():
             return run("docker", "logs", job).splitlines()
 
-        report.check(f"a job waits for {name}", set(until(attempts, lambda lines: len(lines) >= 3 or "connected" in lines)), {"refused"})
+        report.check(
+            f"a job waits for {name}",
+            set(until(attempts, lambda lines: len(lines) >= 3 or "connected" in lines)),
+            {"refused"},
+        )
         with Program([*prefix, "serve", "tcp:6000"], host.folder / "late.log"):
-            report.check(f"it goes on when {name} listens", last_result(lambda: attempts()[-1], "connected"), "connected")
+            report.check(
+                f"it goes on when {name} listens", last_result(lambda: attempts()[-1], "connected"), "connected"
+            )
 
     with running(host, "late", "plain") as project:
         check("late", ["docker", "exec", "app-late-1", "stub"])
@@ -143,10 +153,16 @@ def cached_address(host, report):
 def unreachable_hosts(host, report):
     with running(host, "--scale=isolated=2", "isolated") as project:
         for address in ("172.29.1.200", "fd00:29::200"):
-            output = run("docker", "exec", "app-isolated-1", "bash", "-c", f"exec 2>&1; : </dev/tcp/{address}/5432", check=False)
+            output = run(
+                "docker", "exec", "app-isolated-1", "bash", "-c", f"exec 2>&1; : </dev/tcp/{address}/5432", check=False
+            )
             report.check(f"nobody has {address}", output.rpartition(": ")[2], "No route to host")
-        report.check("an isolated container reaches itself", call(project, "isolated", "app-isolated-1"), "app-isolated-1")
-        report.check("it reaches no neighbour", call(project, "isolated", "app-isolated-2") in ("timeout", "unreachable"), True)
+        report.check(
+            "an isolated container reaches itself", call(project, "isolated", "app-isolated-1"), "app-isolated-1"
+        )
+        report.check(
+            "it reaches no neighbour", call(project, "isolated", "app-isolated-2") in ("timeout", "unreachable"), True
+        )
 
 
 def live_restore(host, report):
@@ -166,7 +182,9 @@ def userns_remap(host, report):
     (host.folder / "ids").write_text("daemon:200000:65536\n")
     host.shell("mount --bind ids /etc/subuid; mount --bind ids /etc/subgid")
     with docker_with(host, {"userns-remap": "daemon"}), running(host, "db", "web", "plain") as project:
-        report.check("root is remapped", run("docker", "exec", "app-db-1", "head", "/proc/self/uid_map").split()[1], "200000")
+        report.check(
+            "root is remapped", run("docker", "exec", "app-db-1", "head", "/proc/self/uid_map").split()[1], "200000"
+        )
         check_calls(host, report, project, "with userns-remap")
 
 
@@ -181,9 +199,15 @@ def removal_by_down(host, report):
             later.start("--scale=plain=4", "plain", "published")
             later.wait_ready(host)
             time.sleep(max(0, lease_end - time.monotonic()))
-            report.check("the gate's leases have ended", "expires" in run("nft", "list", "table", "bridge", "weft_gate", check=False), False)
+            report.check(
+                "the gate's leases have ended",
+                "expires" in run("nft", "list", "table", "bridge", "weft_gate", check=False),
+                False,
+            )
             names = [f"later-plain-{number}" for number in range(1, 5)]
-            report.check("a later project calls its containers", [call(later, "published", name) for name in names], names)
+            report.check(
+                "a later project calls its containers", [call(later, "published", name) for name in names], names
+            )
             report.check("its published port is open", call(later, "host", "127.0.0.1", 8080), "later-published-1")
             answer = json.loads(run("docker", "exec", names[0], "stub", "call", "tcp", OUTSIDE_ADDRESS, "7001"))
             report.check("it calls the outside", answer["local"], OUTSIDE_ADDRESS)
@@ -192,7 +216,15 @@ def removal_by_down(host, report):
 SCENARIOS = {
     scenario.__name__: scenario
     for scenario in (
-        waiting_for_a_port, first_calls, shared_source_ports, compose_run, first_healthcheck, cached_address, unreachable_hosts,
-        live_restore, userns_remap, removal_by_down,
+        waiting_for_a_port,
+        first_calls,
+        shared_source_ports,
+        compose_run,
+        first_healthcheck,
+        cached_address,
+        unreachable_hosts,
+        live_restore,
+        userns_remap,
+        removal_by_down,
     )
 }

@@ -49,7 +49,14 @@ def family_of(address):
 
 
 def answer(local, port, peer):
-    return json.dumps({"container": os.environ.get("STUB_NAME") or os.readlink("/proc/self/ns/mnt"), "local": local, "port": port, "peer": peer}).encode()
+    return json.dumps(
+        {
+            "container": os.environ.get("STUB_NAME") or os.readlink("/proc/self/ns/mnt"),
+            "local": local,
+            "port": port,
+            "peer": peer,
+        }
+    ).encode()
 
 
 async def answer_stream(kind, reader, writer):
@@ -67,13 +74,19 @@ def answer_datagram(sock):
     # The answer must come from the address that was called, by whichever interface the routes choose.
     local = info[8:12] if sock.family == socket.AF_INET else info[:16]
     source = bytes(4) + local + bytes(4) if sock.family == socket.AF_INET else local + bytes(4)
-    body = answer(socket.inet_ntop(sock.family, local), sock.getsockname()[1], peer[0]) if request == REQUEST else answer_dns(request)
+    body = (
+        answer(socket.inet_ntop(sock.family, local), sock.getsockname()[1], peer[0])
+        if request == REQUEST
+        else answer_dns(request)
+    )
     sock.sendmsg([body], [(level, option, source)], 0, peer)
 
 
 def answer_dns(query):
     question = query[12 : query.index(0, 12) + 5]
-    known = question[:-5].lower() in (b"".join(bytes([len(part)]) + part for part in name.encode().split(b".")) for name in DNS_NAMES)
+    known = question[:-5].lower() in (
+        b"".join(bytes([len(part)]) + part for part in name.encode().split(b".")) for name in DNS_NAMES
+    )
     count = int(known and question[-4:-2] == b"\0\1")
     record = struct.pack("!HHHIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton(OUTSIDE_ADDRESS)
     return query[:2] + struct.pack("!5H", 0x8180 if known else 0x8183, 1, count, 0, 0) + question + record * count
@@ -143,7 +156,11 @@ class StubClient:
 
     async def exchange(self, sock, kind, authority):
         if kind != "greet":
-            sock.send(f"GET / HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n\r\n".encode() if kind == "http" else REQUEST)
+            sock.send(
+                f"GET / HTTP/1.1\r\nHost: {authority}\r\nConnection: close\r\n\r\n".encode()
+                if kind == "http"
+                else REQUEST
+            )
         received = b""
         try:
             while part := await asyncio.wait_for(self.loop.sock_recv(sock, 4096), ANSWER_SECONDS):

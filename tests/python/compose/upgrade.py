@@ -1,6 +1,6 @@
 """Upgrades weft under a running Compose project, one container at a time. Needs root.
 
-    DOCKER_BIN=$(tools/setup-docker.sh) python3 -B -m tests.python.compose.upgrade WEFT OLD-WEFT OLD-COMMIT
+DOCKER_BIN=$(tools/setup-docker.sh) python3 -B -m tests.python.compose.upgrade WEFT OLD-WEFT OLD-COMMIT
 """
 
 import os
@@ -17,15 +17,24 @@ ORDERS = (("agent", "proxy", "capture"), ("capture", "proxy", "agent"), ("proxy"
 
 
 def upgrade(host, report, order):
-    run("env", "WEFT_IMAGE=weft-old", "docker", "compose", "-p", "weft", "-f", host.folder / "old.yml", "up", "--detach")
+    run(
+        "env", "WEFT_IMAGE=weft-old", "docker", "compose", "-p", "weft", "-f", host.folder / "old.yml", "up", "--detach"
+    )
     with ComposeProject(FILE, name="app") as project:
         project.start("db", "web", "plain")
         project.wait_ready(host)
         until(lambda: call(project, "web", "db"), "app-db-1")
-        cached = run("docker", "exec", "app-web-1", "python3", "-Sc", "import socket; print(socket.gethostbyname('db'))")
+        cached = run(
+            "docker", "exec", "app-web-1", "python3", "-Sc", "import socket; print(socket.gethostbyname('db'))"
+        )
 
         def results():
-            return [call(project, "web", "db"), call(project, "web", cached), call(project, "web", "plain"), call(project, "plain", "db")]
+            return [
+                call(project, "web", "db"),
+                call(project, "web", cached),
+                call(project, "web", "plain"),
+                call(project, "plain", "db"),
+            ]
 
         before = results()
         for part in order:

@@ -28,7 +28,11 @@ from .host import SERVER, DockerHost, packets
 
 REFUSED = "Connection refused"
 # What redis-cli prints when a proxy accepts its connection and closes it. The reset can arrive before it has checked the result of connect.
-CLOSED = ("Error: Connection reset by peer", "Error: Server closed the connection", "Could not connect to Redis at db:6379: Connection reset by peer")
+CLOSED = (
+    "Error: Connection reset by peer",
+    "Error: Server closed the connection",
+    "Could not connect to Redis at db:6379: Connection reset by peer",
+)
 # Exit codes of curl: the connection is rejected, or its packets are dropped.
 CURL_REJECTED, CURL_TIMED_OUT = 7, 28
 # Calls by name all the time, beside one connection to db that has to last.
@@ -102,16 +106,12 @@ class Checks:
         ]:
             host.allow(source, destination)
         for name in ("db", "web", "api-1"):
-            self.soon(
-                f"{name} is captured", lambda name=name: host.status(name), "captured"
-            )
+            self.soon(f"{name} is captured", lambda name=name: host.status(name), "captured")
         with packets() as seen:
             for target in ("db", "db.virtual.consul", host.address("db")):
                 self.soon(
                     f"a call to {target}",
-                    lambda to=target: host.inside(
-                        "web", "redis-cli", "-h", to, "echo", "meshed-text"
-                    ),
+                    lambda to=target: host.inside("web", "redis-cli", "-h", to, "echo", "meshed-text"),
                     "meshed-text",
                 )
             self.soon(
@@ -129,15 +129,10 @@ class Checks:
                 host.inside("web", "redis-cli", "-h", "outside", "echo", "plain-text"),
                 "plain-text",
             )
-            self.now(
-                "a call to a further port", host.curl("web", "backend:8001"), "v1:8001"
-            )
+            self.now("a call to a further port", host.curl("web", "backend:8001"), "v1:8001")
         self.report.check(
             "only that call is in clear text",
-            [
-                any(text in packet for packet in seen)
-                for text in (b"meshed-text", b"plain-text")
-            ],
+            [any(text in packet for packet in seen) for text in (b"meshed-text", b"plain-text")],
             [False, True],
         )
         self.now(
@@ -298,9 +293,7 @@ class Checks:
 
     def changes(self):
         host = self.host
-        host.agent.api.put(
-            "/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"}
-        )
+        host.agent.api.put("/config", {"Kind": "service-defaults", "Name": "api", "Protocol": "http"})
         caller = subprocess.Popen(
             ["docker", "exec", "web", "python3", "-c", CALLER],
             stdout=subprocess.PIPE,
@@ -396,22 +389,17 @@ class Checks:
         )
         rules = 'mesh = "write"\nnode_prefix "" { policy = "read" }\nnamespace_prefix "" { service_prefix "" { policy = "write" intentions = "write" } }'
         policy = api.put("/acl/policy", {"Name": "containers", "Rules": rules})
-        host.cluster.docker["token"] = api.put(
-            "/acl/token", {"Policies": [{"ID": policy["ID"]}]}
-        )["SecretID"]
+        host.cluster.docker["token"] = api.put("/acl/token", {"Policies": [{"ID": policy["ID"]}]})["SecretID"]
         host.restart_agent()
         self.soon("weft.allow", lambda: host.curl("web", "cache"), "cache:80")
         self.soon(
             "weft.route",
-            lambda: subprocess.getoutput(
-                f"curl -sm5 -H 'Host: shop.example' {host.agent.address}:8080/api/"
-            ),
+            lambda: subprocess.getoutput(f"curl -sm5 -H 'Host: shop.example' {host.agent.address}:8080/api/"),
             "cache:80",
         )
         self.report.check(
             "the token is not shown",
-            host.cluster.docker["token"]
-            in ask(f"http://{host.agent.address}:8500/v1/agent/self", token=api.token),
+            host.cluster.docker["token"] in ask(f"http://{host.agent.address}:8500/v1/agent/self", token=api.token),
             False,
         )
         host.docker("rm", "-f", "cache")
@@ -451,7 +439,9 @@ class Checks:
         for project in ("live", "test"):
             for target in ("store", "store.service.consul", "store.virtual.consul"):
                 self.answers(f"{project} calls its own {target}", f"{project}-front", target, project)
-        self.report.check("each project is split", host.services("live", "test"), ["front", "live/front", "store", "test/store"])
+        self.report.check(
+            "each project is split", host.services("live", "test"), ["front", "live/front", "store", "test/store"]
+        )
         self.now("a label allows no other project", host.curl("test-front", "store.service.live.ns.consul"), "curl: (5")
         self.soon(
             "a route to a namespace",
@@ -475,7 +465,9 @@ class Checks:
         self.answers("with the setting", "my_shop-front", "store", "my_shop")
         self.answers("a project that it has moved", "test-front", "store", "test")
         self.answers("a call to another namespace", "test-front", "store.service.my--shop.ns.consul", "my_shop")
-        self.now("one that is not allowed", host.curl("my_shop-front", "store.service.test.ns.consul"), "does not allow it")
+        self.now(
+            "one that is not allowed", host.curl("my_shop-front", "store.service.test.ns.consul"), "does not allow it"
+        )
         names = ["my--shop/front", "my--shop/store", "test/front", "test/store"]
         self.report.check("each project is a namespace", host.services("my_shop", "test"), names)
         host.docker("rm", "-f", "my_shop-front", "my_shop-store", "test-front", "test-store")
@@ -505,9 +497,7 @@ class Checks:
         host.inside("plain", "sh", "-c", ": >/tmp/well")
         self.soon(
             "DNS has its published port",
-            lambda: subprocess.getoutput(
-                f"dig +short @{host.agent.address} -p8600 b.plain.service.consul SRV"
-            ),
+            lambda: subprocess.getoutput(f"dig +short @{host.agent.address} -p8600 b.plain.service.consul SRV"),
             "16379",
         )
         host.agent.kill()
@@ -527,12 +517,12 @@ class Checks:
             ("misspelt", "closed: there is no label weft.mseh"),
             ("wrong-port", "captured: nothing listens at its port 7000"),
         ]:
-            self.soon(
-                f"the container {name}", lambda name=name: host.status(name), finding
-            )
+            self.soon(f"the container {name}", lambda name=name: host.status(name), finding)
             # By address, so that a timeout is not that of a name lookup.
             got = host.inside("outside", "curl", "-sm1", "-w%{num_connects} %{exitcode}", f"{host.address(name)}:6379")
-            self.report.check(f"{name} lets nobody in", got in (f"0 {CURL_REJECTED}", f"0 {CURL_TIMED_OUT}") or got, True)
+            self.report.check(
+                f"{name} lets nobody in", got in (f"0 {CURL_REJECTED}", f"0 {CURL_TIMED_OUT}") or got, True
+            )
         host.run(
             "worker",
             "service=early mesh=true exclude=6379",
@@ -542,9 +532,7 @@ class Checks:
         )
         self.soon(
             "an excluded port of a service in the mesh",
-            lambda: host.inside(
-                "worker", "redis-cli", "-h", "db.virtual.consul", "ping"
-            ),
+            lambda: host.inside("worker", "redis-cli", "-h", "db.virtual.consul", "ping"),
             "PONG",
         )
         findings = host.weft("check")
@@ -554,9 +542,7 @@ class Checks:
             False,
         )
         self.now("weft check", findings, "the container misspelt is closed")
-        self.report.check(
-            "closed ports are no finding", "db does not accept" in findings, False
-        )
+        self.report.check("closed ports are no finding", "db does not accept" in findings, False)
         host.docker("rm", "-f", "misspelt", "wrong-port", "worker")
         self.now(
             "an engine that is gone",
@@ -589,9 +575,7 @@ def main():
         (folder / "weft").symlink_to(pathlib.Path(sys.argv[1]).resolve())
         try:
             host = DockerHost(folder, stack)
-            stack.callback(
-                host.shell, "docker ps -q | xargs -r docker rm -f >/dev/null"
-            )
+            stack.callback(host.shell, "docker ps -q | xargs -r docker rm -f >/dev/null")
             if sys.argv[2:] == ["figures"]:
                 return measure(host)
             stack.enter_context(

@@ -25,9 +25,7 @@ def is_in_dns(address):
 def dns_delays(host):
     """Milliseconds from the engine's event to the first answer."""
     filters = ["--filter=event=health_status", "--format={{.TimeNano}}"]
-    with subprocess.Popen(
-        ["docker", "events", *filters], stdout=subprocess.PIPE, text=True
-    ) as events:
+    with subprocess.Popen(["docker", "events", *filters], stdout=subprocess.PIPE, text=True) as events:
         for _ in range(STARTS):
             host.run(
                 "plain",
@@ -48,14 +46,7 @@ def memory_kib(host):
     """Anonymous memory of agent, proxy and helper."""
     time.sleep(35)
     pids = [host.agent.process.pid, *host.pids("proxy", "run"), *host.pids("capture")]
-    return [
-        int(
-            re.search(
-                r"RssAnon:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text()
-            )[1]
-        )
-        for pid in pids
-    ]
+    return [int(re.search(r"RssAnon:\s*(\d+)", pathlib.Path(f"/proc/{pid}/status").read_text())[1]) for pid in pids]
 
 
 def measure(host):
@@ -70,10 +61,5 @@ def measure(host):
         started = count
         until(lambda: host.healthy("api"), count)
         memory.append(memory_kib(host))
-    each = [
-        round((after - before) / (CONTAINERS[1] - CONTAINERS[0]))
-        for before, after in zip(*memory, strict=True)
-    ]
-    print(
-        f"each further idle container: {sum(each)} KiB; agent, proxy and helper: {each}"
-    )
+    each = [round((after - before) / (CONTAINERS[1] - CONTAINERS[0])) for before, after in zip(*memory, strict=True)]
+    print(f"each further idle container: {sum(each)} KiB; agent, proxy and helper: {each}")

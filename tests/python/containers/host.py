@@ -35,10 +35,7 @@ while True:
 
 class ClusterWithHost(Cluster):
     def options(self, agent):
-        if (
-            agent is not self.agents["host"]
-            or (agent.data_dir / "identity/enrolled.json").exists()
-        ):
+        if agent is not self.agents["host"] or (agent.data_dir / "identity/enrolled.json").exists():
             return super().options(agent)
         options = super().options(agent)
         write_secret(
@@ -87,9 +84,7 @@ class DockerHost:
         self.docker("network", "create", "--subnet=172.30.0.0/24", "shop")
 
     def shell(self, commands):
-        subprocess.run(
-            ["bash", "-ec", f". {ROOT}/tools/docker.sh; {commands}"], check=True
-        )
+        subprocess.run(["bash", "-ec", f". {ROOT}/tools/docker.sh; {commands}"], check=True)
 
     def docker(self, *arguments, check=True):
         done = subprocess.run(
@@ -183,15 +178,9 @@ class DockerHost:
 
     def status(self, name):
         """State and problems of a container, as one text."""
-        containers = (self.agent.api.try_get("/agent/containers") or {}).get(
-            "Containers", []
-        )
+        containers = (self.agent.api.try_get("/agent/containers") or {}).get("Containers", [])
         return next(
-            (
-                ": ".join([one["State"], *one["Problems"]])
-                for one in containers
-                if one["Name"] == name
-            ),
+            (": ".join([one["State"], *one["Problems"]]) for one in containers if one["Name"] == name),
             None,
         )
 
@@ -246,11 +235,7 @@ def packets():
         def receive():
             while True:
                 try:
-                    seen.extend(
-                        packet
-                        for packet in [wire.recv(65536)]
-                        if packet[16:17] != b"\x7f"
-                    )
+                    seen.extend(packet for packet in [wire.recv(65536)] if packet[16:17] != b"\x7f")
                 except TimeoutError:
                     pass
                 if done.is_set():

@@ -108,7 +108,9 @@ def labels():
     with Program(["sh", "-c", f"exec {LABELS} -duration=1h >labels.yml"], pathlib.Path("labels.log")) as watching:
         until(lambda: "callers seen: 2" in watching.tail())
         watching.process.send_signal(signal.SIGINT)
-        REPORT.check("Ctrl-C prints the file", (watching.process.wait(), "stays in audit mode" in watching.tail()), (0, True))
+        REPORT.check(
+            "Ctrl-C prints the file", (watching.process.wait(), "stays in audit mode" in watching.tail()), (0, True)
+        )
     expect("the file mentions UDP", "cat labels.yml", "UDP (port 53)")
     run(f"{shop('labels')} up -d -t 0")
     expect("a caller that was seen is allowed", ping_from("worker"), "PONG")
@@ -120,11 +122,25 @@ def labels():
 def https():
     write("pebble.json", {"pebble": PEBBLE})
     command = ["pebble", "-config", "pebble.json", "-dnsserver", "127.0.0.1:8600"]
-    with Program(command, pathlib.Path("pebble.log"), env=os.environ | {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"}):
-        until(lambda: run("curl -sSf --cacert consul-agent-ca.pem -o root.pem https://127.0.0.1:15000/roots/0", check=False), "")
+    with Program(
+        command, pathlib.Path("pebble.log"), env=os.environ | {"PEBBLE_VA_NOSLEEP": "1", "PEBBLE_WFE_NONCEREJECT": "0"}
+    ):
+        until(
+            lambda: run(
+                "curl -sSf --cacert consul-agent-ca.pem -o root.pem https://127.0.0.1:15000/roots/0", check=False
+            ),
+            "",
+        )
         routes = {"web": HOSTNAME, "typo": "wwww.service.consul", "all": "*.shop.example", "dev": "dev.localhost"}
         server = SHOP["web"] | {"ports": [], "expose": [8000]}
-        write("routes.yml", {"services": {name: server | {"labels": ["weft.mesh=true", f"weft.route={host}"]} for name, host in routes.items()}})
+        write(
+            "routes.yml",
+            {
+                "services": {
+                    name: server | {"labels": ["weft.mesh=true", f"weft.route={host}"]} for name, host in routes.items()
+                }
+            },
+        )
         run(f"{shop('labels', 'routes')} up -d -t 0")
         curl = f"curl -sS -m5 --cacert root.pem --connect-to ::{ADDRESS}: -w ' %{{url_effective}}' -L"
         expect("HTTP leads to HTTPS", f"{curl} http://{HOSTNAME}/a", f"web:8000 https://{HOSTNAME}/a")
@@ -142,7 +158,11 @@ def restart():
     os.kill(int(pid.read_text()), signal.SIGTERM)
     until(pid.exists, False)
     run(f"docker_start docker.log; {shop()} down -t 0 --remove-orphans")
-    expect("check is quiet after a project is removed", "weft check -only=config -only=dns -only=servers.tolerance -o json | tr -d ' '", '"Warnings":0')
+    expect(
+        "check is quiet after a project is removed",
+        "weft check -only=config -only=dns -only=servers.tolerance -o json | tr -d ' '",
+        '"Warnings":0',
+    )
     run(f"{shop('labels')} up -d")
     expect("new containers join after Docker's restart", ping_from("worker"), "PONG")
 
@@ -155,7 +175,11 @@ def removal():
         run(f"{MESH} up -d")
         until(lambda: run("weft containers", check=False).count("captured"), 3)
         run(f"{MESH} {before}; sh mesh/remove.sh; sh mesh/remove.sh")
-        REPORT.check(f"nothing of weft is left after {before}", run(f"set +e; {left}").split(), ["other_agent", "other_capture", "other_sockets"])
+        REPORT.check(
+            f"nothing of weft is left after {before}",
+            run(f"set +e; {left}").split(),
+            ["other_agent", "other_capture", "other_sockets"],
+        )
         expect("containers with labels work as without them", ping_from("web"), "PONG")
 
 

@@ -23,7 +23,9 @@ def parse_arguments():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("weft", type=pathlib.Path)
     parser.add_argument("--seed", type=int, default=os.environ.get("WEFT_SEED", "0"), help="the first seed (WEFT_SEED)")
-    parser.add_argument("--count", type=int, default=os.environ.get("WEFT_COUNT", "60"), help="number of seeds (WEFT_COUNT)")
+    parser.add_argument(
+        "--count", type=int, default=os.environ.get("WEFT_COUNT", "60"), help="number of seeds (WEFT_COUNT)"
+    )
     parser.add_argument("--protocol", nargs="+", choices=PROTOCOLS, default=PROTOCOLS)
     parser.add_argument("--part", nargs="+", choices=PARTS, default=PARTS)
     return parser.parse_args()
@@ -40,7 +42,10 @@ def main():
     from .comparison import compare_all
     from .mesh import start_cluster
 
-    with tempfile.TemporaryDirectory() as folder, start_cluster(pathlib.Path(folder), arguments.weft.resolve()) as cluster:
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        start_cluster(pathlib.Path(folder), arguments.weft.resolve()) as cluster,
+    ):
         failed = asyncio.run(compare_all(cluster, arguments))
     print(f"conversations: {failed} failed" if failed else "conversations: all passed")
     sys.exit(1 if failed else 0)

@@ -75,8 +75,12 @@ class PathComparison:
         """The first route is the direct one. Returns whether a conversation has stalled."""
         routes = [route for route in routes if route.path not in scenario.skipped_paths]
         results = await asyncio.gather(*(play(route, scenario, interruption) for route in routes))
-        await asyncio.gather(*(self.check(scenario, route, results[0], players) for route, players in zip(routes, results, strict=True)))
-        return any(STALLED in observed for players in results for player in players for observed in player.observed.values())
+        await asyncio.gather(
+            *(self.check(scenario, route, results[0], players) for route, players in zip(routes, results, strict=True))
+        )
+        return any(
+            STALLED in observed for players in results for player in players for observed in player.observed.values()
+        )
 
     async def check(self, scenario, route, direct, players):
         differing = [pair for pair in zip(direct, players, strict=True) if not is_same(*pair)]
@@ -102,14 +106,18 @@ class PathComparison:
         expected = expected_counts(players, ["outbound"] if scenario.part == "killed" else ["outbound", "inbound"])
         before = self.counted.get(route, collections.Counter())
         # A proxy counts a request after its client has seen the end.
-        after = await last_result_async(lambda: self.metrics.counts(route), lambda now: total(now - before) >= total(expected))
+        after = await last_result_async(
+            lambda: self.metrics.counts(route), lambda now: total(now - before) >= total(expected)
+        )
         self.counted[route] = after
         return after - before, expected
 
 
 def is_same(direct, proxied):
     protocol = direct.route.protocol
-    return not proxied.has_failed and all(is_equivalent(protocol, side, direct.observed[side], proxied.observed[side]) for side in PEER)
+    return not proxied.has_failed and all(
+        is_equivalent(protocol, side, direct.observed[side], proxied.observed[side]) for side in PEER
+    )
 
 
 def print_failure(scenario, problem, pair, details):
@@ -117,7 +125,11 @@ def print_failure(scenario, problem, pair, details):
     lines = [
         f"FAIL  {route.protocol}, {route.path}, {scenario.title}: {problem}",
         f"conversation: {describe(pair[1].turns)}",
-        *(f"{side}, {player.route.path + ':':11} {'; '.join(player.observed[side]) or 'nothing'}" for side in PEER for player in pair),
+        *(
+            f"{side}, {player.route.path + ':':11} {'; '.join(player.observed[side]) or 'nothing'}"
+            for side in PEER
+            for player in pair
+        ),
         *details,
         f"repeat with: --protocol {route.protocol} --part {scenario.part} --seed {scenario.seed} --count 1",
     ]

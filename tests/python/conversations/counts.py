@@ -9,7 +9,9 @@ from .script import ABORTS, CLIENT, SERVER
 
 # The statuses that google.rpc.Code maps to 5xx.
 GRPC_SERVER_ERRORS = ("UNKNOWN", "DEADLINE_EXCEEDED", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE", "DATA_LOSS")
-SAMPLE = re.compile(r"^weft_proxy_(requests|grpc_calls|connections_opened|connections_closed)_total\{(.*)\} (\d+)", re.MULTILINE)
+SAMPLE = re.compile(
+    r"^weft_proxy_(requests|grpc_calls|connections_opened|connections_closed)_total\{(.*)\} (\d+)", re.MULTILINE
+)
 LABEL = re.compile(r'(\w+)="([^"]*)"')
 
 
@@ -24,7 +26,9 @@ class MetricsReader:
         self.next_scrape = self.next_scrape or asyncio.create_task(self.scrape_soon())
         counts = (await self.next_scrape)[route.service]
         is_tcp = route.protocol == "tcp"
-        return collections.Counter({key: count for key, count in counts.items() if key[1].startswith("connections") == is_tcp})
+        return collections.Counter(
+            {key: count for key, count in counts.items() if key[1].startswith("connections") == is_tcp}
+        )
 
     async def scrape_soon(self):
         await asyncio.sleep(0.1)
@@ -34,7 +38,11 @@ class MetricsReader:
     def scrape(self):
         by_service = collections.defaultdict(collections.Counter)
         for agent in self.agents:
-            text = "" if agent.has_ended() else ask(f"http://{agent.address}:8500/v1/agent/metrics?format=prometheus", token=agent.api.token)
+            text = (
+                ""
+                if agent.has_ended()
+                else ask(f"http://{agent.address}:8500/v1/agent/metrics?format=prometheus", token=agent.api.token)
+            )
             for metric, labels, count in SAMPLE.findall(text):
                 labels = dict(LABEL.findall(labels))
                 status = labels.get("grpc_status") or labels.get("status", "")
@@ -43,7 +51,9 @@ class MetricsReader:
 
 
 def expected_counts(players, directions):
-    return collections.Counter((direction, *count) for player in players for count in counts_of(player) for direction in directions)
+    return collections.Counter(
+        (direction, *count) for player in players for count in counts_of(player) for direction in directions
+    )
 
 
 def counts_of(player):
@@ -56,7 +66,10 @@ def counts_of(player):
     first, last = observed[0].split(), observed[-1].split()
     if protocol == "grpc" and last[0] == "end":
         status = last[1]
-        return [("requests", "2xx" if status == "OK" else "5xx" if status in GRPC_SERVER_ERRORS else "4xx"), ("grpc_calls", status)]
+        return [
+            ("requests", "2xx" if status == "OK" else "5xx" if status in GRPC_SERVER_ERRORS else "4xx"),
+            ("grpc_calls", status),
+        ]
     is_broken = last_step.side == SERVER and last_step.action in ABORTS and last[0] not in ("status", "end")
     # The response to an upgrade is complete with its head.
     if first[0] != "status" or (is_broken and protocol != "websocket"):

@@ -21,7 +21,9 @@ class AllowedDifference:
 
 DIFFERENCES = (
     # If the server fails before its response, the proxy responds in its place.
-    AllowedDifference(("http1", "http2", "websocket", "events"), CLIENT, "connection lost|stream reset .*", "status 50[23].*"),
+    AllowedDifference(
+        ("http1", "http2", "websocket", "events"), CLIENT, "connection lost|stream reset .*", "status 50[23].*"
+    ),
     # An HTTP/2 connection with a proxy also carries streams of other peers, so the loss of one peer only resets its streams.
     AllowedDifference(("http2",), CLIENT, "connection lost", "stream reset INTERNAL_ERROR"),
     AllowedDifference(("http2",), SERVER, "connection lost", "stream reset CANCEL"),

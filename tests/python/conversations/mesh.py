@@ -16,10 +16,15 @@ SERVICE_PROTOCOLS = {"http1": "http", "websocket": "http", "events": "http"}
 # Longer than three pings of a tunnel.
 OUTAGE_SECONDS = 33
 # The outage has services of its own, so that it can run beside the other parts.
-ROUTES = [ServiceRoute(number, *key) for number, key in enumerate([
-    *itertools.product(PROTOCOLS, PATHS, ["main"]),
-    *itertools.product(PROTOCOLS, PATHS[:2], ["outage"]),
-])]
+ROUTES = [
+    ServiceRoute(number, *key)
+    for number, key in enumerate(
+        [
+            *itertools.product(PROTOCOLS, PATHS, ["main"]),
+            *itertools.product(PROTOCOLS, PATHS[:2], ["outage"]),
+        ]
+    )
+]
 
 
 @contextlib.contextmanager
@@ -46,12 +51,19 @@ def configure(cluster, routes):
     for route in routes:
         name, protocol = route.service, SERVICE_PROTOCOLS.get(route.protocol, route.protocol)
         source = "edge" if route.path == "gateway" else "caller"
-        local.api.put("/config", {"Kind": "service-defaults", "Name": name, "Protocol": protocol, "LocalRequestTimeoutMs": 600_000})
-        local.api.put("/config", {"Kind": "service-intentions", "Name": name, "Sources": [{"Name": source, "Action": "allow"}]})
+        local.api.put(
+            "/config",
+            {"Kind": "service-defaults", "Name": name, "Protocol": protocol, "LocalRequestTimeoutMs": 600_000},
+        )
+        local.api.put(
+            "/config", {"Kind": "service-intentions", "Name": name, "Sources": [{"Name": source, "Action": "allow"}]}
+        )
         agent = local if route.path == "one-agent" else cluster.agents["remote"]
         # This replaces the usual check of the sidecar's port, which the outage would fail.
         sidecar = {"Port": route.sidecar_port, "Checks": [{"Name": "up", "TTL": "24h", "Status": "passing"}]}
-        agent.api.put("/agent/service/register", {"Name": name, "Port": route.port, "Connect": {"SidecarService": sidecar}})
+        agent.api.put(
+            "/agent/service/register", {"Name": name, "Port": route.port, "Connect": {"SidecarService": sidecar}}
+        )
         if route.path == "gateway":
             listeners.append({"Name": name, "Port": route.entry[1], "Protocol": protocol})
             entries.append(gateway_route(name, protocol))
@@ -61,20 +73,31 @@ def configure(cluster, routes):
         local.api.put("/config", entry)
     sidecar = {"Port": 20_999, "Proxy": {"Upstreams": upstreams}}
     local.api.put("/agent/service/register", {"Name": "caller", "Port": 8_999, "Connect": {"SidecarService": sidecar}})
-    local.api.put("/agent/service/register", {"Kind": "api-gateway", "Name": "edge", "Address": "127.0.0.1", "Port": listeners[0]["Port"]})
+    local.api.put(
+        "/agent/service/register",
+        {"Kind": "api-gateway", "Name": "edge", "Address": "127.0.0.1", "Port": listeners[0]["Port"]},
+    )
     until(lambda: ready_services(cluster), {route.service for route in routes})
 
 
 def ready_services(cluster):
     """The services that have a working proxy, and are an upstream with an endpoint of another one."""
     proxies = [proxy for agent in cluster.agents.values() for proxy in agent.api.get("/agent/connect/proxies")]
-    proxies = [one for one in proxies if one["LeafSerial"] and one["IntentionsKnown"] and one["AppliedIndex"] == one["Index"] and not one["Problems"]]
-    return {proxy["Service"] for proxy in proxies} & {one["Name"] for proxy in proxies for one in proxy["Upstreams"] if one["Endpoints"]}
+    proxies = [
+        one
+        for one in proxies
+        if one["LeafSerial"] and one["IntentionsKnown"] and one["AppliedIndex"] == one["Index"] and not one["Problems"]
+    ]
+    return {proxy["Service"] for proxy in proxies} & {
+        one["Name"] for proxy in proxies for one in proxy["Upstreams"] if one["Endpoints"]
+    }
 
 
 def gateway_route(name, protocol):
     entry, services = {"Name": name, "Parents": [{"Name": "edge", "SectionName": name}]}, {"Services": [{"Name": name}]}
-    return entry | ({"Kind": "tcp-route"} | services if protocol == "tcp" else {"Kind": "http-route", "Rules": [services]})
+    return entry | (
+        {"Kind": "tcp-route"} | services if protocol == "tcp" else {"Kind": "http-route", "Rules": [services]}
+    )
 
 
 async def cut_links(routes):

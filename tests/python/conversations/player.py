@@ -89,7 +89,9 @@ class ConversationPlayer:
                 await end.crash(with_reset=True)
 
     def head(self, side, framing, status=None):
-        content_type = "text/event-stream" if (self.route.protocol, side) == ("events", SERVER) else "application/octet-stream"
+        content_type = (
+            "text/event-stream" if (self.route.protocol, side) == ("events", SERVER) else "application/octet-stream"
+        )
         return MessageHead(framing, content_length(self.turns, side), content_type, status)
 
     def next_message(self, side, size):
@@ -145,7 +147,9 @@ class ConversationPlayer:
             case "finish":
                 return self.expect(await self.read(reader), "end")
             case action if action in ABORTS:
-                return self.expect(self.surplus[reader] or await asyncio.wait_for(self.ends[reader].read_abort(), SOON), "")
+                return self.expect(
+                    self.surplus[reader] or await asyncio.wait_for(self.ends[reader].read_abort(), SOON), ""
+                )
         return None
 
     async def open(self, framing):

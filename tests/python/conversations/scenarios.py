@@ -9,9 +9,22 @@ PARTS = ("random", "paused", "outage", "killed")
 # Around the sizes of frames, TLS records and windows.
 SIZES = (1, 9, 100, 1_400, 16_383, 16_384, 16_385, 65_535, 65_536, 300_000)
 GRPC_ERRORS = (
-    "CANCELLED", "UNKNOWN", "INVALID_ARGUMENT", "DEADLINE_EXCEEDED", "NOT_FOUND", "ALREADY_EXISTS", "PERMISSION_DENIED",
-    "RESOURCE_EXHAUSTED", "FAILED_PRECONDITION", "ABORTED", "OUT_OF_RANGE", "UNIMPLEMENTED", "INTERNAL", "UNAVAILABLE",
-    "DATA_LOSS", "UNAUTHENTICATED",
+    "CANCELLED",
+    "UNKNOWN",
+    "INVALID_ARGUMENT",
+    "DEADLINE_EXCEEDED",
+    "NOT_FOUND",
+    "ALREADY_EXISTS",
+    "PERMISSION_DENIED",
+    "RESOURCE_EXHAUSTED",
+    "FAILED_PRECONDITION",
+    "ABORTED",
+    "OUT_OF_RANGE",
+    "UNIMPLEMENTED",
+    "INTERNAL",
+    "UNAVAILABLE",
+    "DATA_LOSS",
+    "UNAUTHENTICATED",
 )
 NORMAL_FINISH = {"grpc": "OK", "websocket": 1000}
 # The number of paused readers, and the most messages for each with their size. Large ones must block their sender before that.
@@ -43,7 +56,13 @@ def messages(rng, *sides):
 
 def tcp_steps(rng, _protocol):
     first, second = rng.sample((CLIENT, SERVER), 2)
-    return [Step(CLIENT, "open"), *messages(rng, first, second), Step(first, "finish"), *messages(rng, second), Step(second, "finish")]
+    return [
+        Step(CLIENT, "open"),
+        *messages(rng, first, second),
+        Step(first, "finish"),
+        *messages(rng, second),
+        Step(second, "finish"),
+    ]
 
 
 def websocket_steps(rng, _protocol):
@@ -54,11 +73,18 @@ def websocket_steps(rng, _protocol):
 
 def request_steps(rng, protocol):
     request = rng.choice({"events": ["none"], "grpc": ["stream"]}.get(protocol, ["none", "length", "stream"]))
-    framings = {"events": ["stream", "close"], "grpc": ["stream"], "http1": ["length", "stream", "close"], "http2": ["length", "stream"]}
+    framings = {
+        "events": ["stream", "close"],
+        "grpc": ["stream"],
+        "http1": ["length", "stream", "close"],
+        "http2": ["length", "stream"],
+    }
     response = rng.choice(framings[protocol])
     status = rng.choice((200, 200, 200, 201, 302, 404, 500, 503)) if protocol in ("http1", "http2") else 200
     respond = [Step(SERVER, "respond", (status, response))]
-    request_end = Step(CLIENT, "finish", "trailers" if request == "stream" and protocol != "grpc" and rng.random() < 0.3 else None)
+    request_end = Step(
+        CLIENT, "finish", "trailers" if request == "stream" and protocol != "grpc" and rng.random() < 0.3 else None
+    )
     result = "trailers" if response == "stream" and rng.random() < 0.3 else None
     if protocol == "grpc":
         result = rng.choice(("OK", rng.choice(GRPC_ERRORS)))
@@ -98,7 +124,9 @@ def abort(rng, protocol, turns):
     side = rng.choice((CLIENT, SERVER))
     # grpcio's server has no call that resets a stream.
     action = "crash" if (protocol, side) == ("grpc", SERVER) else rng.choice(("reset", "crash"))
-    if (protocol, action) == ("tcp", "reset") and all(step.action in ("open", "pause") for turn in turns for step in turn):
+    if (protocol, action) == ("tcp", "reset") and all(
+        step.action in ("open", "pause") for turn in turns for step in turn
+    ):
         # A reset can overtake a proxy's connect call, and then there is no connection to count.
         turns.append([Step(SERVER, "send", (1, 1))])
     return [*turns, [Step(side, action)]]
@@ -107,7 +135,9 @@ def abort(rng, protocol, turns):
 def opening(protocol):
     """Turns after which a stream is established, and has carried a message."""
     request = [Step(CLIENT, "open", "none" if protocol == "events" else "stream")]
-    response = [] if protocol == "tcp" else [Step(SERVER, "respond", (101 if protocol == "websocket" else 200, "stream"))]
+    response = (
+        [] if protocol == "tcp" else [Step(SERVER, "respond", (101 if protocol == "websocket" else 200, "stream"))]
+    )
     return [request, [*response, Step(SERVER, "send", (1, 100))]]
 
 
@@ -128,7 +158,13 @@ def paused(protocol):
             skipped = ("two-agents", "gateway") if (protocol, name) == ("grpc", "small") else ()
             if skipped and sender == CLIENT:
                 continue
-            stalled = [*start, [Step(sender, "flood", flood)], *[[]] * len(start + end), [Step(sender, "drain")], *end[1:]]
+            stalled = [
+                *start,
+                [Step(sender, "flood", flood)],
+                *[[]] * len(start + end),
+                [Step(sender, "drain")],
+                *end[1:],
+            ]
             established, new = [*start, [], *end], [*[[]] * (len(start) + 1), *start, *end]
             title = f"{readers} paused {PEER[sender]}(s) with {name} messages beside other callers"
             # Downloads meet on a proxy's connection to the server, and uploads on a client's connection to the proxy.

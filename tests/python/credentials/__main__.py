@@ -34,9 +34,18 @@ def parse_arguments():
     parser.add_argument("first_seed", type=int)
     parser.add_argument("last_seed", type=int)
     parser.add_argument("--steps", type=int, default=30, help="number of steps for each seed (default: %(default)s)")
-    parser.add_argument("--keep-going", action="store_true", help="continue after a mismatch; later ones may be its consequences")
-    parser.add_argument("--ignore", action="append", default=[], choices=CHECKS, metavar="KIND", help="skip a kind of check")
-    parser.add_argument("--logs", type=pathlib.Path, metavar="DIR", help="copy the logs of each seed there, instead of printing their ends")
+    parser.add_argument(
+        "--keep-going", action="store_true", help="continue after a mismatch; later ones may be its consequences"
+    )
+    parser.add_argument(
+        "--ignore", action="append", default=[], choices=CHECKS, metavar="KIND", help="skip a kind of check"
+    )
+    parser.add_argument(
+        "--logs",
+        type=pathlib.Path,
+        metavar="DIR",
+        help="copy the logs of each seed there, instead of printing their ends",
+    )
     parser.add_argument("--every-step", action="store_true", help="fail unless the seeds contain every kind of step")
     parser.add_argument("--dry-run", action="store_true", help="only print the steps")
     arguments = parser.parse_args()
@@ -52,7 +61,10 @@ def run_seed(seed, arguments):
 
     def report(mismatch):
         mismatches.append((number, mismatch))
-        print(f"      {mismatch.kind}: {mismatch.subject}: expected {mismatch.expected}, observed {mismatch.observed}", flush=True)
+        print(
+            f"      {mismatch.kind}: {mismatch.subject}: expected {mismatch.expected}, observed {mismatch.observed}",
+            flush=True,
+        )
         if not arguments.keep_going:
             raise RunEnded
 
@@ -78,14 +90,19 @@ def run_seed(seed, arguments):
         elif mismatches:
             print_logs(folder)
     counts = ", ".join(f"{count} {verdict}" for verdict, count in driver.judged.items())
-    print(f"seed {seed}: {len(mismatches)} mismatches in {time.monotonic() - start:.0f} s; expected results: {counts}", flush=True)
+    print(
+        f"seed {seed}: {len(mismatches)} mismatches in {time.monotonic() - start:.0f} s; expected results: {counts}",
+        flush=True,
+    )
     return mismatches
 
 
 def location_of(error):
     """The functions of this package in which an error was raised."""
     frames = traceback.extract_tb(error.__traceback__)[1:]
-    return " > ".join(f"{frame.name}:{frame.lineno}" for frame in frames if pathlib.Path(frame.filename).parent.name == "credentials")
+    return " > ".join(
+        f"{frame.name}:{frame.lineno}" for frame in frames if pathlib.Path(frame.filename).parent.name == "credentials"
+    )
 
 
 def print_steps(seed, count):
@@ -100,9 +117,17 @@ def print_failure(seed, mismatches, arguments):
     print("\nFAIL  ", end="")
     print_steps(seed, last)
     for number, mismatch in mismatches:
-        print(f"after step {number}, {mismatch.kind}: {mismatch.subject}\n  expected: {mismatch.expected}\n  observed: {mismatch.observed}")
-    options = [f"--steps={max(last, 1)}", *(f"--ignore={kind}" for kind in arguments.ignore), *["--keep-going"] * arguments.keep_going]
-    print("repeat:", shlex.join(["python3", "-B", "-m", __package__, str(arguments.weft), str(seed), str(seed), *options]))
+        print(
+            f"after step {number}, {mismatch.kind}: {mismatch.subject}\n  expected: {mismatch.expected}\n  observed: {mismatch.observed}"
+        )
+    options = [
+        f"--steps={max(last, 1)}",
+        *(f"--ignore={kind}" for kind in arguments.ignore),
+        *["--keep-going"] * arguments.keep_going,
+    ]
+    print(
+        "repeat:", shlex.join(["python3", "-B", "-m", __package__, str(arguments.weft), str(seed), str(seed), *options])
+    )
 
 
 def main():
@@ -112,7 +137,9 @@ def main():
         # A change of the generator gives the seeds other steps.
         missing = set(WEIGHTS) - {type(step) for seed in seeds for step in generate(seed, arguments.steps)[1]}
         if missing:
-            sys.exit(f"these seeds lack {', '.join(sorted(kind.__name__ for kind in missing))}: choose others with --dry-run")
+            sys.exit(
+                f"these seeds lack {', '.join(sorted(kind.__name__ for kind in missing))}: choose others with --dry-run"
+            )
     if arguments.dry_run:
         for seed in seeds:
             print_steps(seed, arguments.steps)

@@ -24,7 +24,9 @@ SERVER_SETTINGS = SETTINGS | {"performance": {"raft_multiplier": 5}}
 
 class CommandFailed(RuntimeError):
     def __init__(self, arguments, result):
-        super().__init__(f"`weft {' '.join(arguments)}` exits with {result.returncode}: {(result.stderr or result.stdout).strip()}")
+        super().__init__(
+            f"`weft {' '.join(arguments)}` exits with {result.returncode}: {(result.stderr or result.stdout).strip()}"
+        )
         self.exit_code = result.returncode
 
 
@@ -70,7 +72,9 @@ class Deployment:
 
     def configure_primary(self):
         servers = [f"-server={server.node}={server.address}" for server in self.servers[PRIMARY]]
-        summary = json.loads(self.weft("init", "-output=json", f"-directory={self.ca_directories[0]}", "-install-directory=.", *servers))
+        summary = json.loads(
+            self.weft("init", "-output=json", f"-directory={self.ca_directories[0]}", "-install-directory=.", *servers)
+        )
         self.management_token = summary["management_token"]["secret_id"]
         for server in itertools.chain(*self.servers.values()):
             server.api.token = self.management_token
@@ -82,12 +86,16 @@ class Deployment:
         api, servers = self.leader(PRIMARY).api, self.servers[SECONDARY]
         policy = api.put("/acl/policy", {"Name": "replication", "Rules": 'acl = "write"\noperator = "write"'})
         replication = api.put("/acl/token", {"Policies": [{"ID": policy["ID"]}]})["SecretID"]
-        gossip_key = re.search(r'^encrypt *= "(.*)"', (self.ca_directories[0] / "weft.hcl").read_text(), re.MULTILINE)[1]
+        gossip_key = re.search(r'^encrypt *= "(.*)"', (self.ca_directories[0] / "weft.hcl").read_text(), re.MULTILINE)[
+            1
+        ]
         files = {"ca_file": CA_FILE, "cert_file": "dc2-server-consul-0.pem", "key_file": "dc2-server-consul-0-key.pem"}
         for server in servers:
             self.configuration_of(server).mkdir()
             self.install_certificate(SECONDARY, server)
-            own = api.put("/acl/token", {"NodeIdentities": [{"NodeName": server.node, "Datacenter": SECONDARY}]})["SecretID"]
+            own = api.put("/acl/token", {"NodeIdentities": [{"NodeName": server.node, "Datacenter": SECONDARY}]})[
+                "SecretID"
+            ]
             tokens = {"replication": replication, "agent": own}
             self.server_settings[server] = self.federation(PRIMARY) | {
                 "datacenter": SECONDARY,
@@ -116,7 +124,16 @@ class Deployment:
         for file in target.glob(f"{datacenter}-server-consul-*"):
             file.unlink()
         shutil.copy(ca / CA_FILE, target)
-        self.weft("tls", "cert", "create", "-server", f"-dc={datacenter}", f"-node={server.node}", *self.ca_options(), cwd=target)
+        self.weft(
+            "tls",
+            "cert",
+            "create",
+            "-server",
+            f"-dc={datacenter}",
+            f"-node={server.node}",
+            *self.ca_options(),
+            cwd=target,
+        )
 
     def ca_options(self):
         ca = self.ca_directories[-1]
@@ -151,13 +168,17 @@ class Deployment:
     def leader(self, datacenter):
         def find():
             running = [server for server in self.servers[datacenter] if not server.has_ended()]
-            return next((server for server in running if server.api.try_get("/status/leader") == f"{server.address}:8300"), None)
+            return next(
+                (server for server in running if server.api.try_get("/status/leader") == f"{server.address}:8300"), None
+            )
 
         return until(find)
 
     def weft(self, *arguments, **options):
         """Returns the output of a command, which must succeed. Warnings are left out if the output is JSON."""
-        result = subprocess.run([self.folder / "weft", *arguments], text=True, capture_output=True, check=False, **options)
+        result = subprocess.run(
+            [self.folder / "weft", *arguments], text=True, capture_output=True, check=False, **options
+        )
         with open(self.folder / "commands.log", "a") as log:
             log.write(f"$ weft {' '.join(arguments)}\n{result.stdout}{result.stderr}")
         if result.returncode:
@@ -169,7 +190,9 @@ class Deployment:
         return self.command_at(self.servers[datacenter][0], *arguments)
 
     def command_at(self, agent, *arguments):
-        return self.weft(*arguments, env={"WEFT_HTTP_ADDR": f"{agent.address}:8500", "WEFT_HTTP_TOKEN": self.management_token})
+        return self.weft(
+            *arguments, env={"WEFT_HTTP_ADDR": f"{agent.address}:8500", "WEFT_HTTP_TOKEN": self.management_token}
+        )
 
     def create_join_token(self, token):
         """Returns the id of the token, and writes its text to the file that `start_machine` passes."""
@@ -187,17 +210,27 @@ class Deployment:
     def start_machine(self, machine, token):
         """Starts a client agent at a new address, without waiting for it."""
         (folder := self.folder / machine.label).mkdir(exist_ok=True)
-        agent = Agent(folder, machine.node, next(self.hosts[machine.datacenter]), self.folder / "weft", self.management_token)
+        agent = Agent(
+            folder, machine.node, next(self.hosts[machine.datacenter]), self.folder / "weft", self.management_token
+        )
         agent.log = self.folder / f"{machine.label}.log"
-        sidecar = {"connect": {"sidecar_service": {"port": PROXY_PORT, "proxy": {"config": {"bind_address": agent.address}}}}}
+        sidecar = {
+            "connect": {"sidecar_service": {"port": PROXY_PORT, "proxy": {"config": {"bind_address": agent.address}}}}
+        }
         service = Service(machine.services[0], definition=sidecar).define(agent.address, APPLICATION_PORT)
         options = [f"-join-token-file={self.folder / token.label}"] if token else []
-        agent.start(f"-data-dir={agent.data_dir}", *options, settings=SETTINGS | {"primary_datacenter": PRIMARY, "services": [service]})
+        agent.start(
+            f"-data-dir={agent.data_dir}",
+            *options,
+            settings=SETTINGS | {"primary_datacenter": PRIMARY, "services": [service]},
+        )
         self.cleanup.callback(agent.kill)
         return agent
 
     def serve_db(self, agent):
-        application = self.cleanup.enter_context(socketserver.ThreadingTCPServer((agent.address, APPLICATION_PORT), DbHandler, False))
+        application = self.cleanup.enter_context(
+            socketserver.ThreadingTCPServer((agent.address, APPLICATION_PORT), DbHandler, False)
+        )
         application.allow_reuse_address = application.daemon_threads = True
         application.server_bind()
         application.server_activate()
@@ -215,7 +248,9 @@ class Deployment:
             members = [member for server in self.servers[datacenter] for member in server.api.get("/agent/members")]
             checks = self.leader(datacenter).api.get(f"/health/node/{node}")
             is_alive = any(member["Name"] == node and member["Status"] in (1, 2) for member in members)
-            return not is_alive and not any(check["CheckID"] == "serfHealth" and check["Status"] == "passing" for check in checks)
+            return not is_alive and not any(
+                check["CheckID"] == "serfHealth" and check["Status"] == "passing" for check in checks
+            )
 
         until(is_gone)
 

@@ -133,9 +133,13 @@ class Driver:
                 self.agents[machine].kill()
             case Revoke(datacenter, node, origin):
                 try:
-                    deployment.command(origin, "revoke", *([f"-datacenter={datacenter}"] if origin != datacenter else []), node)
+                    deployment.command(
+                        origin, "revoke", *([f"-datacenter={datacenter}"] if origin != datacenter else []), node
+                    )
                 except CommandFailed as error:
-                    if error.exit_code != NOT_FOUND_EXIT_CODE or not self.model.is_known_only_elsewhere(datacenter, node):
+                    if error.exit_code != NOT_FOUND_EXIT_CODE or not self.model.is_known_only_elsewhere(
+                        datacenter, node
+                    ):
                         self.mismatch("command", "weft revoke", "success", error)
             case Snapshot(datacenter, label):
                 deployment.command(datacenter, "snapshot", "save", str(deployment.folder / label))
@@ -193,7 +197,9 @@ class Driver:
         is_of_earlier_ca = self.ca_of_snapshot[label] != deployment.ca_directories[-1]
         output = deployment.rebuild(datacenter, deployment.folder / label, is_of_earlier_ca)
         tokens = [token for token in self.join_token_ids if token.datacenter == datacenter]
-        restored = [self.join_token_ids[token] for token in tokens if self.model.join_token_in_listing(token) is ACCEPTED]
+        restored = [
+            self.join_token_ids[token] for token in tokens if self.model.join_token_in_listing(token) is ACCEPTED
+        ]
         for text in ["weft revoke", *restored]:
             if text not in output:
                 self.mismatch("command", "the output of the restore", f"contains {text!r}", repr(output))
@@ -237,7 +243,9 @@ class Driver:
         subject = f"{machine} has {what}"
         if subject not in self.reported and not last_result(probe):
             self.reported[subject] = ACCEPTED
-            self.mismatch("service", subject, "yes", "no, its agent has exited" if self.agents[machine].has_ended() else "no")
+            self.mismatch(
+                "service", subject, "yes", "no, its agent has exited" if self.agents[machine].has_ended() else "no"
+            )
         return subject not in self.reported
 
     def keep(self, credentials, text, what, machine, service=""):
@@ -260,15 +268,25 @@ class Driver:
             followers = [server for server in self.deployment.servers[datacenter] if server is not leader]
             yield from self.checks_at_server(datacenter, leader, is_leader=True)
             if followers:
-                yield from self.checks_at_server(datacenter, followers[self.model.now % len(followers)], is_leader=False)
+                yield from self.checks_at_server(
+                    datacenter, followers[self.model.now % len(followers)], is_leader=False
+                )
             for token, identifier in self.join_token_ids.items():
                 if token.datacenter == datacenter:
                     probe = functools.partial(probes.find_join_token, identifier, leader.api)
-                    yield Check("join-token", str(token), self.model.join_token_in_listing(token), probe, is_immediate=True)
+                    yield Check(
+                        "join-token", str(token), self.model.join_token_in_listing(token), probe, is_immediate=True
+                    )
         for machine, datacenter in itertools.product(self.running(), DATACENTERS):
             if datacenter != machine.datacenter:
                 probe = functools.partial(probes.resolve_servers, self.agents[machine].address, datacenter)
-                yield Check("dns", f"DNS query of {machine} for {datacenter}", ACCEPTED, probe, seconds=SOON + TOKEN_CHECK_SECONDS)
+                yield Check(
+                    "dns",
+                    f"DNS query of {machine} for {datacenter}",
+                    ACCEPTED,
+                    probe,
+                    seconds=SOON + TOKEN_CHECK_SECONDS,
+                )
         for datacenter in DATACENTERS:
             for leaf in self.leaves.values():
                 expected = self.model.leaf(leaf.machine.datacenter, leaf.service, leaf.issued_at, datacenter)
@@ -296,7 +314,10 @@ class Driver:
             yield Check("https" if is_local else "remote-https", subject, expected, probe, is_immediate)
         for machine, secret in self.agent_tokens.items():
             expected = model.agent_token(machine, datacenter)
-            if expected is ACCEPTED and time.monotonic() > self.stopped_at.get(machine, time.monotonic()) + TOKEN_KEPT_SECONDS:
+            if (
+                expected is ACCEPTED
+                and time.monotonic() > self.stopped_at.get(machine, time.monotonic()) + TOKEN_KEPT_SECONDS
+            ):
                 expected = EITHER
             probe = functools.partial(probes.read_own_token, secret, server.address)
             is_immediate = is_leader and machine.datacenter == datacenter
@@ -307,7 +328,11 @@ class Driver:
     def compare(self, checks):
         """Repeats the probes until each has its expected result, or may not take longer."""
         start = time.monotonic()
-        pending = [check for check in checks if check.kind not in self.ignored and self.reported.get(check.subject) is not check.expected]
+        pending = [
+            check
+            for check in checks
+            if check.kind not in self.ignored and self.reported.get(check.subject) is not check.expected
+        ]
         for check in pending:
             self.judged[check.expected] += 1
         while pending:

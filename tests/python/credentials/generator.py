@@ -78,7 +78,9 @@ class Generator:
     def propose(self, kind):
         """A step of this kind; None: there is none in this state."""
         model, datacenter, choose = self.model, self.datacenter, self.random.choice
-        machines = [machine for machine in model.joined_at if machine.datacenter == datacenter and machine.node in NODES]
+        machines = [
+            machine for machine in model.joined_at if machine.datacenter == datacenter and machine.node in NODES
+        ]
         running = [machine for machine in machines if machine in model.running]
         snapshots = [snapshot for snapshot in model.snapshots if snapshot.datacenter == datacenter]
         if kind is Join:
@@ -126,7 +128,9 @@ class Generator:
 
     def some_token(self, node):
         """An earlier token, which may be of no use any more, or a new one."""
-        earlier = [token for token in self.model.created_at if (token.datacenter, token.node) == (self.datacenter, node)]
+        earlier = [
+            token for token in self.model.created_at if (token.datacenter, token.node) == (self.datacenter, node)
+        ]
         return self.random.choice(earlier) if earlier and self.random.random() < 0.55 else self.new_token(node)
 
     def new_token(self, node):

@@ -94,7 +94,11 @@ class Model:
         """The verdict of a proxy in `datacenter` on a leaf certificate that was issued in `origin`."""
         verdict = ACCEPTED
         for revocation in self.revocations:
-            if revocation.datacenter == origin and revocation.time > issued_at and service in revocation.possible_services:
+            if (
+                revocation.datacenter == origin
+                and revocation.time > issued_at
+                and service in revocation.possible_services
+            ):
                 is_known = all(revocation in self.servers[name].revocations for name in (origin, datacenter))
                 verdict = strictest(verdict, REFUSED if is_known and service in revocation.services else EITHER)
         return verdict
@@ -134,7 +138,11 @@ class Model:
 
     def by_revocation_since(self, machine, time):
         kept = self.servers[machine.datacenter].revocations
-        later = [one for one in self.revocations if (one.datacenter, one.node) == (machine.datacenter, machine.node) and one.time > time]
+        later = [
+            one
+            for one in self.revocations
+            if (one.datacenter, one.node) == (machine.datacenter, machine.node) and one.time > time
+        ]
         return strictest(*(REFUSED if one in kept else EITHER for one in later))
 
     def named(self, datacenter, node):
@@ -179,7 +187,11 @@ class Model:
 
     def revoke(self, datacenter, node):
         state, named = self.servers[datacenter], self.named(datacenter, node)
-        current = [one for one in named if one in state.machines and one not in state.superseded and self.by_revocation(one) is not REFUSED]
+        current = [
+            one
+            for one in named
+            if one in state.machines and one not in state.superseded and self.by_revocation(one) is not REFUSED
+        ]
         revocation = Revocation(datacenter, node, self.now, services_of(current), services_of(named))
         self.revocations.append(revocation)
         for name in DATACENTERS:
@@ -203,14 +215,20 @@ class Model:
         state.superseded = dict.fromkeys(lost.superseded, EITHER) | saved.superseded
         # The snapshot has given the name of these machines to an earlier one. The operator powers them off.
         taken = {machine.node for machine in saved.machines if self.by_revocation(machine) is not REFUSED}
-        displaced = [one for one in self.joined_at if one.datacenter == datacenter and one.node in taken and one not in saved.machines]
+        displaced = [
+            one
+            for one in self.joined_at
+            if one.datacenter == datacenter and one.node in taken and one not in saved.machines
+        ]
         state.superseded = dict.fromkeys(displaced, EITHER) | state.superseded
         self.running = [machine for machine in self.running if machine not in displaced]
         state.machines |= {machine for machine in self.running if machine.datacenter == datacenter}
         self.restore_tokens(datacenter, saved)
         # Later snapshots were lost with the servers.
         later = list(self.snapshots)[list(self.snapshots).index(snapshot) + 1 :]
-        self.snapshots = {key: value for key, value in self.snapshots.items() if key not in later or key.datacenter != datacenter}
+        self.snapshots = {
+            key: value for key, value in self.snapshots.items() if key not in later or key.datacenter != datacenter
+        }
 
 
 def strictest(*verdicts):

@@ -87,7 +87,9 @@ class Revoke:
     origin: str
 
     def __str__(self):
-        return f"revoke {self.node} in {self.datacenter}" + (f" from {self.origin}" if self.origin != self.datacenter else "")
+        return f"revoke {self.node} in {self.datacenter}" + (
+            f" from {self.origin}" if self.origin != self.datacenter else ""
+        )
 
 
 @dataclass(frozen=True)
@@ -141,5 +143,6 @@ class Failover:
 
 # Every run begins with these. The proxies of the two machines judge leaf certificates, and no later step names them.
 SET_UP = [
-    Join(Machine(f"db-{name}", name, "db", ("db",)), JoinToken(f"db-token-{name}", name, "db", ("db",))) for name in DATACENTERS
+    Join(Machine(f"db-{name}", name, "db", ("db",)), JoinToken(f"db-token-{name}", name, "db", ("db",)))
+    for name in DATACENTERS
 ]

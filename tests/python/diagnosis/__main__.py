@@ -76,20 +76,36 @@ def examine(site, seed):
     is_failing = failed_part >= FAILING_PART
     result, notes = judge(planted, code, answer, is_failing, client.outages(since - 60)), []
     if planted.finding:
-        is_seen = last_result(lambda: is_found(site.machines["peer" if place == "peer" else queried], planted.finding), seconds=FOUND_WITHIN - NOTICED_AFTER)
+        is_seen = last_result(
+            lambda: is_found(site.machines["peer" if place == "peer" else queried], planted.finding),
+            seconds=FOUND_WITHIN - NOTICED_AFTER,
+        )
         notes.append(f"weft check {'has' if is_seen else 'LACKS'} {planted.finding}")
         # Calls outlast some faults. These are for `weft check` to find.
         if result in (RIGHT, UNKNOWN) and not (is_failing and is_seen):
             result = RIGHT if is_seen else UNKNOWN
     elif result == UNKNOWN and not is_failing and code == 0:
         result = RIGHT
-    if planted.is_mended_by_remedy and result == RIGHT and not (run_remedy(site, answer["Remedy"]) and last_result(client.is_well)):
+    if (
+        planted.is_mended_by_remedy
+        and result == RIGHT
+        and not (run_remedy(site, answer["Remedy"]) and last_result(client.is_well))
+    ):
         result = UNMENDED
     planted.undo()
-    print(f"{result:8} {seed} {fault.__name__} at {place}, {path} from {queried}: {failed_part:.0%} fail, exit code {code}", *notes,
-          answer.get("Summary", "").strip(), answer.get("Remedy", ""), sep="\n         ", flush=True)
+    print(
+        f"{result:8} {seed} {fault.__name__} at {place}, {path} from {queried}: {failed_part:.0%} fail, exit code {code}",
+        *notes,
+        answer.get("Summary", "").strip(),
+        answer.get("Remedy", ""),
+        sep="\n         ",
+        flush=True,
+    )
     if result != RIGHT:
-        steps = [f"         {step['Verdict']} {step['Kind']} {step['Reason']}: {step['Text']}\n" for step in answer.get("Steps", [])]
+        steps = [
+            f"         {step['Verdict']} {step['Kind']} {step['Reason']}: {step['Text']}\n"
+            for step in answer.get("Steps", [])
+        ]
         print("".join(steps), end="", flush=True)
 
 
@@ -111,7 +127,9 @@ def run_site(weft, seeds):
 
 def results_of_site(weft, seeds):
     command = [sys.executable, "-B", "-m", __package__, weft]
-    with subprocess.Popen(command, env=os.environ | {SEEDS: json.dumps(seeds)}, stdout=subprocess.PIPE, text=True) as site:
+    with subprocess.Popen(
+        command, env=os.environ | {SEEDS: json.dumps(seeds)}, stdout=subprocess.PIPE, text=True
+    ) as site:
         results = []
         for line in site.stdout:
             print(line, end="", flush=True)
@@ -124,7 +142,11 @@ def main():
     if SEEDS in os.environ:
         return run_site(weft, json.loads(os.environ[SEEDS]))
     first, last, *words = sys.argv[2:]
-    seeds = [seed for seed in range(int(first), int(last) + 1) if not words or any(word in combination(seed)[0].__name__ for word in words)]
+    seeds = [
+        seed
+        for seed in range(int(first), int(last) + 1)
+        if not words or any(word in combination(seed)[0].__name__ for word in words)
+    ]
     sites = min(SITES_MAX, max(1, len(seeds) // SEEDS_PER_SITE_MIN))
     with concurrent.futures.ThreadPoolExecutor(sites) as pool:
         results = pool.map(lambda number: results_of_site(weft, seeds[number::sites]), range(sites))

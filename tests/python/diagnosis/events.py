@@ -117,13 +117,16 @@ def keep_sending(calls, seconds):
 def stray_requests(site):
     site.change_entry("server", "http-route", lambda route: route.update(Hostnames=[HOST_NAME]))
     trust = ssl.create_default_context(cafile=site.authority)
-    keep_sending([
-        site.gateway_call(authority=None),
-        lambda: send_and_close(site, bytes(range(256))),
-        lambda: send_and_close(site, b""),
-        site.gateway_call(host="unknown.example"),
-        lambda: send_and_close(site, request("GET /", {}, "unknown.example"), trust),
-    ], seconds=1)
+    keep_sending(
+        [
+            site.gateway_call(authority=None),
+            lambda: send_and_close(site, bytes(range(256))),
+            lambda: send_and_close(site, b""),
+            site.gateway_call(host="unknown.example"),
+            lambda: send_and_close(site, request("GET /", {}, "unknown.example"), trust),
+        ],
+        seconds=1,
+    )
 
 
 @harmless("gateway")
@@ -135,7 +138,9 @@ def client_hangs_up(site):
 @harmless("caller")
 def explicit_deny(site):
     site.run_service("caller", "crawler", 9001, f"-upstream=api:{UPSTREAM_PORT}")
-    site.change_entry("server", "service-intentions", lambda entry: entry["Sources"].append({"Name": "crawler", "Action": "deny"}))
+    site.change_entry(
+        "server", "service-intentions", lambda entry: entry["Sources"].append({"Name": "crawler", "Action": "deny"})
+    )
     # Until the called proxy has the intention, the default policy would deny the calls, which is a finding.
     time.sleep(3)
     until(clients.Client(site.machines["caller"], clients.http("127.0.0.1", UPSTREAM_PORT)).is_failing)

@@ -74,13 +74,17 @@ def blocked_entrance(site, place, path, _random):
 # Only the probe of `weft explain` measures packet loss. `weft check` names the call.
 @at(*CALLED, first_line="api.*(without a response|connect|reached)")
 def lost_packets(site, place, path, random):
-    undo = site.machines[place].block("input", f"tcp dport {called_port(path)} numgen random mod 100 < {random.randint(40, 60)} drop")
+    undo = site.machines[place].block(
+        "input", f"tcp dport {called_port(path)} numgen random mod 100 < {random.randint(40, 60)} drop"
+    )
     return Planted(undo, ("probe.packet_loss", "connection"))
 
 
 @at("caller dns", first_line="DNS")
 def blocked_dns_port(site, place, _path, random):
-    return Planted(site.machines[place].block("input", f"udp dport 8600 {random.choice(['drop', 'reject'])}"), ("dns.no_answer",))
+    return Planted(
+        site.machines[place].block("input", f"udp dport 8600 {random.choice(['drop', 'reject'])}"), ("dns.no_answer",)
+    )
 
 
 @at("callee call", "callee gateway", first_line="callee-west")
@@ -114,7 +118,9 @@ def restore_dns_token(site):
 @at(*CALLED, *CALLING, first_line="token")
 def deleted_service_token(site, place, _path, _random):
     site.delete_token(SERVICE[place], place)
-    return Planted(lambda: site.register(SERVICE[place]), ("proxy.view_refused", "acl.own_tokens"), ("token",), "acl.own_tokens")
+    return Planted(
+        lambda: site.register(SERVICE[place]), ("proxy.view_refused", "acl.own_tokens"), ("token",), "acl.own_tokens"
+    )
 
 
 # Clocks and certificates
@@ -130,7 +136,12 @@ def wrong_clock(site, place, _path, random):
 @at("gateway gateway", first_line="expired")
 def expired_certificate(site, _place, _path, _random):
     site.api("server").put("/config", site.certificates.entry(seconds_left=2))
-    return Planted(lambda: site.api("server").put("/config", site.certificates.entry()), ("gateway.certificate",), ("shop",), "ca.gateways")
+    return Planted(
+        lambda: site.api("server").put("/config", site.certificates.entry()),
+        ("gateway.certificate",),
+        ("shop",),
+        "ca.gateways",
+    )
 
 
 # Addresses
@@ -162,7 +173,7 @@ def wrong_address(site, place, path, random):
 
 def misspelt(name, random):
     at = random.randrange(len(name) - 1)
-    return random.choice([name[:at] + name[at + 1] + name[at] + name[at + 2:], name + "s", name[:at] + name[at + 1:]])
+    return random.choice([name[:at] + name[at + 1] + name[at] + name[at + 2 :], name + "s", name[:at] + name[at + 1 :]])
 
 
 @at("server call", "server gateway", "peer peer", first_line="intention")
@@ -171,7 +182,9 @@ def misspelt_intention(site, place, path, random):
         source = entry["Sources"][path == "gateway"]
         source["Name"] = misspelt(source["Name"], random)
 
-    return Planted(site.change_entry(place, "service-intentions", change), ("intention",), is_mended_by_remedy=place == "server")
+    return Planted(
+        site.change_entry(place, "service-intentions", change), ("intention",), is_mended_by_remedy=place == "server"
+    )
 
 
 @at("caller call", "caller peer", first_line="upstream")
@@ -196,12 +209,17 @@ def misspelt_route(site, place, _path, random):
 @at("server call", "server gateway", first_line="subset")
 def misspelt_subset(site, place, _path, random):
     subsets = {"v1": {"Filter": f"Service.Meta.{misspelt('version', random)} == v1"}}
-    return Planted(site.change_entry(place, "service-resolver", lambda entry: entry.update(Subsets=subsets)), ("call.empty_subset",))
+    return Planted(
+        site.change_entry(place, "service-resolver", lambda entry: entry.update(Subsets=subsets)),
+        ("call.empty_subset",),
+    )
 
 
 @at("peer peer", first_line="export")
 def misspelt_export(site, place, _path, random):
-    undo = site.change_entry(place, "exported-services", lambda entry: entry["Services"][0].update(Name=misspelt("stock", random)))
+    undo = site.change_entry(
+        place, "exported-services", lambda entry: entry["Services"][0].update(Name=misspelt("stock", random))
+    )
     return Planted(undo, ("proxy.not_imported",), ("export",))
 
 
@@ -242,7 +260,13 @@ def forgotten_maintenance(site, place, _path, random):
     flag = random.choice(["", "-service=api"])
     site.machines[place].run(f"weft maint -enable {flag}")
     undo = lambda: site.machines[place].run(f"weft maint -disable {flag}")
-    return Planted(undo, ("instance", "instances", "dns.nothing_healthy"), ("maint",), "agent.maintenance", is_mended_by_remedy=True)
+    return Planted(
+        undo,
+        ("instance", "instances", "dns.nothing_healthy"),
+        ("maint",),
+        "agent.maintenance",
+        is_mended_by_remedy=True,
+    )
 
 
 @at("server call", "server dns", first_line="server|leader")

@@ -22,8 +22,10 @@ from .site import QUESTIONS, own_site
 
 # True warnings about every site: its API has no TLS, it has one server, and no resolver forwards to it.
 STANDING = ("agent.exposed", "servers.tolerance", "dns.resolver")
-PLACEHOLDER = re.compile(r"\b(ADDRESS|DESTINATION|DIR|DIRECTORY|FILE|GATEWAY|HOST|ID|KEY|KIND|NAME|NODE|PATH|PORT|REASON|ROUTE|SERVER|SERVICE|SOURCE|URL)\b"
-                         r"|<[\w-]+>|\((nobody|clients|outside)\)")
+PLACEHOLDER = re.compile(
+    r"\b(ADDRESS|DESTINATION|DIR|DIRECTORY|FILE|GATEWAY|HOST|ID|KEY|KIND|NAME|NODE|PATH|PORT|REASON|ROUTE|SERVER|SERVICE|SOURCE|URL)\b"
+    r"|<[\w-]+>|\((nobody|clients|outside)\)"
+)
 PAUSE_SECONDS, QUICK_SECONDS = 3, 6
 SEED = int(os.environ.get("WEFT_SEED", "0"))
 
@@ -51,8 +53,15 @@ GROUPS = {"gateway": GATEWAY_FAULTS, "events": EVENTS, "mesh": MESH_FAULTS}
 
 def findings(*machines):
     """By text: the remedy of each finding on these machines, except for the standing ones."""
-    rows = [row for machine in machines for row in machine.json_of("check")[1]["Checks"] if row["Status"] in ("critical", "warning")]
-    found = {f"{row['ID']}: {one['Detail']}": one.get("Hint") or "" for row in rows for one in row.get("Problems") or [row]}
+    rows = [
+        row
+        for machine in machines
+        for row in machine.json_of("check")[1]["Checks"]
+        if row["Status"] in ("critical", "warning")
+    ]
+    found = {
+        f"{row['ID']}: {one['Detail']}": one.get("Hint") or "" for row in rows for one in row.get("Problems") or [row]
+    }
     return {text: remedy for text, remedy in found.items() if not any(check in text for check in STANDING)}
 
 
@@ -89,7 +98,9 @@ def examine_fault(site, name, report, is_quick):
     is_outage = name in GATEWAY_FAULTS
     if is_outage:
         report.check("clients fail", last_result(site.clients[fault.path].is_failing), True)
-    lines = poll(lambda: machine.run("weft check")[1].splitlines(), lambda lines: is_cause_first(fault, lines), WINDOW_SECONDS)
+    lines = poll(
+        lambda: machine.run("weft check")[1].splitlines(), lambda lines: is_cause_first(fault, lines), WINDOW_SECONDS
+    )
     is_first = is_cause_first(fault, lines)
     report.check(f"the first line has {fault.patterns} after {time.monotonic() - began:.0f} s", is_first, True)
     print(*(f"      | {line}" for line in (lines[:2] if is_first else lines)), sep="\n")
@@ -135,7 +146,9 @@ def passes_here(weft, name, is_quick):
     report = Report(name)
     with own_site(weft) as site:
         # Calls before the proxies are ready would be findings for a minute.
-        report.check("findings of a new site", lasting_findings([site.machines["caller"], site.machines["gateway"]], SOON), [])
+        report.check(
+            "findings of a new site", lasting_findings([site.machines["caller"], site.machines["gateway"]], SOON), []
+        )
         site.start_clients()
         (examine_event if name in EVENTS else examine_fault)(site, name, report, is_quick)
     return not report.failed
@@ -150,11 +163,17 @@ def passes_in_own_process(weft, name, is_quick):
 
 def main():
     listing = "\n".join("\n  ".join([f"{group}:", *members]) for group, members in GROUPS.items())
-    parser = argparse.ArgumentParser(description=__doc__, epilog=listing, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = argparse.ArgumentParser(
+        description=__doc__, epilog=listing, formatter_class=argparse.RawDescriptionHelpFormatter
+    )
     parser.add_argument("weft", type=lambda path: pathlib.Path(path).resolve())
     parser.add_argument("names", nargs="*", help="faults, events or groups; default: all")
-    parser.add_argument("--sites", type=int, default=os.cpu_count(), help="sites that run at once; default: one for each core")
-    parser.add_argument("--quick", action="store_true", help="no steady traffic before, and no wait for late findings or for their end")
+    parser.add_argument(
+        "--sites", type=int, default=os.cpu_count(), help="sites that run at once; default: one for each core"
+    )
+    parser.add_argument(
+        "--quick", action="store_true", help="no steady traffic before, and no wait for late findings or for their end"
+    )
     options = parser.parse_intermixed_args()
     names = [name for given in options.names or GROUPS for name in GROUPS.get(given, [given])]
     if unknown := [name for name in names if name not in FAULTS | EVENTS]:

@@ -89,7 +89,9 @@ def redirect_loop(site):
 
     site.change_entry("server", "http-route", lambda route: route["Parents"][0].update(SectionName="web"))
     site.change_entry("server", "api-gateway", add_redirect)
-    yield from replaced_call(site, site.gateway_call(port=HTTP_PORT, authority=None, headers={"X-Forwarded-Proto": "https"}))
+    yield from replaced_call(
+        site, site.gateway_call(port=HTTP_PORT, authority=None, headers={"X-Forwarded-Proto": "https"})
+    )
 
 
 @named_by("edge", "stopped|no longer|no (more )?(requests|traffic)")
@@ -107,8 +109,16 @@ def route_of_another_team(site):
     site.run_service("caller", "blog", 9001, body="news")
     api.put("/config", {"Kind": "service-intentions", "Name": "blog", "Sources": allow({"Name": "edge"})})
     yield
-    api.put("/config", {"Kind": "http-route", "Name": "blog", "Parents": [{"Name": "edge"}], "Hostnames": [HOST_NAME],
-                        "Rules": [{"Services": [{"Name": "blog"}]}]})
+    api.put(
+        "/config",
+        {
+            "Kind": "http-route",
+            "Name": "blog",
+            "Parents": [{"Name": "edge"}],
+            "Hostnames": [HOST_NAME],
+            "Rules": [{"Services": [{"Name": "blog"}]}],
+        },
+    )
     yield
     api.send("DELETE", "/config/http-route/blog")
 
@@ -120,7 +130,11 @@ def changed_host_name(site):
 
 @named_by("404", "route|rewrit")
 def wrong_rewrite(site):
-    rule = {"Matches": [{"Path": {"Match": "prefix", "Value": "/"}}], "Filters": {"URLRewrite": {"Path": "/v2/"}}, "Services": [{"Name": "api"}]}
+    rule = {
+        "Matches": [{"Path": {"Match": "prefix", "Value": "/"}}],
+        "Filters": {"URLRewrite": {"Path": "/v2/"}},
+        "Services": [{"Name": "api"}],
+    }
     yield from changed_route(site, Rules=[rule])
 
 
@@ -130,7 +144,11 @@ def wrong_jwt_issuer(site):
     token = token_issuer(site, api)
     site.clients["gateway"].call = site.gateway_call(headers={"Authorization": token("ann")})
     until(site.clients["gateway"].is_well)
-    site.change_entry("server", "http-route", lambda route: route["Rules"][0].update(Filters={"JWT": {"Providers": [{"Name": "corp"}]}}))
+    site.change_entry(
+        "server",
+        "http-route",
+        lambda route: route["Rules"][0].update(Filters={"JWT": {"Providers": [{"Name": "corp"}]}}),
+    )
     provider = api.get("/config/jwt-provider/corp")
     yield
     api.put("/config", provider | {"Issuer": provider["Issuer"] + "/"})

@@ -49,7 +49,9 @@ class Machine:
         until(lambda: os.readlink(self.network) != os.readlink("/proc/self/ns/net"))
         agent.prefix = ["nsenter", f"--net={self.network}"]
         link = f"link{holder.pid}"
-        shell(f"ip link add name {link} type veth peer name eth0 netns {holder.pid}; ip link set {link} master {BRIDGE} up")
+        shell(
+            f"ip link add name {link} type veth peer name eth0 netns {holder.pid}; ip link set {link} master {BRIDGE} up"
+        )
         shell(f"ip link set lo up; ip address add {self.address}/24 dev eth0; ip link set eth0 up", *agent.prefix)
 
     def enter(self):
@@ -61,9 +63,20 @@ class Machine:
     def run(self, command, token=None):
         """Exit code and output of a command of the operator, or of whoever has `token`."""
         token = self.agent.api.token if token is None else token
-        environment = {"PATH": self.agent.environment["PATH"], "WEFT_HTTP_ADDR": f"{self.address}:8500", "WEFT_HTTP_TOKEN": token}
-        done = subprocess.run([*self.agent.prefix, "sh", "-c", command], env=environment, text=True, check=False,
-                              stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=COMMAND_SECONDS_MAX)
+        environment = {
+            "PATH": self.agent.environment["PATH"],
+            "WEFT_HTTP_ADDR": f"{self.address}:8500",
+            "WEFT_HTTP_TOKEN": token,
+        }
+        done = subprocess.run(
+            [*self.agent.prefix, "sh", "-c", command],
+            env=environment,
+            text=True,
+            check=False,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            timeout=COMMAND_SECONDS_MAX,
+        )
         return done.returncode, done.stdout
 
     def json_of(self, command):
@@ -80,8 +93,11 @@ class Machine:
 
     def block(self, hook, rule):
         """Adds a rule of nftables, and returns the function that removes it."""
-        shell(f"nft 'add table inet fault; add chain inet fault rules {{ type filter hook {hook} priority 0; }};"
-              f" add rule inet fault rules {rule}'", *self.agent.prefix)
+        shell(
+            f"nft 'add table inet fault; add chain inet fault rules {{ type filter hook {hook} priority 0; }};"
+            f" add rule inet fault rules {rule}'",
+            *self.agent.prefix,
+        )
         return lambda: shell("nft delete table inet fault", *self.agent.prefix)
 
     def start_application(self, status=200, delay=0):

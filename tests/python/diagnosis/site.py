@@ -1,6 +1,6 @@
 """Two clusters from `weft init` on five machines, with a client on each path through them.
 
-    outside -> edge (gateway) -> api (callee) <- shop (caller) -> stock (peer)
+outside -> edge (gateway) -> api (callee) <- shop (caller) -> stock (peer)
 """
 
 import contextlib
@@ -34,20 +34,39 @@ def allow(*sources):
 
 
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
-LISTENER = {"Name": "web", "Port": HTTPS_PORT, "Protocol": "http", "TLS": {"Certificates": [{"Kind": "inline-certificate", "Name": "shop"}]}}
+LISTENER = {
+    "Name": "web",
+    "Port": HTTPS_PORT,
+    "Protocol": "http",
+    "TLS": {"Certificates": [{"Kind": "inline-certificate", "Name": "shop"}]},
+}
 # By place: the entries of its cluster.
 ENTRIES = {
     "server": [
         HTTP,
         {"Kind": "service-intentions", "Name": "api", "Sources": allow({"Name": "shop"}, {"Name": "edge"})},
-        {"Kind": "service-resolver", "Name": "api", "DefaultSubset": "v1", "Subsets": {"v1": {"Filter": "Service.Meta.version == v1"}}},
+        {
+            "Kind": "service-resolver",
+            "Name": "api",
+            "DefaultSubset": "v1",
+            "Subsets": {"v1": {"Filter": "Service.Meta.version == v1"}},
+        },
         {"Kind": "api-gateway", "Name": "edge", "Listeners": [LISTENER]},
-        {"Kind": "http-route", "Name": "shop", "Parents": [{"Name": "edge"}], "Rules": [{"Services": [{"Name": "api"}]}]},
+        {
+            "Kind": "http-route",
+            "Name": "shop",
+            "Parents": [{"Name": "edge"}],
+            "Rules": [{"Services": [{"Name": "api"}]}],
+        },
     ],
     "peer": [
         HTTP,
         {"Kind": "service-intentions", "Name": "stock", "Sources": allow({"Name": "shop", "Peer": "west"})},
-        {"Kind": "exported-services", "Name": "default", "Services": [{"Name": "stock", "Consumers": [{"Peer": "west"}]}]},
+        {
+            "Kind": "exported-services",
+            "Name": "default",
+            "Services": [{"Name": "stock", "Consumers": [{"Peer": "west"}]}],
+        },
     ],
 }
 
@@ -57,7 +76,10 @@ def with_sidecar(name, **proxy):
     return {"Name": name, "Port": APPLICATION_PORT, "Meta": {"version": "v1"}, "Connect": {"SidecarService": sidecar}}
 
 
-UPSTREAMS = [{"DestinationName": "api", "LocalBindPort": API_PORT}, {"DestinationName": "stock", "DestinationPeer": "east", "LocalBindPort": STOCK_PORT}]
+UPSTREAMS = [
+    {"DestinationName": "api", "LocalBindPort": API_PORT},
+    {"DestinationName": "stock", "DestinationPeer": "east", "LocalBindPort": STOCK_PORT},
+]
 # By name: place and registration.
 SERVICES = {
     "shop": ("caller", with_sidecar("shop", Upstreams=UPSTREAMS)),
@@ -67,7 +89,12 @@ SERVICES = {
     "mesh": ("peer", {"Kind": "mesh-gateway", "Name": "mesh", "Port": MESH_PORT}),
 }
 # By path: the arguments of `weft explain`.
-QUESTIONS = {"call": "call shop api", "gateway": "call edge api", "peer": "call shop stock", "dns": "dns api.service.consul -node=caller-west"}
+QUESTIONS = {
+    "call": "call shop api",
+    "gateway": "call edge api",
+    "peer": "call shop stock",
+    "dns": "dns api.service.consul -node=caller-west",
+}
 
 
 @dataclasses.dataclass
@@ -78,8 +105,30 @@ class Certificates:
 
     def openssl(self, name, *options, prefix=()):
         files = [self.folder / f"{name}.{kind}" for kind in ("crt", "key")]
-        subprocess.run([*prefix, "openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-days", "90",
-                        "-subj", f"/CN={name}", "-out", files[0], "-keyout", files[1], *options], check=True, capture_output=True)
+        subprocess.run(
+            [
+                *prefix,
+                "openssl",
+                "req",
+                "-x509",
+                "-newkey",
+                "ec",
+                "-pkeyopt",
+                "ec_paramgen_curve:P-256",
+                "-nodes",
+                "-days",
+                "90",
+                "-subj",
+                f"/CN={name}",
+                "-out",
+                files[0],
+                "-keyout",
+                files[1],
+                *options,
+            ],
+            check=True,
+            capture_output=True,
+        )
         return files
 
     def signed_by(self, name):
@@ -96,7 +145,12 @@ class Certificates:
         earlier = ["faketime", "-f", f"-{90 * 86_400 - seconds_left}"]
         leaf, key = self.openssl(host, *self.signed_by("issuing"), *extensions, prefix=earlier)
         chain = (self.folder / "issuing.crt").read_text() if has_chain else ""
-        return {"Kind": "inline-certificate", "Name": "shop", "Certificate": leaf.read_text() + chain, "PrivateKey": key.read_text()}
+        return {
+            "Kind": "inline-certificate",
+            "Name": "shop",
+            "Certificate": leaf.read_text() + chain,
+            "PrivateKey": key.read_text(),
+        }
 
 
 @contextlib.contextmanager
@@ -123,9 +177,13 @@ class Site:
         places = {"s1": 1, "caller": 2, "callee": 3, "gateway": 4}
         # As in the packages, proxies and services outlast a restart of the agent.
         settings = {"proxy": {"in_process": False}, "leave_on_terminate": False}
-        self.west = Cluster(folder, "west", {name: f"{NETWORK}.{number}" for name, number in places.items()}, **settings)
+        self.west = Cluster(
+            folder, "west", {name: f"{NETWORK}.{number}" for name, number in places.items()}, **settings
+        )
         self.east = Cluster(folder, "east", {"s1": f"{NETWORK}.11"}, **settings)
-        agents = {"server" if name == "s1" else name: agent for name, agent in self.west.agents.items()} | {"peer": self.east.agents["s1"]}
+        agents = {"server" if name == "s1" else name: agent for name, agent in self.west.agents.items()} | {
+            "peer": self.east.agents["s1"]
+        }
         self.machines = {place: Machine(agent) for place, agent in agents.items()}
         self.certificates = Certificates(folder)
         self.folder, self.tokens, self.clients = folder, {}, {}
@@ -146,7 +204,12 @@ class Site:
         }
 
     def gateway_call(self, **changes):
-        usual = {"address": self.machines["gateway"].address, "port": HTTPS_PORT, "host": HOST_NAME, "authority": self.authority}
+        usual = {
+            "address": self.machines["gateway"].address,
+            "port": HTTPS_PORT,
+            "host": HOST_NAME,
+            "authority": self.authority,
+        }
         return clients.http(**usual | changes)
 
     def start(self):
@@ -175,17 +238,39 @@ class Site:
             identity = {"ServiceIdentities": [{"ServiceName": name}]}
             if "Kind" in registration:
                 rules = f'mesh = "{"write" if name == "mesh" else "read"}"\npeering = "read"'
-                identity["Policies"] = [{"ID": api.put("/acl/policy", {"Name": str(uuid.uuid4()), "Rules": rules})["ID"]}]
+                identity["Policies"] = [
+                    {"ID": api.put("/acl/policy", {"Name": str(uuid.uuid4()), "Rules": rules})["ID"]}
+                ]
             self.tokens[name] = api.put("/acl/token", identity)["SecretID"]
         Api(self.machines[place].address, self.tokens[name]).put("/agent/service/register", registration)
 
     def run_service(self, place, name, port, *options, body="yes"):
         """Starts an instance under `weft run`, waits until it is healthy, and returns the function that stops it."""
         machine = self.machines[place]
-        command = ["weft", "run", f"-service={name}", f"-port={port}", "-meta=version=v1", *options, "--", *application(port, body=body)]
-        environment = {"PATH": machine.agent.environment["PATH"], "WEFT_HTTP_ADDR": f"{machine.address}:8500", "WEFT_HTTP_TOKEN": self.west.token_of(name)}
-        process = Program([*machine.agent.prefix, *command], self.folder / f"{name}-{port}.log", env=environment).process
-        until(lambda: any(one["Service"]["Proxy"]["LocalServicePort"] == port for one in self.api("server").get(f"/health/connect/{name}?passing")))
+        command = [
+            "weft",
+            "run",
+            f"-service={name}",
+            f"-port={port}",
+            "-meta=version=v1",
+            *options,
+            "--",
+            *application(port, body=body),
+        ]
+        environment = {
+            "PATH": machine.agent.environment["PATH"],
+            "WEFT_HTTP_ADDR": f"{machine.address}:8500",
+            "WEFT_HTTP_TOKEN": self.west.token_of(name),
+        }
+        process = Program(
+            [*machine.agent.prefix, *command], self.folder / f"{name}-{port}.log", env=environment
+        ).process
+        until(
+            lambda: any(
+                one["Service"]["Proxy"]["LocalServicePort"] == port
+                for one in self.api("server").get(f"/health/connect/{name}?passing")
+            )
+        )
 
         def stop():
             process.terminate()

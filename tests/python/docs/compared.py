@@ -29,20 +29,30 @@ def table_rows(path, heading):
 
 
 def problems():
-    supported = {feature for feature, cell in table_rows(PAGE, "Features of other meshes").items() if re.search(r"\byes\b", cell)}
+    supported = {
+        feature for feature, cell in table_rows(PAGE, "Features of other meshes").items() if re.search(r"\byes\b", cell)
+    }
     tests = {feature: TEST.findall(cell) for feature, cell in table_rows(FEATURE_TESTS, "Features").items()}
     if not supported:
         yield "no row has a yes: the tables have another form than this check expects"
-    yield from (f"{feature}: tests/PROMISES.md names no test" for feature in sorted(supported) if not tests.get(feature))
+    yield from (
+        f"{feature}: tests/PROMISES.md names no test" for feature in sorted(supported) if not tests.get(feature)
+    )
     for feature, found in tests.items():
         if feature not in supported:
             yield f"{feature}: the comparison has no yes for this row of tests/PROMISES.md"
-        yield from (f"{feature}: no test {function} in {file}" for file, function in found if not is_test(file, function))
+        yield from (
+            f"{feature}: no test {function} in {file}" for file, function in found if not is_test(file, function)
+        )
 
 
 def main():
     found = list(problems())
-    print("\n      ".join(["FAIL  comparison with other meshes", *found]) if found else "ok    comparison with other meshes")
+    print(
+        "\n      ".join(["FAIL  comparison with other meshes", *found])
+        if found
+        else "ok    comparison with other meshes"
+    )
     sys.exit(1 if found else 0)
 
 

@@ -36,7 +36,11 @@ def invalid_blocks() -> Iterator[str]:
 
 
 def main() -> None:
-    pages = [page for page in sorted(TASK_PAGES.glob("*.md")) if not sys.argv[1:] or any(word in page.name for word in sys.argv[1:])]
+    pages = [
+        page
+        for page in sorted(TASK_PAGES.glob("*.md"))
+        if not sys.argv[1:] or any(word in page.name for word in sys.argv[1:])
+    ]
     found = [f"{page.name}: {problem}" for page in pages for problem in problems(page.read_text())]
     found += invalid_blocks()
     print("\n      ".join(["FAIL  structure of the pages", *found]) if found else "ok    structure of the pages")

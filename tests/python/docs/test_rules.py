@@ -43,8 +43,12 @@ class HiddenBlocks(unittest.TestCase):
 class SampleOutputs(unittest.TestCase):
     def test_ids_times_and_durations_may_differ(self):
         sample = SampleOutput("Session 5b1d8c04-2f6c-4b52-9f0e-6f0a0d6c2c11 at 2027-01-04T10:00:00Z took 1.2 s\n")
-        self.assertTrue(sample.matches("Session  aaaaaaaa-2f6c-4b52-9f0e-6f0a0d6c2c12 at 2028-02-05T11:30:01.25Z took 40ms\n"))
-        self.assertFalse(sample.matches("Lock aaaaaaaa-2f6c-4b52-9f0e-6f0a0d6c2c12 at 2028-02-05T11:30:01Z took 40ms\n"))
+        self.assertTrue(
+            sample.matches("Session  aaaaaaaa-2f6c-4b52-9f0e-6f0a0d6c2c12 at 2028-02-05T11:30:01.25Z took 40ms\n")
+        )
+        self.assertFalse(
+            sample.matches("Lock aaaaaaaa-2f6c-4b52-9f0e-6f0a0d6c2c12 at 2028-02-05T11:30:01Z took 40ms\n")
+        )
 
     def test_an_asterisk_is_not_a_wildcard(self):
         self.assertFalse(SampleOutput("*intention*\n").matches("no intention allows the call\n"))

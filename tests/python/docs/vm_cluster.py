@@ -52,7 +52,9 @@ def run_blocks(text: str) -> None:
         language, body = block.groups()
         if language == "bash":
             print(body, end="", flush=True)
-            result = subprocess.run(["bash", "-ec", body], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=False)
+            result = subprocess.run(
+                ["bash", "-ec", body], stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, text=True, check=False
+            )
             printed = result.stdout
             print(printed, end="", flush=True)
             if result.returncode != 0:

@@ -33,7 +33,9 @@ class Examiner:
 
     async def examine_one(self, fault):
         async with self.permits:
-            answer = await last_result_async(lambda: self.call_and_ask(fault), lambda answer: names_cause(answer, fault))
+            answer = await last_result_async(
+                lambda: self.call_and_ask(fault), lambda answer: names_cause(answer, fault)
+            )
             problem = "" if names_cause(answer, fault) else expectation(fault)
             if fault.repairs and not problem:
                 problem = await self.repair(fault, answer["Remedy"])

@@ -92,7 +92,13 @@ FAULTS = [
         (Service("labels"), caller("cashier", upstream("labels", 6_900), node="c3")),
         # The proxy that is ready first keeps the port.
         listening=(("c3", 6_900),),
-        requests=(("/agent/service/register", caller("scanner", upstream("labels", 6_900)).define(ADDRESSES["c3"], UNUSED), "c3"),),
+        requests=(
+            (
+                "/agent/service/register",
+                caller("scanner", upstream("labels", 6_900)).define(ADDRESSES["c3"], UNUSED),
+                "c3",
+            ),
+        ),
     ),
     Fault(
         "the named port does not exist",
@@ -301,7 +307,11 @@ FAULTS = [
         '"Weight":100',
         (Service("reviews", definition={"meta": {"version": "v1"}}),),
         (
-            entry("service-resolver", "reviews", Subsets={v: {"Filter": f"Service.Meta.version == {v}"} for v in ("v1", "v2")}),
+            entry(
+                "service-resolver",
+                "reviews",
+                Subsets={v: {"Filter": f"Service.Meta.version == {v}"} for v in ("v1", "v2")},
+            ),
             entry("service-splitter", "reviews", Splits=[{"Weight": 50, "ServiceSubset": v} for v in ("v1", "v2")]),
         ),
         calls=Calls(count=4),
@@ -323,7 +333,13 @@ FAULTS = [
         "call.unknown_target",
         '"Routes":[]',
         (Service("pages"),),
-        (entry("service-router", "pages", Routes=[{"Match": {"HTTP": {"PathPrefix": "/help"}}, "Destination": {"Service": "wiki"}}]),),
+        (
+            entry(
+                "service-router",
+                "pages",
+                Routes=[{"Match": {"HTTP": {"PathPrefix": "/help"}}, "Destination": {"Service": "wiki"}}],
+            ),
+        ),
         calls=Calls("GET /help/faq"),
         repairs=True,
     ),
@@ -333,7 +349,14 @@ FAULTS = [
         "call.empty_subset",
         "weft config write -",
         (Service("trips", definition={"meta": {"version": "v2"}}),),
-        (entry("service-resolver", "trips", DefaultSubset="v2", Subsets={"v2": {"Filter": "Service.Meta.version == V2"}}),),
+        (
+            entry(
+                "service-resolver",
+                "trips",
+                DefaultSubset="v2",
+                Subsets={"v2": {"Filter": "Service.Meta.version == V2"}},
+            ),
+        ),
         summary="== V2",
         calls=Calls(),
     ),
@@ -452,7 +475,14 @@ FAULTS = [
         "proxy.rate",
         '"RateLimits":null',
         (Service("coupons"),),
-        (entry("service-defaults", "coupons", Protocol="http", RateLimits={"InstanceLevel": {"RequestsPerSecond": 1, "RequestsMaxBurst": 1}}),),
+        (
+            entry(
+                "service-defaults",
+                "coupons",
+                Protocol="http",
+                RateLimits={"InstanceLevel": {"RequestsPerSecond": 1, "RequestsMaxBurst": 1}},
+            ),
+        ),
         calls=Calls(count=8),
         repairs=True,
     ),
@@ -495,7 +525,10 @@ FAULTS = [
         "call shop gallery",
         "call.failures",
         "weft maint -enable -service=gallery-2",
-        (Service("gallery"), Service("gallery", answers(status=500), definition={"id": "gallery-2"}, upstream=None, sources=())),
+        (
+            Service("gallery"),
+            Service("gallery", answers(status=500), definition={"id": "gallery-2"}, upstream=None, sources=()),
+        ),
         # The default policy may avoid the instance before it has failed often enough to be named.
         (entry("service-resolver", "gallery", LoadBalancer={"Policy": "round_robin"}),),
         calls=Calls(count=10),
@@ -510,13 +543,28 @@ FAULTS = [
         calls=Calls(),
     ),
     # ---- names
-    Fault("all instances behind a name are critical", "dns stock.service.consul", "dns.nothing_healthy", "why its health check fails"),
+    Fault(
+        "all instances behind a name are critical",
+        "dns stock.service.consul",
+        "dns.nothing_healthy",
+        "why its health check fails",
+    ),
     Fault("a name is misspelt", "dns bilingg.service.consul", "dns.unknown_service", "billing.service.consul"),
     Fault("no instance has the tag", "dns v2.billing.service.consul", "dns.no_such_tag", "billing.service.consul"),
     Fault("the name is in another domain", "dns billing.service.consol", "dns.foreign_name", "billing.service.consul"),
     Fault("the name lacks its kind", "dns billing.consul", "dns.not_a_name", "billing.service.consul"),
-    Fault("no instance has the named port", "dns admin.port.billing.service.consul", "dns.no_such_port", "billing.service.consul"),
-    Fault("the name is in another datacenter", "dns billing.service.dc2.consul", "dns.unknown_datacenter", "billing.service.consul"),
+    Fault(
+        "no instance has the named port",
+        "dns admin.port.billing.service.consul",
+        "dns.no_such_port",
+        "billing.service.consul",
+    ),
+    Fault(
+        "the name is in another datacenter",
+        "dns billing.service.dc2.consul",
+        "dns.unknown_datacenter",
+        "billing.service.consul",
+    ),
     # ---- cluster
     Fault(
         "the holder of a lock is dead",

@@ -16,7 +16,9 @@ from .wait import last_result
 class Agent:
     """An agent of weft or Consul. `api` blocks; `get`, `put` and `run` are for tests that keep a load running."""
 
-    def __init__(self, folder: pathlib.Path, node: str, address: str, program: str | pathlib.Path = "", token: str = "") -> None:
+    def __init__(
+        self, folder: pathlib.Path, node: str, address: str, program: str | pathlib.Path = "", token: str = ""
+    ) -> None:
         """`folder` gets the agent's files, and has the program `weft` unless `program` is another. `token`: the operator's."""
         self.folder, self.node, self.address = folder, node, address
         self.executable = program or folder / "weft"

@@ -18,7 +18,9 @@ class Cluster:
     The default is the production profile: the files of `weft init` (TLS, gossip key, ACLs that deny), client agents that
     join with a token, a token of least rights for each service, and sealed secrets. `plain=True` has none of these."""
 
-    def __init__(self, folder: pathlib.Path, name: str, addresses: dict[str, str], plain: bool = False, **settings: Any) -> None:
+    def __init__(
+        self, folder: pathlib.Path, name: str, addresses: dict[str, str], plain: bool = False, **settings: Any
+    ) -> None:
         """`folder` has the program `weft`. `name` is that of the datacenter, and ends the names of its nodes."""
         self.folder, self.name, self.is_plain = folder, name, plain
         self.settings = SETTINGS | {"datacenter": name} | settings
@@ -42,7 +44,9 @@ class Cluster:
     def create_keys(self) -> None:
         servers = [f"-server={server.node}={server.address}" for server in self.servers]
         keys = self.folder / f"{self.name}.keys"
-        summary = json.loads(self.weft("init", "-output=json", f"-directory={keys}", f"-datacenter={self.name}", *servers))
+        summary = json.loads(
+            self.weft("init", "-output=json", f"-directory={keys}", f"-datacenter={self.name}", *servers)
+        )
         # Each server has these files in the same place. They are in one folder here, so it gets a copy with its own paths.
         for server in summary["servers"]:
             text = pathlib.Path(server["directory"], "weft.hcl").read_text()

@@ -16,7 +16,9 @@ class Program:
         """`options`: those of `subprocess.Popen`."""
         self.log = log
         with open(log, "a") as output:
-            self.process = subprocess.Popen(arguments, stdin=subprocess.DEVNULL, stdout=output, stderr=output, **options)
+            self.process = subprocess.Popen(
+                arguments, stdin=subprocess.DEVNULL, stdout=output, stderr=output, **options
+            )
 
     def __enter__(self) -> Self:
         return self

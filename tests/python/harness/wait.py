@@ -31,7 +31,9 @@ def until(probe: Callable[[], Any], wanted: Any = bool, seconds: float = SOON) -
     return result
 
 
-async def until_async(probe: Callable[[], Awaitable[Any]], wanted: Any = bool, seconds: float = SOON, what: str = "") -> Any:
+async def until_async(
+    probe: Callable[[], Awaitable[Any]], wanted: Any = bool, seconds: float = SOON, what: str = ""
+) -> Any:
     """`until` for tests that keep a load running meanwhile."""
     end = time.monotonic() + seconds
     while not is_wanted(result := await probe(), wanted):

@@ -192,7 +192,11 @@ TEXTS = ["plain", "two words", 'a "quoted" <b> & \\', "größer ✓", "123", "tr
 CONDITIONS = """5xx gateway-error reset connect-failure envoy-ratelimited retriable-4xx refused-stream cancelled deadline-exceeded
     internal resource-exhausted unavailable"""
 WILDCARD_SOURCE = {"Name": "*", "Action": "deny", "Precedence": 8, "Type": "consul"}
-RULES = ['key_prefix "a/" { policy = "read" }', '# why\nservice "web" {\n  policy = "write"\n}\n', '{"operator": "read"}']
+RULES = [
+    'key_prefix "a/" { policy = "read" }',
+    '# why\nservice "web" {\n  policy = "write"\n}\n',
+    '{"operator": "read"}',
+]
 
 
 class Generator:
@@ -310,8 +314,14 @@ class Generator:
 
     def splits(self) -> list[dict[str, Any]]:
         weights = self.random.choice([[100], [0, 100], [66.67, 33.33], [0.01, 49.99, 50]])
-        targets = [{"Service": "web"}, {"Service": "api", "ServiceSubset": "v2"}, {"Service": "api", "ServiceSubset": "v1"}]
-        return [self.value("Split") | target | {"Weight": weight} for weight, target in zip(weights, targets, strict=False)]
+        targets = [
+            {"Service": "web"},
+            {"Service": "api", "ServiceSubset": "v2"},
+            {"Service": "api", "ServiceSubset": "v1"},
+        ]
+        return [
+            self.value("Split") | target | {"Weight": weight} for weight, target in zip(weights, targets, strict=False)
+        ]
 
 
 def entry(kind: str, name: str, fields: dict[str, Any]) -> dict[str, Any]:

@@ -27,7 +27,9 @@ from .nomad_cluster import (
 )
 
 ROOT = pathlib.Path(__file__).resolve().parents[3]
-EXPOSED_CHECK = 'check {\nname = "health"\ntype = "http"\npath = "/health"\nexpose = true\ninterval = "1s"\ntimeout = "5s"\n}'
+EXPOSED_CHECK = (
+    'check {\nname = "health"\ntype = "http"\npath = "/health"\nexpose = true\ninterval = "1s"\ntimeout = "5s"\n}'
+)
 ROLLING = 'count = 2\nshutdown_delay = "2s"\nupdate {\nmax_parallel = 1\nmin_healthy_time = "1s"\n}'
 METRICS = 'config { envoy_prometheus_bind_addr = "0.0.0.0:9102" }'
 HTTP = {"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}
@@ -64,11 +66,17 @@ def deployment(cluster, expect, _):
     cluster.allow("web", "api")
     task = cluster.sidecar_task("weft")
     cluster.run_service("api", task, "v1", service=EXPOSED_CHECK, group=ROLLING)
-    cluster.run_service("web", task, proxy=upstream("api") + METRICS, network='port "metrics" {\nstatic = 9102\nto = 9102\n}')
+    cluster.run_service(
+        "web", task, proxy=upstream("api") + METRICS, network='port "metrics" {\nstatic = 9102\nto = 9102\n}'
+    )
     expect("the first version is deployed", lambda: cluster.deployment("api"), (0, "successful"))
     expect("a job calls its upstream", lambda: cluster.call("web"), "v1")
     expect("the machine cannot use the job's upstream", lambda: call("127.0.0.1", 5000), "ConnectionRefusedError")
-    expect("the certificate that a sidecar shows leads to Vault's root", lambda: verify_with_vault(cluster), has("Verification: OK"))
+    expect(
+        "the certificate that a sidecar shows leads to Vault's root",
+        lambda: verify_with_vault(cluster),
+        has("Verification: OK"),
+    )
     with cluster.traffic("web") as answers:
         cluster.run_service("api", task, "v2", service=EXPOSED_CHECK, group=ROLLING)
         expect("the second version is deployed", lambda: cluster.deployment("api"), (1, "successful"))
@@ -78,7 +86,11 @@ def deployment(cluster, expect, _):
         expect("the sidecars return to a restarted agent", lambda: carriers(cluster), ["weft"] * 3)
     print(f"      answers: {dict(answers)}")
     expect("no call has failed", lambda: sorted(answers, key=str), ["v1", "v2"])
-    expect("the tokens of the first version are gone", lambda: len(cluster.api.get("/acl/tokens?authmethod=nomad-workloads")), 3)
+    expect(
+        "the tokens of the first version are gone",
+        lambda: len(cluster.api.get("/acl/tokens?authmethod=nomad-workloads")),
+        3,
+    )
     expect("the sidecar has metrics with Nomad's tags", lambda: call(HOST, 9102, "/metrics"), has('nomad_job="web"'))
 
     def observed(*command):
@@ -88,20 +100,28 @@ def deployment(cluster, expect, _):
     expect("the agent knows the calls", lambda: observed("edges"), lambda got: bool(re.search(r"web +api", got[1])))
     expect("explain sees that they work", lambda: observed("explain", "call", "web", "api"), lambda got: got[0] == 0)
     denying = cluster.folder / "deny.json"
-    denying.write_text(json.dumps({"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "web", "Action": "deny"}]}))
+    denying.write_text(
+        json.dumps({"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "web", "Action": "deny"}]})
+    )
     expect(
-        "a change waits for the sidecars", lambda: cluster.command("config", "write", "-wait=30s", str(denying)), lambda got: got[0] == 0
+        "a change waits for the sidecars",
+        lambda: cluster.command("config", "write", "-wait=30s", str(denying)),
+        lambda got: got[0] == 0,
     )
     first = cluster.call("web")
     expect("the next call is denied", lambda: first, 403)
     expect(
-        "explain names the intention", lambda: observed("explain", "call", "web", "api"), lambda got: got[0] == 1 and "intention" in got[1]
+        "explain names the intention",
+        lambda: observed("explain", "call", "web", "api"),
+        lambda got: got[0] == 1 and "intention" in got[1],
     )
 
 
 def carriers(cluster):
     """The first word of the program that runs each proxy."""
-    return [proxy.get("CarriedBy", "").partition(" ")[0] for proxy in cluster.api.try_get("/agent/connect/proxies") or []]
+    return [
+        proxy.get("CarriedBy", "").partition(" ")[0] for proxy in cluster.api.try_get("/agent/connect/proxies") or []
+    ]
 
 
 def verify_with_vault(cluster):
@@ -118,25 +138,37 @@ def features(cluster, expect, program):
     api.put("/config", HTTP)
     api.put(
         "/config",
-        {"Kind": "service-intentions", "Name": "*", "Sources": [{"Name": name, "Action": "allow"} for name in ("web", "edge", "clear")]},
+        {
+            "Kind": "service-intentions",
+            "Name": "*",
+            "Sources": [{"Name": name, "Action": "allow"} for name in ("web", "edge", "clear")],
+        },
     )
     api.put("/kv/greeting", "hello")
     template = 'consul {}\ntemplate {\ndata = "{{ key \\"greeting\\" }}"\ndestination = "local/greeting"\n}'
     cluster.run_service("api", task, service=EXPOSED_CHECK, task=template)
     cluster.run_service("admin", task)
     cluster.run_service(
-        "web", task, proxy=upstream("api") + upstream("billing", 5001) + METRICS, network='port "metrics" {\nstatic = 9102\nto = 9102\n}'
+        "web",
+        task,
+        proxy=upstream("api") + upstream("billing", 5001) + METRICS,
+        network='port "metrics" {\nstatic = 9102\nto = 9102\n}',
     )
     expect("a job calls its upstream", lambda: cluster.call("web"), "api")
     expect("an exposed check passes", lambda: cluster.deployment("api"), (0, "successful"))
     expect(
-        "a template has a key", lambda: [file.read_text() for file in cluster.folder.glob("nomad/alloc/*/app/local/greeting")], ["hello"]
+        "a template has a key",
+        lambda: [file.read_text() for file in cluster.folder.glob("nomad/alloc/*/app/local/greeting")],
+        ["hello"],
     )
     expect("the sidecar has metrics", lambda: call(HOST, 9102, "/metrics"), has(f"{program}_"))
     route = {"Match": {"HTTP": {"PathPrefix": "/admin"}}, "Destination": {"Service": "admin"}}
     api.put("/config", {"Kind": "service-router", "Name": "api", "Routes": [route]})
     expect("a route is followed", lambda: (cluster.call("web", "/admin"), cluster.call("web")), ("admin", "api"))
-    api.put("/config", {"Kind": "service-splitter", "Name": "api", "Splits": [{"Weight": 50}, {"Weight": 50, "Service": "admin"}]})
+    api.put(
+        "/config",
+        {"Kind": "service-splitter", "Name": "api", "Splits": [{"Weight": 50}, {"Weight": 50, "Service": "admin"}]},
+    )
     expect("a split is followed", lambda: {cluster.call("web") for _ in range(20)}, {"api", "admin"})
     api.send("DELETE", "/config/service-splitter/api")
     gateways(cluster, expect, task)
@@ -166,13 +198,21 @@ def gateways(cluster, expect, task):
     cluster.start("billing", sys.executable, cluster.folder / "app.py", OTHER, "9090", "billing")
     api.put("/catalog/register", {"Node": "outside", "Address": OTHER, "Service": {"Service": "billing", "Port": 9090}})
     # A terminating gateway needs the certificates of its services.
-    rule = {"AuthMethod": "nomad-workloads", "BindType": "service", "BindName": "billing", "Selector": 'value.nomad_service == "out"'}
+    rule = {
+        "AuthMethod": "nomad-workloads",
+        "BindType": "service",
+        "BindName": "billing",
+        "Selector": 'value.nomad_service == "out"',
+    }
     api.put("/acl/binding-rule", rule)
     cluster.run_gateway("out", task, 'terminating {\nservice { name = "billing" }\n}', 8001)
     # As with Consul, only a token with mesh:write may register a mesh gateway.
     policy = api.put("/acl/policy", {"Name": "mesh-gateway", "Rules": 'mesh = "write"\npeering = "read"'})
     api.put("/acl/role", {"Name": "mesh-gateway", "Policies": [{"ID": policy["ID"]}]})
-    api.put("/acl/binding-rule", rule | {"BindType": "role", "BindName": "mesh-gateway", "Selector": 'value.nomad_service == "border"'})
+    api.put(
+        "/acl/binding-rule",
+        rule | {"BindType": "role", "BindName": "mesh-gateway", "Selector": 'value.nomad_service == "border"'},
+    )
     cluster.run_gateway("border", task, "mesh {}", 8002)
     expect("an ingress gateway leads into the mesh", lambda: call(HOST, 8000, headers={"Host": "shop.example"}), "api")
     expect("its deployment is healthy", lambda: cluster.deployment("edge"), (0, "successful"))
@@ -180,13 +220,21 @@ def gateways(cluster, expect, task):
     expect("a mesh gateway is healthy", lambda: cluster.passing("border"), 1)
     peer = cluster.stack.enter_context(Cluster(cluster.folder, "far", {"s1": OTHER}))
     far = {"destination_name": "api", "destination_peer": "nomad", "local_bind_address": OTHER, "local_bind_port": 5002}
-    peer.services[peer.servers[0]].append({"name": "shop", "port": 9091, "connect": {"sidecar_service": {"proxy": {"upstreams": [far]}}}})
+    peer.services[peer.servers[0]].append(
+        {"name": "shop", "port": 9091, "connect": {"sidecar_service": {"proxy": {"upstreams": [far]}}}}
+    )
     peer.start_all()
     token = api.send("POST", "/peering/token", {"PeerName": "far"})["PeeringToken"]
     peer.operator().send("POST", "/peering/establish", {"PeerName": "nomad", "PeeringToken": token})
     api.send("DELETE", "/config/service-router/api")
-    api.put("/config", {"Kind": "exported-services", "Name": "default", "Services": [{"Name": "api", "Consumers": [{"Peer": "far"}]}]})
-    api.put("/config", {"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "shop", "Peer": "far", "Action": "allow"}]})
+    api.put(
+        "/config",
+        {"Kind": "exported-services", "Name": "default", "Services": [{"Name": "api", "Consumers": [{"Peer": "far"}]}]},
+    )
+    api.put(
+        "/config",
+        {"Kind": "service-intentions", "Name": "api", "Sources": [{"Name": "shop", "Peer": "far", "Action": "allow"}]},
+    )
     expect("a peer calls through it", lambda: call(OTHER, 5002), "api")
 
 
@@ -195,8 +243,20 @@ def transparent(cluster, expect, task):
     address = cluster.api.get("/discovery-chain/api")["Chain"]["AutoVirtualIPs"][0]
 
     def as_nobody(target):
-        command = ["setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "curl", "-sS", "-m", "5", f"http://{target}/"]
-        return cluster.inside("clear", lambda: subprocess.run(command, text=True, capture_output=True, check=False).stdout)
+        command = [
+            "setpriv",
+            "--reuid=65534",
+            "--regid=65534",
+            "--clear-groups",
+            "curl",
+            "-sS",
+            "-m",
+            "5",
+            f"http://{target}/",
+        ]
+        return cluster.inside(
+            "clear", lambda: subprocess.run(command, text=True, capture_output=True, check=False).stdout
+        )
 
     expect("a transparent proxy leads to a virtual address", lambda: as_nobody(address), "api")
     expect("and to a host outside the mesh", lambda: as_nobody(f"{OTHER}:9090"), "billing")
@@ -211,7 +271,11 @@ def tokens_of_requests(cluster, expect):
     cluster.run_job("holder", cluster.application("holder", identity))
     file = until(lambda: next(cluster.folder.glob("nomad/alloc/*/app/secrets/nomad_shop.jwt"), None))
     bearer = {"Authorization": f"Bearer {file.read_text().strip()}"}
-    expect("only a request with a token is allowed", lambda: (cluster.call("web"), cluster.call("web", headers=bearer)), (401, "api"))
+    expect(
+        "only a request with a token is allowed",
+        lambda: (cluster.call("web"), cluster.call("web", headers=bearer)),
+        (401, "api"),
+    )
 
 
 def image(cluster, expect, _):
@@ -225,7 +289,9 @@ def image(cluster, expect, _):
     }
     places = [f"--data-root={folder}/docker", f"--exec-root={folder}/docker-exec", f"--pidfile={folder}/docker.pid"]
     cluster.start("docker", "dockerd", f"--host={environment['DOCKER_HOST']}", *places)
-    until(lambda: subprocess.run(["docker", "version"], env=environment, capture_output=True, check=False).returncode == 0)
+    until(
+        lambda: subprocess.run(["docker", "version"], env=environment, capture_output=True, check=False).returncode == 0
+    )
     build = f"""deploy/image/collect.sh {(folder / "weft").resolve().parent} {folder}/image/out
         tar -C {folder}/image -c . | docker import - weft-built
         docker build --quiet --build-arg BUILT=weft-built -f deploy/image/Dockerfile --target sidecar -t weft-sidecar:local .
@@ -237,10 +303,14 @@ def image(cluster, expect, _):
     cluster.start_nomad(images, docker)
     cluster.allow("edge", "api")
     cluster.run_service("api", "")
-    cluster.run_gateway("edge", "", 'ingress {\nlistener {\nport = 8000\nprotocol = "tcp"\nservice { name = "api" }\n}\n}', 8000)
+    cluster.run_gateway(
+        "edge", "", 'ingress {\nlistener {\nport = 8000\nprotocol = "tcp"\nservice { name = "api" }\n}\n}', 8000
+    )
     expect("a gateway and a sidecar from the image carry a call", lambda: call(HOST, 8000), "api")
     expect("both are weft's proxy", lambda: carriers(cluster), ["weft"] * 2)
-    expect("they run as user 101", lambda: [status_of(pid)["Uid"].split()[0] for pid in processes("/envoy\0")], ["101"] * 2)
+    expect(
+        "they run as user 101", lambda: [status_of(pid)["Uid"].split()[0] for pid in processes("/envoy\0")], ["101"] * 2
+    )
     for job in ("api", "edge"):
         cluster.nomad("job", "stop", "-detach", job)
     expect("they end with their jobs", lambda: processes("/envoy\0"), [])
@@ -277,11 +347,16 @@ def compare(cluster, expect, _):
         mib = {name: int(text.split()[0]) / 1024 for name, text in status_of(pid, "smaps_rollup").items()}
         print(f"      {program}: {mib['Anonymous']:.1f} MiB of its own, {mib['Rss']:.1f} MiB with the program's pages")
         arguments = pathlib.Path(f"/proc/{pid}/cmdline").read_text().split("\0")[:-1]
-        environment = dict(line.split("=", 1) for line in pathlib.Path(f"/proc/{pid}/environ").read_text().split("\0")[:-1])
+        environment = dict(
+            line.split("=", 1) for line in pathlib.Path(f"/proc/{pid}/environ").read_text().split("\0")[:-1]
+        )
         cluster.nomad("alloc", "signal", "-s", "SIGKILL", "-task", f"connect-proxy-{job}", cluster.running(job)[0])
         # Nomad starts the task again after 15 s.
         times = cluster.inside(
-            job, lambda arguments=arguments, environment=environment: [time_to_first_call(arguments, environment) for _ in range(5)]
+            job,
+            lambda arguments=arguments, environment=environment: [
+                time_to_first_call(arguments, environment) for _ in range(5)
+            ],
         )
         print(
             f"      {program}: the first call is answered {statistics.median(times):.0f} ms after the start (slowest of 5: {max(times):.0f})"
@@ -290,7 +365,9 @@ def compare(cluster, expect, _):
 
 def is_sidecar_of(pid, job):
     try:
-        program, environment = (pathlib.Path(f"/proc/{pid}/{name}").read_text().split("\0") for name in ("cmdline", "environ"))
+        program, environment = (
+            pathlib.Path(f"/proc/{pid}/{name}").read_text().split("\0") for name in ("cmdline", "environ")
+        )
     except OSError:
         return False
     return program[0].endswith("/envoy") and f"NOMAD_TASK_NAME=connect-proxy-{job}" in environment
@@ -299,7 +376,9 @@ def is_sidecar_of(pid, job):
 def time_to_first_call(arguments, environment):
     until(lambda: call("127.0.0.1", 5000), "ConnectionRefusedError")
     began, quiet = time.monotonic(), subprocess.DEVNULL
-    with subprocess.Popen(arguments, env=environment, cwd=f"{environment['NOMAD_ALLOC_DIR']}/..", stdout=quiet, stderr=quiet) as process:
+    with subprocess.Popen(
+        arguments, env=environment, cwd=f"{environment['NOMAD_ALLOC_DIR']}/..", stdout=quiet, stderr=quiet
+    ) as process:
         while call("127.0.0.1", 5000) != "api":
             if time.monotonic() > began + SOON:
                 process.kill()

@@ -73,7 +73,11 @@ class ClusterWithTlsPorts(Cluster):
         # Sidecars have tokens, and no certificates.
         tls = {"https": {"verify_incoming": False}, "grpc": {"verify_incoming": False}}
         addresses = {"https": "127.0.0.1", "grpc_tls": "127.0.0.1"}
-        return super().settings_of(agent) | {"ports": {"https": 8501, "grpc_tls": 8503}, "addresses": addresses, "tls": tls}
+        return super().settings_of(agent) | {
+            "ports": {"https": 8501, "grpc_tls": 8503},
+            "addresses": addresses,
+            "tls": tls,
+        }
 
 
 class NomadCluster:
@@ -123,7 +127,9 @@ class NomadCluster:
             }}"""
         # A client that comes before the server has its keys waits for a long time.
         server = "server { enabled = true, bootstrap_expect = 1 }"
-        self.start_agent("nomad-server", f"{common}\n{server}", lambda: "kid" in (ask(f"{NOMAD}/.well-known/jwks.json") or ""))
+        self.start_agent(
+            "nomad-server", f"{common}\n{server}", lambda: "kid" in (ask(f"{NOMAD}/.well-known/jwks.json") or "")
+        )
         client = f"""
             ports {{ http = 5646 }}
             client {{
@@ -142,14 +148,18 @@ class NomadCluster:
               config {{ enabled = true }}
             }}
             {plugins}"""
-        self.start_agent("nomad", common + client, lambda: any(node["Status"] == "ready" for node in self.get("/nodes") or []))
+        self.start_agent(
+            "nomad", common + client, lambda: any(node["Status"] == "ready" for node in self.get("/nodes") or [])
+        )
         operator = {"CONSUL_HTTP_ADDR": f"{HOST}:8500", "CONSUL_HTTP_TOKEN": self.api.token}
         self.nomad("setup", "consul", "-y", f"-jwks-url={NOMAD}/.well-known/jwks.json", environment=operator)
 
     def start_agent(self, name, settings, probe):
         file = self.folder / f"{name}.hcl"
         file.write_text(settings)
-        agent = self.start(name, "nomad", "agent", f"-config={file}", f"-data-dir={self.folder / name}", f"-node={name}")
+        agent = self.start(
+            name, "nomad", "agent", f"-config={file}", f"-data-dir={self.folder / name}", f"-node={name}"
+        )
 
         def is_ready():
             with contextlib.suppress(RuntimeError):
@@ -160,7 +170,12 @@ class NomadCluster:
 
     def nomad(self, *arguments, environment=None, text=None):
         done = subprocess.run(
-            ["nomad", *arguments], env=self.environment | (environment or {}), input=text, text=True, capture_output=True, check=False
+            ["nomad", *arguments],
+            env=self.environment | (environment or {}),
+            input=text,
+            text=True,
+            capture_output=True,
+            check=False,
         )
         if done.returncode:
             raise RuntimeError(f"nomad {' '.join(arguments)}: {done.stdout}{done.stderr}")
@@ -242,7 +257,9 @@ class NomadCluster:
     def running(self, job):
         """The ids of the job's running allocations."""
         return [
-            one["ID"] for one in self.get(f"/job/{job}/allocations") if one["ClientStatus"] == "running" and one["DesiredStatus"] == "run"
+            one["ID"]
+            for one in self.get(f"/job/{job}/allocations")
+            if one["ClientStatus"] == "running" and one["DesiredStatus"] == "run"
         ]
 
     def passing(self, service):
@@ -254,7 +271,13 @@ class NomadCluster:
 
     def allow(self, source, destination, **more):
         self.api.put(
-            "/config", {"Kind": "service-intentions", "Name": destination, "Sources": [{"Name": source, "Action": "allow"}], **more}
+            "/config",
+            {
+                "Kind": "service-intentions",
+                "Name": destination,
+                "Sources": [{"Name": source, "Action": "allow"}],
+                **more,
+            },
         )
 
     def inside(self, job, work):
@@ -322,13 +345,21 @@ def upstream(name, port=5000):
 @contextlib.contextmanager
 def nomad_cluster(weft, report, with_vault=False):
     """A cluster of weft, on which Nomad is still to be started. Prints the logs after a failure."""
-    with tempfile.TemporaryDirectory(prefix="weft-nomad-", ignore_cleanup_errors=True) as top, contextlib.ExitStack() as stack:
+    with (
+        tempfile.TemporaryDirectory(prefix="weft-nomad-", ignore_cleanup_errors=True) as top,
+        contextlib.ExitStack() as stack,
+    ):
         folder = pathlib.Path(top)
         folder.chmod(0o755)
         for name in ("weft", "consul", "envoy"):
             (folder / name).symlink_to(os.path.realpath(weft))
         # The folder cannot be removed while the directories of tasks are mounted.
-        stack.callback(subprocess.run, f"grep -o ' {folder}/[^ ]*' /proc/mounts | sort -r | xargs -r umount -l", shell=True, check=False)
+        stack.callback(
+            subprocess.run,
+            f"grep -o ' {folder}/[^ ]*' /proc/mounts | sort -r | xargs -r umount -l",
+            shell=True,
+            check=False,
+        )
         cluster = None
         try:
             cluster = NomadCluster(folder, stack, with_vault)

@@ -74,7 +74,11 @@ class Terraform:
         self.step("init", f"-plugin-dir={os.environ['WEFT_TERRAFORM_PLUGINS']}")
         self.step("apply", "-auto-approve")
         planned = self.run("plan", "-json", "-detailed-exitcode", "-out=plan")
-        self.check("the second plan is empty", planned.returncode, errors(planned) + (self.changes() if planned.returncode == 2 else []))
+        self.check(
+            "the second plan is empty",
+            planned.returncode,
+            errors(planned) + (self.changes() if planned.returncode == 2 else []),
+        )
 
     def destroy(self) -> None:
         self.step("destroy", "-auto-approve")
@@ -99,7 +103,12 @@ class Terraform:
             print(f"      {self.name}: {line}", flush=True)
 
     def run(self, *arguments: str) -> subprocess.CompletedProcess[str]:
-        options = {"cwd": self.folder, "env": self.environment, "stdin": subprocess.DEVNULL, "timeout": COMMAND_SECONDS_MAX}
+        options = {
+            "cwd": self.folder,
+            "env": self.environment,
+            "stdin": subprocess.DEVNULL,
+            "timeout": COMMAND_SECONDS_MAX,
+        }
         return subprocess.run(["tofu", *arguments], capture_output=True, text=True, check=False, **options)
 
 
@@ -109,7 +118,9 @@ def workspace(weft: str, report: Report, name: str) -> Iterator[Terraform]:
     with tempfile.TemporaryDirectory() as temporary:
         folder = pathlib.Path(temporary)
         (folder / "weft").symlink_to(os.path.realpath(weft))
-        with Cluster(folder, "dc1", {"s1": "127.0.0.11", "c1": "127.0.0.21"}, acl={"readable_secrets": True}) as cluster:
+        with Cluster(
+            folder, "dc1", {"s1": "127.0.0.11", "c1": "127.0.0.21"}, acl={"readable_secrets": True}
+        ) as cluster:
             cluster.start_all()
             yield Terraform(folder / "terraform", cluster.agents["c1"].api, report, name)
 
@@ -141,7 +152,10 @@ def differences(change: dict[str, Any]) -> list[str]:
     unknown = {key for key, value in change["after_unknown"].items() if value is True}
     # The provider fills in both `config` and `config_json`, but compares only the one that was written.
     ignored = unknown | {key for key in ("config", "config_json") if not change["after"].get(key)}
-    written, read = (leaves({key: value for key, value in change[side].items() if key not in ignored}) for side in ("after", "before"))
+    written, read = (
+        leaves({key: value for key, value in change[side].items() if key not in ignored})
+        for side in ("after", "before")
+    )
     paths = [path for path in sorted(written | read) if written.get(path) != read.get(path)]
     # Go adds empty objects for structures that are not pointers. They can only be the cause if nothing else differs.
     paths = [path for path in paths if path in written or read[path] != {}] or paths
@@ -162,9 +176,13 @@ def leaves(value: Any, path: str = "") -> dict[str, Any]:
 
 def create_pem() -> dict[str, str]:
     def openssl(arguments: str, text: str = "") -> str:
-        return subprocess.run(["openssl", *arguments.split()], input=text, capture_output=True, text=True, check=True, timeout=60).stdout
+        return subprocess.run(
+            ["openssl", *arguments.split()], input=text, capture_output=True, text=True, check=True, timeout=60
+        ).stdout
 
-    both = openssl("req -x509 -newkey rsa:2048 -nodes -keyout - -subj /CN=shop.example -addext subjectAltName=DNS:shop.example")
+    both = openssl(
+        "req -x509 -newkey rsa:2048 -nodes -keyout - -subj /CN=shop.example -addext subjectAltName=DNS:shop.example"
+    )
     return {"certificate": openssl("x509", both), "key": openssl("pkey", both), "public": openssl("pkey -pubout", both)}
 
 

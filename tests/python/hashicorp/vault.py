@@ -103,9 +103,7 @@ def providers(part: Part) -> None:
     vault, mesh = Vault(part), Mesh(part)
     vault.policy("ca", CONSUL_MANAGED)
     config = vault.ca_config(Token=vault.token("ca", no_default_policy=True))
-    refused = mesh.set_config(
-        "vault", vault.ca_config(Token=part.secret("hvs.not-a-token"))
-    )
+    refused = mesh.set_config("vault", vault.ca_config(Token=part.secret("hvs.not-a-token")))
     part.check(
         "a wrong token changes nothing",
         ("does not accept the token" in refused, mesh.status()["Provider"]),
@@ -130,9 +128,7 @@ def providers(part: Part) -> None:
     )
     vault.policy("ca", CONSUL_MANAGED | CROSS_SIGNING)
     mesh.use("back", "consul", {})
-    part.check(
-        "back: the provider is the built-in one", mesh.status()["Provider"], "consul"
-    )
+    part.check("back: the provider is the built-in one", mesh.status()["Provider"], "consul")
     mesh.check_moved("back", mesh.active_root())
     mesh.use("to Vault again", "vault", config)
     mesh.check_moved("to Vault again", vault.root())
@@ -158,19 +154,13 @@ def rsa(part: Part) -> None:
         ("p384", "ec -pkeyopt ec_paramgen_curve:P-384"),
         ("p521", "ec -pkeyopt ec_paramgen_curve:P-521"),
     ]:
-        files = part.certificate(
-            name, f"-newkey {key} -addext keyUsage=critical,keyCertSign,cRLSign"
-        )
+        files = part.certificate(name, f"-newkey {key} -addext keyUsage=critical,keyCertSign,cRLSign")
         root, private_key = (pathlib.Path(file).read_text() for file in files)
         part.secret(private_key.splitlines()[1])
-        mesh.use(
-            f"own root, {name}", "consul", {"RootCert": root, "PrivateKey": private_key}
-        )
+        mesh.use(f"own root, {name}", "consul", {"RootCert": root, "PrivateKey": private_key})
         mesh.check_moved(f"own root, {name}", root)
     for mount in ("root", "inter"):
-        vault.write(
-            f"sys/mounts/{mount}", type="pki", config={"max_lease_ttl": "87600h"}
-        )
+        vault.write(f"sys/mounts/{mount}", type="pki", config={"max_lease_ttl": "87600h"})
     vault.write(
         "root/root/generate/internal",
         common_name="Example root",
@@ -204,9 +194,7 @@ def renewal(part: Part) -> None:
     """Short lifetimes, under a CA in Vault that an outside root has signed. And a cut-off."""
     vault, mesh = Vault(part), Mesh(part)
     for mount in ("outside", "root"):
-        vault.write(
-            f"sys/mounts/{mount}", type="pki", config={"max_lease_ttl": "87600h"}
-        )
+        vault.write(f"sys/mounts/{mount}", type="pki", config={"max_lease_ttl": "87600h"})
     older = {"not_before_duration": "1h", "ttl": "8760h"}
     vault.write(
         "outside/root/generate/internal",
@@ -214,12 +202,8 @@ def renewal(part: Part) -> None:
         key_type="ec",
         **older | {"ttl": "87600h"},
     )
-    csr = vault.write(
-        "root/intermediate/generate/internal", common_name="Mesh", key_type="ec"
-    )["data"]["csr"]
-    signed = vault.write(
-        "outside/root/sign-intermediate", csr=csr, common_name="Mesh", **older
-    )["data"]
+    csr = vault.write("root/intermediate/generate/internal", common_name="Mesh", key_type="ec")["data"]["csr"]
+    signed = vault.write("outside/root/sign-intermediate", csr=csr, common_name="Mesh", **older)["data"]
     vault.write(
         "root/intermediate/set-signed",
         certificate=f"{signed['certificate']}\n{signed['issuing_ca']}",
@@ -230,9 +214,7 @@ def renewal(part: Part) -> None:
     root = vault.root() + "\n" + vault.root("outside")
     mesh.check_moved("CA below an outside root", root)
     before = leaf(part, mesh.called, "unused")
-    part.check(
-        "a cut-off is accepted", part.weft(mesh.caller, "ca", "cut-off", "unused")[0], 0
-    )
+    part.check("a cut-off is accepted", part.weft(mesh.caller, "ca", "cut-off", "unused")[0], 0)
     after = last_result(
         lambda: leaf(part, mesh.called, "unused"),
         lambda chain: chain != before and leads_to(part, chain, root),
@@ -245,8 +227,7 @@ def renewal(part: Part) -> None:
     mesh.use(
         "short lifetimes",
         "vault",
-        config
-        | {"LeafCertTTL": "10s", "IntermediateCertTTL": "30s", "UnsafeShortTTL": True},
+        config | {"LeafCertTTL": "10s", "IntermediateCertTTL": "30s", "UnsafeShortTTL": True},
     )
     first = vault.root("inter").strip()
     part.check(
@@ -310,12 +291,8 @@ def logins(part: Part) -> None:
     refused = mesh.set_config("vault", vault.ca_config(AuthMethod={"Type": "userpass"}))
     part.check("another type is refused by name", "userpass" in refused, True)
     token = vault.token("ca", period="12s")
-    mesh.use(
-        "periodic token", "vault", vault.ca_config(CAFile=vault.ca_file, Token=token)
-    )
-    renewed = last_result(
-        lambda: "last_renewal" in vault.write("auth/token/lookup", token=token)["data"]
-    )
+    mesh.use("periodic token", "vault", vault.ca_config(CAFile=vault.ca_file, Token=token))
+    renewed = last_result(lambda: "last_renewal" in vault.write("auth/token/lookup", token=token)["data"])
     part.check("the token is renewed", renewed, True)
     mesh.check_signs("renewed token", vault.root())
     mesh.check_calls("logins")
@@ -344,10 +321,7 @@ def faults(part: Part) -> None:
             vault.ca_config(Token=vault.token("ca", ttl="10s", renewable=False)),
         )
         warned = last_result(
-            lambda: (
-                "cannot be renewed"
-                in part.weft(mesh.caller, "check", "-only=ca.provider")[1]
-            ),
+            lambda: "cannot be renewed" in part.weft(mesh.caller, "check", "-only=ca.provider")[1],
             seconds=10,
         )
         part.check("weft check warns of a token that cannot be renewed", warned, True)
@@ -421,9 +395,7 @@ def check_outage(mesh: Mesh, name: str, reason: str, finding: str) -> None:
         durations.append(time.monotonic() - start)
         return answer
 
-    part.check(
-        f"{name}: signing fails with a reason", last_result(timed_leaf, reason), reason
-    )
+    part.check(f"{name}: signing fails with a reason", last_result(timed_leaf, reason), reason)
     part.check(
         f"{name}: it fails fast",
         max(durations) < REFUSAL_SECONDS_MAX or durations,
@@ -433,26 +405,18 @@ def check_outage(mesh: Mesh, name: str, reason: str, finding: str) -> None:
         lambda: part.weft(mesh.caller, "check", "-only=ca.provider"),
         lambda done: finding in done[1],
     )
-    part.check(
-        f"{name}: weft check names it", (code, finding in output or output), (1, True)
-    )
+    part.check(f"{name}: weft check names it", (code, finding in output or output), (1, True))
     part.check(
         f"{name}: weft ca status names it",
         finding in part.weft(mesh.caller, "ca", "status")[1],
         True,
     )
     part.check(f"{name}: keys are written", mesh.api.put("/kv/color", name), True)
-    part.check(
-        f"{name}: the provider stays Vault", mesh.status().get("Provider"), "vault"
-    )
+    part.check(f"{name}: the provider stays Vault", mesh.status().get("Provider"), "vault")
     gauges = mesh.cluster.operator().get("/agent/metrics")["Gauges"]
     part.check(
         f"{name}: the metric is 1",
-        [
-            gauge["Value"]
-            for gauge in gauges
-            if "failing" in gauge["Name"] and "ca" in gauge["Name"]
-        ],
+        [gauge["Value"] for gauge in gauges if "failing" in gauge["Name"] and "ca" in gauge["Name"]],
         [1],
     )
 
@@ -488,10 +452,7 @@ def leader(part: Part) -> None:
         [one["RootCert"].strip() for one in mesh.api.get("/connect/ca/roots")["Roots"]],
         [root.strip()],
     )
-    part.outputs += [
-        json.dumps(agent.api.get("/agent/self"))
-        for agent in mesh.cluster.agents.values()
-    ]
+    part.outputs += [json.dumps(agent.api.get("/agent/self")) for agent in mesh.cluster.agents.values()]
     mesh.check_moved("new cluster", root)
     mesh.replace_leader()
     mesh.check_signs("new leader", root)
@@ -543,21 +504,14 @@ def secondary(part: Part) -> None:
 
     def check_all(when: str, root: str, wanted: list[str]) -> None:
         for server in servers:
-            leads = last_result(
-                lambda server=server: leads_to(part, leaf(part, server, "shop"), root)
-            )
-            part.check(
-                f"{when}: a certificate of {server.node} leads to the root", leads, True
-            )
+            leads = last_result(lambda server=server: leads_to(part, leaf(part, server, "shop"), root))
+            part.check(f"{when}: a certificate of {server.node} leads to the root", leads, True)
         part.check(
             f"{when}: providers",
             [server.api.get("/operator/ca/provider")["Provider"] for server in servers],
             wanted,
         )
-        part.outputs += [
-            json.dumps(server.api.get("/connect/ca/configuration"))
-            for server in servers
-        ]
+        part.outputs += [json.dumps(server.api.get("/connect/ca/configuration")) for server in servers]
 
     check_all("primary with Vault", vault.root(), ["vault", "vault", "consul"])
     part.check(
@@ -565,14 +519,8 @@ def secondary(part: Part) -> None:
         vault.root("inter-dc2").strip() in leaf(part, servers[1], "shop"),
         True,
     )
-    servers[0].api.put(
-        "/connect/ca/configuration", {"Provider": "consul", "Config": {}}
-    )
-    root = next(
-        root["RootCert"]
-        for root in servers[0].api.get("/connect/ca/roots")["Roots"]
-        if root["Active"]
-    )
+    servers[0].api.put("/connect/ca/configuration", {"Provider": "consul", "Config": {}})
+    root = next(root["RootCert"] for root in servers[0].api.get("/connect/ca/roots")["Roots"] if root["Active"])
     check_all("primary with the built-in CA", root, ["consul", "vault", "consul"])
 
 
@@ -621,9 +569,7 @@ def auto_encrypt(part: Part) -> None:
         return leads_to(part, certificate + vault.root("inter") + "\n", vault.root())
 
     certificate = last_result(served, is_from_vault)
-    part.check(
-        "the port's certificate leads to the root", is_from_vault(certificate), True
-    )
+    part.check("the port's certificate leads to the root", is_from_vault(certificate), True)
     purposes = part.openssl("x509 -noout -ext extendedKeyUsage", certificate.encode())
     part.check(
         "it is for servers only",
@@ -656,9 +602,7 @@ session_prefix "" { policy = "write" }"""
     active.write("sys/mounts/secret", type="kv")
     active.write("secret/color", value="red")
     active.policy("ca", CONSUL_MANAGED)
-    mesh.use(
-        "the standby's address", "vault", standby.ca_config(Token=active.token("ca"))
-    )
+    mesh.use("the standby's address", "vault", standby.ca_config(Token=active.token("ca")))
     root = active.root()
     mesh.check_moved("Vault with its data in weft", root)
 

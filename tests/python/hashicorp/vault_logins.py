@@ -14,9 +14,7 @@ from .vault_mesh import Part, Vault
 def approle(part: Part, vault: Vault) -> tuple[dict[str, str], dict[str, str]]:
     vault.write("auth/approle/role/weft", token_policies="ca")
     role_id = part.secret(vault.read("auth/approle/role/weft/role-id")["role_id"])
-    secret_id = part.secret(
-        vault.write("auth/approle/role/weft/secret-id")["data"]["secret_id"]
-    )
+    secret_id = part.secret(vault.write("auth/approle/role/weft/secret-id")["data"]["secret_id"])
     return {
         "role_id_file_path": part.file("role-id", role_id + "\n"),
         "secret_id": secret_id,
@@ -69,16 +67,12 @@ def kubernetes(part: Part, vault: Vault) -> tuple[dict[str, str], dict[str, str]
         "bound_service_account_names": "weft",
         "bound_service_account_namespaces": "mesh",
     }
-    vault.write(
-        "auth/kubernetes/role/weft", audience="vault", token_policies="ca", **bound
-    )
+    vault.write("auth/kubernetes/role/weft", audience="vault", token_policies="ca", **bound)
     return {"role": "weft", "token_path": file}, {}
 
 
 def cert(part: Part, vault: Vault) -> tuple[dict[str, str], dict[str, str]]:
-    certificate, key = part.certificate(
-        "client", "-newkey rsa:2048 -addext basicConstraints=CA:FALSE"
-    )
+    certificate, key = part.certificate("client", "-newkey rsa:2048 -addext basicConstraints=CA:FALSE")
     vault.write(
         "auth/cert/certs/weft",
         certificate=pathlib.Path(certificate).read_text(),
@@ -93,10 +87,5 @@ def signed_jwt(part: Part, claims: dict[str, Any]) -> str:
 
     part.openssl("genrsa -out issuer.key 2048")
     claims = claims | {"iat": int(time.time()), "exp": int(time.time()) + 3600}
-    text = ".".join(
-        encoded(json.dumps(one).encode())
-        for one in ({"alg": "RS256", "typ": "JWT"}, claims)
-    )
-    return part.secret(
-        f"{text}.{encoded(part.openssl('dgst -sha256 -sign issuer.key', text.encode()))}"
-    )
+    text = ".".join(encoded(json.dumps(one).encode()) for one in ({"alg": "RS256", "typ": "JWT"}, claims))
+    return part.secret(f"{text}.{encoded(part.openssl('dgst -sha256 -sign issuer.key', text.encode()))}")

@@ -26,9 +26,7 @@ END = "-----END CERTIFICATE-----\n"
 class Part:
     """The folder, programs and results of one part of the test."""
 
-    def __init__(
-        self, folder: pathlib.Path, report: Report, stack: contextlib.ExitStack
-    ) -> None:
+    def __init__(self, folder: pathlib.Path, report: Report, stack: contextlib.ExitStack) -> None:
         self.folder, self.check, self.stack = folder, report.check, stack
         # Credentials, and the outputs that must not contain them.
         self.secrets: list[str] = []
@@ -57,9 +55,7 @@ class Part:
 
     def certificate(self, name: str, options: str) -> tuple[str, str]:
         """The files of a self-signed certificate and of its key."""
-        self.openssl(
-            f"req -x509 -nodes -days 900 -subj /CN={name} -keyout {name}.key -out {name}.pem {options}"
-        )
+        self.openssl(f"req -x509 -nodes -days 900 -subj /CN={name} -keyout {name}.key -out {name}.pem {options}")
         return str(self.folder / f"{name}.pem"), str(self.folder / f"{name}.key")
 
     def weft(self, agent: Agent, *arguments: str) -> tuple[int, str]:
@@ -97,29 +93,20 @@ class Part:
             def log_message(self, *_: object) -> None:
                 pass
 
-        server = self.stack.enter_context(
-            http.server.ThreadingHTTPServer((address, port), Handler)
-        )
+        server = self.stack.enter_context(http.server.ThreadingHTTPServer((address, port), Handler))
         threading.Thread(target=server.serve_forever, daemon=True).start()
         self.stack.callback(server.shutdown)
 
     def check_secrecy(self) -> None:
         """Looks for credentials in outputs, in the agents' logs and in their data directories."""
         agents = [log for log in self.folder.glob("*-dc?.log")]
-        files = agents + [
-            file
-            for log in agents
-            for file in log.with_suffix("").rglob("*")
-            if file.is_file()
-        ]
+        files = agents + [file for log in agents for file in log.with_suffix("").rglob("*") if file.is_file()]
         places = {"an output": "".join(self.outputs).encode()}
         for file in files:
             with contextlib.suppress(FileNotFoundError):
                 places[str(file)] = file.read_bytes()
         found = [
-            place
-            for place, content in places.items()
-            if any(secret.encode() in content for secret in self.secrets)
+            place for place, content in places.items() if any(secret.encode() in content for secret in self.secrets)
         ]
         self.check("no response, log or data file has a credential", found, [])
 
@@ -180,12 +167,8 @@ class Vault:
     def send(self, method: str, path: str, body: object = None) -> tuple[int, str]:
         """Status and body of the response; 0: there is none."""
         options = {"context": self.context} if self.context else {}
-        kind = (
-            http.client.HTTPSConnection if self.context else http.client.HTTPConnection
-        )
-        with contextlib.closing(
-            kind("127.0.0.1", self.port, timeout=COMMAND_SECONDS_MAX, **options)
-        ) as connection:
+        kind = http.client.HTTPSConnection if self.context else http.client.HTTPConnection
+        with contextlib.closing(kind("127.0.0.1", self.port, timeout=COMMAND_SECONDS_MAX, **options)) as connection:
             try:
                 connection.request(
                     method,
@@ -211,18 +194,11 @@ class Vault:
         return json.loads(self.require("GET", path))["data"]
 
     def policy(self, name: str, paths: dict[str, str]) -> None:
-        rules = {
-            path: {"capabilities": capabilities.split()}
-            for path, capabilities in paths.items()
-        }
+        rules = {path: {"capabilities": capabilities.split()} for path, capabilities in paths.items()}
         self.write(f"sys/policies/acl/{name}", policy=json.dumps({"path": rules}))
 
     def token(self, *policies: str, **options: object) -> str:
-        return self.part.secret(
-            self.write("auth/token/create", policies=policies, **options)["auth"][
-                "client_token"
-            ]
-        )
+        return self.part.secret(self.write("auth/token/create", policies=policies, **options)["auth"]["client_token"])
 
     def root(self, mount: str = "root") -> str:
         return self.require("GET", f"{mount}/ca/pem")
@@ -257,14 +233,13 @@ class Mesh:
     """A cluster with the production profile, in which `shop` calls `orders` on another client agent until the part ends."""
 
     def __init__(self, part: Part, servers: int = 1, **settings: Any) -> None:
-        addresses = {
-            f"s{number}": f"127.0.54.{number}" for number in range(1, servers + 1)
-        } | {"a": "127.0.54.11", "b": "127.0.54.12"}
+        addresses = {f"s{number}": f"127.0.54.{number}" for number in range(1, servers + 1)} | {
+            "a": "127.0.54.11",
+            "b": "127.0.54.12",
+        }
         self.part, self.cluster = (
             part,
-            part.stack.enter_context(
-                Cluster(part.folder, "dc1", addresses, **settings)
-            ),
+            part.stack.enter_context(Cluster(part.folder, "dc1", addresses, **settings)),
         )
         self.caller, self.called = self.cluster.agents["a"], self.cluster.agents["b"]
         self.api, self.leaves, self.calls = (
@@ -276,16 +251,10 @@ class Mesh:
         upstreams = [orders.define_upstream(self.caller.address, UPSTREAM_PORT)]
         shop = Service(
             "shop",
-            definition={
-                "connect": {"sidecar_service": {"proxy": {"upstreams": upstreams}}}
-            },
+            definition={"connect": {"sidecar_service": {"proxy": {"upstreams": upstreams}}}},
         )
-        self.cluster.services[self.caller] = [
-            shop.define(self.caller.address, APPLICATION_PORT)
-        ]
-        self.cluster.services[self.called] = [
-            orders.define(self.called.address, APPLICATION_PORT)
-        ]
+        self.cluster.services[self.caller] = [shop.define(self.caller.address, APPLICATION_PORT)]
+        self.cluster.services[self.called] = [orders.define(self.called.address, APPLICATION_PORT)]
         part.serve(self.called.address, APPLICATION_PORT, "yes")
         self.cluster.start_all()
         self.api.put(
@@ -319,26 +288,16 @@ class Mesh:
         wanted = self.calls.total() + 10
         until(lambda: self.calls.total() >= wanted)
         calls, self.calls = self.calls, collections.Counter()
-        self.part.check(
-            f"{when}: no call fails", dict(calls), {"ok": max(calls["ok"], 10)}
-        )
+        self.part.check(f"{when}: no call fails", dict(calls), {"ok": max(calls["ok"], 10)})
 
-    def set_config(
-        self, provider: str, config: dict[str, Any], **options: object
-    ) -> str:
+    def set_config(self, provider: str, config: dict[str, Any], **options: object) -> str:
         """The output of `weft connect ca set-config` if it fails, otherwise nothing."""
-        file = self.part.file(
-            "ca.json", json.dumps({"Provider": provider, "Config": config} | options)
-        )
-        code, output = self.part.weft(
-            self.caller, "connect", "ca", "set-config", f"-config-file={file}"
-        )
+        file = self.part.file("ca.json", json.dumps({"Provider": provider, "Config": config} | options))
+        code, output = self.part.weft(self.caller, "connect", "ca", "set-config", f"-config-file={file}")
         return output if code else ""
 
     def use(self, when: str, provider: str, config: dict[str, Any]) -> None:
-        self.part.check(
-            f"{when}: the settings are accepted", self.set_config(provider, config), ""
-        )
+        self.part.check(f"{when}: the settings are accepted", self.set_config(provider, config), "")
         self.part.weft(self.caller, "connect", "ca", "get-config")
         self.part.weft(self.caller, "ca", "status", "-o", "json")
 
@@ -348,11 +307,7 @@ class Mesh:
         return status
 
     def active_root(self) -> str:
-        return next(
-            root["RootCert"]
-            for root in self.api.get("/connect/ca/roots")["Roots"]
-            if root["Active"]
-        )
+        return next(root["RootCert"] for root in self.api.get("/connect/ca/roots")["Roots"] if root["Active"])
 
     def new_leaf(self, agent: Agent | None = None) -> str:
         """The certificate of a service that has had none, or the reason id with which it is refused."""
@@ -371,24 +326,15 @@ class Mesh:
         """Both proxies get certificates of this root, and no call fails meanwhile."""
         leaves = [(self.caller, "shop"), (self.called, "orders")]
         moved = last_result(
-            lambda: all(
-                leads_to(self.part, leaf(self.part, agent, name), root)
-                for agent, name in leaves
-            )
+            lambda: all(leads_to(self.part, leaf(self.part, agent, name), root) for agent, name in leaves)
         )
-        self.part.check(
-            f"{when}: the certificates of both proxies lead to the root", moved, True
-        )
+        self.part.check(f"{when}: the certificates of both proxies lead to the root", moved, True)
         self.check_calls(when)
 
     def leader(self) -> Agent | None:
         address = self.api.try_get("/status/leader")
         return next(
-            (
-                server
-                for server in self.cluster.servers
-                if address == f"{server.address}:8300"
-            ),
+            (server for server in self.cluster.servers if address == f"{server.address}:8300"),
             None,
         )
 
@@ -407,9 +353,7 @@ class Mesh:
 
 def leaf(part: Part, agent: Agent, service: str) -> str:
     """A service's certificate with its chain, or the reason id with which it is refused."""
-    with contextlib.closing(
-        http.client.HTTPConnection(agent.address, 8500, timeout=COMMAND_SECONDS_MAX)
-    ) as connection:
+    with contextlib.closing(http.client.HTTPConnection(agent.address, 8500, timeout=COMMAND_SECONDS_MAX)) as connection:
         connection.request(
             "GET",
             f"/v1/agent/connect/ca/leaf/{service}",
@@ -417,11 +361,7 @@ def leaf(part: Part, agent: Agent, service: str) -> str:
         )
         response = connection.getresponse()
         part.outputs.append(body := response.read().decode())
-        return (
-            json.loads(body)["CertPEM"]
-            if response.status == 200
-            else response.headers.get("X-Weft-Reason", body)
-        )
+        return json.loads(body)["CertPEM"] if response.status == 200 else response.headers.get("X-Weft-Reason", body)
 
 
 def leads_to(part: Part, chain: str, root: str) -> bool:
@@ -429,15 +369,11 @@ def leads_to(part: Part, chain: str, root: str) -> bool:
     if END not in chain:
         return False
     first, second, *_ = [*(text + END for text in chain.split(END)[:-1]), ""]
-    is_intermediate = second and b"pathlen:0" in part.openssl(
-        "x509 -noout -ext basicConstraints", second.encode()
-    )
+    is_intermediate = second and b"pathlen:0" in part.openssl("x509 -noout -ext basicConstraints", second.encode())
     part.file("verified.pem", first + (second if is_intermediate else ""))
     part.file("trusted.pem", root)
     try:
-        part.openssl(
-            "verify -no-CApath -no-CAstore -CAfile trusted.pem -untrusted verified.pem verified.pem"
-        )
+        part.openssl("verify -no-CApath -no-CAstore -CAfile trusted.pem -untrusted verified.pem verified.pem")
     except subprocess.CalledProcessError:
         return False
     return True

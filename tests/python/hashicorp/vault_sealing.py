@@ -39,14 +39,8 @@ def sealing(part: Part) -> None:
     def check_runs(when: str, agent: Agent, is_sealed: bool = True) -> str:
         """Signing needs the server's key, which is sealed. Returns the active root's id."""
         agent.wait_ready()
-        signs = last_result(
-            lambda: "BEGIN CERTIFICATE" in leaf(part, agent, f"new-{len(part.outputs)}")
-        )
-        sealed = (
-            (agent.data_dir / "raft/server-key.pem")
-            .read_bytes()
-            .startswith(b"weft sealed")
-        )
+        signs = last_result(lambda: "BEGIN CERTIFICATE" in leaf(part, agent, f"new-{len(part.outputs)}"))
+        sealed = (agent.data_dir / "raft/server-key.pem").read_bytes().startswith(b"weft sealed")
         part.check(
             f"{when}: signs, and its key is {'sealed' if is_sealed else 'in clear text'}",
             (signs, sealed),

@@ -19,7 +19,20 @@ from .ports import Ports
 from .upgrade import Upgrade
 
 JOURNEY = ["install", "label", "calls", "namespaces", "machine", "gateway", "proxies"]
-LONG = ["readiness", "identity", "resources", "annotations", "sync", "cni_config", "without_controller", "changes", "many_pods", "lose_servers", "reboot", "install_again"]
+LONG = [
+    "readiness",
+    "identity",
+    "resources",
+    "annotations",
+    "sync",
+    "cni_config",
+    "without_controller",
+    "changes",
+    "many_pods",
+    "lose_servers",
+    "reboot",
+    "install_again",
+]
 
 
 def main():
@@ -41,7 +54,11 @@ def main():
                 cluster.helm("install", "--create-namespace", "--set", "server.replicas=1,metrics.enabled=true")
                 steps = [Operation(cluster, report).run, Ports(cluster, report).run]
             if sys.argv[2:3] == ["upgrade"]:
-                steps = [lambda: Upgrade(cluster, report).run(pathlib.Path(sys.argv[3]), sys.argv[4], "--without-routing" not in sys.argv)]
+                steps = [
+                    lambda: Upgrade(cluster, report).run(
+                        pathlib.Path(sys.argv[3]), sys.argv[4], "--without-routing" not in sys.argv
+                    )
+                ]
             for step in steps:
                 step()
                 if report.failed:

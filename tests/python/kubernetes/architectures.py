@@ -34,7 +34,9 @@ class MixedArchitectures(Journey):
         root = self.cluster.folder / architecture
         root.mkdir(exist_ok=True)
         archive = self.release / f"weft-image-{self.version}-{architecture}.tar.gz"
-        subprocess.run(["bash", "-o", "pipefail", "-c", 'tar -xOf "$0" layer.tar | tar -x -C "$1"', archive, root], check=True)
+        subprocess.run(
+            ["bash", "-o", "pipefail", "-c", 'tar -xOf "$0" layer.tar | tar -x -C "$1"', archive, root], check=True
+        )
         return root
 
     def import_images(self):
@@ -58,35 +60,64 @@ class MixedArchitectures(Journey):
         flags = ["-n", "weft", "--create-namespace", "--wait", PATIENCE, "--set", f"image={self.image},{VALUES}"]
         cluster.on("control", "helm", "install", "weft", chart, *flags, check=True)
         cluster.rolled_out("shop", "deployment/web", "deployment/db")
-        emulated = {node: cluster.on(node, "pgrep", "--list-full", "--full", f"^/{QEMU}") for node in ("node1", "node2")}
+        emulated = {
+            node: cluster.on(node, "pgrep", "--list-full", "--full", f"^/{QEMU}") for node in ("node1", "node2")
+        }
         self.report.check("node1 runs native programs", emulated["node1"], "")
         self.now("node2 runs an arm64 server", emulated["node2"], "/arm64/weft agent")
         self.now("node2 runs the arm64 controller", emulated["node2"], "/arm64/weft-kubernetes")
         plugin = hashlib.sha256((self.unpack("amd64") / "weft-cni").read_bytes()).hexdigest()
-        self.now("node1 has the CNI plugin of its architecture", cluster.on("node1", "sha256sum", "/opt/cni/bin/weft-cni"), plugin)
+        self.now(
+            "node1 has the CNI plugin of its architecture",
+            cluster.on("node1", "sha256sum", "/opt/cni/bin/weft-cni"),
+            plugin,
+        )
 
     def replication(self):
         cluster = self.cluster
-        servers = {pod["spec"]["nodeName"]: pod["metadata"]["name"] for pod in cluster.pods("weft", "app.kubernetes.io/name=weft-server")}
+        servers = {
+            pod["spec"]["nodeName"]: pod["metadata"]["name"]
+            for pod in cluster.pods("weft", "app.kubernetes.io/name=weft-server")
+        }
         self.report.check("both nodes have a server", sorted(servers), ["node1", "node2"])
 
         def weft(node, *arguments):
             return cluster.kubectl("weft", "exec", servers[node], "--", "/weft", *arguments, check=False)
 
         for writer, reader in (("node1", "node2"), ("node2", "node1")):
-            self.soon(f"a write on {writer}", lambda node=writer: weft(node, "kv", "put", node, "replicated"), "Success")
-            self.soon(f"is in the state of {reader}", lambda node=reader, key=writer: weft(node, "kv", "get", "-stale", key), "replicated")
+            self.soon(
+                f"a write on {writer}", lambda node=writer: weft(node, "kv", "put", node, "replicated"), "Success"
+            )
+            self.soon(
+                f"is in the state of {reader}",
+                lambda node=reader, key=writer: weft(node, "kv", "get", "-stale", key),
+                "replicated",
+            )
 
     def calls(self):
         cluster = self.cluster
         cluster.kubectl("shop", "label", "namespace", "shop", "weft/mesh=enabled")
         self.soon("a call without an intention is denied", lambda: cluster.get("web", "db/"), CLOSED, 120)
-        cluster.apply("shop", resource("ServiceIntentions", "db", destination={"name": "db"}, sources=[{"name": "web", "action": "allow"}]))
-        self.soon("the call passes once the arm64 controller has written the intention", lambda: cluster.get("web", "db/"), "db-", 120)
+        cluster.apply(
+            "shop",
+            resource(
+                "ServiceIntentions", "db", destination={"name": "db"}, sources=[{"name": "web", "action": "allow"}]
+            ),
+        )
+        self.soon(
+            "the call passes once the arm64 controller has written the intention",
+            lambda: cluster.get("web", "db/"),
+            "db-",
+            120,
+        )
 
     def uninstall(self):
         self.cluster.helm("uninstall")
-        self.now("the uninstallation removes the CNI plugin", self.cluster.on("node1", "ls", "/opt/cni/bin/weft-cni"), "No such file")
+        self.now(
+            "the uninstallation removes the CNI plugin",
+            self.cluster.on("node1", "ls", "/opt/cni/bin/weft-cni"),
+            "No such file",
+        )
 
 
 def main():
@@ -97,7 +128,13 @@ def main():
         try:
             cluster.script("up")
             cluster.application_image("application:local")
-            for step in (scenario.import_images, scenario.install, scenario.replication, scenario.calls, scenario.uninstall):
+            for step in (
+                scenario.import_images,
+                scenario.install,
+                scenario.replication,
+                scenario.calls,
+                scenario.uninstall,
+            ):
                 step()
                 if report.failed:
                     sys.exit(1)

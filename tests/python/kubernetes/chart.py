@@ -21,11 +21,19 @@ K3S = ['"/var/lib/rancher/k3s/data/cni"', '"/var/lib/rancher/k3s/agent/etc/cni/n
 ALL_PODS = "uninstallHook=true,snapshots.schedule=@daily,snapshots.claimName=backups"
 # Values, the texts that they must produce, and those that they must not.
 CASES = [
-    ("platform=", [*USUAL, "ValidatingAdmissionPolicy"], ["ResourceQuota", "weft-uninstall", "metrics", "CronJob", "privileged"]),
+    (
+        "platform=",
+        [*USUAL, "ValidatingAdmissionPolicy"],
+        ["ResourceQuota", "weft-uninstall", "metrics", "CronJob", "privileged"],
+    ),
     ("platform=k3s", K3S, USUAL),
     ("platform=k3d,cni.binDir=/bin", ['"/bin"', K3S[1]], [K3S[0]]),
     ("platform=gke", ['"/home/kubernetes/bin"', USUAL[1], "ResourceQuota"], [USUAL[0]]),
-    ("platform=microk8s,cleanNodes=true", ["microk8s/current/opt/cni/bin", "microk8s/current/args/cni-network", "remove-cni"], [*USUAL, "post-delete"]),
+    (
+        "platform=microk8s,cleanNodes=true",
+        ["microk8s/current/opt/cni/bin", "microk8s/current/args/cni-network", "remove-cni"],
+        [*USUAL, "post-delete"],
+    ),
     ("platform=talos", USUAL, []),
     ("cni.netnsDir=/var/run/pods,uninstallHook=true", ["-namespaces=/run/pods", "post-delete"], ["/run/netns"]),
     ("nodes.holdPods=false", ["[nodes], verbs: [patch]"], ["ValidatingAdmissionPolicy"]),
@@ -34,7 +42,11 @@ CASES = [
     ("metrics.enabled=true", ['"prometheus.io/port":"20200"'], ["PodMonitor"]),
     ("metrics.enabled=true,metrics.podMonitor.enabled=true", ["PodMonitor"], ["prometheus.io"]),
 ]
-REFUSED = {"platform=k4s": "microk8s", "snapshots.schedule=@daily": "needs snapshots.claimName", "metrics.podMonitor.enabled=true": "needs metrics.enabled"}
+REFUSED = {
+    "platform=k4s": "microk8s",
+    "snapshots.schedule=@daily": "needs snapshots.claimName",
+    "metrics.podMonitor.enabled=true": "needs metrics.enabled",
+}
 # `helm upgrade --reuse-values` puts these in place of values.yaml.
 VALUES_OF_0_2 = {
     "imagePullSecrets": [],
@@ -53,7 +65,12 @@ VALUES_OF_0_2 = {
 
 
 def render(values, chart=CHART, check=True):
-    done = subprocess.run([HELM, "template", "weft", chart, "-n", "weft", "--set", f"image=weft:local,{values}"], text=True, capture_output=True, check=False)
+    done = subprocess.run(
+        [HELM, "template", "weft", chart, "-n", "weft", "--set", f"image=weft:local,{values}"],
+        text=True,
+        capture_output=True,
+        check=False,
+    )
     if check and done.returncode:
         raise RuntimeError(f"{values}: {done.stderr}")
     return done.stdout if check else done.stderr
@@ -69,17 +86,32 @@ def main():
     text = render(f"{ALL_PODS},imagePullPolicy=Never,podLabels.team=a,podAnnotations.note=b,agent.podLabels.team=c")
     containers, pods = text.count(" image: "), text.count(" containers:")
     report.check("all containers have the pull policy", text.count("imagePullPolicy: Never"), containers)
-    report.check("all pods have the labels and annotations", [text.count(part) for part in ('"note":"b"', '"team":"a"', '"team":"c"')], [pods, pods - 1, 1])
-    for values in (ALL_PODS, "cleanNodes=true,nodes.nodeSelector.pool=a,server.nodeSelector.pool=b,controller.nodeSelector.pool=c"):
+    report.check(
+        "all pods have the labels and annotations",
+        [text.count(part) for part in ('"note":"b"', '"team":"a"', '"team":"c"')],
+        [pods, pods - 1, 1],
+    )
+    for values in (
+        ALL_PODS,
+        "cleanNodes=true,nodes.nodeSelector.pool=a,server.nodeSelector.pool=b,controller.nodeSelector.pool=c",
+    ):
         text = render(values)
         selectors = [text.count('"kubernetes.io/os":"linux"'), text.count("kubernetes.io/arch")]
-        report.check(f"all pods select Linux nodes of any architecture, with {values}", selectors, [text.count(" containers:"), 0])
+        report.check(
+            f"all pods select Linux nodes of any architecture, with {values}",
+            selectors,
+            [text.count(" containers:"), 0],
+        )
     with tempfile.TemporaryDirectory() as folder:
         earlier = shutil.copytree(CHART, pathlib.Path(folder, "weft"))
         (earlier / "values.yaml").write_text(json.dumps(VALUES_OF_0_2))
         for values in ("logLevel=info", f"{ALL_PODS},platform=gke,metrics.enabled=true"):
             differences = set(render(values).splitlines()) ^ set(render(values, earlier).splitlines())
-            report.check(f"the values of 0.1 get the new defaults, with {values}", [line for line in differences if "resources: {" not in line], [])
+            report.check(
+                f"the values of 0.1 get the new defaults, with {values}",
+                [line for line in differences if "resources: {" not in line],
+                [],
+            )
     sys.exit(bool(report.failed))
 
 

@@ -18,7 +18,12 @@ PATIENCE = "--timeout=400s"
 def pod_spec(account, node=None, command=("serve",)):
     container = {"name": "app", "image": "application:local", "args": list(command)}
     if command == ("serve",):
-        container["readinessProbe"] = {"httpGet": {"port": 8000, "path": "/ready"}, "periodSeconds": 1, "timeoutSeconds": 10, "failureThreshold": 2}
+        container["readinessProbe"] = {
+            "httpGet": {"port": 8000, "path": "/ready"},
+            "periodSeconds": 1,
+            "timeoutSeconds": 10,
+            "failureThreshold": 2,
+        }
         container["ports"] = [{"containerPort": 8001}]
     return {"serviceAccountName": account, "containers": [container]} | ({"nodeName": node} if node else {})
 
@@ -37,7 +42,12 @@ def workload(name, node=None, replicas=1, metadata=None, service_type="ClusterIP
     ports = [{"name": "http", "port": 80, "targetPort": 8000}, {"name": "echo", "port": 5432}]
     return [
         manifest("ServiceAccount", name),
-        manifest("Deployment", name, "apps/v1", spec={"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template}),
+        manifest(
+            "Deployment",
+            name,
+            "apps/v1",
+            spec={"replicas": replicas, "selector": {"matchLabels": {"app": name}}, "template": template},
+        ),
         manifest("Service", name, spec={"type": service_type, "selector": {"app": name}, "ports": ports}),
     ]
 
@@ -58,7 +68,11 @@ class KubeCluster:
     def application_image(self, name, *programs):
         files = self.folder / name.split(":")[0]
         copy = '. tools/docker.sh; docker_copy_programs "$0" /usr/bin/python3 "${@:2}"; tar -c --exclude=test --exclude="config-*" /usr/lib/python3.*/ 2>/dev/null | tar -x -C "$0"'
-        subprocess.run(["bash", "-ec", f'{copy}; install -d -m1777 "$0/tmp"; cp "$1" "$0"', files, APPLICATION, *programs], cwd=ROOT, check=True)
+        subprocess.run(
+            ["bash", "-ec", f'{copy}; install -d -m1777 "$0/tmp"; cp "$1" "$0"', files, APPLICATION, *programs],
+            cwd=ROOT,
+            check=True,
+        )
         self.script("image", name, files, "/usr/bin/python3", "/application.py")
 
     def command(self, host, *arguments):
@@ -66,7 +80,15 @@ class KubeCluster:
 
     def on(self, host, *arguments, text=None, check=False):
         """All that a command prints."""
-        done = subprocess.run(self.command(host, *arguments), input=text or "", text=True, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, timeout=450, check=False)
+        done = subprocess.run(
+            self.command(host, *arguments),
+            input=text or "",
+            text=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            timeout=450,
+            check=False,
+        )
         if check and done.returncode:
             raise RuntimeError(f"{arguments}: {done.stdout}")
         return done.stdout.strip()
@@ -75,7 +97,9 @@ class KubeCluster:
         return self.on("control", "kubectl", "-n", namespace, *arguments, **({"check": True} | options))
 
     def apply(self, namespace, *manifests):
-        self.kubectl(namespace, "apply", "-f", "-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": manifests}))
+        self.kubectl(
+            namespace, "apply", "-f", "-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": manifests})
+        )
 
     def namespace(self, name, mesh=None):
         self.apply(name, manifest("Namespace", name, metadata={"labels": {"weft/mesh": mesh} if mesh else {}}))
@@ -87,7 +111,9 @@ class KubeCluster:
 
     def helm(self, verb, *arguments, check=True):
         chart = [ROOT / "deploy/helm/weft", "--set", "image=weft:local"] if verb != "uninstall" else []
-        return self.on("control", "helm", verb, "weft", *chart, "-n", "weft", "--wait", PATIENCE, *arguments, check=check)
+        return self.on(
+            "control", "helm", verb, "weft", *chart, "-n", "weft", "--wait", PATIENCE, *arguments, check=check
+        )
 
     def weft(self, *arguments, **options):
         return self.kubectl("weft", "exec", "-i", "weft-server-0", "--", "/weft", *arguments, **options)
@@ -116,15 +142,28 @@ class KubeCluster:
         return self.on("control", *self.in_pod(app), "-c", code, check=True)
 
     def events(self, namespace):
-        return self.kubectl(namespace, "get", "events", "--field-selector=type=Warning", "-o", r"jsonpath={range .items[*]}{.involvedObject.name} {.reason} {.message}{'\n'}{end}")
+        return self.kubectl(
+            namespace,
+            "get",
+            "events",
+            "--field-selector=type=Warning",
+            "-o",
+            r"jsonpath={range .items[*]}{.involvedObject.name} {.reason} {.message}{'\n'}{end}",
+        )
 
     @contextlib.contextmanager
     def meanwhile(self, place, tool, *arguments):
         """Runs a tool of the application in a pod or on a node. Yields a list that has its output afterwards."""
         name, printed, is_node = f"weft-test-{uuid.uuid4()}", [], place in NODES
-        host, python, program = (place, ["/usr/bin/python3"], APPLICATION) if is_node else ("control", self.in_pod(place), "/application.py")
+        host, python, program = (
+            (place, ["/usr/bin/python3"], APPLICATION)
+            if is_node
+            else ("control", self.in_pod(place), "/application.py")
+        )
         command = self.command(host, *python, program, tool, name, *arguments)
-        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as running:
+        with subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
+        ) as running:
             first = running.stdout.readline()
             try:
                 assert first == "calling\n", first + running.stdout.read()
@@ -137,12 +176,32 @@ class KubeCluster:
     def start_machine(self):
         """Starts the agent of the machine `vm`; it ends with the cluster."""
         flags = f"-join-token-file={self.folder}/vm.token -data-dir={self.folder}/vm -hcl='leave_on_terminate = false'"
-        self.on("vm", "bash", "-c", f"setsid {self.program} agent {flags} >>{self.folder}/vm.log 2>&1 </dev/null & echo $! >{self.folder}/vm.pid", check=True)
+        self.on(
+            "vm",
+            "bash",
+            "-c",
+            f"setsid {self.program} agent {flags} >>{self.folder}/vm.log 2>&1 </dev/null & echo $! >{self.folder}/vm.pid",
+            check=True,
+        )
 
     def dig(self, name):
         return self.on("vm", "dig", "+short", "+time=2", "@127.0.0.1", "-p", "8600", name).split()
 
     def print_state(self):
-        print(self.kubectl("weft", "get", "pods", "-A", "-o", "wide", check=False), self.events("weft"), self.events("shop"), sep="\n")
-        logs = ["logs", "-l", "app.kubernetes.io/part-of=weft", "--all-containers", "--prefix", "--tail=12", "--max-log-requests=30", "--ignore-errors"]
+        print(
+            self.kubectl("weft", "get", "pods", "-A", "-o", "wide", check=False),
+            self.events("weft"),
+            self.events("shop"),
+            sep="\n",
+        )
+        logs = [
+            "logs",
+            "-l",
+            "app.kubernetes.io/part-of=weft",
+            "--all-containers",
+            "--prefix",
+            "--tail=12",
+            "--max-log-requests=30",
+            "--ignore-errors",
+        ]
         print(self.kubectl("weft", *logs, check=False))

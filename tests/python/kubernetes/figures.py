@@ -35,7 +35,9 @@ class Figures:
         self.cluster = cluster
 
     def process_files(self, node, command, name):
-        return self.cluster.on(node, "bash", "-c", f'for process in $(pgrep -f "^{command}"); do cat /proc/$process/{name}; done').splitlines()
+        return self.cluster.on(
+            node, "bash", "-c", f'for process in $(pgrep -f "^{command}"); do cat /proc/$process/{name}; done'
+        ).splitlines()
 
     def kib(self, node, command, field):
         return [int(line.split()[1]) for line in self.process_files(node, command, "status") if line.startswith(field)]
@@ -49,11 +51,16 @@ class Figures:
         before = [self.proxy_seconds(node) for node in NODES]
         count, median = self.cluster.run("web", "load", "quick", LOAD_SECONDS).split()
         used = [round((self.proxy_seconds(node) - was) / LOAD_SECONDS, 3) for node, was in zip(NODES, before)]
-        print(f"{name}: {count} requests, median {median} µs; cores of both proxies {used}, resident KiB {[self.kib(node, '/weft proxy', 'VmRSS') for node in NODES]}", flush=True)
+        print(
+            f"{name}: {count} requests, median {median} µs; cores of both proxies {used}, resident KiB {[self.kib(node, '/weft proxy', 'VmRSS') for node in NODES]}",
+            flush=True,
+        )
 
     def start_milliseconds(self, namespace, number):
         began, name = time.time(), f"start-{number}"
-        self.cluster.apply(namespace, manifest("Pod", name, spec=pod_spec("default", "node1", ("now",)) | {"restartPolicy": "Never"}))
+        self.cluster.apply(
+            namespace, manifest("Pod", name, spec=pod_spec("default", "node1", ("now",)) | {"restartPolicy": "Never"})
+        )
         self.cluster.kubectl(namespace, "wait", "--for=jsonpath={.status.phase}=Succeeded", f"pod/{name}", PATIENCE)
         return round((float(self.cluster.kubectl(namespace, "logs", name)) - began) * 1000)
 
@@ -68,24 +75,55 @@ class Figures:
         cluster = self.cluster
 
         def send(*arguments, objects):
-            cluster.kubectl("large", *arguments, "-f", "-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+            cluster.kubectl(
+                "large", *arguments, "-f", "-", text=json.dumps({"apiVersion": "v1", "kind": "List", "items": objects})
+            )
 
         cluster.namespace("large", "enabled")
         send("create", objects=[manifest("Node", f"spare-{number}") for number in range(20)])
-        send("create", objects=[manifest("Service", f"s{number}", spec={"selector": {"app": f"s{number}"}, "clusterIP": "None", "ports": [{"port": 80}]}) for number in range(1000)])
+        send(
+            "create",
+            objects=[
+                manifest(
+                    "Service",
+                    f"s{number}",
+                    spec={"selector": {"app": f"s{number}"}, "clusterIP": "None", "ports": [{"port": 80}]},
+                )
+                for number in range(1000)
+            ],
+        )
         spec = pod_spec("default") | {"tolerations": [{"operator": "Exists"}]}
-        pods = [manifest("Pod", f"p{number}", metadata={"labels": {"app": f"s{number // 2}"}}, spec=spec | {"nodeName": f"spare-{number % 20}"}) for number in range(2000)]
+        pods = [
+            manifest(
+                "Pod",
+                f"p{number}",
+                metadata={"labels": {"app": f"s{number // 2}"}},
+                spec=spec | {"nodeName": f"spare-{number % 20}"},
+            )
+            for number in range(2000)
+        ]
         send("create", objects=pods)
         for number, pod in enumerate(pods):
-            pod["status"] = {"phase": "Running", "hostIP": "192.0.2.1", "podIPs": [{"ip": f"10.245.{number // 200}.{number % 200 + 1}"}], "conditions": [{"type": "Ready", "status": "True"}]}
+            pod["status"] = {
+                "phase": "Running",
+                "hostIP": "192.0.2.1",
+                "podIPs": [{"ip": f"10.245.{number // 200}.{number % 200 + 1}"}],
+                "conditions": [{"type": "Ready", "status": "True"}],
+            }
         send("apply", "--server-side", "--force-conflicts", "--subresource=status", objects=pods)
         until(lambda: "s999" in cluster.weft("catalog", "services").split(), seconds=300)
-        print("resident KiB of the controllers with 1,000 Services and 2,000 pods:", [self.kib(node, "/weft-kubernetes controller", "VmRSS") for node in NODES], flush=True)
+        print(
+            "resident KiB of the controllers with 1,000 Services and 2,000 pods:",
+            [self.kib(node, "/weft-kubernetes controller", "VmRSS") for node in NODES],
+            flush=True,
+        )
 
     def measure(self):
         cluster, quick, idle = self.cluster, workload("quick", "node2"), workload("idle", "node2", replicas=0)
         quick[1]["spec"]["template"]["spec"] = pod_spec("quick", "node2", ("serve_quickly",))
-        idle[1]["spec"]["template"]["spec"]["containers"] = [{"name": "app", "image": "busybox:local", "args": ["sleep", "1d"]}]
+        idle[1]["spec"]["template"]["spec"]["containers"] = [
+            {"name": "app", "image": "busybox:local", "args": ["sleep", "1d"]}
+        ]
         cluster.namespace("shop")
         cluster.namespace("plain")
         cluster.apply("shop", *workload("web", "node1"), *workload("db", "node2"), *quick, *idle)
@@ -100,12 +138,32 @@ class Figures:
         cluster.apply("shop", resource("ServiceDefaults", "quick", protocol="http"))
         cluster.kubectl("shop", "wait", "--for=condition=Synced", "servicedefaults/quick", PATIENCE)
         self.load("HTTP")
-        times = [[self.start_milliseconds(namespace, number) for namespace in ("shop", "plain")] for number in range(SAMPLES)]
-        print("median ms until a new pod runs, with and without the mesh:", [statistics.median(column) for column in zip(*times)], flush=True)
-        command = cluster.command("node1", "/usr/bin/python3", "-c", READINESS, cluster.pods("shop", "app=db")[0]["metadata"]["name"], 2 * SAMPLES)
-        print("ms from readiness to another node's agent:", sorted(map(int, subprocess.check_output(command, timeout=300).split())), flush=True)
+        times = [
+            [self.start_milliseconds(namespace, number) for namespace in ("shop", "plain")] for number in range(SAMPLES)
+        ]
+        print(
+            "median ms until a new pod runs, with and without the mesh:",
+            [statistics.median(column) for column in zip(*times)],
+            flush=True,
+        )
+        command = cluster.command(
+            "node1",
+            "/usr/bin/python3",
+            "-c",
+            READINESS,
+            cluster.pods("shop", "app=db")[0]["metadata"]["name"],
+            2 * SAMPLES,
+        )
+        print(
+            "ms from readiness to another node's agent:",
+            sorted(map(int, subprocess.check_output(command, timeout=300).split())),
+            flush=True,
+        )
         few = self.idle_pods(10)
-        print(f"KiB of anonymous memory in agent, proxy and helper for each idle pod, from 10 to 60: {(self.idle_pods(60) - few) / 50:.0f}", flush=True)
+        print(
+            f"KiB of anonymous memory in agent, proxy and helper for each idle pod, from 10 to 60: {(self.idle_pods(60) - few) / 50:.0f}",
+            flush=True,
+        )
         cluster.kubectl("shop", "delete", "deployment/idle")
         cluster.kubectl("shop", "label", "namespace", "shop", "weft/mesh-")
         until(lambda: "web-" in cluster.get("db", "web/"))

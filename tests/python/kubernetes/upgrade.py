@@ -28,7 +28,11 @@ class Upgrade(Journey):
 
     def install_earlier(self, program, commit):
         folder = self.cluster.folder
-        subprocess.run(["bash", "-ec", 'git -c safe.directory="$PWD" archive "$0" deploy/helm | tar -x -C "$1"', commit, folder], cwd=ROOT, check=True)
+        subprocess.run(
+            ["bash", "-ec", 'git -c safe.directory="$PWD" archive "$0" deploy/helm | tar -x -C "$1"', commit, folder],
+            cwd=ROOT,
+            check=True,
+        )
         subprocess.run([ROOT / "deploy/image/collect.sh", program.parent, folder / "earlier"], check=True)
         self.cluster.script("image", "weft:earlier", folder / "earlier", "/weft")
         self.helm("install", "weft", folder / "deploy/helm/weft", "--create-namespace", "--set", "image=weft:earlier")
@@ -43,9 +47,16 @@ class Upgrade(Journey):
     def under_calls(self, name, change, has_routing):
         cluster, pod = self.cluster, self.cluster.address("db")
         self.follow_agents(name)
-        with cluster.meanwhile("web", "keep_calling", "db", "db/") as by_service, cluster.meanwhile("web", "keep_calling", pod, f"{pod}:8001/") as by_address:
+        with (
+            cluster.meanwhile("web", "keep_calling", "db", "db/") as by_service,
+            cluster.meanwhile("web", "keep_calling", pod, f"{pod}:8001/") as by_address,
+        ):
             change()
             cluster.rolled_out("weft", *PARTS)
-            self.soon(f"the records follow the {name}", lambda: ROUTING in cluster.weft("kv", "get", "-keys", ROUTING), str(has_routing))
+            self.soon(
+                f"the records follow the {name}",
+                lambda: ROUTING in cluster.weft("kv", "get", "-keys", ROUTING),
+                str(has_routing),
+            )
             self.now("a new connection works", cluster.run("web", "greeting", pod), "hello")
         self.report.check(f"no call fails during the {name}", by_service + by_address, ["enough calls"] * 2)

@@ -74,7 +74,10 @@ class WeftBuild:
 
     def run(self, agent, *arguments):
         """Runs an operator's command with this build's CLI."""
-        environment = agent.environment | {"WEFT_HTTP_ADDR": f"{agent.address}:8500", "WEFT_HTTP_TOKEN": agent.api.token}
+        environment = agent.environment | {
+            "WEFT_HTTP_ADDR": f"{agent.address}:8500",
+            "WEFT_HTTP_TOKEN": agent.api.token,
+        }
         return output_of(self.program, *arguments, env=environment)
 
     def expect_process(self, what, pid):
@@ -117,7 +120,11 @@ class MixedCluster(Cluster):
     def expect_architecture(self, agent):
         build = self.builds[agent]
         build.expect_process(agent.node, agent.process.pid)
-        expect(f"architecture that {agent.node} reports", agent.api.get("/agent/self")["Stats"]["runtime"]["arch"], build.architecture)
+        expect(
+            f"architecture that {agent.node} reports",
+            agent.api.get("/agent/self")["Stats"]["runtime"]["arch"],
+            build.architecture,
+        )
 
     def wait_for_voters(self):
         def voters():
@@ -127,11 +134,15 @@ class MixedCluster(Cluster):
         wait_for("all servers as voters", voters, len(self.servers))
 
     def make_leader(self, server):
-        peer = next(row for row in server.api.get("/operator/raft/configuration")["Servers"] if row["Node"] == server.node)
+        peer = next(
+            row for row in server.api.get("/operator/raft/configuration")["Servers"] if row["Node"] == server.node
+        )
         if not peer["Leader"]:
             self.builds[server].run(server, "operator", "raft", "transfer-leader", f"-id={peer['ID']}")
         for agent in self.agents.values():
-            wait_for(f"{server.node} as leader", functools.partial(agent.api.try_get, "/status/leader"), peer["Address"])
+            wait_for(
+                f"{server.node} as leader", functools.partial(agent.api.try_get, "/status/leader"), peer["Address"]
+            )
 
 
 class MeshScenario:
@@ -148,15 +159,23 @@ class MeshScenario:
         expect("number of agents by gossip key", list(keyring["Keys"].values()), [len(cluster.agents)])
         for agent in cluster.agents.values():
             tls = agent.api.get("/agent/self")["DebugConfig"]["TLS"]["InternalRPC"]
-            expect(f"{agent.node} verifies TLS", all(tls[f"Verify{part}"] for part in ("Incoming", "Outgoing", "ServerHostname")), True)
+            expect(
+                f"{agent.node} verifies TLS",
+                all(tls[f"Verify{part}"] for part in ("Incoming", "Outgoing", "ServerHostname")),
+                True,
+            )
             for token in ("", cluster.token_of("reader")):
                 expect_forbidden(Api(agent.address, token), "/kv/forbidden")
         # OpenSSL is an independent peer: two builds of the same TLS library could share a mistake.
         keys = cluster.folder / f"{cluster.name}.keys"
         context = ssl.create_default_context(cafile=keys / "consul-agent-ca.pem")
-        context.load_cert_chain(keys / f"{cluster.name}-cli-consul-0.pem", keys / f"{cluster.name}-cli-consul-0-key.pem")
+        context.load_cert_chain(
+            keys / f"{cluster.name}-cli-consul-0.pem", keys / f"{cluster.name}-cli-consul-0-key.pem"
+        )
         for server in cluster.servers:
-            with contextlib.closing(http.client.HTTPSConnection(server.address, 8501, timeout=SOON, context=context)) as connection:
+            with contextlib.closing(
+                http.client.HTTPSConnection(server.address, 8501, timeout=SOON, context=context)
+            ) as connection:
                 connection.request("GET", "/v1/status/leader")
                 expect(f"HTTPS status of {server.node}", connection.getresponse().status, 200)
 
@@ -173,7 +192,11 @@ class MeshScenario:
         with self.signed_by(arm64_server, 2):
             for source, target in self.directions:
                 upstreams = [
-                    {"DestinationName": echo_name(protocol, target), "LocalBindAddress": source.address, "LocalBindPort": port}
+                    {
+                        "DestinationName": echo_name(protocol, target),
+                        "LocalBindAddress": source.address,
+                        "LocalBindPort": port,
+                    }
                     for protocol, port in UPSTREAM_PORTS.items()
                 ]
                 self.register(source, caller_name(source), 8082, upstreams)
@@ -201,7 +224,9 @@ class MeshScenario:
         for source, target in self.directions:
             for protocol in SERVICE_PORTS:
                 sources = [{"Name": caller_name(source), "Action": action}]
-                self.cluster.operator().put("/config", {"Kind": "service-intentions", "Name": echo_name(protocol, target), "Sources": sources})
+                self.cluster.operator().put(
+                    "/config", {"Kind": "service-intentions", "Name": echo_name(protocol, target), "Sources": sources}
+                )
 
     def check_calls(self):
         """Small calls wait for the configuration to arrive. The large calls get a single attempt."""
@@ -210,14 +235,22 @@ class MeshScenario:
             wait_for(f"HTTP call {route}", functools.partial(probe, call_http, source), (200, b"ping"))
             wait_for(f"TCP call {route}", functools.partial(probe, call_tcp, source), b"ping")
             status, body = call_http(source, PAYLOAD)
-            expect(f"HTTP status, length and equality {route}", (status, len(body), body == PAYLOAD), (200, len(PAYLOAD), True))
+            expect(
+                f"HTTP status, length and equality {route}",
+                (status, len(body), body == PAYLOAD),
+                (200, len(PAYLOAD), True),
+            )
             body = call_tcp(source, PAYLOAD)
             expect(f"TCP length and equality {route}", (len(body), body == PAYLOAD), (len(PAYLOAD), True))
             self.cluster.builds[source].expect_process(f"the proxy process of {source.node}", proxy_pid(source))
 
     def check_denied_calls(self):
         for source, _ in self.directions:
-            wait_for(f"HTTP 403 for {source.node}", functools.partial(probe, call_http, source), lambda result: result and result[0] == 403)
+            wait_for(
+                f"HTTP 403 for {source.node}",
+                functools.partial(probe, call_http, source),
+                lambda result: result and result[0] == 403,
+            )
             wait_for(f"closed TCP connection for {source.node}", functools.partial(probe, call_tcp, source), b"")
 
     def check_dns(self):
@@ -227,8 +260,22 @@ class MeshScenario:
             name = f"{echo_name('http', target)}.service.consul"
             for address, port in listeners:
                 # Without IP_PKTINFO, a wildcard socket would respond from 127.0.0.1, and dig would discard the response.
-                dig = ("dig", "-r", "+short", "+tries=1", f"+time={SOON}", "-b", "127.0.0.1", f"@{address}", "-p", str(port), name)
-                wait_for(f"{name} at {address}:{port} over TCP", functools.partial(output_of, *dig, "+tcp"), target.address)
+                dig = (
+                    "dig",
+                    "-r",
+                    "+short",
+                    "+tries=1",
+                    f"+time={SOON}",
+                    "-b",
+                    "127.0.0.1",
+                    f"@{address}",
+                    "-p",
+                    str(port),
+                    name,
+                )
+                wait_for(
+                    f"{name} at {address}:{port} over TCP", functools.partial(output_of, *dig, "+tcp"), target.address
+                )
                 expect(f"{name} at {address}:{port} over UDP", output_of(*dig, "+notcp", "+ignore"), target.address)
 
     def swap_architectures(self, builds):
@@ -285,7 +332,11 @@ def run_mesh(folder, builds):
 
 def run_log_store(backend, folder, builds):
     """Each cluster has a single server, because replication from a peer could hide a misread data directory."""
-    settings = {"raft_logstore": {"backend": backend}, "raft_snapshot_threshold": RAFT_SNAPSHOT_THRESHOLD, "raft_snapshot_interval": "1s"}
+    settings = {
+        "raft_logstore": {"backend": backend},
+        "raft_snapshot_threshold": RAFT_SNAPSHOT_THRESHOLD,
+        "raft_snapshot_interval": "1s",
+    }
     for number, (writer, reader) in enumerate((builds, builds[::-1]), 1):
         with MixedCluster(folder, f"dc{number}", number, {"s1": writer}, **settings) as cluster:
             cluster.start_all()
@@ -336,7 +387,10 @@ def populate(api):
     service = {"Service": "database", "Port": 65535, "Tags": ["primary"], "Weights": {"Passing": 7, "Warning": 1}}
     check = {"Name": "replication", "Status": "warning", "ServiceID": "database", "Output": "lag ≥ 1 s"}
     api.put("/catalog/register", {"Node": "external", "Address": "127.0.93.200", "Service": service, "Check": check})
-    api.put("/catalog/register?ns=staging", {"Node": "external", "Address": "127.0.93.200", "Service": {"Service": "database", "Port": 1}})
+    api.put(
+        "/catalog/register?ns=staging",
+        {"Node": "external", "Address": "127.0.93.200", "Service": {"Service": "database", "Port": 1}},
+    )
     session = api.put("/session/create", {"Node": "external", "NodeChecks": [], "LockDelay": "1500ms"})["ID"]
     expect("the lock is acquired", api.put(f"/kv/app/lock?acquire={session}"), True)
     subsets = {name: {"Filter": f"Service.Meta.version == {name}"} for name in ("v1", "v2")}
@@ -410,7 +464,9 @@ def serving(address, port, handler):
 
 
 def call_http(agent, payload):
-    with contextlib.closing(http.client.HTTPConnection(agent.address, UPSTREAM_PORTS["http"], timeout=SOON)) as connection:
+    with contextlib.closing(
+        http.client.HTTPConnection(agent.address, UPSTREAM_PORTS["http"], timeout=SOON)
+    ) as connection:
         connection.request("POST", "/", payload)
         response = connection.getresponse()
         return response.status, response.read()
@@ -419,7 +475,10 @@ def call_http(agent, payload):
 def call_tcp(agent, payload):
     """Returns the bytes that arrive before the connection ends. Sends concurrently, because the echo would fill the buffers."""
     received = bytearray()
-    with socket.create_connection((agent.address, UPSTREAM_PORTS["tcp"]), SOON) as connection, ThreadPoolExecutor(1) as sender:
+    with (
+        socket.create_connection((agent.address, UPSTREAM_PORTS["tcp"]), SOON) as connection,
+        ThreadPoolExecutor(1) as sender,
+    ):
         sender.submit(connection.sendall, payload)
         with contextlib.suppress(ConnectionResetError):
             while len(received) < len(payload) and (chunk := connection.recv(65536)):
@@ -456,7 +515,9 @@ def counter(agent, name):
 def output_of(*command, **options):
     result = subprocess.run(command, capture_output=True, text=True, check=False, **options)
     if result.returncode:
-        raise RuntimeError(f"{' '.join(map(str, command))}: exit code {result.returncode}: {result.stdout}{result.stderr}")
+        raise RuntimeError(
+            f"{' '.join(map(str, command))}: exit code {result.returncode}: {result.stdout}{result.stderr}"
+        )
     return result.stdout.strip()
 
 
@@ -491,16 +552,23 @@ def in_thread(step, builds):
 
 
 def main():
-    steps = {"mesh": run_mesh, "snapshots": run_snapshots} | {store: functools.partial(run_log_store, store) for store in ("wal", "sled")}
+    steps = {"mesh": run_mesh, "snapshots": run_snapshots} | {
+        store: functools.partial(run_log_store, store) for store in ("wal", "sled")
+    }
     parser = argparse.ArgumentParser(description="x86-64 and arm64 agents in one cluster.")
     parser.add_argument("weft", type=pathlib.Path, help="the x86-64 program")
     parser.add_argument("arm64_weft", type=pathlib.Path, help="the static arm64 program")
     parser.add_argument("steps", nargs="*", help=f"any of {', '.join(steps)}; all by default")
-    parser.add_argument("--both-amd64", action="store_true", help="both programs are x86-64: shows whether a failure depends on arm64")
+    parser.add_argument(
+        "--both-amd64", action="store_true", help="both programs are x86-64: shows whether a failure depends on arm64"
+    )
     options = parser.parse_args()
     if unknown := set(options.steps) - set(steps):
         parser.error(f"unknown steps: {', '.join(sorted(unknown))}")
-    builds = (WeftBuild(options.weft.resolve(), "amd64"), WeftBuild(options.arm64_weft.resolve(), "amd64" if options.both_amd64 else "arm64"))
+    builds = (
+        WeftBuild(options.weft.resolve(), "amd64"),
+        WeftBuild(options.arm64_weft.resolve(), "amd64" if options.both_amd64 else "arm64"),
+    )
     for build in builds:
         if not build.program.is_file() or architecture_of(build.program) != build.architecture:
             parser.error(f"{build.program} is not an {build.architecture} program")

@@ -209,7 +209,9 @@ class Mesh:
         self.cluster.services[web] = [Service("shop", definition=sidecar).define(web.address, 8081)]
         for apps in self.apps:
             self.cluster.services[apps] = [Service(name).define(apps.address, port) for name, port in PORTS.items()]
-        self.orders, self.ledger = [WebClient(web.address, port, name) for port, name in enumerate(PORTS, UPSTREAMS_FROM)]
+        self.orders, self.ledger = [
+            WebClient(web.address, port, name) for port, name in enumerate(PORTS, UPSTREAMS_FROM)
+        ]
 
     async def configure(self) -> None:
         denied = {"Kind": "service-intentions", "Name": "ledger", "Sources": [{"Name": "shop", "Action": "deny"}]}
@@ -423,7 +425,9 @@ async def autonomy(folder: pathlib.Path, options: argparse.Namespace) -> str:
                 await reach("warning", lambda agent=machine.agent: check_certificates(agent), is_warning)
             mesh.cluster.start(server)
             await reach("complete cluster", mesh.cluster.is_complete)
-            await reach("renewed certificates", mesh.serials, lambda now: len(now) == len(serials) and not now & serials)
+            await reach(
+                "renewed certificates", mesh.serials, lambda now: len(now) == len(serials) and not now & serials
+            )
             await reach("equal catalog", lambda: server.get("/catalog/services"), lambda now: now == services)
             await reach("healthy instances", lambda: server.get("/health/connect/orders?passing"), mesh.is_complete)
         return f"{options.hours} h without servers: {clients.figures()}; all certificates renewed"
@@ -461,7 +465,9 @@ async def expiry(folder: pathlib.Path, _options: argparse.Namespace) -> str:
         mesh.clock.set(LIFETIME_HOURS + 8)
 
         async def refusal(reason: str) -> str:
-            return await reach("refusal", lambda: describe(mesh.orders), lambda text: reason in text and "expired" in text)
+            return await reach(
+                "refusal", lambda: describe(mesh.orders), lambda text: reason in text and "expired" in text
+            )
 
         # The proxies are connected with each other already.
         refusals = [await refusal("proxy.identity")]

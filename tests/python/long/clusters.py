@@ -207,7 +207,9 @@ async def away(folder, options):
                 server.kill()
             end, reads = time.monotonic() + options.minutes * 60, 0
             while time.monotonic() < end:
-                await asyncio.gather(*[read_import(agent, peers.orders.address) for agent in peers.west.agents.values()])
+                await asyncio.gather(
+                    *[read_import(agent, peers.orders.address) for agent in peers.west.agents.values()]
+                )
                 reads += 1
                 await asyncio.sleep(0.5)
         text = f"{options.minutes:g} min without servers: {load.figures()}; {reads} reads by API and DNS at each agent"
@@ -255,7 +257,9 @@ async def roots(folder, options):
     """The root certificate is rotated in the primary one of three datacenters."""
     names = ["dc1", "dc2", "dc3"]
     settings = {"primary_datacenter": "dc1", "connect": SHORT_LEAVES}
-    clusters = [new_cluster(folder, name, number, ["s1"], plain=True, **settings) for number, name in enumerate(names, 3)]
+    clusters = [
+        new_cluster(folder, name, number, ["s1"], plain=True, **settings) for number, name in enumerate(names, 3)
+    ]
     primary = clusters[0].agents["s1"]
     targets = []
     async with contextlib.AsyncExitStack() as stack:
@@ -345,7 +349,9 @@ async def primary(folder, options):
     """The primary datacenter is away for several lives of the leaf certificates in the others."""
     names = ["dc1", "dc2", "dc3"]
     settings = {"primary_datacenter": "dc1", "connect": SHORT_LEAVES}
-    clusters = [new_cluster(folder, name, number, ["s1"], plain=True, **settings) for number, name in enumerate(names, 3)]
+    clusters = [
+        new_cluster(folder, name, number, ["s1"], plain=True, **settings) for number, name in enumerate(names, 3)
+    ]
     first, *others = [cluster.agents["s1"] for cluster in clusters]
     async with contextlib.AsyncExitStack() as stack:
         for cluster, called in ((clusters[1], "dc3"), (clusters[2], "dc2")):

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Disks that lose power, lie or fill up: file systems on loop images, which only root may mount.
 
-    disk_faults.py append FILE COUNT              appends to FILE and syncs, again and again; COUNT has the number
-    disk_faults.py without-syncs PROGRAM [ARG...] runs a program whose syncs succeed and do nothing"""
+disk_faults.py append FILE COUNT              appends to FILE and syncs, again and again; COUNT has the number
+disk_faults.py without-syncs PROGRAM [ARG...] runs a program whose syncs succeed and do nothing"""
 
 import asyncio
 import contextlib
@@ -202,7 +202,12 @@ def without_syncs(command: list[str]) -> list[str]:
 
 
 class FilterInstruction(ctypes.Structure):
-    _fields_ = (("code", ctypes.c_uint16), ("jump", ctypes.c_uint8), ("otherwise", ctypes.c_uint8), ("value", ctypes.c_uint32))
+    _fields_ = (
+        ("code", ctypes.c_uint16),
+        ("jump", ctypes.c_uint8),
+        ("otherwise", ctypes.c_uint8),
+        ("value", ctypes.c_uint32),
+    )
 
 
 class FilterProgram(ctypes.Structure):
@@ -217,7 +222,9 @@ def ignore_syncs() -> None:
     lines = [(LOAD, 0, 0, 0), *jumps, (RETURN, 0, 0, ALLOW), (RETURN, 0, 0, SUCCEED)]
     program = FilterProgram(len(lines), (FilterInstruction * len(lines))(*lines))
     libc = ctypes.CDLL(None, use_errno=True)
-    if libc.prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) or libc.prctl(PR_SET_SECCOMP, SECCOMP_MODE_FILTER, ctypes.byref(program)):
+    if libc.prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) or libc.prctl(
+        PR_SET_SECCOMP, SECCOMP_MODE_FILTER, ctypes.byref(program)
+    ):
         raise OSError(ctypes.get_errno(), "cannot filter system calls")
 
 

@@ -146,7 +146,9 @@ class DiskServer:
                 problem = f"{status} {body.decode()}"
             await asyncio.sleep(PAUSE_SECONDS)
         problem = "it has ended" if self.has_ended() else f"the last response is {problem}"
-        raise FailedStart(f"{self.name} does not respond, {problem}; its log ends with:\n{self.log.read_text()[-2000:]}")
+        raise FailedStart(
+            f"{self.name} does not respond, {problem}; its log ends with:\n{self.log.read_text()[-2000:]}"
+        )
 
     def is_writing_snapshot(self) -> bool:
         return any(name.startswith("tmp-") for name in os.listdir(self.raft / "snapshots"))
@@ -344,7 +346,9 @@ class DiskCluster:
 
 async def cut_power(cluster: DiskCluster, number: int) -> None:
     """All servers lose power; every tenth time only one, and every tenth time while one of them writes a snapshot."""
-    fault = {3: "power cut of one server", 7: "power cut during a snapshot"}.get(number % 10, "power cut of all servers")
+    fault = {3: "power cut of one server", 7: "power cut during a snapshot"}.get(
+        number % 10, "power cut of all servers"
+    )
     servers = [random.choice(cluster.servers)] if number % 10 == 3 else cluster.servers
     await asyncio.sleep(random.uniform(0.2, 1))
     if number % 10 == 7:
@@ -437,7 +441,9 @@ async def fill(cluster: DiskCluster, number: int) -> None:
         while "disk nearly full" not in load.refusal:
             cluster.require_all()
             if time.monotonic() > end:
-                raise RuntimeError(f"writes are not refused although the disks are full; the last refusal is {load.refusal!r}")
+                raise RuntimeError(
+                    f"writes are not refused although the disks are full; the last refusal is {load.refusal!r}"
+                )
             await asyncio.sleep(PAUSE_SECONDS)
         for server in cluster.servers:
             await cluster.check(figures, server)
@@ -471,7 +477,11 @@ async def run_step(step: FaultStep, cluster: DiskCluster) -> None:
 async def run_all(options: argparse.Namespace, figures: list[FaultFigures]) -> list[str]:
     """Runs the steps on each file system, with new servers for each. Returns the failures."""
     stop_on_signals()
-    counts = (("power cuts", cut_power, options.cuts), ("kills", kill, options.kills), ("full disks", fill, options.full))
+    counts = (
+        ("power cuts", cut_power, options.cuts),
+        ("kills", kill, options.kills),
+        ("full disks", fill, options.full),
+    )
     steps = [FaultStep(name, cause, -(-count // len(options.fs))) for name, cause, count in counts if count]
     if options.lying:
         steps.append(FaultStep("disks that lie", lie, LIES))
@@ -530,7 +540,9 @@ def parse() -> argparse.Namespace:
     parser.add_argument("weft", type=pathlib.Path, help="the program")
     parser.add_argument("--cuts", type=int, default=0, metavar="N", help="number of power cuts")
     parser.add_argument("--kills", type=int, default=0, metavar="N", help="number of kills")
-    parser.add_argument("--lying", action="store_true", help=f"on each file system {LIES} power cuts of disks that do not sync")
+    parser.add_argument(
+        "--lying", action="store_true", help=f"on each file system {LIES} power cuts of disks that do not sync"
+    )
     parser.add_argument("--full", type=int, default=0, metavar="N", help="number of times that the disks fill up")
     parser.add_argument("--fs", default="ext4,xfs", help="file systems that share these numbers; default ext4,xfs")
     parser.add_argument("-o", dest="output", choices=("table", "json"), default="table", help="format of the result")

@@ -60,7 +60,9 @@ class Upgrade:
         self.server_settings = self.client_settings | {"performance": {"lease_reads": True}, "retry_join_wan": [REMOTE]}
         # Only servers of this version get it, so the CA's record changes during the upgrade.
         key = folder / "recovery-key.pem"
-        subprocess.run(["openssl", "genpkey", "-algorithm=EC", "-pkeyopt=ec_paramgen_curve:P-256", f"-out={key}"], check=True)
+        subprocess.run(
+            ["openssl", "genpkey", "-algorithm=EC", "-pkeyopt=ec_paramgen_curve:P-256", f"-out={key}"], check=True
+        )
         self.server_settings["recovery_key_file"] = str(key)
 
     @property

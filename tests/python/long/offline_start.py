@@ -35,8 +35,16 @@ async def verify(check, step, clients):
             async def statuses(machine=client, port=port):
                 return {await call(machine, port) for _ in range(CALLS)}
 
-            check(f"{step}: calls to port {port} of {client.node}", await last_result_async(statuses, wanted.__eq__, SOON), wanted)
-        check(f"{step}: DNS of {client.node}", await last_result_async(lambda c=client: resolves_all(c, addresses), bool, SOON), True)
+            check(
+                f"{step}: calls to port {port} of {client.node}",
+                await last_result_async(statuses, wanted.__eq__, SOON),
+                wanted,
+            )
+        check(
+            f"{step}: DNS of {client.node}",
+            await last_result_async(lambda c=client: resolves_all(c, addresses), bool, SOON),
+            True,
+        )
 
 
 async def upgrade(folder, weft, earlier, check):

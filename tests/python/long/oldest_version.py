@@ -83,7 +83,9 @@ async def upgrade(folder, weft, oldest, check):
     for machine in (server, client):
         await machine.install(weft, WITHOUT_ACLS)
         await verify(f"{machine.node} runs this version")
-    new_pids = await last_result_async(lambda: proxy_pids(client), lambda pids: pids and not pids & (old_pids | {None}), SOON)
+    new_pids = await last_result_async(
+        lambda: proxy_pids(client), lambda pids: pids and not pids & (old_pids | {None}), SOON
+    )
     check("another process has taken over the proxies", len(new_pids - old_pids - {None}), 1)
     wanted = await caller.count() + 100
     check("calls go on", await last_result_async(caller.count, lambda count: count >= wanted, SOON) >= wanted, True)

@@ -43,7 +43,9 @@ class Load:
 
     async def __aenter__(self):
         for target in self.targets:
-            await reach(f"response from {target}", lambda target=target: self.send(target), lambda status: status == 200)
+            await reach(
+                f"response from {target}", lambda target=target: self.send(target), lambda status: status == 200
+            )
         self.sender = asyncio.create_task(self.send_all())
         return self
 

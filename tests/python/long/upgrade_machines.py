@@ -47,7 +47,9 @@ class Machine(Agent):
         self.is_away = True
         await self.stop()
         self.launch(program, settings)
-        if not await last_result_async(lambda: self.get("/status/leader"), lambda leader: leader or self.process.poll() is not None, SOON):
+        if not await last_result_async(
+            lambda: self.get("/status/leader"), lambda leader: leader or self.process.poll() is not None, SOON
+        ):
             raise RuntimeError(f"{self.node} does not start:\n{self.log.read_text()[-3000:]}")
         self.is_away = False
 
@@ -56,7 +58,9 @@ class Machine(Agent):
         link = self.folder / "weft"
         link.unlink(missing_ok=True)
         link.symlink_to(program)
-        self.start(f"-data-dir={self.data_dir}", *self.options, settings=SETTINGS | settings | {"services": self.services})
+        self.start(
+            f"-data-dir={self.data_dir}", *self.options, settings=SETTINGS | settings | {"services": self.services}
+        )
 
     async def stop(self):
         """As `systemctl stop` does."""
@@ -86,7 +90,12 @@ def services(address, version):
     proxy = {"local_service_address": address}
     sidecars = {"orders": proxy, "vault": proxy, "shop": proxy | {"upstreams": upstreams}}
     return [
-        {"name": name, "port": ORDERS_PORT, "meta": {"version": version}, "connect": {"sidecar_service": {"proxy": sidecar}}}
+        {
+            "name": name,
+            "port": ORDERS_PORT,
+            "meta": {"version": version},
+            "connect": {"sidecar_service": {"proxy": sidecar}},
+        }
         for name, sidecar in sidecars.items()
     ]
 
@@ -116,4 +125,4 @@ def cloud_query(folder):
     }
     file = folder / "kubeconfig"
     file.write_text(json.dumps(config))
-    return f"provider=k8s kubeconfig={file} label_selector=\"app=weft\""
+    return f'provider=k8s kubeconfig={file} label_selector="app=weft"'

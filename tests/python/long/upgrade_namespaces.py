@@ -11,13 +11,21 @@ CALLS = 30
 async def register_staging(machine):
     """`orders` and `shop` once more. This `shop` also calls the `orders` in `default`, which allows only its own `shop`."""
     upstreams = [
-        {"DestinationName": "orders", "DestinationNamespace": namespace, "LocalBindAddress": machine.address, "LocalBindPort": port}
+        {
+            "DestinationName": "orders",
+            "DestinationNamespace": namespace,
+            "LocalBindAddress": machine.address,
+            "LocalBindPort": port,
+        }
         for namespace, port in (("", OWN_PORT), ("default", DEFAULT_PORT))
     ]
     await machine.put("/namespace", {"Name": "staging"})
     for name, own in (("orders", []), ("shop", upstreams)):
         sidecar = {"Proxy": {"LocalServiceAddress": machine.address, "Upstreams": own}}
-        await machine.put("/agent/service/register?ns=staging", {"Name": name, "Port": ORDERS_PORT, "Connect": {"SidecarService": sidecar}})
+        await machine.put(
+            "/agent/service/register?ns=staging",
+            {"Name": name, "Port": ORDERS_PORT, "Connect": {"SidecarService": sidecar}},
+        )
     await machine.put("/connect/intentions/exact?source=staging/shop&destination=staging/orders", {"Action": "allow"})
 
 
@@ -25,13 +33,19 @@ async def check_older_agent(report, older, newer):
     """`older` runs version 0.1, and `newer` this version."""
 
     async def soon(what, machine, port, status):
-        report.check(what, await last_result_async(lambda: call(machine, port), lambda found: found == status, SOON), status)
+        report.check(
+            what, await last_result_async(lambda: call(machine, port), lambda found: found == status, SOON), status
+        )
 
     await register_staging(newer)
     await soon("a call within a namespace is allowed", newer, OWN_PORT, 200)
     statuses = [await call(newer, DEFAULT_PORT) for _ in range(CALLS)]
     report.check("no proxy takes staging/shop for shop", 200 in statuses, False)
-    report.check("the older agent lists no service of the namespace", "staging" in str(await older.get("/catalog/services?cached")), False)
+    report.check(
+        "the older agent lists no service of the namespace",
+        "staging" in str(await older.get("/catalog/services?cached")),
+        False,
+    )
     report.check("the older agent has no view of it", await older.get("/health/service/staging/orders?cached"), [])
     # An older proxy cannot read this source, and must still get the changes of the entry.
     await newer.put("/connect/intentions/exact?source=staging/*&destination=vault", {"Action": "allow"})

@@ -142,7 +142,12 @@ class Data:
         for path, body, *place in (
             (f"/kv/upgrade/{name}", name, "/kv/upgrade/?recurse", "Key"),
             ("/catalog/register", service, "/catalog/nodes", "Node"),
-            ("/config", {"Kind": "service-defaults", "Name": name, "Protocol": "http"}, "/config/service-defaults", "Name"),
+            (
+                "/config",
+                {"Kind": "service-defaults", "Name": name, "Protocol": "http"},
+                "/config/service-defaults",
+                "Name",
+            ),
             ("/config", intention, "/config/service-intentions", "Name"),
             ("/acl/policy", {"Name": name, "Rules": 'key_prefix "" { policy = "read" }'}, "/acl/policies", "Name"),
         ):

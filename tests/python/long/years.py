@@ -77,12 +77,17 @@ class AgingCluster:
 
     async def needs_new_ca(self):
         _, output = await self.server.run("weft check -o json")
-        return any(row["ID"] == "ca.cluster" and row["Status"] in ("warning", "critical") for row in json.loads(output)["Checks"])
+        return any(
+            row["ID"] == "ca.cluster" and row["Status"] in ("warning", "critical")
+            for row in json.loads(output)["Checks"]
+        )
 
     async def replace_ca(self):
         folder = self.folder / "new-ca"
         folder.mkdir()
-        code, output = await self.server.run(f"cd {folder} && weft tls ca create && weft tls ca replace && weft tls ca retire")
+        code, output = await self.server.run(
+            f"cd {folder} && weft tls ca create && weft tls ca replace && weft tls ca retire"
+        )
         if code:
             raise RuntimeError(output)
         shutil.rmtree(folder)

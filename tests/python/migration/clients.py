@@ -66,7 +66,9 @@ class History:
         return {"secs": seconds, "nanos": nanos}
 
     def add(self, key, client, start, operation, outcome):
-        self.keys[key].append({"client": client, "start": start, "end": self.now(), "request": operation, "outcome": outcome})
+        self.keys[key].append(
+            {"client": client, "start": start, "end": self.now(), "request": operation, "outcome": outcome}
+        )
 
 
 class KeyClient(Repeating):
@@ -92,7 +94,10 @@ class KeyClient(Repeating):
         holder = {"value": value, "session": self.history.sessions[self.session]}
         index = self.modify_indexes.get(key, 0)
         if key in LOCKS:
-            writes = [({"Acquire": holder}, f"acquire={self.session}"), ({"Release": holder}, f"release={self.session}")]
+            writes = [
+                ({"Acquire": holder}, f"acquire={self.session}"),
+                ({"Release": holder}, f"release={self.session}"),
+            ]
         else:
             writes = [({"Put": {"value": value}}, ""), ({"Cas": {"value": value, "index": index}}, f"cas={index}")]
         if self.random.random() < 0.5:
@@ -140,7 +145,13 @@ class KeyClient(Repeating):
     def session_has_ended(self, since):
         assert since, f"the session of {self.machine.name} has ended without a switch"
         for key in LOCKS:
-            self.history.add(key, self.number, since, {"EndSession": {"session": self.history.sessions[self.session]}}, {"Written": True})
+            self.history.add(
+                key,
+                self.number,
+                since,
+                {"EndSession": {"session": self.history.sessions[self.session]}},
+                {"Written": True},
+            )
         self.session = None
 
     def leave(self):
@@ -197,5 +208,7 @@ class VaultUser(Repeating):
         self.start_server()
         self.unseal()
         return [
-            version for version, password in self.written if password not in str(self.call("GET", f"/secret/data/db?version={version}"))
+            version
+            for version, password in self.written
+            if password not in str(self.call("GET", f"/secret/data/db?version={version}"))
         ]

@@ -13,7 +13,9 @@ from .machines import ROOT, new_token
 
 STOCK_MEGABYTES = int(os.environ.get("WEFT_STOCK_MEGABYTES", "2"))
 SESSIONS = 'session_prefix "" { policy = "write" }'
-VAULT_RULES = 'key_prefix "vault/" { policy = "write" } service "vault" { policy = "write" } agent_prefix "" { policy = "read" }'
+VAULT_RULES = (
+    'key_prefix "vault/" { policy = "write" } service "vault" { policy = "write" } agent_prefix "" { policy = "read" }'
+)
 
 
 def run(site):
@@ -31,7 +33,12 @@ def run(site):
         snapshot = site.folder / "consul.snap"
         c1.run(site.consul, "snapshot", "save", snapshot).check_returncode()
         for command in "inspect", "verify", "restore":
-            site.expect(f"snapshot {command} refers to the import", w1.run(site.weft, "snapshot", command, snapshot), 1, "weft migrate import")
+            site.expect(
+                f"snapshot {command} refers to the import",
+                w1.run(site.weft, "snapshot", command, snapshot),
+                1,
+                "weft migrate import",
+            )
         site.expect("the import", w1.migrate("import", f"-from={c1.address}:8500"))
         c1.api.send("DELETE", "/kv/stock/1?recurse")
         stock = c1.api.get("/kv/stock/?recurse")
@@ -48,7 +55,8 @@ def run(site):
         (site.folder / "history.json").write_text(json.dumps(history.keys))
         print(
             site.expect(
-                "the history is linearizable, with one holder for each lock", w1.run(site.checker, f"--check={site.folder}/history.json")
+                "the history is linearizable, with one holder for each lock",
+                w1.run(site.checker, f"--check={site.folder}/history.json"),
             )
         )
         site.check("no index falls", [fall for client in clients.values() for fall in client.falls], [])
@@ -84,7 +92,12 @@ def move_hosts(site, bridge, machines, clients, vault):
     switch("h1 moves again", h1)
     bridge.kill()
     c1.api.put(f"/kv/app/backup?acquire={clients[c1].session}")
-    site.expect("the finish names the locks of Consul's server", w1.migrate("bridge", "-finish"), 6, "of c1, which holds app/backup")
+    site.expect(
+        "the finish names the locks of Consul's server",
+        w1.migrate("bridge", "-finish"),
+        6,
+        "of c1, which holds app/backup",
+    )
     clients.pop(c1).leave()
     wait_for_writes(vault)
 
@@ -107,13 +120,22 @@ def finish(site, machines, clients):
         client.failures.clear()
     print(site.expect("the finish", w1.migrate("bridge", "-finish"), 0, "The migration is finished"))
     wait_for_writes(*clients.values())
-    site.check("no request fails during it", [failure for client in clients.values() for failure in client.failures], [])
+    site.check(
+        "no request fails during it", [failure for client in clients.values() for failure in client.failures], []
+    )
     site.check("a blocking query leaves Consul with a higher index", watch.result().index > index, True)
     site.check(
-        "locks and lock-delays continue", [host.api.put(f"/kv/{key}?acquire={other}") for key in ("held", "delayed")], [False, False]
+        "locks and lock-delays continue",
+        [host.api.put(f"/kv/{key}?acquire={other}") for key in ("held", "delayed")],
+        [False, False],
     )
     site.check("Vault keeps its lock", host.api.get("/kv/vault/core/lock"), vault_lock)
     site.expect("the finish can be repeated", w1.migrate("bridge", "-finish"), 0, "The migration is finished")
     site.expect("no host goes back after it", host.move("-undo"), 1, "weft owns the keys")
     for command in "import", "bridge":
-        site.expect(f"no {command} runs after it", w1.migrate(command, f"-from={c1.address}:8500"), 1, "the migration is finished")
+        site.expect(
+            f"no {command} runs after it",
+            w1.migrate(command, f"-from={c1.address}:8500"),
+            1,
+            "the migration is finished",
+        )

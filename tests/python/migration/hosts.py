@@ -21,8 +21,15 @@ def run(site):
     [w1] = site.servers(site.weft, ["w1"])
     bridge = begin(site, c1, w1, h1)
     refusals(site, h1)
-    site.expect("the CA stays", w1.run(site.weft, "tls", "ca", "retire", "-force", "-ignore-consul"), 6, "hosts that still run Consul")
-    site.expect("and so does the gossip key", w1.run(site.weft, "keyring", f"-use={key}"), 1, "hosts that still run Consul")
+    site.expect(
+        "the CA stays",
+        w1.run(site.weft, "tls", "ca", "retire", "-force", "-ignore-consul"),
+        6,
+        "hosts that still run Consul",
+    )
+    site.expect(
+        "and so does the gossip key", w1.run(site.weft, "keyring", f"-use={key}"), 1, "hosts that still run Consul"
+    )
 
     until(lambda: set(c1.health("h1").values()), {"passing"})
     set_tags(c1, ["primary"])
@@ -30,16 +37,24 @@ def run(site):
     for cluster in c1, w1:
         site.check(f"{cluster.name} has it healthy at once", set(cluster.health("h1").values()), {"passing"})
         site.check(f"{cluster.name} has its overridden tags", database(cluster)["Tags"], ["primary"])
-    site.check("weft has only the present gossip key", {known for pool in h1.api.get("/operator/keyring") for known in pool["Keys"]}, {key})
     site.check(
-        "Consul knows no member whose node it would remove", sorted(member["Name"] for member in c1.api.get("/agent/members")), ["c1", "h2"]
+        "weft has only the present gossip key",
+        {known for pool in h1.api.get("/operator/keyring") for known in pool["Keys"]},
+        {key},
+    )
+    site.check(
+        "Consul knows no member whose node it would remove",
+        sorted(member["Name"] for member in c1.api.get("/agent/members")),
+        ["c1", "h2"],
     )
     records(site, c1, h1)
     revocation(site, c1, w1)
     set_tags(w1, ["fenced"])
     h1.api.put("/agent/service/deregister/retired")
     site.expect("h1 goes back", h1.move("-undo"), 0, r"runs Consul again.\n$")
-    site.check("with its health and tags", (set(c1.health("h1").values()), database(c1)["Tags"]), ({"passing"}, ["fenced"]))
+    site.check(
+        "with its health and tags", (set(c1.health("h1").values()), database(c1)["Tags"]), ({"passing"}, ["fenced"])
+    )
 
     site.check("and without a service that was deregistered", "retired" in h1.api.get("/agent/services"), False)
     container(site, c1, w1, h2)
@@ -54,7 +69,9 @@ def database(cluster):
 
 
 def set_tags(cluster, tags):
-    cluster.api.put("/catalog/register", {"Node": "h1", "SkipNodeUpdate": True, "Service": database(cluster) | {"Tags": tags}})
+    cluster.api.put(
+        "/catalog/register", {"Node": "h1", "SkipNodeUpdate": True, "Service": database(cluster) | {"Tags": tags}}
+    )
 
 
 def begin(site, c1, w1, host):
@@ -63,7 +80,11 @@ def begin(site, c1, w1, host):
     c1.api.put("/kv/app/color", "red")
     c1.api.put("/catalog/register", {"Node": "retired", "Address": "10.77.0.99"})
     site.expect("the import", w1.migrate("import", source))
-    site.check("it lists no token for deletion", "Only in weft" in site.expect("a second one", w1.migrate("import", source)), False)
+    site.check(
+        "it lists no token for deletion",
+        "Only in weft" in site.expect("a second one", w1.migrate("import", source)),
+        False,
+    )
     site.expect("no host gets separate keys", host.move(f"-join={w1.address}"), 1, "no bridge has run")
     w1.api.put("/kv/app/color", "blue")
     site.expect("the bridge hides no key of weft", w1.migrate("bridge", source), 6, "app/color")
@@ -72,7 +93,9 @@ def begin(site, c1, w1, host):
     c1.api.put("/catalog/deregister", {"Node": "retired"})
     bridge = site.start_bridge(w1, c1)
     site.check(
-        "a token that was deleted after the import is gone", request(w1.address, revoked["SecretID"], "GET", "/acl/token/self").status, 403
+        "a token that was deleted after the import is gone",
+        request(w1.address, revoked["SecretID"], "GET", "/acl/token/self").status,
+        403,
     )
     site.check("and so is a node", "retired" in str(w1.api.get("/catalog/nodes")), False)
     return bridge
@@ -89,14 +112,20 @@ def refusals(site, host):
 
 
 def records(site, c1, moved):
-    site.check("a request without a token stays anonymous", request(moved.address, "", "GET", "/kv/app/color").status, 403)
-    app = Api(moved.address, new_token(moved, "job", 'service "job" { policy = "write" } session "h1" { policy = "write" }'))
+    site.check(
+        "a request without a token stays anonymous", request(moved.address, "", "GET", "/kv/app/color").status, 403
+    )
+    app = Api(
+        moved.address, new_token(moved, "job", 'service "job" { policy = "write" } session "h1" { policy = "write" }')
+    )
     app.put("/agent/service/register", {"Name": "job", "Check": {"TTL": "1h", "Status": "passing"}})
     session = app.put("/session/create", {"Checks": ["serfHealth", "service:job"]})["ID"]
     site.check("a new token and a new check work at once", c1.api.get(f"/session/info/{session}")[0]["Node"], "h1")
     moved.api.send("POST", "/query", {"Name": "jobs", "Session": session, "Service": {"Service": "job"}})
     site.soon("a query of that session resolves", lambda: bool(moved.api.try_get("/query/jobs/execute")), True)
-    site.expect("weft's own command creates a token", moved.run(site.weft, "acl", "token", "create", "-policy-name=job"))
+    site.expect(
+        "weft's own command creates a token", moved.run(site.weft, "acl", "token", "create", "-policy-name=job")
+    )
     app.put("/agent/service/deregister/job")
     site.soon("the session ends with its check", lambda: c1.api.get(f"/session/info/{session}"), [])
     entry, path = {"Kind": "service-defaults", "Name": "job"}, "/config/service-defaults/job"
@@ -131,14 +160,22 @@ def undo_without_weft(site, w1, host):
     w1.start_agent(site.weft)
 
     def in_weft():
-        return {check["CheckID"]: check["Status"] for check in w1.api.try_get("/health/state/any") or [] if check["Node"] == host.name}
+        return {
+            check["CheckID"]: check["Status"]
+            for check in w1.api.try_get("/health/state/any") or []
+            if check["Node"] == host.name
+        }
 
     site.soon("weft then has it as a live host of Consul", in_weft, {"weft-migrate-agent": "passing"})
 
 
 def container(site, c1, w1, host):
     def consuls_files():
-        return {file: file.read_bytes() for file in (host.folder / "data").rglob("*") if file.is_file() and "weft-data" not in file.parts}
+        return {
+            file: file.read_bytes()
+            for file in (host.folder / "data").rglob("*")
+            if file.is_file() and "weft-data" not in file.parts
+        }
 
     host.api.put("/agent/service/register", {"Name": "web"})
     host.stop_agent()
@@ -152,8 +189,12 @@ def container(site, c1, w1, host):
     c1.api.send("DELETE", f"/acl/token/{host.token['AccessorID']}")
     until(lambda: host.api.try_get("/catalog/nodes"), None)
     repair = (site.weft, "acl", "set-agent-token")
-    site.expect("only an operator replaces an agent token", host.run(*repair, f"-token={replacement}", "agent", replacement), 4)
-    site.expect("which works after the old one has ended", host.run(*repair, f"-token={operator}", "agent", replacement))
+    site.expect(
+        "only an operator replaces an agent token", host.run(*repair, f"-token={replacement}", "agent", replacement), 4
+    )
+    site.expect(
+        "which works after the old one has ended", host.run(*repair, f"-token={operator}", "agent", replacement)
+    )
     host.wait_until_joined()
 
     host.stop_agent()

@@ -29,11 +29,18 @@ class Machine:
         holder.stdout.readline()
         self.enter = ["nsenter", f"--net=/proc/{holder.pid}/ns/net"]
         shell(f"ip link add {name} type veth peer name eth0 netns {holder.pid}; ip link set {name} master lan up")
-        self.run("sh", "-ec", f"ip link set lo up; ip address add {address}/24 dev eth0; ip link set eth0 up").check_returncode()
+        self.run(
+            "sh", "-ec", f"ip link set lo up; ip address add {address}/24 dev eth0; ip link set eth0 up"
+        ).check_returncode()
 
     def run(self, *command):
         return subprocess.run(
-            [*self.enter, *command], env=ENVIRONMENT, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=False
+            [*self.enter, *command],
+            env=ENVIRONMENT,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            text=True,
+            check=False,
         )
 
     def start(self, log, *command):
@@ -65,7 +72,9 @@ class Site:
     def __init__(self, folder, weft, consul, checker, report):
         self.folder, self.weft, self.consul, self.checker, self.check = folder, weft, consul, checker, report.check
         self.count = 0
-        shell(f"ip link add lan address 02:00:00:00:00:01 type bridge; ip address add {GATEWAY}/24 dev lan; ip link set lan up")
+        shell(
+            f"ip link add lan address 02:00:00:00:00:01 type bridge; ip address add {GATEWAY}/24 dev lan; ip link set lan up"
+        )
         for words in ["ca", "create"], ["cert", "create", "-server"]:
             subprocess.run([consul, "tls", *words], cwd=folder, check=True, stdout=subprocess.DEVNULL)
         self.gossip_key = self.new_gossip_key()
@@ -106,7 +115,9 @@ class Site:
         }
         machines = [self.machine(name, merged(role, settings or {})) for name in names]
         for machine in machines:
-            machine.start_agent(program, *(f"-retry-join={other.address}" for other in machines if other is not machine))
+            machine.start_agent(
+                program, *(f"-retry-join={other.address}" for other in machines if other is not machine)
+            )
         for machine in machines:
             machine.wait_until_joined()
             until(lambda machine=machine: machine.api.try_get("/acl/policies"))
@@ -115,7 +126,11 @@ class Site:
     def host(self, name, server, settings=None):
         """A client agent of Consul. Its `token` is the agent token."""
         token = server.api.put("/acl/token", {"NodeIdentities": [{"NodeName": name, "Datacenter": "dc1"}]})
-        role = {"retry_join": [server.address], "auto_encrypt": {"tls": True}, "acl": {"tokens": {"agent": token["SecretID"]}}}
+        role = {
+            "retry_join": [server.address],
+            "auto_encrypt": {"tls": True},
+            "acl": {"tokens": {"agent": token["SecretID"]}},
+        }
         machine = self.machine(name, merged(role, settings or {}))
         machine.token = token
         machine.start_agent(self.consul)

@@ -21,7 +21,11 @@ class DirectWriter(Repeating):
 
 
 def run(site):
-    settings = {"ports": {"https": 8501}, "verify_incoming_https": True, "limits": {"http_max_conns_per_client": CONNECTIONS_MAX}}
+    settings = {
+        "ports": {"https": 8501},
+        "verify_incoming_https": True,
+        "limits": {"http_max_conns_per_client": CONNECTIONS_MAX},
+    }
     c1, c2, c3 = site.servers(site.consul, ["c1", "c2", "c3"], settings)
     [w1] = site.servers(site.weft, ["w1"])
     certificate = site.folder / "dc1-server-consul-0"
@@ -37,7 +41,9 @@ def run(site):
     many_watches(site, w1)
 
     c1.agent.kill()
-    site.soon("keys work without the server of -from", lambda: request(w1.address, ROOT, "PUT", "/kv/color", "3").status, 200)
+    site.soon(
+        "keys work without the server of -from", lambda: request(w1.address, ROOT, "PUT", "/kv/color", "3").status, 200
+    )
     c1.start_agent(site.consul)
     c1.wait_until_joined()
     until(lambda: w1.migrate("status").returncode, 0)
@@ -50,11 +56,15 @@ def run(site):
     bridge.kill()
 
     writer = DirectWriter(c1)
-    site.expect("the finish names keys that are written past weft", w1.migrate("bridge", "-finish", *tls), 6, r"\n  direct\n")
+    site.expect(
+        "the finish names keys that are written past weft", w1.migrate("bridge", "-finish", *tls), 6, r"\n  direct\n"
+    )
     writer.stop()
     last = c1.api.get("/kv/direct")
     c1.agent.kill()
-    site.check("without Consul, keys are unknown and not missing", request(w1.address, ROOT, "GET", "/kv/direct").status, 500)
+    site.check(
+        "without Consul, keys are unknown and not missing", request(w1.address, ROOT, "GET", "/kv/direct").status, 500
+    )
     site.expect("and the finish is refused", w1.migrate("bridge", "-finish", *tls), 5, "nothing was changed")
     c1.start_agent(site.consul)
     c1.wait_until_joined()
@@ -74,7 +84,9 @@ def many_watches(site, server):
         return response.text
 
     def waiting():
-        return next(gauge["Value"] for gauge in server.api.get("/agent/metrics")["Gauges"] if "blocking" in gauge["Name"])
+        return next(
+            gauge["Value"] for gauge in server.api.get("/agent/metrics")["Gauges"] if "blocking" in gauge["Name"]
+        )
 
     with ThreadPoolExecutor(count) as pool:
         watches = [pool.submit(watch) for _ in range(count)]
@@ -87,17 +99,31 @@ def many_watches(site, server):
 
 def vault_ca(site):
     Program(
-        ["vault", "server", "-dev", "-dev-root-token-id=root", "-dev-no-store-token", f"-dev-listen-address={GATEWAY}:8200"],
+        [
+            "vault",
+            "server",
+            "-dev",
+            "-dev-root-token-id=root",
+            "-dev-no-store-token",
+            f"-dev-listen-address={GATEWAY}:8200",
+        ],
         site.folder / "vault.log",
     )
     until(lambda: request(GATEWAY, "root", "GET", "/sys/mounts", port=8200).status, 200)
-    config = {"address": f"http://{GATEWAY}:8200", "token": "root", "root_pki_path": "root", "intermediate_pki_path": "dc1"}
+    config = {
+        "address": f"http://{GATEWAY}:8200",
+        "token": "root",
+        "root_pki_path": "root",
+        "intermediate_pki_path": "dc1",
+    }
     settings = {"connect": {"ca_provider": "vault", "ca_config": config}}
     [c1] = site.servers(site.consul, ["c1"], settings)
     until(lambda: c1.api.try_get("/agent/connect/ca/leaf/before"))
 
     def mount():
-        issuer, role = (request(GATEWAY, "root", "GET", f"/dc1/{path}", port=8200).text for path in ("ca/pem", "roles/leaf-cert"))
+        issuer, role = (
+            request(GATEWAY, "root", "GET", f"/dc1/{path}", port=8200).text for path in ("ca/pem", "roles/leaf-cert")
+        )
         return issuer, role[role.index('"data"') :]
 
     before = mount()
@@ -110,5 +136,9 @@ def vault_ca(site):
     file.write_text(file.read_text().replace('"intermediate_pki_path": "dc1"', '"intermediate_pki_path": "dc1-weft"'))
     w1.start_agent(site.weft)
     for cluster in c1, w1:
-        site.soon(f"{cluster.name} signs", lambda cluster=cluster: bool(cluster.api.try_get("/agent/connect/ca/leaf/after")), True)
+        site.soon(
+            f"{cluster.name} signs",
+            lambda cluster=cluster: bool(cluster.api.try_get("/agent/connect/ca/leaf/after")),
+            True,
+        )
     site.expect("both have the same CA", w1.migrate("import", f"-from={c1.address}:8500"))

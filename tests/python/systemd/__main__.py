@@ -12,7 +12,9 @@ UNITS = Path(__file__).resolve().parents[3] / "deploy/systemd"
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python3 -m tests.python.systemd")
-    parser.add_argument("--downgrade", type=Path, metavar="FOLDER", help="write the services as systemd 239 interprets them")
+    parser.add_argument(
+        "--downgrade", type=Path, metavar="FOLDER", help="write the services as systemd 239 interprets them"
+    )
     folder = parser.parse_args().downgrade
     if folder:
         for service in UNITS.glob("*.service"):

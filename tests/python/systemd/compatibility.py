@@ -38,7 +38,9 @@ VALUES = {
     **dict.fromkeys(["PrivateTmp", "PrivateUsers", "ProtectControlGroups"], BOOLEAN),
     **dict.fromkeys(["RuntimeDirectory", "StateDirectory", "CacheDirectory", "LogsDirectory"], "[^:]*"),
     **dict.fromkeys(["CapabilityBoundingSet", "AmbientCapabilities"], "(?!.*CAP_(BPF|PERFMON|CHECKPOINT_RESTORE)).*"),
-    **dict.fromkeys(["ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"], r"([-@+!]*[/\w%].*)?"),
+    **dict.fromkeys(
+        ["ExecStartPre", "ExecStart", "ExecStartPost", "ExecReload", "ExecStop", "ExecStopPost"], r"([-@+!]*[/\w%].*)?"
+    ),
 }
 UNIT_SPECIFIERS = "%nNpPiIjJfcrRtSCLETVUuhsmHbv"
 # By folder: the first field of a line, and the specifiers.
@@ -79,7 +81,9 @@ def unit_problems(text: str) -> Iterator[str]:
     if "Type=oneshot" in settings and any(setting.startswith("Restart=") for setting in settings - {"Restart=no"}):
         yield "systemd 239 refuses Restart= with Type=oneshot"
     # The allow list is older than calls such as rseq and pidfd_open, whose callers fall back after an error.
-    if "SystemCallFilter=@system-service" in settings and not any(name == "SystemCallErrorNumber" for _, name, _ in directives(text)):
+    if "SystemCallFilter=@system-service" in settings and not any(
+        name == "SystemCallErrorNumber" for _, name, _ in directives(text)
+    ):
         yield "without SystemCallErrorNumber=, systemd 239 kills a process that tries a newer system call"
 
 

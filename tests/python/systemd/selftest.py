@@ -11,7 +11,11 @@ EXAMPLES = [
     ("a.timer", "[Timer]\nFixedRandomDelay=yes", "ignores FixedRandomDelay="),
     ("a.service", "[Unit]\nUser=weft", "ignores User= in [Unit]"),
     ("a.service", KERNEL_LOGS, "fallback CapabilityBoundingSet="),
-    ("a.service", KERNEL_LOGS + "CapabilityBoundingSet=\nCapabilityBoundingSet=CAP_SYSLOG", "fallback CapabilityBoundingSet="),
+    (
+        "a.service",
+        KERNEL_LOGS + "CapabilityBoundingSet=\nCapabilityBoundingSet=CAP_SYSLOG",
+        "fallback CapabilityBoundingSet=",
+    ),
     ("a.service", "[Service]\nType=notify-reload", "Type=notify-reload"),
     ("a.service", "[Service]\nExecStart=:/bin/true", "ExecStart=:"),
     ("a.service", "[Service]\nEnvironment=KEY=%d/key", "specifier %d"),

@@ -15,7 +15,7 @@ from .tools import HTTP, gateway, own_process, reason, send, send_on
 
 # Around gunicorn's default timeout of 2 s. It looks for expired connections once a second, so it closes them after 2 to 3 s.
 PAUSES = [1.98, 2.0, 2.02, 3.0]
-APPLICATION = '''
+APPLICATION = """
 import collections
 requests = collections.Counter()
 
@@ -24,7 +24,7 @@ def application(environ, respond):
     requests[environ["REMOTE_PORT"]] += 1
     respond("200 OK", [("requests-on-connection", str(requests[environ["REMOTE_PORT"]])), ("content-length", "0")])
     return []
-'''
+"""
 
 
 def gunicorn_folder():
@@ -34,8 +34,22 @@ def gunicorn_folder():
 def start_gunicorn(part, ports, *flags):
     (part.folder / "shop.py").write_text(APPLICATION)
     binds = [f"--bind={ADDRESS}:{port}" for port in ports]
-    part.run(f"gunicorn-{ports[0]}", ["env", f"PYTHONPATH={gunicorn_folder()}:{part.folder}", f"HOME={part.folder}", sys.executable, "-m", "gunicorn",
-                                      "--worker-class=gthread", "--threads=4", *binds, *flags, "shop:application"])
+    part.run(
+        f"gunicorn-{ports[0]}",
+        [
+            "env",
+            f"PYTHONPATH={gunicorn_folder()}:{part.folder}",
+            f"HOME={part.folder}",
+            sys.executable,
+            "-m",
+            "gunicorn",
+            "--worker-class=gthread",
+            "--threads=4",
+            *binds,
+            *flags,
+            "shop:application",
+        ],
+    )
 
 
 def post_after(port, pause):
@@ -71,13 +85,19 @@ def keep_alive(part):
         first = connection.getresponse()
         first.read()
         time.sleep(5)
-        return int(send_on(connection, "/", "POST", b"order").headers["requests-on-connection"]) - int(first.headers["requests-on-connection"])
+        return int(send_on(connection, "/", "POST", b"order").headers["requests-on-connection"]) - int(
+            first.headers["requests-on-connection"]
+        )
 
     with futures.ThreadPoolExecutor(len(names)) as pool:
         reused = pool.submit(reuses_after_pause)
         results = pool.map(lambda port: [post_after(port, pause) for pause in PAUSES], ports.values())
         for name, result in zip(ports, results, strict=True):
-            part.report.check(f"{name}: each POST near gunicorn's timeout is answered on a new connection", result, [(200, 1)] * len(PAUSES))
+            part.report.check(
+                f"{name}: each POST near gunicorn's timeout is answered on a new connection",
+                result,
+                [(200, 1)] * len(PAUSES),
+            )
         part.report.check("with a longer setting, the connection is reused after 5 s", reused.result(), 1)
     part.report.check("Envoy has refused nothing", rejected(agent), [])
 
@@ -111,11 +131,23 @@ def uploads(part):
         part.soon("the application answers", lambda port=port: post_after(port, 0)[0], 200)
 
     def upload(port, kilobytes, pause):
-        return reason(send_on(http.client.HTTPConnection(ADDRESS, port, timeout=120), "/", "POST", b"x" * 1024 * kilobytes, pause=str(pause)))
+        return reason(
+            send_on(
+                http.client.HTTPConnection(ADDRESS, port, timeout=120),
+                "/",
+                "POST",
+                b"x" * 1024 * kilobytes,
+                pause=str(pause),
+            )
+        )
 
     with futures.ThreadPoolExecutor(4) as pool:
         # Each takes 10 s. The socket buffers have room for all of the last one.
         slow = [pool.submit(upload, *call) for call in [(9300, 2048, 0.08), (9301, 2048, 0.08), (9301, 160, 1)]]
         stalled = pool.submit(upload, 9300, 64, 30)
-        part.report.check("uploads that the application is reading outlast the timeout", [one.result() for one in slow], [(200, None)] * 3)
+        part.report.check(
+            "uploads that the application is reading outlast the timeout",
+            [one.result() for one in slow],
+            [(200, None)] * 3,
+        )
         part.report.check("an upload that it has stopped reading times out", stalled.result(), (504, "proxy.timeout"))

@@ -23,7 +23,6 @@ PAGE = pathlib.Path(__file__).parents[3] / "docs/src/reference/settings.md"
 CELLS = {(proxy, place) for proxy in PROXIES for place in PLACES}
 
 
-
 def settings_with_effect(page):
     """`KIND PATH` of each setting that the table of effects calls effective."""
     kind, settings = None, []
@@ -44,7 +43,11 @@ def original(value):
     if isinstance(value, list):
         return [original(item) for item in value]
     if isinstance(value, dict):
-        return {key: member for key, member in ((key, original(member)) for key, member in value.items()) if member is not None}
+        return {
+            key: member
+            for key, member in ((key, original(member)) for key, member in value.items())
+            if member is not None
+        }
     return value
 
 
@@ -110,8 +113,15 @@ def try_sample(world, sample, open_cells):
     """Changes each setting of the sample that has open cells, and closes those in which it shows."""
     written = [*sample.needs, *sample.entries]
     # An entry that is written twice is restored once, after those that were written in between.
-    entries = {(host, document["Kind"], document["Name"]): None for host, document in written if kind_of(document) != "registration"}
-    stored = [(host, f"{kind}/{name}", [row for row in host.get(f"/config/{kind}") if row.get("Name", "mesh") == name]) for host, kind, name in entries]
+    entries = {
+        (host, document["Kind"], document["Name"]): None
+        for host, document in written
+        if kind_of(document) != "registration"
+    }
+    stored = [
+        (host, f"{kind}/{name}", [row for row in host.get(f"/config/{kind}") if row.get("Name", "mesh") == name])
+        for host, kind, name in entries
+    ]
 
     def look():
         return views(world, sample.envoy)
@@ -122,7 +132,11 @@ def try_sample(world, sample, open_cells):
     for setting, all_cells in open_cells.items():
         kind, path = setting.split()
         cells = {cell for cell in all_cells if cell[0] in (sample.proxies or PROXIES)}
-        changes = [(host, document, changed(document, path.split("."))) for host, document in sample.entries if cells and kind_of(document) == kind]
+        changes = [
+            (host, document, changed(document, path.split(".")))
+            for host, document in sample.entries
+            if cells and kind_of(document) == kind
+        ]
         changes = [change for change in changes if change[2]]
         if not changes:
             continue
@@ -151,13 +165,27 @@ def complete(part, world):
         here.put("/agent/service/register", registration)
     for host, name in [(here, "app"), (world.far, "app"), (world.east, "app"), (here, "linked")]:
         sidecar = {"Connect": {"SidecarService": {"Port": 21050}}} if name == "app" else {}
-        host.put("/agent/service/register", {"ID": f"{name}-b", "Name": name, "Address": host.address, "Port": 9050, "Locality": {"Region": "r", "Zone": "b"},
-                                             "Check": {"TTL": "1h", "Status": "warning"}} | sidecar)
+        host.put(
+            "/agent/service/register",
+            {
+                "ID": f"{name}-b",
+                "Name": name,
+                "Address": host.address,
+                "Port": 9050,
+                "Locality": {"Region": "r", "Zone": "b"},
+                "Check": {"TTL": "1h", "Status": "warning"},
+            }
+            | sidecar,
+        )
     ingress = here.get("/config/ingress-gateway/ingress")
     ingress["Listeners"][0]["Port"] = ENVOY_INGRESS_PORT
     here.put("/config", ingress | {"Name": "ingress-envoy"})
     here.put("/config", here.get("/config/terminating-gateway/out") | {"Name": "out-envoy"})
-    for host, kind, name, port in [(here, "ingress", "ingress-envoy", ENVOY_INGRESS_PORT), (here, "terminating", "out-envoy", 8445), (world.east, "mesh", "mesh-envoy", 8445)]:
+    for host, kind, name, port in [
+        (here, "ingress", "ingress-envoy", ENVOY_INGRESS_PORT),
+        (here, "terminating", "out-envoy", 8445),
+        (world.east, "mesh", "mesh-envoy", 8445),
+    ]:
         gateway(host, kind, name, port)
         envoy_gateway(part, host, kind, name, ADMIN_PORTS[name], "")
 
@@ -176,7 +204,9 @@ def matrix(part):
     world = three_clusters(part)
     complete(part, world)
     now = datetime.datetime.now(datetime.UTC)
-    world.in_an_hour, world.in_two_hours = (f"{now + datetime.timedelta(hours=hours):%Y-%m-%dT%H:%M:%SZ}" for hours in (1, 2))
+    world.in_an_hour, world.in_two_hours = (
+        f"{now + datetime.timedelta(hours=hours):%Y-%m-%dT%H:%M:%SZ}" for hours in (1, 2)
+    )
     for sample in samples(part, world):
         try_sample(world, sample, open_cells)
     left = collections.defaultdict(list)
@@ -186,5 +216,9 @@ def matrix(part):
     left.pop("", None)
     for cells, names in left.items():
         print(f"      open for {cells}\n        " + "\n        ".join(names))
-    part.report.check(f"{len(settings)} settings: {expected} cells show an effect, the other {len(settings) * len(CELLS) - expected} have a reason", len(left), 0)
+    part.report.check(
+        f"{len(settings)} settings: {expected} cells show an effect, the other {len(settings) * len(CELLS) - expected} have a reason",
+        len(left),
+        0,
+    )
     part.report.check("the Envoys have refused nothing", rejected(world.here) + rejected(world.east), [])

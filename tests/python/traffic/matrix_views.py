@@ -16,14 +16,29 @@ VOLATILE = {"IntentionsIndex", "LeafSerial", "version_info", "last_updated", "dr
 
 def views(world, envoy):
     """The configuration as text, by proxy and place. That for a peer includes the peer's mesh gateway."""
-    documents = {proxy: (plan(world.here, name), plan_for) for proxy, name in IDS.items()} | {"Envoy": (resources(world.here, envoy), resources_for)}
-    peers = {proxy: plan(world.east, "mesh-gateway") for proxy in ["sidecar"]} | {"Envoy": resources_for(resources(world.east, "mesh-envoy"), "peer")}
-    return {(proxy, place): json.dumps([select(document, place), place == "peer" and proxy != "terminating" and peers.get(proxy, peers["sidecar"])], sort_keys=True)
-            for proxy, (document, select) in documents.items() for place in PLACES}
+    documents = {proxy: (plan(world.here, name), plan_for) for proxy, name in IDS.items()} | {
+        "Envoy": (resources(world.here, envoy), resources_for)
+    }
+    peers = {proxy: plan(world.east, "mesh-gateway") for proxy in ["sidecar"]} | {
+        "Envoy": resources_for(resources(world.east, "mesh-envoy"), "peer")
+    }
+    return {
+        (proxy, place): json.dumps(
+            [
+                select(document, place),
+                place == "peer" and proxy != "terminating" and peers.get(proxy, peers["sidecar"]),
+            ],
+            sort_keys=True,
+        )
+        for proxy, (document, select) in documents.items()
+        for place in PLACES
+    }
 
 
 def parse(text, volatile=VOLATILE):
-    return json.loads(text, object_hook=lambda members: {key: value for key, value in members.items() if key not in volatile})
+    return json.loads(
+        text, object_hook=lambda members: {key: value for key, value in members.items() if key not in volatile}
+    )
 
 
 def plan(host, name):
@@ -32,7 +47,13 @@ def plan(host, name):
 
 
 def other_ports(place):
-    return {upstream_port(service, other) + shift for service in SIDECARS.values() for other in PLACES if other != place for shift in (0, 100)}
+    return {
+        upstream_port(service, other) + shift
+        for service in SIDECARS.values()
+        for other in PLACES
+        if other != place
+        for shift in (0, 100)
+    }
 
 
 def plan_for(whole, place):
@@ -44,8 +65,13 @@ def plan_for(whole, place):
         unused |= {host["Upstream"] for host in listener["Hosts"] if host["Host"] in others}
         listener["Hosts"] = [host for host in listener["Hosts"] if host["Host"] not in others]
     ports = tuple(f":{port}" for port in other_ports(place))
-    return whole | {"Upstreams": [one for one in whole.get("Upstreams", []) if one["Name"] not in unused and not one["Listen"].endswith(ports)
-                                  and not one["Listen"].startswith(VIRTUAL)]}
+    return whole | {
+        "Upstreams": [
+            one
+            for one in whole.get("Upstreams", [])
+            if one["Name"] not in unused and not one["Listen"].endswith(ports) and not one["Listen"].startswith(VIRTUAL)
+        ]
+    }
 
 
 def resources(host, name):
@@ -55,8 +81,14 @@ def resources(host, name):
     dump = parse(send(host.address, ADMIN_PORTS[name], "/config_dump?include_eds").body, volatile)
     listeners, named = [], {}
     for section in dump["configs"]:
-        listeners += [one["active_state"]["listener"] for one in section.get("dynamic_listeners", []) if "active_state" in one]
-        for key, member in [("dynamic_active_clusters", "cluster"), ("dynamic_route_configs", "route_config"), ("dynamic_endpoint_configs", "endpoint_config")]:
+        listeners += [
+            one["active_state"]["listener"] for one in section.get("dynamic_listeners", []) if "active_state" in one
+        ]
+        for key, member in [
+            ("dynamic_active_clusters", "cluster"),
+            ("dynamic_route_configs", "route_config"),
+            ("dynamic_endpoint_configs", "endpoint_config"),
+        ]:
             for resource in (one[member] for one in section.get(key, [])):
                 kind = "route" if member == "route_config" else "cluster"
                 named.setdefault(f"{kind} {resource.get('name') or resource['cluster_name']}", {})[member] = resource
@@ -73,8 +105,15 @@ def resources_for(whole, place):
             return [visit(item, key) for item in value if not (isinstance(item, dict) and is_for_others(item))]
         if isinstance(value, dict):
             # `clusters` lists those of a split by their names.
-            return {inner: visit(member, "cluster" if (key, inner) == ("clusters", "name") else inner) for inner, member in value.items()}
-        name = {"cluster": f"cluster {value}", "cluster_name": f"cluster {value}", "route_config_name": f"route {value}"}.get(key)
+            return {
+                inner: visit(member, "cluster" if (key, inner) == ("clusters", "name") else inner)
+                for inner, member in value.items()
+            }
+        name = {
+            "cluster": f"cluster {value}",
+            "cluster_name": f"cluster {value}",
+            "route_config_name": f"route {value}",
+        }.get(key)
         if name in named and name not in reached:
             reached[name] = None
             reached[name] = visit(named[name])
@@ -84,6 +123,10 @@ def resources_for(whole, place):
         address = item.get("address")
         port = isinstance(address, dict) and address.get("socket_address", {}).get("port_value")
         is_virtual = "prefix_ranges" in item.get("filter_chain_match", {})
-        return is_virtual or port in other_ports(place) or any(other in item.get("domains", []) for other in PLACES if other != place)
+        return (
+            is_virtual
+            or port in other_ports(place)
+            or any(other in item.get("domains", []) for other in PLACES if other != place)
+        )
 
     return visit(listeners), reached

@@ -29,7 +29,11 @@ def serve_http2(part, port, tls=None):
         while received := socket.recv(65536):
             for event in connection.receive_data(received):
                 if isinstance(event, h2.events.RequestReceived):
-                    connection.send_headers(event.stream_id, [(":status", "200"), ("scheme", dict(event.headers)[b":scheme"])], end_stream=True)
+                    connection.send_headers(
+                        event.stream_id,
+                        [(":status", "200"), ("scheme", dict(event.headers)[b":scheme"])],
+                        end_stream=True,
+                    )
             socket.sendall(connection.data_to_send())
 
     server = part.stack.enter_context(socketserver.ThreadingTCPServer((ADDRESS, port), handle))
@@ -49,7 +53,14 @@ def schemes(part):
     serve_http2(part, 9003)
     for name in ("bank", "bank-by-envoy"):
         agent.service(name, 9002)
-        agent.put("/config", {"Kind": "terminating-gateway", "Name": f"to-{name}", "Services": [{"Name": name, "CAFile": files[0], "SNI": "bank.example"}]})
+        agent.put(
+            "/config",
+            {
+                "Kind": "terminating-gateway",
+                "Name": f"to-{name}",
+                "Services": [{"Name": name, "CAFile": files[0], "SNI": "bank.example"}],
+            },
+        )
     gateway(agent, "terminating", "to-bank", 8444, "bank")
     token = gateway_token(agent, "to-bank-by-envoy", "bank-by-envoy")
     envoy_gateway(part, agent, "terminating", "to-bank-by-envoy", 19002, token, "-register", f"-address={ADDRESS}:8445")
@@ -60,5 +71,9 @@ def schemes(part):
     ports = {name: 9300 + number for number, name in enumerate(expected)}
     agent.service("caller", 1, 21010, ports)
     for name, scheme in expected.items():
-        part.soon(f"{name} gets the scheme {scheme}", lambda name=name: send(ADDRESS, ports[name]).headers.get("scheme"), scheme)
+        part.soon(
+            f"{name} gets the scheme {scheme}",
+            lambda name=name: send(ADDRESS, ports[name]).headers.get("scheme"),
+            scheme,
+        )
     part.report.check("Envoy has refused nothing", rejected(agent), [])

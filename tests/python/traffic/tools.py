@@ -29,7 +29,9 @@ def serve(part, address, port, respond, tls=None):
             status, headers, body = respond(self)
             self.send_response(status)
             is_whole = isinstance(body, bytes)
-            for name, value in (headers | ({"content-length": len(body)} if is_whole else {"transfer-encoding": "chunked"})).items():
+            for name, value in (
+                headers | ({"content-length": len(body)} if is_whole else {"transfer-encoding": "chunked"})
+            ).items():
                 self.send_header(name, value)
             self.end_headers()
             if is_whole:
@@ -116,7 +118,9 @@ def gateway_token(agent, name, *services):
     if not agent.token:
         return ""
     rules = "".join(f'service "{service}" {{ policy = "write" }}\n' for service in (name, *services))
-    rules += 'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\nmesh = "read"\npeering = "read"'
+    rules += (
+        'service_prefix "" { policy = "read" }\nnode_prefix "" { policy = "read" }\nmesh = "read"\npeering = "read"'
+    )
     policy = agent.put("/acl/policy", {"Name": f"gateway-{uuid.uuid4()}", "Rules": rules})
     return agent.put("/acl/token", {"Policies": [{"ID": policy["ID"]}]})["SecretID"]
 
@@ -132,14 +136,33 @@ def gateway(agent, kind, name, port, *services, **more):
 def own_process(part, agent, service):
     """Runs the proxy of a service with `weft connect proxy`."""
     part.run(f"{service}-proxy", [part.weft, "connect", "proxy", f"-sidecar-for={service}", *agent.flags(service)])
-    part.soon(f"a process takes the proxy of {service} over", lambda: (agent.carrier(f"{service}-proxy") or "")[:4], "weft")
+    part.soon(
+        f"a process takes the proxy of {service} over", lambda: (agent.carrier(f"{service}-proxy") or "")[:4], "weft"
+    )
 
 
 def envoy_gateway(part, agent, kind, name, admin_port, token, *flags):
     """Runs a gateway with Envoy, by the command that Consul has for it."""
-    part.run(f"{name}-envoy", [part.weft, "connect", "envoy", f"-gateway={kind}", f"-service={name}", f"-envoy-binary={ENVOY}", *flags,
-                               f"-admin-bind={agent.address}:{admin_port}", f"-http-addr={agent.address}:8500", f"-token={token}",
-                               "--", "--concurrency", "1", "-l", "warning"])
+    part.run(
+        f"{name}-envoy",
+        [
+            part.weft,
+            "connect",
+            "envoy",
+            f"-gateway={kind}",
+            f"-service={name}",
+            f"-envoy-binary={ENVOY}",
+            *flags,
+            f"-admin-bind={agent.address}:{admin_port}",
+            f"-http-addr={agent.address}:8500",
+            f"-token={token}",
+            "--",
+            "--concurrency",
+            "1",
+            "-l",
+            "warning",
+        ],
+    )
     part.soon(f"Envoy runs the gateway {name}", lambda: (agent.carrier(name) or "")[:6], "Envoy ")
 
 
@@ -151,7 +174,28 @@ def peer(exporter, exporter_name, importer, importer_name):
 def certificate(part, name, is_authority=True):
     """The paths of a self-signed certificate for this host name, and of its key."""
     files = [str(part.folder / f"{name}.{kind}") for kind in ("crt", "key")]
-    subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", f"/CN={name}",
-                    "-addext", f"basicConstraints=critical,CA:{str(is_authority).upper()}",
-                    "-addext", f"subjectAltName=DNS:{name}", "-out", files[0], "-keyout", files[1]], check=True, capture_output=True)
+    subprocess.run(
+        [
+            "openssl",
+            "req",
+            "-x509",
+            "-newkey",
+            "ec",
+            "-pkeyopt",
+            "ec_paramgen_curve:P-256",
+            "-nodes",
+            "-subj",
+            f"/CN={name}",
+            "-addext",
+            f"basicConstraints=critical,CA:{str(is_authority).upper()}",
+            "-addext",
+            f"subjectAltName=DNS:{name}",
+            "-out",
+            files[0],
+            "-keyout",
+            files[1],
+        ],
+        check=True,
+        capture_output=True,
+    )
     return files

@@ -69,8 +69,15 @@ def windows_logins(part):
     agent = start(part)
     for number in (1, 2):
         serve(part, ADDRESS, 9010 + number, accounts(part))
-        agent.put("/agent/service/register", {"ID": f"shop-{number}", "Name": "shop", "Port": 9010 + number, "Connect": {
-            "SidecarService": {"Port": 21010 + number, "Proxy": {"LocalServiceAddress": ADDRESS}}}})
+        agent.put(
+            "/agent/service/register",
+            {
+                "ID": f"shop-{number}",
+                "Name": "shop",
+                "Port": 9010 + number,
+                "Connect": {"SidecarService": {"Port": 21010 + number, "Proxy": {"LocalServiceAddress": ADDRESS}}},
+            },
+        )
     agent.put("/config", {"Kind": "service-resolver", "Name": "shop", "LoadBalancer": {"Policy": "round_robin"}})
     agent.service("web", 1, 21002, {"shop": 9101, "envoyed": 9102, "bank": 9104})
     own_process(part, agent, "web")
@@ -83,15 +90,34 @@ def windows_logins(part):
 
 
 def at_gateway(part, agent, files):
-    agent.put("/config", {"Kind": "file-system-certificate", "Name": "shop", "Certificate": files[0], "PrivateKey": files[1]})
-    agent.put("/config", {"Kind": "api-gateway", "Name": "edge", "Listeners": [
-        {"Name": "web", "Port": PORT, "Protocol": "http"},
-        {"Name": "secure", "Port": 8443, "Protocol": "http", "Hostname": "shop.example",
-         "TLS": {"Certificates": [{"Kind": "file-system-certificate", "Name": "shop"}]}}]})
+    agent.put(
+        "/config", {"Kind": "file-system-certificate", "Name": "shop", "Certificate": files[0], "PrivateKey": files[1]}
+    )
+    agent.put(
+        "/config",
+        {
+            "Kind": "api-gateway",
+            "Name": "edge",
+            "Listeners": [
+                {"Name": "web", "Port": PORT, "Protocol": "http"},
+                {
+                    "Name": "secure",
+                    "Port": 8443,
+                    "Protocol": "http",
+                    "Hostname": "shop.example",
+                    "TLS": {"Certificates": [{"Kind": "file-system-certificate", "Name": "shop"}]},
+                },
+            ],
+        },
+    )
     apply(part, agent, rule(PATH, [{"Name": "shop"}]))
     part.soon("and through a gateway", lambda: visit(ADDRESS, PORT), WORKS)
     flags = ["--http2", "--cacert", files[0], "--resolve", f"shop.example:8443:{ADDRESS}"]
-    part.soon("a client that offers HTTP/2 logs in with HTTP/1.1", lambda: log_in(f"https://shop.example:8443{PATH}", *flags), LOGGED_IN)
+    part.soon(
+        "a client that offers HTTP/2 logs in with HTTP/1.1",
+        lambda: log_in(f"https://shop.example:8443{PATH}", *flags),
+        LOGGED_IN,
+    )
 
 
 def outside_the_mesh(part, agent, files):
@@ -101,9 +127,20 @@ def outside_the_mesh(part, agent, files):
         serve(part, ADDRESS, port, accounts(part), own)
         agent.put("/agent/service/register", {"ID": f"bank-{port}", "Name": "bank", "Address": ADDRESS, "Port": port})
     agent.put("/config", {"Kind": "service-resolver", "Name": "bank", "LoadBalancer": {"Policy": "round_robin"}})
-    agent.put("/config", {"Kind": "terminating-gateway", "Name": "out", "Services": [{"Name": "bank", "CAFile": files[0], "SNI": "shop.example"}]})
+    agent.put(
+        "/config",
+        {
+            "Kind": "terminating-gateway",
+            "Name": "out",
+            "Services": [{"Name": "bank", "CAFile": files[0], "SNI": "shop.example"}],
+        },
+    )
     gateway(agent, "terminating", "out", 8444, "bank")
-    part.soon("a terminating gateway keeps a login on one of two instances with TLS", lambda: [visit(ADDRESS, 9104) for _ in range(3)], [WORKS] * 3)
+    part.soon(
+        "a terminating gateway keeps a login on one of two instances with TLS",
+        lambda: [visit(ADDRESS, 9104) for _ in range(3)],
+        [WORKS] * 3,
+    )
 
 
 def with_authorization(part, agent):
@@ -126,9 +163,19 @@ def with_authorization(part, agent):
     agent.put("/config", extension("envoyed", over_http({"URI": "127.0.0.1:9020"})))
     sidecar(part, agent, "envoyed", 19001)
     part.soon("also behind Envoy, which gets no login", lambda: calls(9102), [400] + [403] * 6)
-    logins = [{"authorization": "nTlM \xff"}, {"authorization": "Basic x, Kerberos y"}, {"proxy_authorization": "Negotiate"}]
-    part.soon("Envoy refuses logins in any form", lambda: {reason(send(ADDRESS, 9103, **headers)) for headers in logins}, {(400, "http.login_needs_tcp")})
-    part.report.check("and passes other credentials on", reason(send(ADDRESS, 9103, authorization="Bearer NTLM")), (401, None))
+    logins = [
+        {"authorization": "nTlM \xff"},
+        {"authorization": "Basic x, Kerberos y"},
+        {"proxy_authorization": "Negotiate"},
+    ]
+    part.soon(
+        "Envoy refuses logins in any form",
+        lambda: {reason(send(ADDRESS, 9103, **headers)) for headers in logins},
+        {(400, "http.login_needs_tcp")},
+    )
+    part.report.check(
+        "and passes other credentials on", reason(send(ADDRESS, 9103, authorization="Bearer NTLM")), (401, None)
+    )
     part.report.check("Envoy has refused nothing of its configuration", rejected(agent), [])
 
 

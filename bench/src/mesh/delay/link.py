@@ -23,7 +23,9 @@ PacketQueue = queue.SimpleQueue[tuple[float, bytes]]
 
 def create_device(name: str) -> int:
     device = os.open("/dev/net/tun", os.O_RDWR)
-    fcntl.ioctl(device, TUNSETIFF, struct.pack("16sH", name.encode(), IFF_TUN | IFF_NO_PI | IFF_VNET_HDR).ljust(40, b"\0"))
+    fcntl.ioctl(
+        device, TUNSETIFF, struct.pack("16sH", name.encode(), IFF_TUN | IFF_NO_PI | IFF_VNET_HDR).ljust(40, b"\0")
+    )
     # With segmentation offload a packet has up to 64 KiB, so that this program is not the bottleneck.
     fcntl.ioctl(device, TUNSETOFFLOAD, TUN_F_CSUM | TUN_F_TSO4)
     return device

@@ -10,7 +10,12 @@ from . import tcp
 from .heads import HEADERS, PATH, TRAILERS, summary
 
 # Without probes the windows stay small, so that a paused reader soon blocks its sender.
-OPTIONS = [("grpc.http2.bdp_probe", 0), ("grpc.enable_retries", 0), ("grpc.enable_http_proxy", 0), ("grpc.use_local_subchannel_pool", 1)]
+OPTIONS = [
+    ("grpc.http2.bdp_probe", 0),
+    ("grpc.enable_retries", 0),
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.use_local_subchannel_pool", 1),
+]
 DETAILS = "100 % déjà vu"
 
 

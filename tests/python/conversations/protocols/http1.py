@@ -18,7 +18,9 @@ class Http1End:
 
     async def send_head(self, line, head, *fields):
         self.framing = head.framing
-        framing = {"stream": [("transfer-encoding", "chunked")], "close": [("connection", "close")]}.get(head.framing, [])
+        framing = {"stream": [("transfer-encoding", "chunked")], "close": [("connection", "close")]}.get(
+            head.framing, []
+        )
         await self.connection.send(f"{line}\r\n".encode() + encode([*fields, *head.headers(), *framing]))
 
     async def respond(self, head):

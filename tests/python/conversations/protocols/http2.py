@@ -19,7 +19,9 @@ class Http2Connection:
     def __init__(self, transport, accept=None):
         """`accept`: receives the streams of a server; a client has none."""
         self.transport, self.accept, self.streams = transport, accept, {}
-        self.state = h2.connection.H2Connection(h2.config.H2Configuration(client_side=not accept, header_encoding="ascii"))
+        self.state = h2.connection.H2Connection(
+            h2.config.H2Configuration(client_side=not accept, header_encoding="ascii")
+        )
         self.state.initiate_connection()
         self.state.increment_flow_control_window(1 << 30)
         self.has_output, self.has_input = asyncio.Event(), asyncio.Event()

@@ -32,7 +32,12 @@ class Observations(NamedTuple):
 
 
 def all_calls(live):
-    return [MatrixCall(caller, target) for target in live.targets() for caller in CALLERS if caller != "vm" or target.route not in INTERNAL_ROUTES]
+    return [
+        MatrixCall(caller, target)
+        for target in live.targets()
+        for caller in CALLERS
+        if caller != "vm" or target.route not in INTERNAL_ROUTES
+    ]
 
 
 def observe(cluster, live, calls, names=()):
@@ -41,11 +46,20 @@ def observe(cluster, live, calls, names=()):
 
     def observe_from(caller):
         own = [call for call in calls if call.caller == caller]
-        request = {"names": [] if caller == "vm" else names, "calls": [series(call.target, calls[call]) for call in own]}
+        request = {
+            "names": [] if caller == "vm" else names,
+            "calls": [series(call.target, calls[call]) for call in own],
+        }
         place = ["vm"] if caller == "vm" else ["control", "kubectl", "-n", NAMESPACE, "exec", "-i", caller, "--"]
-        output = json.loads(cluster.on(*place, "/usr/bin/python3", "-BSm", f"{__package__}.caller", text=json.dumps(request), check=True))
+        output = json.loads(
+            cluster.on(
+                *place, "/usr/bin/python3", "-BSm", f"{__package__}.caller", text=json.dumps(request), check=True
+            )
+        )
         seen.facts.update({f"{caller} looks up {name}": found for name, found in output["names"].items()})
-        seen.calls.update({call: normalized(live, call, results) for call, results in zip(own, output["calls"], strict=True)})
+        seen.calls.update(
+            {call: normalized(live, call, results) for call, results in zip(own, output["calls"], strict=True)}
+        )
 
     with concurrent.futures.ThreadPoolExecutor(len(CALLERS)) as pool:
         list(pool.map(observe_from, {call.caller for call in calls}))
@@ -55,13 +69,26 @@ def observe(cluster, live, calls, names=()):
 def series(target, accepted):
     endpoints = len(target.endpoints) or 1
     attempts = ATTEMPTS if accepted is None or endpoints_in(accepted) else FAILING_ATTEMPTS
-    return {"call": [target.kind, target.host, target.address, target.port], "endpoints": endpoints, "attempts": attempts if endpoints > 1 else 1}
+    return {
+        "call": [target.kind, target.host, target.address, target.port],
+        "endpoints": endpoints,
+        "attempts": attempts if endpoints > 1 else 1,
+    }
 
 
 def normalized(live, call, results):
     target = call.target
-    own = {address: CALLER for address in live.workloads[call.caller].addresses if version_of(address) == version_of(target.address)}
-    found = {one if isinstance(one, str) else Answer(Endpoint(one["container"], one["port"]), own.get(one["peer"], one["peer"])) for one in results}
+    own = {
+        address: CALLER
+        for address in live.workloads[call.caller].addresses
+        if version_of(address) == version_of(target.address)
+    }
+    found = {
+        one
+        if isinstance(one, str)
+        else Answer(Endpoint(one["container"], one["port"]), own.get(one["peer"], one["peer"]))
+        for one in results
+    }
     is_sticky = target.service and live.services[target.service]["spec"]["sessionAffinity"] == "ClientIP"
     if is_sticky and len(endpoints_in(found)) == 1 and endpoints_in(found) <= target.endpoints:
         # Which pod a caller stays with is chance, so the first stands for any.
@@ -75,7 +102,9 @@ def described(results):
 
 def listed(names):
     names = sorted(set(names))
-    return ", ".join(names[:NAMES_SHOWN_MAX]) + (f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else "")
+    return ", ".join(names[:NAMES_SHOWN_MAX]) + (
+        f" and {len(names) - NAMES_SHOWN_MAX} more" if len(names) > NAMES_SHOWN_MAX else ""
+    )
 
 
 def print_differences(seen, accepted):
@@ -86,11 +115,19 @@ def print_differences(seen, accepted):
         if kind := difference(got, wanted):
             groups[kind][call] = f"{call}: got {described(got)}; wanted {described(wanted)}"
     for kind, calls in sorted(groups.items()):
-        print(f"differs, {len(calls)} calls: {kind}\n    such as {next(iter(calls.values()))}\n    from {listed(call.caller for call in calls)}")
+        print(
+            f"differs, {len(calls)} calls: {kind}\n    such as {next(iter(calls.values()))}\n    from {listed(call.caller for call in calls)}"
+        )
         for route in sorted({call.target.route for call in calls}):
             targets = [call.target for call in calls if call.target.route == route]
-            print(f"    by {route} ({listed(version_of(one.address) for one in targets)}; {listed(one.kind for one in targets)}): {listed(one.owner for one in targets)}")
-    facts = [f"{key}: got {seen.facts.get(key)}; wanted {wanted}" for key, wanted in sorted(accepted.facts.items()) if seen.facts.get(key) != wanted]
+            print(
+                f"    by {route} ({listed(version_of(one.address) for one in targets)}; {listed(one.kind for one in targets)}): {listed(one.owner for one in targets)}"
+            )
+    facts = [
+        f"{key}: got {seen.facts.get(key)}; wanted {wanted}"
+        for key, wanted in sorted(accepted.facts.items())
+        if seen.facts.get(key) != wanted
+    ]
     for line in facts[:NAMES_SHOWN_MAX]:
         print(f"differs: {line}")
     return [f"{kind}: {line}" for kind, calls in sorted(groups.items()) for line in calls.values()] + facts

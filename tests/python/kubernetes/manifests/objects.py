@@ -34,8 +34,15 @@ def pod(name, node, listeners, *, declared=None, account=None, mesh=None, annota
         "env": [{"name": "STUB_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}}],
         "ports": [{"name": title, "containerPort": number} for title, number in (declared or {}).items()],
     }
-    metadata = {"labels": {"app": app, "pod": name} | ({MESH_LABEL: mesh} if mesh else {}), "annotations": annotations or {}}
-    fields = {"serviceAccountName": account or f"{app}-account", "nodeName": f"node{node}", "containers": [defaults | container]}
+    metadata = {
+        "labels": {"app": app, "pod": name} | ({MESH_LABEL: mesh} if mesh else {}),
+        "annotations": annotations or {},
+    }
+    fields = {
+        "serviceAccountName": account or f"{app}-account",
+        "nodeName": f"node{node}",
+        "containers": [defaults | container],
+    }
     return manifest("Pod", name, metadata=metadata, spec=fields | (spec or {}))
 
 
@@ -60,9 +67,28 @@ def web():
     for node, number in ((1, 8080), (2, 8081)):
         listeners = f"http:{number} tcp:7000 greet:3306 http:9090 tcp:6060 tcp:127.0.0.1:6061 udp:8125"
         probe = {"httpGet": {"port": "http"}, "periodSeconds": 5, "timeoutSeconds": 20}
-        yield pod(f"web-{node}", node, listeners, declared={"http": number, "rpc": 7000, "metrics": 9090}, readinessProbe=probe)
-    http, rpc, udp = port("http", 80, "http", appProtocol="http"), port("rpc", 7000, "rpc"), port("statsd", 8125, protocol="UDP")
-    yield service("web", "web", http, rpc, port("sql", 3306, appProtocol="mysql"), udp, port("closed", 81, 7998), port("loopback", 6061))
+        yield pod(
+            f"web-{node}",
+            node,
+            listeners,
+            declared={"http": number, "rpc": 7000, "metrics": 9090},
+            readinessProbe=probe,
+        )
+    http, rpc, udp = (
+        port("http", 80, "http", appProtocol="http"),
+        port("rpc", 7000, "rpc"),
+        port("statsd", 8125, protocol="UDP"),
+    )
+    yield service(
+        "web",
+        "web",
+        http,
+        rpc,
+        port("sql", 3306, appProtocol="mysql"),
+        udp,
+        port("closed", 81, 7998),
+        port("loopback", 6061),
+    )
     yield service("web-metrics", "web", port("metrics", 9090, "metrics", appProtocol="http"))
     yield service("front", "web", http, rpc, udp, type="LoadBalancer", externalIPs=EXTERNAL_IPS)
     yield service("six", "web", rpc, ipFamilyPolicy="SingleStack", ipFamilies=["IPv6"])
@@ -77,7 +103,11 @@ def web():
 
 
 def workers():
-    ports = [{"containerPort": 9090, "hostPort": 19090}, {"containerPort": 4317, "hostPort": 14317}, {"containerPort": 9797}]
+    ports = [
+        {"containerPort": 9090, "hostPort": 19090},
+        {"containerPort": 4317, "hostPort": 14317},
+        {"containerPort": 9797},
+    ]
     yield pod("worker", 2, "http:9090 tcp:4317 greet:2222 http:9797", ports=ports, annotations={EXCLUDED_PORTS: "9797"})
     yield service("worker-metrics", "worker", port("metrics", 9090, appProtocol="http"))
     yield service("excluded", "worker", port("status", 80, 9797))
@@ -90,13 +120,36 @@ def workers():
 
 def store():
     """A StatefulSet. Its pods have a readiness gate, which the test opens only for the first."""
-    template = pod("store", 2, "greet:5432 tcp:2380 tcp:8008", account="store", spec={"readinessGates": [{"conditionType": "test/ready"}]})
+    template = pod(
+        "store",
+        2,
+        "greet:5432 tcp:2380 tcp:8008",
+        account="store",
+        spec={"readinessGates": [{"conditionType": "test/ready"}]},
+    )
     labels = {"app": "store"}
-    spec = {"serviceName": "store-headless", "replicas": 2, "podManagementPolicy": "Parallel", "selector": {"matchLabels": labels}}
-    yield manifest("StatefulSet", "store", "apps/v1", spec=spec | {"template": {"metadata": {"labels": labels}, "spec": template["spec"]}})
+    spec = {
+        "serviceName": "store-headless",
+        "replicas": 2,
+        "podManagementPolicy": "Parallel",
+        "selector": {"matchLabels": labels},
+    }
+    yield manifest(
+        "StatefulSet",
+        "store",
+        "apps/v1",
+        spec=spec | {"template": {"metadata": {"labels": labels}, "spec": template["spec"]}},
+    )
     yield service("store", "store", port("sql", 5432))
     yield service("store-all", "store", port("sql", 5432), publishNotReadyAddresses=True)
-    yield service("store-headless", "store", port("sql", 5432), port("peers", 2380), clusterIP="None", publishNotReadyAddresses=True)
+    yield service(
+        "store-headless",
+        "store",
+        port("sql", 5432),
+        port("peers", 2380),
+        clusterIP="None",
+        publishNotReadyAddresses=True,
+    )
 
 
 def rollout():
@@ -105,7 +158,13 @@ def rollout():
     lifecycle = {"preStop": {"sleep": {"seconds": WEEK_SECONDS}}}
     yield pod("api-ready", 1, "http:8080 tcp:7000")
     yield pod("api-unready", 1, "http:8080 tcp:7000", readinessProbe=NEVER_READY)
-    yield pod("api-terminating", 2, "http:8080 tcp:7000", lifecycle=lifecycle, spec={"terminationGracePeriodSeconds": WEEK_SECONDS})
+    yield pod(
+        "api-terminating",
+        2,
+        "http:8080 tcp:7000",
+        lifecycle=lifecycle,
+        spec={"terminationGracePeriodSeconds": WEEK_SECONDS},
+    )
     yield service("api", "api", *ports)
     for state in ("unready", "terminating"):
         yield service(state, "api", *ports, selector={"pod": f"api-{state}"})
@@ -128,7 +187,17 @@ def network_policies():
 
 
 def redis():
-    command = ["redis-server", "--protected-mode", "no", "--dir", "/tmp", "--repl-diskless-sync-delay", "0", "--hz", "2"]
+    command = [
+        "redis-server",
+        "--protected-mode",
+        "no",
+        "--dir",
+        "/tmp",
+        "--repl-diskless-sync-delay",
+        "0",
+        "--hz",
+        "2",
+    ]
     yield pod("redis", 1, "", account="redis", command=command)
     yield service("redis", "redis", port("redis", 6379), ipFamilyPolicy="SingleStack")
     for node in (1, 2):
@@ -138,16 +207,36 @@ def redis():
 def without_selector(name, endpoint, number):
     yield service(name, None, port("sql", 5432))
     metadata = {"labels": {"kubernetes.io/service-name": name}}
-    yield manifest("EndpointSlice", name, "discovery.k8s.io/v1", metadata, addressType="IPv4", endpoints=[endpoint], ports=[{"name": "sql", "port": number}])
+    yield manifest(
+        "EndpointSlice",
+        name,
+        "discovery.k8s.io/v1",
+        metadata,
+        addressType="IPv4",
+        endpoints=[endpoint],
+        ports=[{"name": "sql", "port": number}],
+    )
 
 
 def primary_service(primary):
     """As a database's operator writes it for the pod that leads."""
     reference = {"kind": "Pod"} | {key: primary["metadata"][key] for key in ("name", "namespace", "uid")}
-    return without_selector("primary", {"addresses": [primary["status"]["podIP"]], "nodeName": primary["spec"]["nodeName"], "targetRef": reference}, 5432)
+    return without_selector(
+        "primary",
+        {"addresses": [primary["status"]["podIP"]], "nodeName": primary["spec"]["nodeName"], "targetRef": reference},
+        5432,
+    )
 
 
 def applications():
-    objects = [one for part in (callers, web, workers, store, rollout, adoption, network_policies, redis) for one in part()]
-    accounts = {one["spec"].get("template", one)["spec"]["serviceAccountName"] for one in objects if one["kind"] != "Service"}
-    return [*(manifest("ServiceAccount", name) for name in sorted(accounts)), *objects, *without_selector("legacy", {"addresses": [VM_ADDRESS]}, 3306)]
+    objects = [
+        one for part in (callers, web, workers, store, rollout, adoption, network_policies, redis) for one in part()
+    ]
+    accounts = {
+        one["spec"].get("template", one)["spec"]["serviceAccountName"] for one in objects if one["kind"] != "Service"
+    }
+    return [
+        *(manifest("ServiceAccount", name) for name in sorted(accounts)),
+        *objects,
+        *without_selector("legacy", {"addresses": [VM_ADDRESS]}, 3306),
+    ]

@@ -46,7 +46,11 @@ class Phases:
         setup.start(self.cluster)
         live = LiveObjects(self.cluster)
         # This Service was the last change.
-        self.wait_for("kube-proxy has all Services", live, {call: True for call in all_calls(live) if call.target.service == "primary"})
+        self.wait_for(
+            "kube-proxy has all Services",
+            live,
+            {call: True for call in all_calls(live) if call.target.service == "primary"},
+        )
 
     def before(self):
         live = LiveObjects(self.cluster)
@@ -56,11 +60,29 @@ class Phases:
         answered = [call.target for call, results in seen.calls.items() if endpoints_in(results)]
         listeners = {Endpoint(one.name, port) for one in live.workloads.values() for port in one.listeners}
         blocked = {("web-1", 6061), ("web-2", 6061), ("policy7001", 7002), ("policy7002", 7001)}
-        self.report.check("listeners answer, except on loopback or behind a policy", listeners - endpoints_in(set().union(*seen.calls.values())), blocked)
-        silent = {(call.target.owner, call.target.address) for call in seen.calls} - {(one.owner, one.address) for one in answered}
-        self.report.check("addresses answer, except without a ready pod", {owner for owner, _ in silent}, {"absent", "unready"})
-        self.report.check("names resolve", [name for name in live.names() if all(isinstance(one, str) for one in seen.facts[f"client-1 looks up {name}"])], [])
-        self.report.check(REPLICAS, seen.facts[REPLICAS], [live.workloads[name].addresses[0] for name in ("replica-1", "replica-2")])
+        self.report.check(
+            "listeners answer, except on loopback or behind a policy",
+            listeners - endpoints_in(set().union(*seen.calls.values())),
+            blocked,
+        )
+        silent = {(call.target.owner, call.target.address) for call in seen.calls} - {
+            (one.owner, one.address) for one in answered
+        }
+        self.report.check(
+            "addresses answer, except without a ready pod", {owner for owner, _ in silent}, {"absent", "unready"}
+        )
+        self.report.check(
+            "names resolve",
+            [
+                name
+                for name in live.names()
+                if all(isinstance(one, str) for one in seen.facts[f"client-1 looks up {name}"])
+            ],
+            [],
+        )
+        self.report.check(
+            REPLICAS, seen.facts[REPLICAS], [live.workloads[name].addresses[0] for name in ("replica-1", "replica-2")]
+        )
 
     def install(self):
         self.remove_weft()
@@ -73,10 +95,24 @@ class Phases:
         cluster.kubectl(NAMESPACE, "label", "namespace", NAMESPACE, f"{MESH_LABEL}=enabled")
         cluster.apply(NAMESPACE, *intentions(live))
         synced = r'jsonpath={range .items[*]}{.metadata.name}={.status.conditions[?(@.type=="Synced")].status} {end}'
-        waiting = last_result(lambda: [one for one in cluster.kubectl(NAMESPACE, "get", "serviceintentions", "-o", synced).split() if not one.endswith("=True")], [])
+        waiting = last_result(
+            lambda: [
+                one
+                for one in cluster.kubectl(NAMESPACE, "get", "serviceintentions", "-o", synced).split()
+                if not one.endswith("=True")
+            ],
+            [],
+        )
         self.report.check("the intentions are in force", waiting, [])
-        accepted = {call: accepted_results(live, live.workloads[call.caller], call.target, results) for call, results in plain.calls.items()}
-        self.wait_for("the pods have joined", live, {call: bool(endpoints_in(results)) for call, results in accepted.items() if shows_joining(live, call)})
+        accepted = {
+            call: accepted_results(live, live.workloads[call.caller], call.target, results)
+            for call, results in plain.calls.items()
+        }
+        self.wait_for(
+            "the pods have joined",
+            live,
+            {call: bool(endpoints_in(results)) for call, results in accepted.items() if shows_joining(live, call)},
+        )
         self.compare("label", live, Observations(accepted, plain.facts))
 
     def uninstall(self):
@@ -97,7 +133,9 @@ class Phases:
 
         def wrong():
             seen = observe(self.cluster, live, dict.fromkeys(should_answer))
-            return [str(call) for call, results in seen.calls.items() if bool(endpoints_in(results)) != should_answer[call]][:3]
+            return [
+                str(call) for call, results in seen.calls.items() if bool(endpoints_in(results)) != should_answer[call]
+            ][:3]
 
         self.report.check(name, last_result(wrong, []), [])
 
@@ -105,16 +143,26 @@ class Phases:
         # The label leaves open connections alone, so the replicas have to connect again.
         self.redis("client", "kill", "type", "replica")
         seen = observe(self.cluster, live, calls, live.names())
-        seen.facts[REPLICAS] = last_result(lambda: sorted(re.findall(r"ip=([^,]+)", self.redis("info", "replication"))), lambda found: len(found) == 2)
+        seen.facts[REPLICAS] = last_result(
+            lambda: sorted(re.findall(r"ip=([^,]+)", self.redis("info", "replication"))), lambda found: len(found) == 2
+        )
         for name, pod in LiveObjects(self.cluster).pods.items():
-            seen.facts[f"state of {name}"] = {key: pod["status"]["containerStatuses"][0][key] for key in ("ready", "restartCount")}
-        self.write(f"{step}.txt", [f"{call}: {described(results)}" for call, results in seen.calls.items()] + [f"{key}: {fact}" for key, fact in seen.facts.items()])
+            seen.facts[f"state of {name}"] = {
+                key: pod["status"]["containerStatuses"][0][key] for key in ("ready", "restartCount")
+            }
+        self.write(
+            f"{step}.txt",
+            [f"{call}: {described(results)}" for call, results in seen.calls.items()]
+            + [f"{key}: {fact}" for key, fact in seen.facts.items()],
+        )
         return seen
 
     def compare(self, step, live, accepted):
         differences = print_differences(self.observe(step, live, accepted.calls), accepted)
         self.write(f"{step}-differences.txt", differences)
-        self.report.check(f"differences in {len(accepted.calls) + len(accepted.facts)} results after the {step}", len(differences), 0)
+        self.report.check(
+            f"differences in {len(accepted.calls) + len(accepted.facts)} results after the {step}", len(differences), 0
+        )
 
     def redis(self, *command):
         return self.cluster.kubectl(NAMESPACE, "exec", "redis", "--", "redis-cli", *command)
@@ -125,7 +173,9 @@ class Phases:
 
 def intentions(live):
     for name in sorted({*live.services, *(one.account for one in live.workloads.values() if one.mesh != "disabled")}):
-        sources = [{"name": account, "action": "allow"} for account in ("client", *INTENTIONS) if has_intention(account, name)]
+        sources = [
+            {"name": account, "action": "allow"} for account in ("client", *INTENTIONS) if has_intention(account, name)
+        ]
         yield resource("ServiceIntentions", name, destination={"name": name}, sources=sources)
 
 
@@ -133,7 +183,11 @@ def shows_joining(live, call):
     """The machine calls the first port of each pod that is not terminating, and each caller one Service."""
     target = call.target
     if call.caller == "vm" and target.owner != "api-terminating":
-        return target.route == "pod address" and version_of(target.address) == "IPv4" and target.port == next(iter(live.workloads[target.owner].listeners))
+        return (
+            target.route == "pod address"
+            and version_of(target.address) == "IPv4"
+            and target.port == next(iter(live.workloads[target.owner].listeners))
+        )
     return (target.owner, target.route) == ("worker-metrics", "name")
 
 

@@ -28,7 +28,11 @@ def has_intention(account, name):
 
 def is_allowed(live, caller, target, endpoint):
     pod = live.workloads[endpoint.pod]
-    if target.kind == "udp" or pod.mesh == "disabled" or str(endpoint.port) in pod.annotations.get(EXCLUDED_PORTS, "").split(","):
+    if (
+        target.kind == "udp"
+        or pod.mesh == "disabled"
+        or str(endpoint.port) in pod.annotations.get(EXCLUDED_PORTS, "").split(",")
+    ):
         return True
     if target.address in caller.addresses:
         # The call does not leave the pod.
@@ -52,13 +56,17 @@ def accepted_results(live, caller, target, plain):
     for result in plain:
         if isinstance(result, Answer):
             # Where kube-proxy masquerades, weft need not.
-            accepted |= {result, result._replace(peer=CALLER)} if is_allowed(live, caller, target, result.endpoint) else DENIALS
+            accepted |= (
+                {result, result._replace(peer=CALLER)} if is_allowed(live, caller, target, result.endpoint) else DENIALS
+            )
             continue
         # Where packets are dropped, weft may make the connection attempt fail sooner.
         accepted |= {result, "refused", "unreachable"} if result == "timeout" else {result}
         # With externalTrafficPolicy Local, kube-proxy means a pod to reach all endpoints, but the answer of one on the caller's own node is lost.
         if result == "timeout" and target.route == "NodePort" and caller.mesh != "disabled":
-            accepted |= {Answer(endpoint, CALLER) for endpoint in target.endpoints if is_allowed(live, caller, target, endpoint)}
+            accepted |= {
+                Answer(endpoint, CALLER) for endpoint in target.endpoints if is_allowed(live, caller, target, endpoint)
+            }
         # Where a call fails anyway, either reason may come first.
         if not all(is_allowed(live, caller, target, endpoint) for endpoint in target.endpoints):
             accepted |= DENIALS

@@ -30,9 +30,22 @@ def start(cluster):
     for name, addresses in objects.LOAD_BALANCERS.items():
         set_status(cluster, f"service/{name}", loadBalancer={"ingress": [{"ip": address} for address in addresses]})
     cluster.kubectl(NAMESPACE, "wait", "--for=jsonpath={.status.phase}=Running", "pods", "--all", PATIENCE)
-    cluster.kubectl(NAMESPACE, "wait", "--for=condition=Ready", "pods", "-l", "pod!=api-unready,apps.kubernetes.io/pod-index!=1", PATIENCE)
+    cluster.kubectl(
+        NAMESPACE,
+        "wait",
+        "--for=condition=Ready",
+        "pods",
+        "-l",
+        "pod!=api-unready,apps.kubernetes.io/pod-index!=1",
+        PATIENCE,
+    )
     cluster.kubectl(NAMESPACE, "delete", "pod", "api-terminating", "--wait=false")
-    until(lambda: cluster.kubectl(NAMESPACE, "get", "endpointslices", "-l", "kubernetes.io/service-name=api", "-o", "jsonpath={..terminating}").count("true"), 2)
+    until(
+        lambda: cluster.kubectl(
+            NAMESPACE, "get", "endpointslices", "-l", "kubernetes.io/service-name=api", "-o", "jsonpath={..terminating}"
+        ).count("true"),
+        2,
+    )
     live = LiveObjects(cluster)
     imitate_network_policies(cluster, live)
     cluster.apply(NAMESPACE, *objects.primary_service(live.pods["store-0"]))
@@ -47,13 +60,30 @@ def prepare_hosts(cluster):
     cluster.on("control", "ip", "route", "add", "blackhole", "default", check=True)
     cluster.on("control", "ip", "-6", "route", "add", "blackhole", "default", check=True)
     for node in NODES:
-        cluster.on(node, "sh", "-ec", "cd /proc/sys/net; echo 0 >ipv4/icmp_ratemask; echo >ipv6/icmp/ratemask", check=True)
+        cluster.on(
+            node, "sh", "-ec", "cd /proc/sys/net; echo 0 >ipv4/icmp_ratemask; echo >ipv6/icmp/ratemask", check=True
+        )
         cluster.kubectl(NAMESPACE, "label", "node", node, f"topology.kubernetes.io/zone=zone-{node}")
     # A node that forwards a call to the other node would redirect the machine's later packets there.
-    cluster.on("vm", "sysctl", *(f"net.ipv{version}.conf.{link}.accept_redirects=0" for version in (4, 6) for link in ("all", "eth0")), check=True)
-    for address in objects.EXTERNAL_IPS + [address for addresses in objects.LOAD_BALANCERS.values() for address in addresses]:
-        cluster.on("vm", "ip", "route", "add", address, "via", "fd00:77::11" if ":" in address else NODES["node1"], check=True)
-    cluster.on("vm", "sh", "-c", f"STUB_NAME=vm setsid {STUB} serve {objects.VM_LISTENER} >/dev/null 2>&1 </dev/null &", check=True)
+    cluster.on(
+        "vm",
+        "sysctl",
+        *(f"net.ipv{version}.conf.{link}.accept_redirects=0" for version in (4, 6) for link in ("all", "eth0")),
+        check=True,
+    )
+    for address in objects.EXTERNAL_IPS + [
+        address for addresses in objects.LOAD_BALANCERS.values() for address in addresses
+    ]:
+        cluster.on(
+            "vm", "ip", "route", "add", address, "via", "fd00:77::11" if ":" in address else NODES["node1"], check=True
+        )
+    cluster.on(
+        "vm",
+        "sh",
+        "-c",
+        f"STUB_NAME=vm setsid {STUB} serve {objects.VM_LISTENER} >/dev/null 2>&1 </dev/null &",
+        check=True,
+    )
 
 
 def imitate_network_policies(cluster, live):

@@ -62,11 +62,17 @@ def workload_of(pod):
 
 class LiveObjects:
     def __init__(self, cluster):
-        items = json.loads(cluster.kubectl(NAMESPACE, "get", "nodes,pods,services,endpointslices", "-o", "json"))["items"]
+        items = json.loads(cluster.kubectl(NAMESPACE, "get", "nodes,pods,services,endpointslices", "-o", "json"))[
+            "items"
+        ]
         nodes, self.pods, self.services, slices = (
-            {one["metadata"]["name"]: one for one in items if one["kind"] == kind} for kind in ("Node", "Pod", "Service", "EndpointSlice")
+            {one["metadata"]["name"]: one for one in items if one["kind"] == kind}
+            for kind in ("Node", "Pod", "Service", "EndpointSlice")
         )
-        self.nodes = {name: [one["address"] for one in node["status"]["addresses"] if one["type"] == "InternalIP"] for name, node in nodes.items()}
+        self.nodes = {
+            name: [one["address"] for one in node["status"]["addresses"] if one["type"] == "InternalIP"]
+            for name, node in nodes.items()
+        }
         self.workloads = {name: workload_of(pod) for name, pod in self.pods.items()}
         self.workloads["vm"] = Workload("vm", [VM_ADDRESS, "fd00:77::100"], listeners_of([VM_LISTENER]))
         owners = {address: one.name for one in self.workloads.values() for address in one.addresses}
@@ -75,14 +81,20 @@ class LiveObjects:
         for one in slices.values():
             by_port = self.endpoints[one["metadata"]["labels"]["kubernetes.io/service-name"]]
             for port in one["ports"] or [{}]:
-                found = {Endpoint(owners[endpoint["addresses"][0]], port.get("port")) for endpoint in one["endpoints"] or []}
+                found = {
+                    Endpoint(owners[endpoint["addresses"][0]], port.get("port")) for endpoint in one["endpoints"] or []
+                }
                 by_port.setdefault(port.get("name"), set()).update(found)
 
     def services_of(self, endpoint):
-        return {name for name, by_port in self.endpoints.items() if any(endpoint in found for found in by_port.values())}
+        return {
+            name for name, by_port in self.endpoints.items() if any(endpoint in found for found in by_port.values())
+        }
 
     def pod_names(self):
-        return {name: f"{name}.{pod['spec']['subdomain']}" for name, pod in self.pods.items() if "subdomain" in pod["spec"]}
+        return {
+            name: f"{name}.{pod['spec']['subdomain']}" for name, pod in self.pods.items() if "subdomain" in pod["spec"]
+        }
 
     def names(self):
         return [*self.services, *self.pod_names().values()]
@@ -110,7 +122,11 @@ class LiveObjects:
         spec, balancer = self.services[name]["spec"], self.services[name]["status"]["loadBalancer"]
         if spec["clusterIP"] == "None":
             return
-        routes = {"ClusterIP": spec["clusterIPs"], "external IP": spec.get("externalIPs", []), "load balancer": [one["ip"] for one in balancer.get("ingress", [])]}
+        routes = {
+            "ClusterIP": spec["clusterIPs"],
+            "external IP": spec.get("externalIPs", []),
+            "load balancer": [one["ip"] for one in balancer.get("ingress", [])],
+        }
         # Packets to a port that a Service lacks may be dropped, which is slow to observe. Those with many ports stand for all.
         for port in spec["ports"] + [{"name": "", "port": CLOSED_PORT}] * (len(spec["ports"]) > 2):
             endpoints = frozenset(self.endpoints[name].get(port["name"], []))
