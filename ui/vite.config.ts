@@ -36,9 +36,15 @@ function agentSettings(): Plugin {
     name: "weft-settings",
     apply: "serve",
     async transformIndexHtml(html) {
-      const page = await fetch(new URL("/ui/", agent)).then((response) => response.text(), () => "");
+      const page = await fetch(new URL("/ui/", agent)).then(
+        (response) => response.text(),
+        () => "",
+      );
       const settings = /name="weft" content="([^"]*)"/.exec(page)?.[1];
-      if (settings === undefined) throw new Error(`${agent.origin}/ui/ is not the page of an agent: start one with its UI, and name it in WEFT_HTTP_ADDR`);
+      if (settings === undefined)
+        throw new Error(
+          `${agent.origin}/ui/ is not the page of an agent: start one with its UI, and name it in WEFT_HTTP_ADDR`,
+        );
       return html.replace("__WEFT_SETTINGS__", () => settings);
     },
   };
@@ -66,6 +72,12 @@ export default defineConfig({
     host: "127.0.0.1",
     port: 5173,
     // The agent refuses requests of pages from another origin.
-    proxy: { "/v1/": { target: agent.origin, changeOrigin: true, headers: { origin: agent.origin, referer: `${agent.origin}/ui/` } } },
+    proxy: {
+      "/v1/": {
+        target: agent.origin,
+        changeOrigin: true,
+        headers: { origin: agent.origin, referer: `${agent.origin}/ui/` },
+      },
+    },
   },
 });

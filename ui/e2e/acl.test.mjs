@@ -38,7 +38,10 @@ test("a policy describes its rights while its rules are written, and errors have
     await page.getByRole("button", { name: "Create policy" }).click();
     await page.getByText(/column 12: Invalid service policy/).waitFor();
     await page.getByRole("button", { name: "Line 2" }).click();
-    assert.equal(await rules.evaluate((field) => field.value.slice(field.selectionStart, field.selectionEnd)), '  policy = "reed"');
+    assert.equal(
+      await rules.evaluate((field) => field.value.slice(field.selectionStart, field.selectionEnd)),
+      '  policy = "reed"',
+    );
     await page.keyboard.type('policy = "read"');
     await page.getByRole("button", { name: "Create policy" }).click();
     await page.getByRole("heading", { level: 1, name: "shop-writer" }).waitFor();

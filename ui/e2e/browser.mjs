@@ -23,16 +23,33 @@ export async function withBrowser({ origin, token = "", width = 1_440, height = 
   const context = await (await browser).newContext({ viewport: { width, height }, colorScheme: theme });
   const faults = new Set();
   try {
-    await context.addInitScript((secret) => secret && location.protocol === "http:" && sessionStorage.setItem("weft-token", secret), token);
+    await context.addInitScript(
+      (secret) => secret && location.protocol === "http:" && sessionStorage.setItem("weft-token", secret),
+      token,
+    );
     const page = await context.newPage();
     // Only a page that hangs takes this long, also on a busy machine.
     page.setDefaultTimeout(30_000);
     page.on("pageerror", (error) => faults.add(error.stack));
-    page.on("console", (message) => message.type() === "error" && !EXPECTED.test(message.text()) && faults.add(message.text()));
-    page.on("request", (request) => request.url().startsWith("http") && new URL(request.url()).origin !== origin && faults.add(`foreign request: ${request.url()}`));
+    page.on(
+      "console",
+      (message) => message.type() === "error" && !EXPECTED.test(message.text()) && faults.add(message.text()),
+    );
+    page.on(
+      "request",
+      (request) =>
+        request.url().startsWith("http") &&
+        new URL(request.url()).origin !== origin &&
+        faults.add(`foreign request: ${request.url()}`),
+    );
     await story(page).catch(async (error) => {
-      const text = await page.locator("body").innerText({ timeout: 2_000 }).catch(() => "");
-      throw new Error(`${error.message}\n${page.url()} shows:\n${text.replace(/\s+/g, " ").slice(0, 2_000)}`, { cause: error });
+      const text = await page
+        .locator("body")
+        .innerText({ timeout: 2_000 })
+        .catch(() => "");
+      throw new Error(`${error.message}\n${page.url()} shows:\n${text.replace(/\s+/g, " ").slice(0, 2_000)}`, {
+        cause: error,
+      });
     });
   } finally {
     await context.close();

@@ -9,7 +9,11 @@ test("a canary is found from the routing, followed, and aborted; its changes are
     await page.goto(`${ui}services/search/routing`);
     await page.getByRole("link", { name: "A canary sets these shares" }).click();
     await page.getByText("Running, step 1 of 3: v2 gets 25 % of the requests").waitFor();
-    await page.getByRole("row", { name: "25 % running" }).getByText(/\d+ requests, 0 % errors/).first().waitFor();
+    await page
+      .getByRole("row", { name: "25 % running" })
+      .getByText(/\d+ requests, 0 % errors/)
+      .first()
+      .waitFor();
     await api.put("/v1/canary/promote/search");
     await page.getByText("Running, step 2 of 3: v2 gets 50 % of the requests").waitFor();
     await page.getByRole("button", { name: "Abort…" }).click();
@@ -21,6 +25,10 @@ test("a canary is found from the routing, followed, and aborted; its changes are
     await page.goto(`${ui}changes?name=canary/search`);
     await page.getByText("The canary of search was aborted").waitFor();
     const listed = await page.locator(".change .what").allInnerTexts();
-    assert.deepEqual(listed, ["The canary of search was aborted", "The canary of search is at step 2 of 3: v2 gets 50 %", "The canary of search has started: v2 gets 25 %"]);
+    assert.deepEqual(listed, [
+      "The canary of search was aborted",
+      "The canary of search is at step 2 of 3: v2 gets 50 %",
+      "The canary of search has started: v2 gets 25 %",
+    ]);
     await until("the canary runs again", startCanary);
   }));

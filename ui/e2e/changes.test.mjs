@@ -17,7 +17,9 @@ const openChange = async (page, ui, api) => {
 test("a config entry is restored after a look at what would change", () =>
   withPage({}, async (page, ui, { api }) => {
     const dialog = await openChange(page, ui, api);
-    await dialog.getByText("Requests to payments would go 80 % to v1, 20 % to v2, now 50 % to v1, 50 % to v2.").waitFor();
+    await dialog
+      .getByText("Requests to payments would go 80 % to v1, 20 % to v2, now 50 % to v1, 50 % to v2.")
+      .waitFor();
     await dialog.getByRole("button", { name: "Restore" }).click();
     await page.getByText(/service-splitter payments is restored\. Applied to \d+ of \d+ prox/).waitFor();
     assert.deepEqual((await api.get(SPLITTER)).Splits, paymentShares(80, 20).Splits);

@@ -84,7 +84,10 @@ test("problems come first, and routing shows a service's entries together", () =
     await api.put("/v1/config", { Kind: "service-defaults", Name: "web", BalanceInboundConnections: "exact_balance" });
     await page.goto(`${ui}config`);
     await page.getByText("1 with problems").waitFor();
-    assert.match(await page.getByRole("row").nth(1).innerText(), /web service-defaults\s+.*BalanceInboundConnections has no effect/);
+    assert.match(
+      await page.getByRole("row").nth(1).innerText(),
+      /web service-defaults\s+.*BalanceInboundConnections has no effect/,
+    );
     await page.goto(`${ui}routing-config/payments`);
     await page.getByRole("link", { name: "payments v2" }).waitFor();
     await page.getByRole("region", { name: "service-splitter as JSON" }).waitFor();

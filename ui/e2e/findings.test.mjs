@@ -14,7 +14,11 @@ const withoutFigures = (text) => text.toLowerCase().replace(/[\d.,]+/g, "#");
 async function recordHeadings(page) {
   await page.addInitScript(() => {
     window.headings = new Set();
-    new MutationObserver(() => window.headings.add(document.querySelector("h1")?.textContent)).observe(document, { childList: true, subtree: true, characterData: true });
+    new MutationObserver(() => window.headings.add(document.querySelector("h1")?.textContent)).observe(document, {
+      childList: true,
+      subtree: true,
+      characterData: true,
+    });
   });
   return () => page.evaluate(() => [...window.headings]);
 }
@@ -22,13 +26,21 @@ async function recordHeadings(page) {
 test("the overview and the diagnostics show the agents' findings, and no others", () =>
   withPage({}, async (page, ui, { api }) => {
     const headings = await recordHeadings(page);
-    for (const [screen, texts] of [["overview", ".attention .detail"], ["diagnostics", ".diagnostic-problems :is(h3, .detail)"]]) {
+    for (const [screen, texts] of [
+      ["overview", ".attention .detail"],
+      ["diagnostics", ".diagnostic-problems :is(h3, .detail)"],
+    ]) {
       await page.goto(ui + screen);
       await until(`${screen} has the findings`, async () => {
-        await page.getByRole("button", { name: "Show all consequences" }).evaluateAll((buttons) => buttons.forEach((button) => button.click()));
+        await page
+          .getByRole("button", { name: "Show all consequences" })
+          .evaluateAll((buttons) => buttons.forEach((button) => button.click()));
         const { Findings } = await api.get("/v1/internal/ui/diagnostics");
         assert.ok(Findings.some(({ Subject }) => Subject.Source === "web" && Subject.Name === "stock"));
-        assert.deepEqual(new Set((await page.locator(texts).allInnerTexts()).map(withoutFigures)), new Set(Findings.map(({ Detail }) => withoutFigures(Detail))));
+        assert.deepEqual(
+          new Set((await page.locator(texts).allInnerTexts()).map(withoutFigures)),
+          new Set(Findings.map(({ Detail }) => withoutFigures(Detail))),
+        );
         return true;
       });
       assert.ok(!(await headings()).includes("All is well"));
@@ -37,10 +49,25 @@ test("the overview and the diagnostics show the agents' findings, and no others"
 
 test("consequences stand under their cause, every cause is shown, and only complete commands can be copied", () =>
   withPage({}, async (page, ui) => {
-    const finding = (Name, CausedBy, Hint) => ({ Node: "", ID: "test", Group: "Mesh", Status: "critical", Detail: `${Name} is down`, Hint, Subject: { Kind: "node", Name, Source: "" }, CausedBy });
+    const finding = (Name, CausedBy, Hint) => ({
+      Node: "",
+      ID: "test",
+      Group: "Mesh",
+      Status: "critical",
+      Detail: `${Name} is down`,
+      Hint,
+      Subject: { Kind: "node", Name, Source: "" },
+      CausedBy,
+    });
     const several = (length, make) => Array.from({ length }, (_, index) => make(index));
-    const Findings = [finding("first", null, "run weft members"), ...several(11, (index) => finding(`effect-${index}`, 0, "run weft monitor")), ...several(8, (index) => finding(`cause-${index}`, null, "run weft force-leave NAME"))];
-    await page.route("**/v1/internal/ui/diagnostics*", (route) => route.fulfill({ json: { Findings, Complete: true } }));
+    const Findings = [
+      finding("first", null, "run weft members"),
+      ...several(11, (index) => finding(`effect-${index}`, 0, "run weft monitor")),
+      ...several(8, (index) => finding(`cause-${index}`, null, "run weft force-leave NAME")),
+    ];
+    await page.route("**/v1/internal/ui/diagnostics*", (route) =>
+      route.fulfill({ json: { Findings, Complete: true } }),
+    );
     await page.goto(`${ui}overview`);
     await page.getByRole("heading", { level: 1, name: "9 problems need attention" }).waitFor();
     await page.getByText("cause-7 is down").first().waitFor();
@@ -48,7 +75,11 @@ test("consequences stand under their cause, every cause is shown, and only compl
     await entryOf(page, "first").getByRole("button", { name: "Show all consequences" }).press("Enter");
     await entryOf(page, "first").getByText("effect-10 is down").waitFor();
     await page.goto(`${ui}diagnostics?filter=effect-10`);
-    await page.getByRole("listitem").filter({ has: page.getByRole("heading", { name: "first is down" }) }).getByText("effect-10 is down").waitFor();
+    await page
+      .getByRole("listitem")
+      .filter({ has: page.getByRole("heading", { name: "first is down" }) })
+      .getByText("effect-10 is down")
+      .waitFor();
   }));
 
 test("a refused call is explained, allowed, and then succeeds", () =>
@@ -57,7 +88,10 @@ test("a refused call is explained, allowed, and then succeeds", () =>
     const entry = entryOf(page, "web → stock");
     await entry.getByRole("button", { name: "Why?" }).click();
     await page.getByRole("heading", { name: "web calls stock" }).waitFor();
-    await page.locator(".verdict.fails").getByText(/intention/).waitFor();
+    await page
+      .locator(".verdict.fails")
+      .getByText(/intention/)
+      .waitFor();
     await page.keyboard.press("Escape");
     await entry.getByRole("button", { name: "Allow…" }).click();
     await page.getByRole("button", { name: "Allow", exact: true }).click();
@@ -70,12 +104,20 @@ test("a verdict that is not known looks like neither success nor failure", () =>
     const looks = [];
     // The agent's own explanation with each verdict in turn, since only the look is in question.
     let explanation;
-    for (const [Verdict, word] of [["works", "Works."], ["fails", "Fails."], ["unknown", "Not known."]]) {
-      await page.route("**/v1/agent/explain/call*", async (route) => route.fulfill({ json: { ...(explanation ??= await (await route.fetch()).json()), Verdict } }));
+    for (const [Verdict, word] of [
+      ["works", "Works."],
+      ["fails", "Fails."],
+      ["unknown", "Not known."],
+    ]) {
+      await page.route("**/v1/agent/explain/call*", async (route) =>
+        route.fulfill({ json: { ...(explanation ??= await (await route.fetch()).json()), Verdict } }),
+      );
       await page.goto(`${ui}traffic?source=web&destination=api`);
       await page.getByRole("button", { name: "Why?" }).click();
       const verdict = page.locator(".verdict", { hasText: word });
-      looks.push(await verdict.evaluate((box) => [getComputedStyle(box).borderColor, box.querySelector("svg").innerHTML]));
+      looks.push(
+        await verdict.evaluate((box) => [getComputedStyle(box).borderColor, box.querySelector("svg").innerHTML]),
+      );
       await page.unrouteAll({ behavior: "ignoreErrors" });
     }
     for (const part of [0, 1]) assert.equal(new Set(looks.map((look) => look[part])).size, 3);
@@ -86,7 +128,11 @@ test("a token that may not read all findings is not told that all is well", asyn
     await withPage({ user }, async (page, ui) => {
       const headings = await recordHeadings(page);
       await page.goto(`${ui}overview`);
-      await page.getByRole("status").filter({ hasText: /may not read all findings|findings cannot be read/ }).getByRole("button", { name: "Sign in…" }).waitFor();
+      await page
+        .getByRole("status")
+        .filter({ hasText: /may not read all findings|findings cannot be read/ })
+        .getByRole("button", { name: "Sign in…" })
+        .waitFor();
       assert.ok(!(await headings()).includes("All is well"));
     });
   }

@@ -11,16 +11,31 @@ test("a gateway shows its status, the path of a request with its figures, and it
     await section(page, "Status").getByText("Configuration accepted").waitFor();
     const listener = section(page, "Request path").getByRole("listitem").filter({ hasText: "secure, port 8443" });
     await listener.getByText("HTTP with TLS").waitFor();
-    const rule = listener.getByRole("listitem").filter({ hasText: "shop.example" }).getByRole("listitem").filter({ hasText: "/orders*" });
+    const rule = listener
+      .getByRole("listitem")
+      .filter({ hasText: "shop.example" })
+      .getByRole("listitem")
+      .filter({ hasText: "/orders*" });
     await rule.getByRole("link", { name: "web" }).waitFor();
     await rule.getByText(/^[\d.]+\/s$/).waitFor();
-    await section(page, "Certificates").getByRole("listitem").filter({ hasText: "inline-certificate shop" }).getByText("expires in 90 d").waitFor();
+    await section(page, "Certificates")
+      .getByRole("listitem")
+      .filter({ hasText: "inline-certificate shop" })
+      .getByText("expires in 90 d")
+      .waitFor();
   }));
 
 test("a route that the gateway cannot serve has the servers' reason, also among the findings", () =>
   withPage({}, async (page, ui, { api }) => {
-    await api.put("/v1/config", { Kind: "http-route", Name: "lost", Parents: [{ Name: "edge", SectionName: "misspelt" }], Rules: [{ Services: [{ Name: "web" }] }] });
-    const { Message } = (await api.get("/v1/config/http-route/lost")).Status.Conditions.find(({ Status }) => Status === "False");
+    await api.put("/v1/config", {
+      Kind: "http-route",
+      Name: "lost",
+      Parents: [{ Name: "edge", SectionName: "misspelt" }],
+      Rules: [{ Services: [{ Name: "web" }] }],
+    });
+    const { Message } = (await api.get("/v1/config/http-route/lost")).Status.Conditions.find(
+      ({ Status }) => Status === "False",
+    );
     await page.goto(`${ui}services/edge`);
     await section(page, "Request path").getByText("not attached to a listener").waitFor();
     await section(page, "Request path").locator(".status.fails").getByText(Message).waitFor();
@@ -33,7 +48,14 @@ test("a gateway's certificate that expires is a finding, and is named once it ha
   withPage({}, async (page, ui, shop) => {
     await shop.serveCertificate("short", 8);
     await page.goto(`${ui}overview`);
-    await page.getByRole("region", { name: "Problems" }).getByText(/gateway edge serves the inline-certificate short, which expire/).waitFor();
+    await page
+      .getByRole("region", { name: "Problems" })
+      .getByText(/gateway edge serves the inline-certificate short, which expire/)
+      .waitFor();
     await page.getByRole("link", { name: /^a certificate expired/ }).click();
-    await section(page, "Gateways").getByRole("listitem").filter({ hasText: "inline-certificate short" }).getByText(/^expired .* ago$/).waitFor();
+    await section(page, "Gateways")
+      .getByRole("listitem")
+      .filter({ hasText: "inline-certificate short" })
+      .getByText(/^expired .* ago$/)
+      .waitFor();
   }));

@@ -14,18 +14,29 @@ export async function loaded(page) {
 export async function accessibilityProblems(page, impacts = ["serious", "critical"]) {
   const session = await page.context().newCDPSession(page);
   const expression = `${(await page.evaluate(() => "axe" in window)) ? "" : AXE}; axe.run(document).then(({ violations }) => JSON.stringify(violations))`;
-  const { result, exceptionDetails } = await session.send("Runtime.evaluate", { expression, awaitPromise: true, returnByValue: true });
+  const { result, exceptionDetails } = await session.send("Runtime.evaluate", {
+    expression,
+    awaitPromise: true,
+    returnByValue: true,
+  });
   await session.detach();
   if (exceptionDetails) throw new Error(exceptionDetails.exception?.description ?? exceptionDetails.text);
   const violations = JSON.parse(result.value).filter(({ impact }) => impacts.includes(impact));
-  return violations.map(({ id, nodes }) => `${id}: ${nodes.slice(0, 3).map((node) => node.target.join(" ")).join(", ")}`);
+  return violations.map(
+    ({ id, nodes }) =>
+      `${id}: ${nodes
+        .slice(0, 3)
+        .map((node) => node.target.join(" "))
+        .join(", ")}`,
+  );
 }
 
 /** Text that the window or an element cuts off at its side. Text that can be scrolled to counts only if it marks the current page. */
 export function cutOffParts(page) {
   return page.evaluate(() => {
     const { scrollWidth, clientWidth } = document.documentElement;
-    const problems = scrollWidth > clientWidth ? [`the page is ${scrollWidth - clientWidth} pixels wider than the window`] : [];
+    const problems =
+      scrollWidth > clientWidth ? [`the page is ${scrollWidth - clientWidth} pixels wider than the window`] : [];
     const isCut = (element, { left, right }) => {
       const mayScroll = !element.closest("[aria-current]");
       for (let frame = element; frame; frame = frame.parentElement) {
@@ -54,9 +65,21 @@ export function cutOffParts(page) {
 /** Texts of the traffic graph that cover each other, or a box that they do not belong to, as the browser has drawn them. */
 export function coveredLabels(page) {
   return page.evaluate(() => {
-    const covers = (a, b) => Math.min(a.right, b.right) - Math.max(a.left, b.left) > 1 && Math.min(a.bottom, b.bottom) - Math.max(a.top, b.top) > 1;
-    const part = (element) => ({ name: element.textContent || "a box", box: element.closest("[data-box]"), place: element.getBoundingClientRect() });
-    const [texts, frames] = [".graph text", ".graph .frame"].map((selector) => [...document.querySelectorAll(selector)].map(part));
-    return texts.flatMap((text, index) => [...texts.slice(index + 1), ...frames.filter(({ box }) => box !== text.box)].filter(({ place }) => covers(text.place, place)).map(({ name }) => `${text.name} covers ${name}`));
+    const covers = (a, b) =>
+      Math.min(a.right, b.right) - Math.max(a.left, b.left) > 1 &&
+      Math.min(a.bottom, b.bottom) - Math.max(a.top, b.top) > 1;
+    const part = (element) => ({
+      name: element.textContent || "a box",
+      box: element.closest("[data-box]"),
+      place: element.getBoundingClientRect(),
+    });
+    const [texts, frames] = [".graph text", ".graph .frame"].map((selector) =>
+      [...document.querySelectorAll(selector)].map(part),
+    );
+    return texts.flatMap((text, index) =>
+      [...texts.slice(index + 1), ...frames.filter(({ box }) => box !== text.box)]
+        .filter(({ place }) => covers(text.place, place))
+        .map(({ name }) => `${text.name} covers ${name}`),
+    );
   });
 }

@@ -41,12 +41,19 @@ test("rules for requests are made from what was seen", () =>
   withPage({}, async (page, ui, { api }) => {
     // Proxies count the paths of requests that pass.
     await api.put("/v1/config", { Kind: "mesh", Meta: { "weft-mode": "audit" } });
-    await until("the paths are known", async () => (await api.get("/v1/internal/ui/calls")).Calls.some(({ Source, Destination, Paths }) => Source === "web" && Destination === "stock" && Paths.length === 2));
+    await until("the paths are known", async () =>
+      (await api.get("/v1/internal/ui/calls")).Calls.some(
+        ({ Source, Destination, Paths }) => Source === "web" && Destination === "stock" && Paths.length === 2,
+      ),
+    );
     await api.delete("/v1/config/mesh/mesh");
     await page.goto(`${ui}intentions/create?source=web&destination=stock`);
     await page.getByLabel("Decision").selectOption("by request");
     await page.getByRole("button", { name: "Only what was seen" }).click();
-    const paths = [await page.getByLabel("Path of rule 1", { exact: true }).inputValue(), await page.getByLabel("Path of rule 2", { exact: true }).inputValue()];
+    const paths = [
+      await page.getByLabel("Path of rule 1", { exact: true }).inputValue(),
+      await page.getByLabel("Path of rule 2", { exact: true }).inputValue(),
+    ];
     assert.deepEqual([...paths].sort(), ["/items/", "/orders"]);
     const orders = paths.indexOf("/orders");
     await page.getByLabel(`Methods of rule ${orders + 1}`).fill("get, put");
@@ -56,7 +63,10 @@ test("rules for requests are made from what was seen", () =>
     await page.getByRole("button", { name: "Save" }).click();
     await page.getByText(/Saved\. Applied to \d+ of \d+ prox/).waitFor();
     const entry = await api.get("/v1/config/service-intentions/stock");
-    assert.deepEqual(entry.Sources.find((source) => source.Name === "web").Permissions[orders], { Action: "allow", HTTP: { PathPrefix: "/orders", Methods: ["GET", "PUT"] } });
+    assert.deepEqual(entry.Sources.find((source) => source.Name === "web").Permissions[orders], {
+      Action: "allow",
+      HTTP: { PathPrefix: "/orders", Methods: ["GET", "PUT"] },
+    });
     assert.ok(entry.Sources.some((source) => source.Name === "api"));
   }));
 
@@ -89,7 +99,11 @@ test("addresses of Consul's UI open the same intentions", () =>
       await page.goto(`${ui}intentions/${id}`);
       await page.getByRole("heading", { level: 1, name: "api → currency" }).waitFor();
     }
-    const { ID } = await api.post("/v1/connect/intentions", { SourceName: "api", DestinationName: "archive", Action: "allow" });
+    const { ID } = await api.post("/v1/connect/intentions", {
+      SourceName: "api",
+      DestinationName: "archive",
+      Action: "allow",
+    });
     await page.goto(`${ui}intentions/${ID}`);
     await page.getByRole("heading", { level: 1, name: "api → archive" }).waitFor();
     await api.delete(`/v1/connect/intentions/${ID}`);

@@ -8,11 +8,17 @@ const valueOf = async (api, key) => (await api.send("GET", `/v1/kv/${key}?raw`))
 
 test("keys with unusual names are found, changed and deleted", () =>
   withPage({}, async (page, ui, { api }) => {
-    const names = { "a b%#?": "a%20b%25%23%3F", "/lead": "%2Flead", "double//slash": "double%2F%2Fslash", "dot/./x": "dot%2F.%2Fx" };
+    const names = {
+      "a b%#?": "a%20b%25%23%3F",
+      "/lead": "%2Flead",
+      "double//slash": "double%2F%2Fslash",
+      "dot/./x": "dot%2F.%2Fx",
+    };
     for (const encoded of Object.values(names)) await write(api, `odd%2F${encoded}`, "old");
     for (const [name, encoded] of Object.entries(names)) {
       await page.goto(`${ui}kv/odd/`);
-      for (const part of name.split(/(?<=\/)/)) await page.locator(".kv-list").getByRole("link", { name: part, exact: true }).click();
+      for (const part of name.split(/(?<=\/)/))
+        await page.locator(".kv-list").getByRole("link", { name: part, exact: true }).click();
       await page.getByRole("heading", { level: 1, name: `odd/${name}` }).waitFor();
       // A bookmark of this address opens the same key.
       await page.reload();
@@ -64,7 +70,8 @@ test("flags above 2^53 survive a change of the value", () =>
 
 test("deleting a folder counts its keys, and leaves similar names", () =>
   withPage({}, async (page, ui, { api }) => {
-    for (const key of ["tree/limits/a", "tree/limits/b/c", "tree/limits-old", "tree/limits"]) await write(api, key, "x");
+    for (const key of ["tree/limits/a", "tree/limits/b/c", "tree/limits-old", "tree/limits"])
+      await write(api, key, "x");
     await page.goto(`${ui}kv/tree/limits/`);
     await page.getByRole("button", { name: "Delete folder…" }).click();
     const dialog = page.getByRole("dialog", { name: "Delete 2 keys?" });

@@ -11,8 +11,14 @@ test("of 300 services, the failing calls are in view, at most 150 boxes are draw
     const group = page.getByRole("button", { name: /^shop \d+ services/ });
     await group.waitFor();
     const failing = page.locator(".labels .alert");
-    assert.deepEqual(await failing.allTextContents(), BROKEN_SERVICES.map(() => "100 % fail"));
-    for (const part of [...(await failing.all()), ...BROKEN_SERVICES.map((index) => page.locator(`[data-box=${serviceName(index)}]`))]) {
+    assert.deepEqual(
+      await failing.allTextContents(),
+      BROKEN_SERVICES.map(() => "100 % fail"),
+    );
+    for (const part of [
+      ...(await failing.all()),
+      ...BROKEN_SERVICES.map((index) => page.locator(`[data-box=${serviceName(index)}]`)),
+    ]) {
       const { x, y, width, height } = await part.boundingBox();
       assert.ok(x + width < 1_440 && y + height < 700, `${await part.textContent()} is at ${x}, ${y}`);
     }
@@ -30,13 +36,21 @@ test("of 300 services, the failing calls are in view, at most 150 boxes are draw
 
 test("3,000 nodes filter at once, only those in the window are drawn, and on a phone their columns fill the page", () =>
   withCluster(startEmpty, {}, async (page, ui, { api }) => {
-    await transact(api, Array.from({ length: 3_000 }, (_, index) => ({ Node: { Verb: "set", Node: { Node: `node-${index}`, Address: api.address } } })));
+    await transact(
+      api,
+      Array.from({ length: 3_000 }, (_, index) => ({
+        Node: { Verb: "set", Node: { Node: `node-${index}`, Address: api.address } },
+      })),
+    );
     await page.goto(`${ui}nodes`);
     await page.getByRole("link", { name: "node-4", exact: true }).waitFor();
     assert.ok((await page.getByRole("row").count()) < 120);
     await page.setViewportSize({ width: 360, height: 900 });
     const right = (element) => element.getBoundingClientRect().right;
-    assert.equal(await page.getByRole("columnheader").last().evaluate(right), await page.getByRole("table").evaluate(right));
+    assert.equal(
+      await page.getByRole("columnheader").last().evaluate(right),
+      await page.getByRole("table").evaluate(right),
+    );
     await page.getByRole("searchbox", { name: "Filter by name, address or service" }).evaluate(async (field) => {
       field.value = "node-299";
       field.dispatchEvent(new Event("input", { bubbles: true }));
@@ -47,7 +61,12 @@ test("3,000 nodes filter at once, only those in the window are drawn, and on a p
 
 test("in a folder of 10,000 keys, the list stays while keys are opened", () =>
   withCluster(startEmpty, {}, async (page, ui, { api }) => {
-    await transact(api, Array.from({ length: 10_000 }, (_, index) => ({ KV: { Verb: "set", Key: `many/key-${String(index).padStart(5, "0")}`, Value: btoa(`value ${index}`) } })));
+    await transact(
+      api,
+      Array.from({ length: 10_000 }, (_, index) => ({
+        KV: { Verb: "set", Key: `many/key-${String(index).padStart(5, "0")}`, Value: btoa(`value ${index}`) },
+      })),
+    );
     await page.goto(`${ui}kv/many/`);
     await page.getByRole("link", { name: "key-00001" }).waitFor();
     assert.ok((await page.getByRole("row").count()) < 120);

@@ -8,7 +8,11 @@ import { startEmpty } from "./cluster/others.mjs";
 test("a namespace is chosen in the header, and stays in the address", () =>
   withCluster(startEmpty, {}, async (page, ui, { api }) => {
     const choice = page.getByRole("combobox", { name: "Namespace" });
-    const service = (name) => page.getByRole("main").getByRole("link", { name: new RegExp(`^${name}\\b`) }).first();
+    const service = (name) =>
+      page
+        .getByRole("main")
+        .getByRole("link", { name: new RegExp(`^${name}\\b`) })
+        .first();
     await registerInMesh(api, { name: "db", port: 7_001 });
     await page.goto(`${ui}services`);
     await service("db").waitFor();
@@ -34,5 +38,8 @@ test("a namespace is chosen in the header, and stays in the address", () =>
     await page.getByRole("button", { name: /^(Save|Create)/ }).click();
     await page.getByRole("link", { name: "db → shop/db" }).waitFor();
     const { Sources } = await api.get("/v1/config/service-intentions/db?ns=shop");
-    assert.deepEqual(Sources.map(({ Name, Namespace }) => [Name, Namespace]), [["db", "default"]]);
+    assert.deepEqual(
+      Sources.map(({ Name, Namespace }) => [Name, Namespace]),
+      [["db", "default"]],
+    );
   }));

@@ -6,17 +6,54 @@ import { accessibilityProblems, coveredLabels, cutOffParts, loaded } from "./ins
 
 /** One address of each screen. */
 const SCREENS = [
-  "overview", "overview/server-status", "traffic", "traffic?source=api&destination=payments", "refusals", "changes",
-  "services", "services/web/topology", "services/payments/instances", "services/api/intentions", "services/search/routing", "services/payments/tags",
-  "services/search/canary", "services/edge/gateway", "nodes", "nodes/app-1/health-checks", "kv/", "kv/app/name/edit", "sessions", "intentions",
-  "config", "config/proxy-defaults/global", "acls/tokens", "proxies", "certificates", "peers", "diagnostics",
+  "overview",
+  "overview/server-status",
+  "traffic",
+  "traffic?source=api&destination=payments",
+  "refusals",
+  "changes",
+  "services",
+  "services/web/topology",
+  "services/payments/instances",
+  "services/api/intentions",
+  "services/search/routing",
+  "services/payments/tags",
+  "services/search/canary",
+  "services/edge/gateway",
+  "nodes",
+  "nodes/app-1/health-checks",
+  "kv/",
+  "kv/app/name/edit",
+  "sessions",
+  "intentions",
+  "config",
+  "config/proxy-defaults/global",
+  "acls/tokens",
+  "proxies",
+  "certificates",
+  "peers",
+  "diagnostics",
 ];
 /** Further tabs and forms, which are made of the same parts. */
 const PARTS = [
-  "services/stock/intentions", "services/payments/instances/app-2/payments-1/health-checks", "services/payments/instances/app-2/payments-1/tags-and-meta",
-  "nodes/app-1/service-instances", "nodes/app-1/round-trip-time", "nodes/app-1/lock-sessions", "nodes/app-1/metadata", "routing-config/search", "config/create",
-  "intentions/create?source=web&destination=stock", "intentions/peer:west:default:report:default:default:api", "kv/create",
-  "acls/policies", "acls/roles", "acls/auth-methods", "acls/tokens/create", "acls/policies/create", "proxies/app-1/web-sidecar-proxy",
+  "services/stock/intentions",
+  "services/payments/instances/app-2/payments-1/health-checks",
+  "services/payments/instances/app-2/payments-1/tags-and-meta",
+  "nodes/app-1/service-instances",
+  "nodes/app-1/round-trip-time",
+  "nodes/app-1/lock-sessions",
+  "nodes/app-1/metadata",
+  "routing-config/search",
+  "config/create",
+  "intentions/create?source=web&destination=stock",
+  "intentions/peer:west:default:report:default:default:api",
+  "kv/create",
+  "acls/policies",
+  "acls/roles",
+  "acls/auth-methods",
+  "acls/tokens/create",
+  "acls/policies/create",
+  "proxies/app-1/web-sidecar-proxy",
 ];
 
 /** The problems that `inspect` finds on these screens. */
@@ -50,7 +87,13 @@ test("each screen is accessible and keeps its security policy", async () => {
 });
 
 test("at 360 pixels too, where nothing is cut off, and the current screen and tab are in view", async () => {
-  assert.deepEqual(await problemsOf({ width: 360 }, SCREENS, async (page) => [...(await cutOffParts(page)), ...(await visibleProblems(page))]), []);
+  assert.deepEqual(
+    await problemsOf({ width: 360 }, SCREENS, async (page) => [
+      ...(await cutOffParts(page)),
+      ...(await visibleProblems(page)),
+    ]),
+    [],
+  );
   assert.deepEqual(await problemsOf({ width: 360 }, PARTS, cutOffParts), []);
 });
 
@@ -59,7 +102,9 @@ test("the search for cut text finds some", () =>
     await page.goto(`${ui}diagnostics`);
     await loaded(page);
     await page.getByRole("navigation", { name: "Screens" }).evaluate((bar) => (bar.scrollLeft = 0));
-    await page.getByRole("link", { name: "Server status" }).evaluate((link) => Object.assign(link.style, { width: "30px", overflow: "hidden", whiteSpace: "nowrap" }));
+    await page
+      .getByRole("link", { name: "Server status" })
+      .evaluate((link) => Object.assign(link.style, { width: "30px", overflow: "hidden", whiteSpace: "nowrap" }));
     const found = await cutOffParts(page);
     for (const text of ["Diagnostics", "Server status"]) assert.ok(found.includes(`cut off: ${text}`), found.join());
   }));

@@ -9,7 +9,10 @@ test("each peered cluster has its state and what it shares", () =>
     await api.post("/v1/peering/token", { PeerName: "north" });
     await page.goto(`${ui}peers`);
     await page.getByText("2 clusters").waitFor();
-    for (const [peer, ...texts] of [["west", "active", "api"], ["north", "pending", "never"]]) {
+    for (const [peer, ...texts] of [
+      ["west", "active", "api"],
+      ["north", "pending", "never"],
+    ]) {
       const row = page.getByRole("row").filter({ has: page.getByRole("rowheader", { name: peer, exact: true }) });
       for (const text of texts) await row.getByText(text, { exact: true }).waitFor();
     }
@@ -19,9 +22,16 @@ test("each peered cluster has its state and what it shares", () =>
 test("calls of a peer's service are in the row of their intention", () =>
   withPage({}, async (page, ui) => {
     await page.goto(`${ui}intentions`);
-    await page.getByRole("row", { name: "report of west → api" }).getByRole("cell", { name: /^<?\d/ }).first().waitFor();
+    await page
+      .getByRole("row", { name: "report of west → api" })
+      .getByRole("cell", { name: /^<?\d/ })
+      .first()
+      .waitFor();
     await page.getByRole("heading", { name: "1 call without an intention" }).waitFor();
-    assert.match(await page.getByRole("row").last().getByRole("rowheader").innerText(), /^All other calls web → stock$/);
+    assert.match(
+      await page.getByRole("row").last().getByRole("rowheader").innerText(),
+      /^All other calls web → stock$/,
+    );
     await page.goto(`${ui}services/api/intentions`);
     await page.getByRole("row", { name: "report of west" }).getByText(/\d\/s/).waitFor();
     await page.getByRole("row", { name: "all others" }).getByText("no calls").waitFor();

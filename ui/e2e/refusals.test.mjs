@@ -5,19 +5,32 @@ import { withPage } from "./browser.mjs";
 import { until } from "./cluster/machines.mjs";
 
 /** What the agent says about the latest of these requests. */
-const causeOf = (api, isWanted) => until("the agent names a cause", async () => (await api.get("/v1/internal/ui/refusals")).Refusals.find(isWanted)?.Cause);
+const causeOf = (api, isWanted) =>
+  until(
+    "the agent names a cause",
+    async () => (await api.get("/v1/internal/ui/refusals")).Refusals.find(isWanted)?.Cause,
+  );
 
 test("the cause of refusals is found, its requests are shown, and the call is allowed", () =>
   withPage({}, async (page, ui, { api, callFromWeb }) => {
     await page.goto(`${ui}refusals?status=refused`);
     await page.getByRole("button", { name: "web → stock", exact: true }).first().click();
     await page.getByRole("columnheader", { name: "Requests web → stock" }).waitFor();
-    await page.getByRole("button", { name: /^GET \/items/ }).first().click();
+    await page
+      .getByRole("button", { name: /^GET \/items/ })
+      .first()
+      .click();
     const details = page.getByRole("dialog");
     await details.getByText("Refused with status 403").waitFor();
-    await details.getByText(await causeOf(api, ({ Reason }) => Reason === "intention.default_deny")).first().waitFor();
+    await details
+      .getByText(await causeOf(api, ({ Reason }) => Reason === "intention.default_deny"))
+      .first()
+      .waitFor();
     await details.getByRole("button", { name: "Allow…" }).click();
-    await page.getByRole("dialog", { name: "Allow web to call stock?" }).getByRole("button", { name: "Allow", exact: true }).click();
+    await page
+      .getByRole("dialog", { name: "Allow web to call stock?" })
+      .getByRole("button", { name: "Allow", exact: true })
+      .click();
     await page.getByText("web may call stock.").waitFor();
     assert.equal(await callFromWeb("stock"), 200);
   }));
@@ -37,6 +50,9 @@ test("requests that audit mode lets through are marked", () =>
     await page.goto(`${ui}refusals?status=audited`);
     await page.getByRole("cell", { name: "audited", exact: true }).first().waitFor();
     assert.equal(await page.getByRole("cell", { name: "api → payments" }).count(), 0);
-    await page.getByRole("button", { name: /^GET \/items/ }).first().click();
+    await page
+      .getByRole("button", { name: /^GET \/items/ })
+      .first()
+      .click();
     await page.getByText("Without audit mode it would be refused").waitFor();
   }));

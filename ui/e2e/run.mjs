@@ -6,6 +6,11 @@ import { after } from "node:test";
 import { stopAll } from "./browser.mjs";
 
 const wanted = process.argv.slice(2).map((name) => `${name}.test.mjs`);
-const files = wanted.length > 0 ? wanted : readdirSync(import.meta.dirname).filter((file) => file.endsWith(".test.mjs")).sort();
+const files =
+  wanted.length > 0
+    ? wanted
+    : readdirSync(import.meta.dirname)
+        .filter((file) => file.endsWith(".test.mjs"))
+        .sort();
 after(stopAll);
 for (const file of files) await import(`./${file}`);

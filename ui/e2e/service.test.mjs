@@ -19,7 +19,10 @@ test("the faulty version of a service is found from its callers to its instance"
     await page.getByText("20 %", { exact: true }).waitFor();
     await page.getByRole("link", { name: "payments-2" }).click();
     await page.getByRole("heading", { level: 1, name: "payments-2" }).waitFor();
-    await page.getByText(/200 OK/).first().waitFor();
+    await page
+      .getByText(/200 OK/)
+      .first()
+      .waitFor();
   }));
 
 test("a service has charts that the keyboard can read, and nothing on its page is cut off", () =>
@@ -39,7 +42,11 @@ test("a check shows its earlier states", () =>
   withPage({}, async (page, ui, { back }) => {
     await back.put("/v1/agent/service/register", { Name: "batch", Check: { TTL: "10m", Status: "passing" } });
     const status = async () => (await back.get("/v1/health/checks/batch"))[0].Status;
-    for (const [Status, Output] of [["passing", "idle"], ["critical", "the queue is full"], ["passing", "the queue is empty"]]) {
+    for (const [Status, Output] of [
+      ["passing", "idle"],
+      ["critical", "the queue is full"],
+      ["passing", "the queue is empty"],
+    ]) {
       await back.put("/v1/agent/check/update/service:batch", { Status, Output });
       await until(`the check is ${Status}`, async () => (await status()) === Status);
     }
@@ -76,7 +83,11 @@ test("maintenance is offered where it works, else its command", () =>
 
 test("addresses of Consul's UI open the parts of a service", () =>
   withPage({}, async (page, ui) => {
-    const current = () => page.getByRole("navigation", { name: /^Parts of/ }).locator("[aria-current]").innerText();
+    const current = () =>
+      page
+        .getByRole("navigation", { name: /^Parts of/ })
+        .locator("[aria-current]")
+        .innerText();
     for (const [path, tab] of [
       ["services/payments/topology", "Topology"],
       ["services/payments/instances?filter=v2&status=passing&sort=Status:asc", "Instances"],
@@ -103,7 +114,12 @@ test("addresses of Consul's UI open the parts of a service", () =>
 test("markup in names, tags and check output stays text", () =>
   withPage({}, async (page, ui, { api }) => {
     const name = "<img src=x onerror=alert(1)>";
-    await api.put("/v1/catalog/register", { Node: "outside", Address: api.address, Service: { ID: "markup", Service: name, Tags: [name] }, Check: { Name: name, ServiceID: "markup", Status: "passing", Output: name } });
+    await api.put("/v1/catalog/register", {
+      Node: "outside",
+      Address: api.address,
+      Service: { ID: "markup", Service: name, Tags: [name] },
+      Check: { Name: name, ServiceID: "markup", Status: "passing", Output: name },
+    });
     for (const path of ["", "/tags", "/instances", "/intentions", "/routing"]) {
       await page.goto(`${ui}services/${encodeURIComponent(name)}${path}`);
       await page.getByRole("heading", { level: 1, name }).waitFor();

@@ -26,7 +26,12 @@ test("arrow keys follow the calls of the graph", () =>
       await page.keyboard.press(key);
       return page.evaluate(() => document.activeElement.dataset.box);
     };
-    for (const [key, box] of [["ArrowRight", "web"], ["ArrowLeft", "edge"], ["ArrowRight", "web"]]) assert.equal(await boxAfter(key), box, key);
+    for (const [key, box] of [
+      ["ArrowRight", "web"],
+      ["ArrowLeft", "edge"],
+      ["ArrowRight", "web"],
+    ])
+      assert.equal(await boxAfter(key), box, key);
     await page.locator("[data-box=currency]").focus();
     assert.equal(await boxAfter("ArrowLeft"), "api");
     const called = await boxAfter("ArrowRight");
@@ -143,7 +148,10 @@ test("another datacenter is chosen in the header, and its pages do not ask this 
     await page.getByRole("link", { name: /^server-2/ }).click();
     await page.waitForURL(`${there}nodes/server-2`);
     await page.getByRole("link", { name: /^Health checks/ }).waitFor();
-    assert.deepEqual(paths.filter((path) => path.startsWith("/v1/agent/")), []);
+    assert.deepEqual(
+      paths.filter((path) => path.startsWith("/v1/agent/")),
+      [],
+    );
     await page.goto(ui.replace("/dc1/", "/dc9/nodes"));
     await page.getByRole("heading", { level: 1, name: "There is no datacenter dc9" }).waitFor();
     await page.getByRole("link", { name: "Open the same page of dc1" }).click();

@@ -31,17 +31,36 @@ test("an earlier moment shows the graph as it was then", () =>
 
 test("an explicit deny is shown as intended, and a deny for all sources as a missing intention", () =>
   withCluster(startPair, {}, async (page, ui, { api, client }) => {
-    await api.put("/v1/config?wait-for-proxies=10s", { Kind: "service-intentions", Name: "cart", Sources: [{ Name: "guest", Action: "deny" }] });
+    await api.put("/v1/config?wait-for-proxies=10s", {
+      Kind: "service-intentions",
+      Name: "cart",
+      Sources: [{ Name: "guest", Action: "deny" }],
+    });
     await registerInMesh(client, { name: "guest", port: 7_001, upstreams: { cart: 7_102 } });
-    await until("cart refuses guest", async () => (await api.get("/v1/health/connect/cart?passing")).length > 0 && (await call(client.address, 7_102)) === 403);
+    await until(
+      "cart refuses guest",
+      async () =>
+        (await api.get("/v1/health/connect/cart?passing")).length > 0 && (await call(client.address, 7_102)) === 403,
+    );
     for (let calls = 0; calls < 20; calls++) assert.equal(await call(client.address, 7_102), 403);
     await page.goto(`${ui}traffic?source=guest&destination=cart`);
     await page.getByRole("row", { name: "guest calls cart" }).getByText("all denied").waitFor();
     await page.locator(".labels").getByText("denied").waitFor();
     await page.getByText("Denied by an intention, as configured.").waitFor();
     assert.equal(await page.getByRole("button", { name: "Allow…" }).count(), 0);
-    await api.put("/v1/config?wait-for-proxies=10s", { Kind: "service-intentions", Name: "cart", Sources: [{ Name: "web", Action: "allow" }, { Name: "*", Action: "deny" }] });
-    await until("the call can be allowed", async () => (await call(client.address, 7_102)) === 403 && page.getByRole("button", { name: "Allow…" }).isVisible());
+    await api.put("/v1/config?wait-for-proxies=10s", {
+      Kind: "service-intentions",
+      Name: "cart",
+      Sources: [
+        { Name: "web", Action: "allow" },
+        { Name: "*", Action: "deny" },
+      ],
+    });
+    await until(
+      "the call can be allowed",
+      async () =>
+        (await call(client.address, 7_102)) === 403 && page.getByRole("button", { name: "Allow…" }).isVisible(),
+    );
     await page.getByRole("row", { name: "guest calls cart" }).getByText("all refused").waitFor();
     await page.locator(".labels").getByText("100 % refused").waitFor();
     await page.getByRole("complementary").getByText("100 %", { exact: true }).waitFor();
@@ -51,12 +70,19 @@ test("a call that has stopped stays in the graph and the table", () =>
   withPage({}, async (page, ui, { api }) => {
     // The report of a later minute without the call, so that the story need not wait for one.
     const minute = await api.get("/v1/internal/ui/traffic?window=1m");
-    const json = { ...minute, FromMillis: minute.FromMillis + 60_000, Calls: minute.Calls.filter(({ Destination }) => Destination !== "currency") };
+    const json = {
+      ...minute,
+      FromMillis: minute.FromMillis + 60_000,
+      Calls: minute.Calls.filter(({ Destination }) => Destination !== "currency"),
+    };
     await page.route(/ui\/traffic\?window=1m/, (route) => route.fulfill({ json }));
     await page.goto(`${ui}traffic`);
     await page.locator(".labels").getByText("stopped").first().waitFor();
     await page.locator("[data-box=currency]").waitFor();
-    await page.getByRole("row", { name: "api calls currency" }).getByText(/^stopped \d\d:\d\d$/).waitFor();
+    await page
+      .getByRole("row", { name: "api calls currency" })
+      .getByText(/^stopped \d\d:\d\d$/)
+      .waitFor();
   }));
 
 test("outside clients, gateways and status codes are shown", () =>
@@ -80,8 +106,14 @@ test("a chosen call has its figures, route and live requests beside the graph", 
     assert.match(page.url(), /status=failing/);
     assert.equal(await focused(page), "api → payments");
     await panel.getByRole("button", { name: "Show requests live" }).click();
-    await panel.getByRole("button", { name: /^GET \/items/ }).first().click();
-    await page.getByRole("dialog").getByText(/(Answered|Failed) with status [25]00/).waitFor();
+    await panel
+      .getByRole("button", { name: /^GET \/items/ })
+      .first()
+      .click();
+    await page
+      .getByRole("dialog")
+      .getByText(/(Answered|Failed) with status [25]00/)
+      .waitFor();
     await page.keyboard.press("Escape");
     await panel.getByRole("button", { name: "Pause" }).click();
     const rows = await panel.getByRole("row").count();
@@ -96,16 +128,25 @@ test("below 700 pixels, the list stands for the graph, and a call covers the pag
   withPage({ width: 360 }, async (page, ui) => {
     await page.goto(`${ui}traffic`);
     await page.getByRole("link", { name: "web calls stock" }).click();
-    await page.getByRole("dialog", { name: "web → stock" }).locator(".trouble").getByText(/intention/).first().waitFor();
+    await page
+      .getByRole("dialog", { name: "web → stock" })
+      .locator(".trouble")
+      .getByText(/intention/)
+      .first()
+      .waitFor();
     assert.equal(await page.locator("[data-box]").count(), 0);
     await page.keyboard.press("Escape");
     await page.waitForURL(`${ui}traffic`);
   }));
 
 test("without servers, the agent's own calls are shown", () =>
-  withCluster(async (machines) => startPair(machines).then((pair) => ({ ...pair, ui: pair.client.ui })), {}, async (page, ui, { api }) => {
-    await api.crash();
-    await page.goto(`${ui}traffic`);
-    await page.getByText("These are the calls of this agent, app-1, alone.").waitFor();
-    await page.getByRole("link", { name: "web calls cart" }).waitFor();
-  }));
+  withCluster(
+    async (machines) => startPair(machines).then((pair) => ({ ...pair, ui: pair.client.ui })),
+    {},
+    async (page, ui, { api }) => {
+      await api.crash();
+      await page.goto(`${ui}traffic`);
+      await page.getByText("These are the calls of this agent, app-1, alone.").waitFor();
+      await page.getByRole("link", { name: "web calls cart" }).waitFor();
+    },
+  ));

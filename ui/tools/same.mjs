@@ -12,9 +12,12 @@ const folder = mkdtempSync(join(tmpdir(), "weft-ui-"));
 const faults = [];
 try {
   await build({ root, logLevel: "error", build: { outDir: folder, emptyOutDir: true } });
-  const [built, committed] = [folder, join(root, "dist")].map((place) => new Map(readdirSync(place).map((file) => [file, readFileSync(join(place, file))])));
+  const [built, committed] = [folder, join(root, "dist")].map(
+    (place) => new Map(readdirSync(place).map((file) => [file, readFileSync(join(place, file))])),
+  );
   for (const file of new Set([...built.keys(), ...committed.keys()])) {
-    if (!built.get(file)?.equals(committed.get(file) ?? Buffer.alloc(0))) faults.push(`ui/dist/${file} differs from the sources: run npm run build`);
+    if (!built.get(file)?.equals(committed.get(file) ?? Buffer.alloc(0)))
+      faults.push(`ui/dist/${file} differs from the sources: run npm run build`);
   }
   const size = [...built.values()].reduce((sum, file) => sum + gzipSync(file, { level: 9 }).length, 0);
   console.log(`${size.toLocaleString("en")} bytes compressed, of at most ${COMPRESSED_MAX.toLocaleString("en")}`);

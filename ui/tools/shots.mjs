@@ -39,8 +39,16 @@ try {
           await loaded(page);
           await page.waitForTimeout(Number(values.wait));
           const height = Math.min(HEIGHT_MAX, await page.evaluate(() => document.documentElement.scrollHeight));
-          await page.screenshot({ path: join(folder, `${path.replace(/\W+/g, "-")}-${theme}-${width}.png`), clip: { x: 0, y: 0, width, height }, fullPage: true });
-          const problems = [...(await cutOffParts(page)), ...(await coveredLabels(page)), ...(await accessibilityProblems(page, ["minor", "moderate", "serious", "critical"]))];
+          await page.screenshot({
+            path: join(folder, `${path.replace(/\W+/g, "-")}-${theme}-${width}.png`),
+            clip: { x: 0, y: 0, width, height },
+            fullPage: true,
+          });
+          const problems = [
+            ...(await cutOffParts(page)),
+            ...(await coveredLabels(page)),
+            ...(await accessibilityProblems(page, ["minor", "moderate", "serious", "critical"])),
+          ];
           for (const problem of problems) console.log(`${path} ${theme} ${width}: ${problem}`);
           faults += problems.length;
         }

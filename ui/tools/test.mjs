@@ -8,21 +8,34 @@ import { build } from "vite";
 
 const root = join(import.meta.dirname, "..");
 const wanted = process.argv[2] ?? "";
-const files = readdirSync(join(root, "src"), { recursive: true }).filter((file) => file.endsWith(".test.ts") && file.includes(wanted));
+const files = readdirSync(join(root, "src"), { recursive: true }).filter(
+  (file) => file.endsWith(".test.ts") && file.includes(wanted),
+);
 if (files.length === 0) throw new Error(`no test file has ${JSON.stringify(wanted)} in its name`);
 
 const folder = mkdtempSync(join(tmpdir(), "weft-ui-tests-"));
 try {
-  const input = Object.fromEntries(files.map((file) => [file.replace(/\.ts$/, "").replaceAll("/", "."), join(root, "src", file)]));
+  const input = Object.fromEntries(
+    files.map((file) => [file.replace(/\.ts$/, "").replaceAll("/", "."), join(root, "src", file)]),
+  );
   await build({
     root,
     configFile: false,
     logLevel: "error",
     ssr: { noExternal: true },
-    build: { ssr: true, outDir: folder, emptyOutDir: true, minify: false, copyPublicDir: false, rolldownOptions: { input, output: { entryFileNames: "[name].mjs" } } },
+    build: {
+      ssr: true,
+      outDir: folder,
+      emptyOutDir: true,
+      minify: false,
+      copyPublicDir: false,
+      rolldownOptions: { input, output: { entryFileNames: "[name].mjs" } },
+    },
   });
   const tests = readdirSync(folder).filter((file) => file.endsWith(".test.mjs"));
-  const { status } = spawnSync(process.execPath, ["--test", ...tests.map((file) => join(folder, file))], { stdio: "inherit" });
+  const { status } = spawnSync(process.execPath, ["--test", ...tests.map((file) => join(folder, file))], {
+    stdio: "inherit",
+  });
   process.exitCode = status ?? 1;
 } finally {
   rmSync(folder, { recursive: true, force: true });

@@ -19,7 +19,11 @@ function check(name, got, wanted) {
   }
 }
 
-const statusOf = (call) => call.then(() => 200, (error) => error.statusCode);
+const statusOf = (call) =>
+  call.then(
+    () => 200,
+    (error) => error.statusCode,
+  );
 
 check("set", await consul.kv.set("app/js", "one"), true);
 check("get", (await consul.kv.get("app/js")).Value, "one");

@@ -64,7 +64,14 @@ check("get", (await consul.kv.get("js/a")).Value, "one");
 check("a missing key", await consul.kv.get("js/none"), undefined);
 check("set with flags", await consul.kv.set({ key: "js/b", value: "two", flags: 7 }), true);
 const tree = await consul.kv.get({ key: "js/", recurse: true });
-check("recurse", tree.map((k) => [k.Key, k.Flags]), [["js/a", 0], ["js/b", 7]]);
+check(
+  "recurse",
+  tree.map((k) => [k.Key, k.Flags]),
+  [
+    ["js/a", 0],
+    ["js/b", 7],
+  ],
+);
 check("keys", await consul.kv.keys("js/"), ["js/a", "js/b"]);
 // The library hands a refusal on as no value at all.
 check("cas 0 on an existing key", Boolean(await consul.kv.set({ key: "js/a", value: "x", cas: "0" })), false);

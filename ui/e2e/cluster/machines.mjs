@@ -39,7 +39,11 @@ export class AgentApi {
   /** Sends text and bytes as they are, and other bodies as JSON. */
   send(method, path, body) {
     const isRaw = body === undefined || typeof body === "string" || Buffer.isBuffer(body);
-    return fetch(this.origin + path, { method, headers: this.token ? { "X-Consul-Token": this.token } : {}, body: isRaw ? body : JSON.stringify(body) });
+    return fetch(this.origin + path, {
+      method,
+      headers: this.token ? { "X-Consul-Token": this.token } : {},
+      body: isRaw ? body : JSON.stringify(body),
+    });
   }
 
   /** The JSON of a response. Fails unless it has status 200. */
@@ -93,9 +97,20 @@ export class Machines {
     const address = Machines.address(host);
     const logFile = join(this.folder, `${name}.log`);
     const log = openSync(logFile, "a");
-    const own = [`-node=${name}`, `-bind=${address}`, `-client=${address}`, `-data-dir=${join(this.folder, name)}`, "-ui", `-ui-dir=${DIST}`];
+    const own = [
+      `-node=${name}`,
+      `-bind=${address}`,
+      `-client=${address}`,
+      `-data-dir=${join(this.folder, name)}`,
+      "-ui",
+      `-ui-dir=${DIST}`,
+    ];
     // Detached: an agent that got Ctrl-C itself would end before its proxies can be found.
-    const child = spawn(Machines.program, ["agent", ...args, ...own], { cwd: this.folder, detached: true, stdio: ["ignore", log, log] });
+    const child = spawn(Machines.program, ["agent", ...args, ...own], {
+      cwd: this.folder,
+      detached: true,
+      stdio: ["ignore", log, log],
+    });
     const ended = new Promise((resolve) => child.once("close", resolve));
     const crash = () => {
       // The process of the proxies would outlive its agent.
@@ -104,7 +119,13 @@ export class Machines {
       for (const pid of proxies) process.kill(pid, "SIGKILL");
       return ended;
     };
-    child.once("exit", (code) => code && !this.#isStopped && console.error(`${name} has ended with code ${code}:\n${readFileSync(logFile, "utf8").slice(-2_000)}`));
+    child.once(
+      "exit",
+      (code) =>
+        code &&
+        !this.#isStopped &&
+        console.error(`${name} has ended with code ${code}:\n${readFileSync(logFile, "utf8").slice(-2_000)}`),
+    );
     this.#crashes.push(crash);
     running.add(this);
     return Object.assign(new AgentApi(address, datacenter), { name, crash });
@@ -164,7 +185,18 @@ export async function call(address, port, path = "/", method = "GET") {
 
 /** Registers a service with a sidecar proxy. `upstreams`: local ports by service, or whole definitions. */
 export function registerInMesh(agent, { name, id = name, port, upstreams = {}, proxyPort, ...more }) {
-  const upstream = ([DestinationName, at]) => ({ DestinationName, LocalBindAddress: agent.address, ...(typeof at === "number" ? { LocalBindPort: at } : at) });
+  const upstream = ([DestinationName, at]) => ({
+    DestinationName,
+    LocalBindAddress: agent.address,
+    ...(typeof at === "number" ? { LocalBindPort: at } : at),
+  });
   const Proxy = { LocalServiceAddress: agent.address, Upstreams: Object.entries(upstreams).map(upstream) };
-  return agent.put("/v1/agent/service/register", { ID: id, Name: name, Address: agent.address, Port: port, Connect: { SidecarService: { Port: proxyPort, Proxy } }, ...more });
+  return agent.put("/v1/agent/service/register", {
+    ID: id,
+    Name: name,
+    Address: agent.address,
+    Port: port,
+    Connect: { SidecarService: { Port: proxyPort, Proxy } },
+    ...more,
+  });
 }

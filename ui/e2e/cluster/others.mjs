@@ -28,7 +28,14 @@ export async function startPair(machines) {
 
 /** Two servers, which need each other. */
 export async function startTwoServers(machines) {
-  const [api, other] = [11, 12].map((host, index) => machines.agent(`server-${index + 1}`, host, ["-server", "-bootstrap-expect=2", `-retry-join=${Machines.address(11)}`, "-retry-interval=1s"]));
+  const [api, other] = [11, 12].map((host, index) =>
+    machines.agent(`server-${index + 1}`, host, [
+      "-server",
+      "-bootstrap-expect=2",
+      `-retry-join=${Machines.address(11)}`,
+      "-retry-interval=1s",
+    ]),
+  );
   await api.hasLeader();
   return { api, other, ui: api.ui };
 }
@@ -47,7 +54,8 @@ const BATCH = 64;
 
 /** Writes many records. */
 export async function transact(api, operations) {
-  for (let first = 0; first < operations.length; first += BATCH) await api.put("/v1/txn", operations.slice(first, first + BATCH));
+  for (let first = 0; first < operations.length; first += BATCH)
+    await api.put("/v1/txn", operations.slice(first, first + BATCH));
 }
 
 const TEAMS = ["shop", "pay", "user", "mail", "risk"];
@@ -66,16 +74,39 @@ export async function startLarge(machines) {
   machines.application(api.address, 7_002, () => 500);
   for (const index of services) {
     const upstreams = Object.fromEntries(calledBy(index).map((called) => [serviceName(called), localPort(called)]));
-    await registerInMesh(api, { name: serviceName(index), port: BROKEN_SERVICES.includes(index) ? 7_002 : 7_001, proxyPort: 10_000 + index, upstreams });
+    await registerInMesh(api, {
+      name: serviceName(index),
+      port: BROKEN_SERVICES.includes(index) ? 7_002 : 7_001,
+      proxyPort: 10_000 + index,
+      upstreams,
+    });
   }
   // A call before that would fail, and count as trouble.
-  await until("all proxies know their upstreams", async () => {
-    const { Proxies } = await api.get("/v1/internal/ui/proxies");
-    return Proxies.length === services.length && Proxies.every(({ LeafExpiresMillis, Upstreams }) => LeafExpiresMillis > 0 && Upstreams.every(({ Endpoints }) => Endpoints.length > 0));
-  }, 120);
+  await until(
+    "all proxies know their upstreams",
+    async () => {
+      const { Proxies } = await api.get("/v1/internal/ui/proxies");
+      return (
+        Proxies.length === services.length &&
+        Proxies.every(
+          ({ LeafExpiresMillis, Upstreams }) =>
+            LeafExpiresMillis > 0 && Upstreams.every(({ Endpoints }) => Endpoints.length > 0),
+        )
+      );
+    },
+    120,
+  );
   const expected = (index) => (BROKEN_SERVICES.includes(index) ? 500 : 200);
-  for (const index of services.slice(1)) await until(`${serviceName(index)} answers`, async () => (await call(api.address, localPort(index))) === expected(index), 120);
+  for (const index of services.slice(1))
+    await until(
+      `${serviceName(index)} answers`,
+      async () => (await call(api.address, localPort(index))) === expected(index),
+      120,
+    );
   void machines.repeat(20, (round) => call(api.address, localPort(1 + (round % (services.length - 1)))));
-  await until("the server knows all calls", async () => (await api.get("/v1/internal/ui/traffic?window=1m")).Calls.length >= services.length - 1);
+  await until(
+    "the server knows all calls",
+    async () => (await api.get("/v1/internal/ui/traffic?window=1m")).Calls.length >= services.length - 1,
+  );
   return { api, ui };
 }

@@ -23,7 +23,8 @@ const shownPair = signal<RefusedPair | undefined>(undefined);
 /** Opens a dialog that allows one service to call another: it shows the intention before it is written. */
 export function allowCall(pair: RefusedPair): void {
   // Only the full form can name a peered cluster.
-  if (splitPeerName(pair.source).peer) void navigate(link`intentions/create?source=${pair.source}&destination=${pair.destination}`);
+  if (splitPeerName(pair.source).peer)
+    void navigate(link`intentions/create?source=${pair.source}&destination=${pair.destination}`);
   else shownPair.value = pair;
 }
 
@@ -49,7 +50,12 @@ function OpenAllowDialog({ pair: { source, destination } }: { pair: RefusedPair 
     // An existing intention may have more than this dialog shows.
     const existing = await read<ExactIntention>(path);
     if (existing.ok && (existing.data.Permissions?.length ?? 0) > 0) {
-      setConflict({ kind: "conflict", status: 409, reason: "", text: "An intention with permissions exists for these services. Edit it instead." });
+      setConflict({
+        kind: "conflict",
+        status: 409,
+        reason: "",
+        text: "An intention with permissions exists for these services. Edit it instead.",
+      });
       return;
     }
     const result = await write.run("PUT", `${path}&wait-for-proxies=10s`, { body: { Action: "allow" } });
@@ -60,7 +66,8 @@ function OpenAllowDialog({ pair: { source, destination } }: { pair: RefusedPair 
   return (
     <Dialog title={`Allow ${source} to call ${destination}?`} onClose={close}>
       <p>
-        This writes the intention <b>{source}</b> → <b>{destination}</b>: <b>allow</b>, for all requests. For some methods and paths only,{" "}
+        This writes the intention <b>{source}</b> → <b>{destination}</b>: <b>allow</b>, for all requests. For some
+        methods and paths only,{" "}
         <a href={link`intentions/create?source=${source}&destination=${destination}`} onClick={close}>
           use the full form
         </a>

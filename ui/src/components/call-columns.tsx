@@ -7,21 +7,57 @@ const errorShare = (row: CallRow) => row.failed + row.refused + row.clientErrors
 
 /** Columns with the figures of calls. */
 export const callColumns = {
-  rate: { id: "rate", title: "Requests/s", width: "86px", isNumber: true, cell: (row) => rate(row.perSecond), compare: (a, b) => a.perSecond - b.perSecond },
-  failed: { id: "failed", title: "Errors", width: "130px", isNumber: true, cell: (row) => <CallErrors row={row} />, compare: (a, b) => errorShare(a) - errorShare(b) },
+  rate: {
+    id: "rate",
+    title: "Requests/s",
+    width: "86px",
+    isNumber: true,
+    cell: (row) => rate(row.perSecond),
+    compare: (a, b) => a.perSecond - b.perSecond,
+  },
+  failed: {
+    id: "failed",
+    title: "Errors",
+    width: "130px",
+    isNumber: true,
+    cell: (row) => <CallErrors row={row} />,
+    compare: (a, b) => errorShare(a) - errorShare(b),
+  },
   statuses: { id: "statuses", title: "Status codes", width: "172px", cell: (row) => <StatusCodes row={row} max={2} /> },
   // Refused requests have no latency worth a number.
-  p95: { id: "p95", title: "p95", width: "78px", isNumber: true, from: "medium", cell: (row) => (row.refused > 0.995 || row.p95 === 0 ? "–" : latency(row.p95)), compare: (a, b) => a.p95 - b.p95 },
+  p95: {
+    id: "p95",
+    title: "p95",
+    width: "78px",
+    isNumber: true,
+    from: "medium",
+    cell: (row) => (row.refused > 0.995 || row.p95 === 0 ? "–" : latency(row.p95)),
+    compare: (a, b) => a.p95 - b.p95,
+  },
 } satisfies Record<string, TableColumn<CallRow>>;
 
 /** The most important of: stopped, refused, failed, denied and 4xx. */
 export function CallErrors({ row }: { row: CallRow }) {
   const refused = row.refused > 0.995 ? "all" : percent(row.refused);
-  if (row.stopped) return <span class={row.isTcp ? "soft" : "odd"} title={`No ${row.isTcp ? "new connections" : "requests"} since ${clock(row.stopped.atMillis)}`}>{stoppedWord(row)}{!row.isTcp && ` ${clock(row.stopped.atMillis)}`}</span>;
+  if (row.stopped)
+    return (
+      <span
+        class={row.isTcp ? "soft" : "odd"}
+        title={`No ${row.isTcp ? "new connections" : "requests"} since ${clock(row.stopped.atMillis)}`}
+      >
+        {stoppedWord(row)}
+        {!row.isTcp && ` ${clock(row.stopped.atMillis)}`}
+      </span>
+    );
   if (isRefused(row)) return <b class="bad">{refused} refused</b>;
   if (isFailing(row)) return <b class="bad failed-share">{percent(row.failed)}</b>;
   if (isMostly4xx(row)) return <b class="odd">{percent(row.clientErrors)} 4xx</b>;
-  if (isDenied(row)) return <span class="soft" title="Denied by an intention, as configured">{refused} denied</span>;
+  if (isDenied(row))
+    return (
+      <span class="soft" title="Denied by an intention, as configured">
+        {refused} denied
+      </span>
+    );
   if (row.clientErrors > row.failed) return <span>{percent(row.clientErrors)} 4xx</span>;
   return <span class="failed-share">{row.failed > 0 ? percent(row.failed) : "0"}</span>;
 }
@@ -29,7 +65,10 @@ export function CallErrors({ row }: { row: CallRow }) {
 /** The most frequent status codes of a call, with their shares. */
 export function StatusCodes({ row, max = Infinity }: { row: CallRow; max?: number }) {
   const counts = Object.entries(row.statuses).sort(([, a], [, b]) => b - a);
-  if (counts.length === 0) return <span class="soft">{row.isTcp ? `TCP${row.bytesPerSecond ? `, ${bytes(row.bytesPerSecond)}/s` : ""}` : "–"}</span>;
+  if (counts.length === 0)
+    return (
+      <span class="soft">{row.isTcp ? `TCP${row.bytesPerSecond ? `, ${bytes(row.bytesPerSecond)}/s` : ""}` : "–"}</span>
+    );
   const total = counts.reduce((sum, [, count]) => sum + count, 0);
   // A table's cell has no space for all shares, and that of the first code follows from the others.
   const hasShare = (index: number) => counts.length > 1 && (index > 0 || max === Infinity);

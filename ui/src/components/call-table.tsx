@@ -19,7 +19,12 @@ interface CallTableProps {
 export function CallTable({ rows, series, window, onChoose }: CallTableProps) {
   const busiest = Math.max(1, ...[...series.values()].map(meanOfBusySteps));
   const columns: TableColumn<CallRow>[] = [
-    { id: "call", title: "Calls", cell: (row) => <CallName row={row} href={link`traffic?source=${row.source}&destination=${row.destination}`} />, compare: (a, b) => a.key.localeCompare(b.key) },
+    {
+      id: "call",
+      title: "Calls",
+      cell: (row) => <CallName row={row} href={link`traffic?source=${row.source}&destination=${row.destination}`} />,
+      compare: (a, b) => a.key.localeCompare(b.key),
+    },
     callColumns.rate,
     callColumns.failed,
     callColumns.statuses,
@@ -27,7 +32,9 @@ export function CallTable({ rows, series, window, onChoose }: CallTableProps) {
     {
       id: "when",
       title: <TimeMarks window={window} />,
-      cell: (row) => <Threads window={window} series={series.get(row.key) ?? []} busiest={busiest} onChoose={onChoose} />,
+      cell: (row) => (
+        <Threads window={window} series={series.get(row.key) ?? []} busiest={busiest} onChoose={onChoose} />
+      ),
     },
   ];
   return (

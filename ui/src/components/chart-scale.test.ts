@@ -4,7 +4,13 @@ import test from "node:test";
 import { axisTicks, linePath, timeTicks } from "./chart-scale";
 
 test("axes have round values that cover the data", () => {
-  assert.deepEqual([0, 0.27, 5.2, 100, 1_300].map(axisTicks), [[0, 1], [0, 0.1, 0.2, 0.3], [0, 2, 4, 6], [0, 25, 50, 75, 100], [0, 500, 1_000, 1_500]]);
+  assert.deepEqual([0, 0.27, 5.2, 100, 1_300].map(axisTicks), [
+    [0, 1],
+    [0, 0.1, 0.2, 0.3],
+    [0, 2, 4, 6],
+    [0, 25, 50, 75, 100],
+    [0, 500, 1_000, 1_500],
+  ]);
   assert.deepEqual(timeTicks(10_000, 910_000), [300_000, 600_000, 900_000]);
 });
 

@@ -4,7 +4,9 @@
 export function axisTicks(max: number): number[] {
   if (!(max > 0)) return [0, 1];
   const magnitude = 10 ** Math.floor(Math.log10(max / 4));
-  const step = magnitude * ([1, 2, 2.5, 5].find((factor) => factor * magnitude * 4 >= max && (factor !== 2.5 || magnitude === 10)) ?? 10);
+  const step =
+    magnitude *
+    ([1, 2, 2.5, 5].find((factor) => factor * magnitude * 4 >= max && (factor !== 2.5 || magnitude === 10)) ?? 10);
   return Array.from({ length: Math.ceil(max / step) + 1 }, (_, index) => Number((index * step).toPrecision(3)));
 }
 
@@ -13,11 +15,18 @@ const TIME_TICK_MILLIS = 300_000;
 /** Every fifth minute of the clock between two times. */
 export function timeTicks(fromMillis: number, untilMillis: number): number[] {
   const first = Math.ceil(fromMillis / TIME_TICK_MILLIS);
-  return Array.from({ length: Math.floor(untilMillis / TIME_TICK_MILLIS) - first + 1 }, (_, index) => (first + index) * TIME_TICK_MILLIS);
+  return Array.from(
+    { length: Math.floor(untilMillis / TIME_TICK_MILLIS) - first + 1 },
+    (_, index) => (first + index) * TIME_TICK_MILLIS,
+  );
 }
 
 /** An SVG path with a gap at each `null`. A value between two gaps is a dot. */
-export function linePath(values: readonly (number | null)[], x: (step: number) => number, y: (value: number) => number): string {
+export function linePath(
+  values: readonly (number | null)[],
+  x: (step: number) => number,
+  y: (value: number) => number,
+): string {
   const part = (value: number | null, step: number) => {
     if (value === null) return "";
     const point = `${x(step).toFixed(1)} ${y(value).toFixed(1)}`;

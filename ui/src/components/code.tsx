@@ -8,9 +8,16 @@ import { lineDifference, withoutDistantLines } from "./line-difference";
 /** Copies text, and confirms it. */
 export function CopyButton({ text, label = "Copy" }: { text: string; label?: string }) {
   const [state, setState] = useState("");
-  const copy = async (button: HTMLElement) => setState((await copyText(text, button)) ? "Copied" : "Select the text to copy it");
+  const copy = async (button: HTMLElement) =>
+    setState((await copyText(text, button)) ? "Copied" : "Select the text to copy it");
   return (
-    <button type="button" class="plain copy" onClick={(event) => void copy(event.currentTarget)} onBlur={() => setState("")} aria-live="polite">
+    <button
+      type="button"
+      class="plain copy"
+      onClick={(event) => void copy(event.currentTarget)}
+      onBlur={() => setState("")}
+      aria-live="polite"
+    >
       {state || label}
     </button>
   );
@@ -65,7 +72,9 @@ export function Difference({ before, after }: { before: string; after: string })
             {`${line.text}\n`}
           </span>
         ) : (
-          <span key={index} class="soft">{"  ⋯\n"}</span>
+          <span key={index} class="soft">
+            {"  ⋯\n"}
+          </span>
         ),
       )}
     </pre>

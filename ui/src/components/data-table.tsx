@@ -52,7 +52,13 @@ export function DataTable<Row>(props: DataTableProps<Row>) {
     const isSorted = column.compare !== undefined && column.id.toLowerCase() === sortedBy;
     const next = isSorted && direction > 0 ? `${column.id}:desc` : `${column.id}:asc`;
     return (
-      <th key={column.id} scope="col" style={{ width: column.width ?? (column.isNumber ? "96px" : undefined) }} class={cellClass(column)} aria-sort={isSorted ? (direction > 0 ? "ascending" : "descending") : undefined}>
+      <th
+        key={column.id}
+        scope="col"
+        style={{ width: column.width ?? (column.isNumber ? "96px" : undefined) }}
+        class={cellClass(column)}
+        aria-sort={isSorted ? (direction > 0 ? "ascending" : "descending") : undefined}
+      >
         {column.compare ? (
           <button type="button" class="sort" onClick={() => setSort(next)}>
             {column.title}
@@ -65,12 +71,19 @@ export function DataTable<Row>(props: DataTableProps<Row>) {
     );
   };
   return (
-    <table class={`${props.class ?? ""} ${isLong ? "long" : ""}`} aria-rowcount={isLong ? rows.current.length + 1 : undefined}>
+    <table
+      class={`${props.class ?? ""} ${isLong ? "long" : ""}`}
+      aria-rowcount={isLong ? rows.current.length + 1 : undefined}
+    >
       <caption class="hidden">{props.caption}</caption>
       <thead>
         <tr>{columns.map(heading)}</tr>
       </thead>
-      <tbody ref={body} {...rows.handlers} onPointerLeave={() => (rows.handlers.onPointerLeave(), props.onPoint?.(undefined))}>
+      <tbody
+        ref={body}
+        {...rows.handlers}
+        onPointerLeave={() => (rows.handlers.onPointerLeave(), props.onPoint?.(undefined))}
+      >
         <Gap height={first * height} />
         {rows.current.slice(first, last).map((row, index) => (
           <tr
@@ -109,7 +122,9 @@ function Gap({ height }: { height: number }) {
 }
 
 function cellClass<Row>(column: TableColumn<Row>): string {
-  return [`column-${column.id}`, column.isNumber ? "number" : "", column.from ? `from-${column.from}` : ""].join(" ").trim();
+  return [`column-${column.id}`, column.isNumber ? "number" : "", column.from ? `from-${column.from}` : ""]
+    .join(" ")
+    .trim();
 }
 
 /** Reads `name:desc`, also in the spelling of Consul's UI: `Name:asc`. */

@@ -17,5 +17,11 @@ export function expiredCertificate(proxies: readonly ObservedProxy[]) {
 export function Expiry({ at }: { at: number }) {
   const left = at - Date.now();
   const title = new Date(at).toLocaleString("en-GB");
-  return left > 0 ? <span title={title}>expires in {duration(left)}</span> : <b class="bad" title={title}>expired {duration(-left)} ago</b>;
+  return left > 0 ? (
+    <span title={title}>expires in {duration(left)}</span>
+  ) : (
+    <b class="bad" title={title}>
+      expired {duration(-left)} ago
+    </b>
+  );
 }

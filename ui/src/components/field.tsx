@@ -20,7 +20,18 @@ interface TextFieldProps {
   options?: readonly string[];
 }
 
-export function TextField({ label, value, onInput, hint, error, type = "text", placeholder, isRequired, isFirst, options }: TextFieldProps) {
+export function TextField({
+  label,
+  value,
+  onInput,
+  hint,
+  error,
+  type = "text",
+  placeholder,
+  isRequired,
+  isFirst,
+  options,
+}: TextFieldProps) {
   const id = useId();
   const note = error ?? hint;
   return (
@@ -62,7 +73,17 @@ interface ChoiceOption {
 }
 
 /** A choice between a few values. */
-export function Choice({ label, value, options, onInput }: { label: string; value: string; options: readonly ChoiceOption[]; onInput: (value: string) => void }) {
+export function Choice({
+  label,
+  value,
+  options,
+  onInput,
+}: {
+  label: string;
+  value: string;
+  options: readonly ChoiceOption[];
+  onInput: (value: string) => void;
+}) {
   const id = useId();
   return (
     <div class="field">
@@ -91,14 +112,28 @@ export function FilterBar({ label, statuses = {}, children }: FilterBarProps) {
   const [filter, setFilter] = useParameter("filter");
   const [status, setStatus] = useParameter("status");
   const chosen = status.split(",").filter(Boolean);
-  const toggle = (name: string) => setStatus((chosen.includes(name) ? chosen.filter((other) => other !== name) : [...chosen, name]).join(","));
+  const toggle = (name: string) =>
+    setStatus((chosen.includes(name) ? chosen.filter((other) => other !== name) : [...chosen, name]).join(","));
   const shown = Object.entries(statuses).filter(([name, count]) => count > 0 || chosen.includes(name));
   return (
     <div class="filter" role="search" aria-label={label}>
-      <input type="search" aria-label={label} placeholder={label} value={filter} spellcheck={false} onInput={(event) => setFilter(event.currentTarget.value)} />
+      <input
+        type="search"
+        aria-label={label}
+        placeholder={label}
+        value={filter}
+        spellcheck={false}
+        onInput={(event) => setFilter(event.currentTarget.value)}
+      />
       {(shown.length > 1 || chosen.length > 0) &&
         shown.map(([name, count]) => (
-          <button key={name} type="button" class="toggle" aria-pressed={chosen.includes(name)} onClick={() => toggle(name)}>
+          <button
+            key={name}
+            type="button"
+            class="toggle"
+            aria-pressed={chosen.includes(name)}
+            onClick={() => toggle(name)}
+          >
             {name} <span class="soft">{count}</span>
           </button>
         ))}
@@ -108,7 +143,11 @@ export function FilterBar({ label, statuses = {}, children }: FilterBarProps) {
 }
 
 /** Rows that match the parameters `filter` (each word occurs in the text) and `status`. */
-export function useFilter<Row>(rows: readonly Row[], textOf: (row: Row) => string, statusOf?: (row: Row) => string): Row[] {
+export function useFilter<Row>(
+  rows: readonly Row[],
+  textOf: (row: Row) => string,
+  statusOf?: (row: Row) => string,
+): Row[] {
   const [filter] = useParameter("filter");
   const [status] = useParameter("status");
   const words = filter.toLowerCase().split(/\s+/).filter(Boolean);

@@ -36,7 +36,15 @@ export function JsonEditor({ label, text, onInput, isPlain, isReadOnly, rows = 1
       <div class={isHighlighted ? "editor-text highlighted" : "editor-text"}>
         {isHighlighted && (
           <pre ref={backdrop} aria-hidden="true">
-            {parts.map((part, index) => (part.kind === "space" ? part.text : <span key={index} class={`json-${part.kind}`}>{part.text}</span>))}
+            {parts.map((part, index) =>
+              part.kind === "space" ? (
+                part.text
+              ) : (
+                <span key={index} class={`json-${part.kind}`}>
+                  {part.text}
+                </span>
+              ),
+            )}
             {"\n"}
           </pre>
         )}
@@ -52,7 +60,8 @@ export function JsonEditor({ label, text, onInput, isPlain, isReadOnly, rows = 1
           aria-describedby={`${id}-problem`}
           onInput={(event) => onInput(event.currentTarget.value)}
           onScroll={(event) => {
-            if (backdrop.current) backdrop.current.scrollTo(event.currentTarget.scrollLeft, event.currentTarget.scrollTop);
+            if (backdrop.current)
+              backdrop.current.scrollTo(event.currentTarget.scrollLeft, event.currentTarget.scrollTop);
           }}
         />
       </div>

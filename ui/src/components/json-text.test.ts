@@ -7,7 +7,10 @@ test("parts are the text again, and keys differ from values", () => {
   const text = '{ "a": [1, -2.5e3, "b\\"", true], "c" : null }';
   const parts = jsonParts(text);
   assert.equal(parts.map((part) => part.text).join(""), text);
-  assert.deepEqual(parts.filter((part) => part.kind === "key").map((part) => part.text), ['"a"', '"c"']);
+  assert.deepEqual(
+    parts.filter((part) => part.kind === "key").map((part) => part.text),
+    ['"a"', '"c"'],
+  );
   assert.equal(parts.find((part) => part.text === '"b\\""')?.kind, "text");
 });
 

@@ -18,7 +18,8 @@ export interface JsonProblem {
   text: string;
 }
 
-const TOKEN = /(\s+)|("(?:[^"\\\u0000-\u001f]|\\(?:["\\/bfnrt]|u[\da-fA-F]{4}))*")|(-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?)(?![\w.])|(true|false|null)(?!\w)|([{}[\],:])|([^\s"{}[\],:]+|")/gy;
+const TOKEN =
+  /(\s+)|("(?:[^"\\\u0000-\u001f]|\\(?:["\\/bfnrt]|u[\da-fA-F]{4}))*")|(-?(?:0|[1-9]\d*)(?:\.\d+)?(?:[eE][+-]?\d+)?)(?![\w.])|(true|false|null)(?!\w)|([{}[\],:])|([^\s"{}[\],:]+|")/gy;
 
 /** Splits text into parts; together they are the text again. */
 export function jsonParts(text: string): JsonPart[] {
@@ -53,7 +54,12 @@ function firstProblem(text: string): JsonProblem | undefined {
   const problem = (message: string): JsonProblem => ({ ...positionAt(text, at), text: message });
   for (const part of jsonParts(text)) {
     const { kind, text: token } = part;
-    if (kind === "error") return problem(token.startsWith('"') ? "This string has no closing quote, or a \\ before the wrong letter." : `${token.slice(0, 20)} is not a JSON value. Strings need double quotes.`);
+    if (kind === "error")
+      return problem(
+        token.startsWith('"')
+          ? "This string has no closing quote, or a \\ before the wrong letter."
+          : `${token.slice(0, 20)} is not a JSON value. Strings need double quotes.`,
+      );
     const isText = kind === "key" || kind === "text";
     if (kind !== "space") {
       const inObject = open.at(-1) === "{";
@@ -71,7 +77,10 @@ function firstProblem(text: string): JsonProblem | undefined {
         } else if (state === "first" && token === "}") {
           open.pop();
           state = "after";
-        } else return problem(token === "}" ? "There is an extra comma before this." : "A name in double quotes is missing here.");
+        } else
+          return problem(
+            token === "}" ? "There is an extra comma before this." : "A name in double quotes is missing here.",
+          );
       } else if (state === "first" && token === "]") {
         open.pop();
         state = "after";

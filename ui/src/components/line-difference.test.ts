@@ -3,7 +3,8 @@ import test from "node:test";
 
 import { lineDifference, withoutDistantLines } from "./line-difference";
 
-const show = (before: string, after: string) => lineDifference(before, after).map(({ kind, text }) => ({ same: " ", removed: "-", added: "+" })[kind] + text);
+const show = (before: string, after: string) =>
+  lineDifference(before, after).map(({ kind, text }) => ({ same: " ", removed: "-", added: "+" })[kind] + text);
 
 test("the difference has the lines that were removed, added and kept", () => {
   assert.deepEqual(show("a\nb\nc\n", "a\nx\nc\nd\n"), [" a", "-b", "+x", " c", "+d"]);

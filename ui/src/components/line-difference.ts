@@ -54,7 +54,9 @@ function changedLines(old: string[], next: string[]): DifferenceLine[] {
 
 /** Leaves out long runs of equal lines; `undefined` stands for each of them. */
 export function withoutDistantLines(lines: readonly DifferenceLine[], context = 3): (DifferenceLine | undefined)[] {
-  const isNear = lines.map((_, index) => lines.slice(Math.max(0, index - context), index + context + 1).some((line) => line.kind !== "same"));
+  const isNear = lines.map((_, index) =>
+    lines.slice(Math.max(0, index - context), index + context + 1).some((line) => line.kind !== "same"),
+  );
   // A mark for a single line would need as much space as the line.
   const isShown = isNear.map((near, index) => near || ((isNear[index - 1] ?? true) && (isNear[index + 1] ?? true)));
   return lines.flatMap((line, index) => (isShown[index] ? [line] : (isShown[index - 1] ?? true) ? [undefined] : []));

@@ -76,7 +76,11 @@ export function EmptyList({ info, ...empty }: EmptyState & { info?: ReplyInfo | 
       </div>
     );
   }
-  return info?.isFiltered ? <EmptyMessage title="Nothing that your token may read" text={empty.text} /> : <EmptyMessage {...empty} />;
+  return info?.isFiltered ? (
+    <EmptyMessage title="Nothing that your token may read" text={empty.text} />
+  ) : (
+    <EmptyMessage {...empty} />
+  );
 }
 
 interface ErrorMessageProps {
@@ -162,7 +166,10 @@ export function MissingRightNote({ missing }: { missing: MissingRight }) {
 }
 
 function StaleNotice({ since, at, error }: { since: number; at: number; error: ApiError | undefined }) {
-  const cause = !error || error.reason === "raft.no_leader" ? `No leader since ${clock(since, true)}` : error.text.replace(/\.$/, "");
+  const cause =
+    !error || error.reason === "raft.no_leader"
+      ? `No leader since ${clock(since, true)}`
+      : error.text.replace(/\.$/, "");
   return (
     <p class="banner" role="status">
       <Icon kind="warning" />
@@ -185,7 +192,12 @@ function HiddenNotice({ rows }: { rows: number }) {
 /** Which agents have reported; part of each answer with observations. */
 export interface ReportCoverage {
   /** `Pending`: their first checks have not finished. */
-  Nodes?: { Expected: number; Reported: number; Missing?: readonly string[] | null; Pending?: readonly string[] | null };
+  Nodes?: {
+    Expected: number;
+    Reported: number;
+    Missing?: readonly string[] | null;
+    Pending?: readonly string[] | null;
+  };
   Unreachable?: readonly { Server: string; Error: string }[] | null;
 }
 
@@ -194,7 +206,8 @@ function PartialNotice({ data }: { data: unknown }) {
   const { Nodes, Unreachable } = data as ReportCoverage;
   const missing = Nodes?.Missing ?? [];
   const servers = Unreachable?.map((server) => server.Server) ?? [];
-  if (!Nodes || typeof Nodes.Expected !== "number" || (Nodes.Reported >= Nodes.Expected && servers.length === 0)) return null;
+  if (!Nodes || typeof Nodes.Expected !== "number" || (Nodes.Reported >= Nodes.Expected && servers.length === 0))
+    return null;
   return (
     <p class="banner quiet" role="status">
       {Nodes.Reported} of {count(Nodes.Expected, "node")} have reported

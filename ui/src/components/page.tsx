@@ -53,7 +53,17 @@ export function Page({ title, icon, parent, facts, actions, children }: PageProp
 }
 
 /** A part of a page with a heading and a rule above it. */
-export function Section({ title, aside, class: name = "", children }: { title: string; aside?: ComponentChildren; class?: string; children?: ComponentChildren }) {
+export function Section({
+  title,
+  aside,
+  class: name = "",
+  children,
+}: {
+  title: string;
+  aside?: ComponentChildren;
+  class?: string;
+  children?: ComponentChildren;
+}) {
   return (
     <section class={`section ${name}`} aria-label={title}>
       <div class="section-head">

@@ -24,9 +24,16 @@ function OpenQuestionDialog() {
         }}
       >
         {question.text && <p>{question.text}</p>}
-        {question.typed !== undefined && <TextField label={`Type ${question.typed} to confirm`} value={typed} onInput={setTyped} />}
+        {question.typed !== undefined && (
+          <TextField label={`Type ${question.typed} to confirm`} value={typed} onInput={setTyped} />
+        )}
         <p class="buttons">
-          <button type="submit" class={question.isDangerous ? "button danger" : "button primary"} autofocus={!question.isDangerous} disabled={!isReady}>
+          <button
+            type="submit"
+            class={question.isDangerous ? "button danger" : "button primary"}
+            autofocus={!question.isDangerous}
+            disabled={!isReady}
+          >
             {question.yes}
           </button>
           <button type="button" class="button" autofocus={question.isDangerous} onClick={() => question.answer(false)}>

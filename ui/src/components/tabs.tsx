@@ -17,7 +17,10 @@ export function Tabs({ label, tabs }: { label: string; tabs: readonly PageTab[] 
     return path === address.value.path;
   };
   // The address of a screen without a part shows the first one.
-  const current = Math.max(0, tabs.findIndex((tab) => isCurrent(tab.href)));
+  const current = Math.max(
+    0,
+    tabs.findIndex((tab) => isCurrent(tab.href)),
+  );
   return (
     <nav class="tabs" aria-label={label} data-stay>
       {tabs.map((tab, index) => (

@@ -24,7 +24,8 @@ export interface TimeMark {
   index: number;
 }
 
-const place = (window: TimeWindow, millis: number) => (100 * (millis - window.fromMillis)) / (window.untilMillis - window.fromMillis || 1);
+const place = (window: TimeWindow, millis: number) =>
+  (100 * (millis - window.fromMillis)) / (window.untilMillis - window.fromMillis || 1);
 const percents = (value: number) => `${Math.round(value * 100) / 100}%`;
 
 interface ThreadsProps {
@@ -47,18 +48,59 @@ export function Threads({ window, series, busiest, onChoose }: ThreadsProps) {
   return (
     <svg class="threads" height="32" aria-hidden="true" onClick={onChoose && choose}>
       {window.marks.map((mark) => (
-        <line key={mark.index} class="mark" x1={percents(place(window, mark.atMillis))} x2={percents(place(window, mark.atMillis))} y1="0" y2="100%" />
+        <line
+          key={mark.index}
+          class="mark"
+          x1={percents(place(window, mark.atMillis))}
+          x2={percents(place(window, mark.atMillis))}
+          y1="0"
+          y2="100%"
+        />
       ))}
       {runsOf(series, busiest).flatMap((run) =>
         Array.from({ length: run.threads }, (_, thread) => (
-          <rect key={`${run.from} ${thread}`} class="run" x={percents(run.from * width)} width={percents((run.until - run.from) * width)} y={15.4 + (thread - (run.threads - 1) / 2) * 3} height="1.3" />
+          <rect
+            key={`${run.from} ${thread}`}
+            class="run"
+            x={percents(run.from * width)}
+            width={percents((run.until - run.from) * width)}
+            y={15.4 + (thread - (run.threads - 1) / 2) * 3}
+            height="1.3"
+          />
         )),
       )}
       {series.map(([, failures, refusals, denials = 0], step) => {
-        if (refusals > 0 || (denials > 0 && failures === 0)) return <rect key={step} class={refusals > 0 ? "cut" : "cut denied"} x={percents((step + 0.29) * width)} width={percents(0.42 * width)} y="10.5" height="11" rx="1" />;
-        return failures > 0 ? <rect key={step} class="knot" x={percents((step + 0.25) * width)} width={percents(0.5 * width)} y="9" height="14" rx="1.5" /> : null;
+        if (refusals > 0 || (denials > 0 && failures === 0))
+          return (
+            <rect
+              key={step}
+              class={refusals > 0 ? "cut" : "cut denied"}
+              x={percents((step + 0.29) * width)}
+              width={percents(0.42 * width)}
+              y="10.5"
+              height="11"
+              rx="1"
+            />
+          );
+        return failures > 0 ? (
+          <rect
+            key={step}
+            class="knot"
+            x={percents((step + 0.25) * width)}
+            width={percents(0.5 * width)}
+            y="9"
+            height="14"
+            rx="1.5"
+          />
+        ) : null;
       })}
-      <line class="cursor" x1={percents(place(window, window.at ?? window.untilMillis))} x2={percents(place(window, window.at ?? window.untilMillis))} y1="-1" y2="33" />
+      <line
+        class="cursor"
+        x1={percents(place(window, window.at ?? window.untilMillis))}
+        x2={percents(place(window, window.at ?? window.untilMillis))}
+        y1="-1"
+        y2="33"
+      />
     </svg>
   );
 }
@@ -76,7 +118,9 @@ function runsOf(series: readonly StepCounts[], busiest: number): ThreadRun[] {
   const runs: ThreadRun[] = [];
   const served = series.map(([requests, , refusals, denials = 0]) => Math.max(0, requests - refusals - denials));
   served.forEach((own, step) => {
-    const near = served.slice(Math.max(0, step - SMOOTHED_STEPS), step + SMOOTHED_STEPS + 1).filter((count) => count > 0);
+    const near = served
+      .slice(Math.max(0, step - SMOOTHED_STEPS), step + SMOOTHED_STEPS + 1)
+      .filter((count) => count > 0);
     const threads = own > 0 ? threadCount(near.reduce((sum, count) => sum + count, 0) / near.length, busiest) : 0;
     const last = runs.at(-1);
     if (last?.threads === threads) last.until = step + 1;
@@ -93,8 +137,15 @@ export function TimeMarks({ window }: { window: TimeWindow }) {
   const width = useWidth(axis);
   const marks = [...window.marks]
     .sort((a, b) => a.atMillis - b.atMillis)
-    .map((mark) => ({ ...mark, place: place(window, mark.atMillis), label: mark.text.length > LABEL_CHARS_MAX ? `${mark.text.slice(0, LABEL_CHARS_MAX - 1)}…` : mark.text }));
-  const sides = labelSides(marks.map((mark) => ({ x: (mark.place * width) / 100, width: textWidth(mark.label) })), width);
+    .map((mark) => ({
+      ...mark,
+      place: place(window, mark.atMillis),
+      label: mark.text.length > LABEL_CHARS_MAX ? `${mark.text.slice(0, LABEL_CHARS_MAX - 1)}…` : mark.text,
+    }));
+  const sides = labelSides(
+    marks.map((mark) => ({ x: (mark.place * width) / 100, width: textWidth(mark.label) })),
+    width,
+  );
   return (
     <svg ref={axis} class="marks" height="34" role="group" aria-label="Changes">
       {marks.map((mark, index) => (
@@ -126,7 +177,13 @@ function textWidth(text: string): number {
 const STEP_MILLIS = 15_000;
 
 /** Chooses a moment: a slider over the whole window, with times below. */
-export function MomentSlider({ window, onChoose }: { window: TimeWindow; onChoose: (millis: number | undefined) => void }) {
+export function MomentSlider({
+  window,
+  onChoose,
+}: {
+  window: TimeWindow;
+  onChoose: (millis: number | undefined) => void;
+}) {
   const { fromMillis, untilMillis, at } = window;
   const ticks = [0, 1 / 3, 2 / 3, 1];
   const value = at ?? untilMillis;

@@ -33,7 +33,17 @@ const HEIGHT = 150;
 const MARGIN = { top: 12, right: 18, bottom: 22, left: 60 };
 
 /** Lines over time, with axes and with changes as vertical lines. The pointer or the arrow keys select the time whose values the legend shows. */
-export function TimeChart({ title, lines, unit, axisMin = 0, format, window, stepMillis, pointed, onPoint }: TimeChartProps) {
+export function TimeChart({
+  title,
+  lines,
+  unit,
+  axisMin = 0,
+  format,
+  window,
+  stepMillis,
+  pointed,
+  onPoint,
+}: TimeChartProps) {
   const frame = useRef<HTMLElement>(null);
   const [right, bottom] = [Math.max(MARGIN.left + 1, useWidth(frame) - MARGIN.right), HEIGHT - MARGIN.bottom];
   const ticks = axisTicks(Math.max(axisMin, ...lines.flatMap(({ values }) => values.map((value) => value ?? 0))));
@@ -64,7 +74,15 @@ export function TimeChart({ title, lines, unit, axisMin = 0, format, window, ste
         aria-valuenow={step}
         aria-valuetext={`${clock(endOf(step), true)}: ${lines.map((line) => `${line.name} ${valueText(line)}`).join(", ")}`}
         onKeyDown={move}
-        onPointerMove={(event) => onPoint(Math.round((event.clientX - event.currentTarget.getBoundingClientRect().left - MARGIN.left) / pixelsPerMilli / stepMillis) - 1)}
+        onPointerMove={(event) =>
+          onPoint(
+            Math.round(
+              (event.clientX - event.currentTarget.getBoundingClientRect().left - MARGIN.left) /
+                pixelsPerMilli /
+                stepMillis,
+            ) - 1,
+          )
+        }
         onPointerLeave={() => onPoint(undefined)}
         onBlur={() => onPoint(undefined)}
       >

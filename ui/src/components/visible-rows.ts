@@ -27,7 +27,9 @@ export function useVisibleRows(body: RefObject<HTMLElement | null>, count: numbe
       // In steps, so that most scroll events change nothing.
       const first = Math.max(0, Math.floor(top / height / 8) * 8 - MARGIN);
       const last = first + Math.ceil(window.innerHeight / height / 8) * 8 + 2 * MARGIN + 8;
-      setRange((old) => (old.first === first && old.last === last && old.height === height ? old : { first, last, height }));
+      setRange((old) =>
+        old.first === first && old.last === last && old.height === height ? old : { first, last, height },
+      );
     };
     measure();
     window.addEventListener("scroll", measure, { passive: true });

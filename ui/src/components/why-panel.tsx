@@ -98,7 +98,9 @@ export function ExplanationSteps({ explanation }: { explanation: Explanation }) 
           <b>{verdict.word}.</b> {sentence(explanation.Summary)}
         </p>
       </div>
-      {explanation.Remedy && <CommandBlock text={explanation.Remedy} label={verdict === UNKNOWN ? "How to find out" : "How to fix it"} />}
+      {explanation.Remedy && (
+        <CommandBlock text={explanation.Remedy} label={verdict === UNKNOWN ? "How to find out" : "How to fix it"} />
+      )}
       <ol class="steps">
         {explanation.Steps.map((step, index) => (
           <li key={index} class={step.ID === explanation.Cause && step.Verdict === "failed" ? "cause" : step.Verdict}>

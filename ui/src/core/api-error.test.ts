@@ -14,7 +14,8 @@ test("errors are classified by who can act", () => {
     ["GET", 429, "http.limit", "unavailable"],
     ["PUT", 500, "intention.contended", "failed"],
   ];
-  for (const [method, status, reason, kind] of cases) assert.equal(classifyError(method, status, reason, "x").kind, kind, `${status} ${reason}`);
+  for (const [method, status, reason, kind] of cases)
+    assert.equal(classifyError(method, status, reason, "x").kind, kind, `${status} ${reason}`);
 });
 
 test("a write without a clear answer is perhaps done", () => {
@@ -26,11 +27,17 @@ test("a write without a clear answer is perhaps done", () => {
 });
 
 test("the missing right is read from the text", () => {
-  const text = "Permission denied: token with AccessorID '1f4c' lacks permission 'key:read' on \"app/\". To allow it: weft acl token update";
+  const text =
+    "Permission denied: token with AccessorID '1f4c' lacks permission 'key:read' on \"app/\". To allow it: weft acl token update";
   const error = classifyError("GET", 403, "acl.denied", text);
   assert.deepEqual(error.missing, { right: "key:read", name: "app/" });
   assert.equal(adviceOf(error), "To allow it: weft acl token update");
-  const unnamed = classifyError("GET", 403, "acl.denied", "Permission denied: anonymous token lacks permission 'operator:read'. The anonymous token is used.");
+  const unnamed = classifyError(
+    "GET",
+    403,
+    "acl.denied",
+    "Permission denied: anonymous token lacks permission 'operator:read'. The anonymous token is used.",
+  );
   assert.deepEqual(unnamed.missing, { right: "operator:read", name: "" });
   assert.equal(classifyError("GET", 403, "http.host", "unknown host").missing, undefined);
 });

@@ -35,7 +35,14 @@ export interface ApiError {
 }
 
 const PERHAPS_DONE = new Set(["raft.outcome_unknown", "rpc.outcome_unknown", "txn.outcome"]);
-const TRY_LATER = new Set(["raft.no_leader", "raft.read_timeout", "raft.stopped", "rpc.no_servers", "rpc.unreachable", "rpc.unanswered"]);
+const TRY_LATER = new Set([
+  "raft.no_leader",
+  "raft.read_timeout",
+  "raft.stopped",
+  "rpc.no_servers",
+  "rpc.unreachable",
+  "rpc.unanswered",
+]);
 
 /** The error behind an answer with a status from 400. */
 export function classifyError(method: string, status: number, reason: string, text: string): ApiError {

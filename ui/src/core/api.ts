@@ -50,7 +50,11 @@ export function read<T>(path: string, options: RequestOptions = {}): Promise<Api
 }
 
 /** Changes something. The error kind `unknown-outcome` means: it is perhaps done; look again before you repeat it. */
-export function write<T>(method: "PUT" | "POST" | "DELETE", path: string, options: RequestOptions = {}): Promise<ApiResult<T>> {
+export function write<T>(
+  method: "PUT" | "POST" | "DELETE",
+  path: string,
+  options: RequestOptions = {},
+): Promise<ApiResult<T>> {
   return request(method, path, { timeoutMillis: WRITE_MILLIS, ...options });
 }
 
@@ -76,11 +80,16 @@ async function request<T>(method: string, path: string, options: RequestOptions)
   } catch {
     return { ok: false, error: lostAnswer(method, timeout.aborted) };
   }
-  if (!response.ok) return { ok: false, error: classifyError(method, response.status, response.headers.get("X-Weft-Reason") ?? "", text) };
+  if (!response.ok)
+    return {
+      ok: false,
+      error: classifyError(method, response.status, response.headers.get("X-Weft-Reason") ?? "", text),
+    };
   const body = parseBody(text, response.headers.get("Content-Type") ?? "");
   const data = CONSUL_FORMS.test(path) && /"(\w*Namespace|SourceNS)"/.test(text) ? withKeys(body) : body;
   // With `wait-for-proxies`, the usual answer is a part of this one.
-  const isRefused = data === false || (typeof data === "object" && data !== null && "Result" in data && data.Result === false);
+  const isRefused =
+    data === false || (typeof data === "object" && data !== null && "Result" in data && data.Result === false);
   if (options.cas !== undefined && isRefused) {
     const message = "It was changed in the meantime.";
     return { ok: false, error: { kind: "conflict", status: 409, reason: "", text: message } };

@@ -6,7 +6,10 @@
  */
 export async function copyText(text: string, control: HTMLElement): Promise<boolean> {
   if (window.isSecureContext) {
-    const isCopied = await navigator.clipboard.writeText(text).then(() => true, () => false);
+    const isCopied = await navigator.clipboard.writeText(text).then(
+      () => true,
+      () => false,
+    );
     if (isCopied) return true;
   }
   const field = document.createElement("textarea");

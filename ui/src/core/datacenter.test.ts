@@ -10,6 +10,13 @@ test("requests name the datacenter if the agent is in another one", () => {
 });
 
 test("an agent does not answer for agents of other datacenters", () => {
-  const cases = [["/v1/agent/members", "dc1"], ["/v1/agent/members", "dc2"], ["/v1/catalog/nodes", "dc2"]] as const;
-  assert.deepEqual(cases.map(([path, wanted]) => isOfOtherAgent(path, wanted)), [false, true, false]);
+  const cases = [
+    ["/v1/agent/members", "dc1"],
+    ["/v1/agent/members", "dc2"],
+    ["/v1/catalog/nodes", "dc2"],
+  ] as const;
+  assert.deepEqual(
+    cases.map(([path, wanted]) => isOfOtherAgent(path, wanted)),
+    [false, true, false],
+  );
 });

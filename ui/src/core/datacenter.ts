@@ -8,7 +8,8 @@ import { settings } from "./settings";
 
 const own = settings.datacenter;
 
-export const datacenter = typeof window === "undefined" ? own : parseAddress(settings.contentPath, own, window.location).datacenter;
+export const datacenter =
+  typeof window === "undefined" ? own : parseAddress(settings.contentPath, own, window.location).datacenter;
 
 /** Each agent answers this itself, also while the shown datacenter cannot be reached. */
 export const DATACENTER_LIST = "/v1/catalog/datacenters";

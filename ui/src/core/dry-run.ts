@@ -5,7 +5,11 @@ import { write, type ApiResult, type RequestOptions } from "./api";
 const QUERY = "dry-run&cas=18446744073709551615";
 
 /** What `method path` would change; nothing is written. */
-export async function planWrite<T>(method: "PUT" | "DELETE", path: string, options: RequestOptions): Promise<ApiResult<T>> {
+export async function planWrite<T>(
+  method: "PUT" | "DELETE",
+  path: string,
+  options: RequestOptions,
+): Promise<ApiResult<T>> {
   const result = await write<T | false>(method, `${path}?${QUERY}`, options);
   if (!result.ok) return result;
   const { data, info } = result;

@@ -4,14 +4,18 @@ import test from "node:test";
 import { EventParser } from "./event-stream";
 
 test("events are complete at an empty line, wherever the text is cut", () => {
-  const text = 'event: hello\ndata: {"Node":"s1"}\n\n:\n\nevent: change\r\ndata: {"Topic":"kv",\r\ndata: "Index":7}\r\n\r\n';
+  const text =
+    'event: hello\ndata: {"Node":"s1"}\n\n:\n\nevent: change\r\ndata: {"Topic":"kv",\r\ndata: "Index":7}\r\n\r\n';
   const expected = [
     { name: "hello", data: '{"Node":"s1"}' },
     { name: "change", data: '{"Topic":"kv",\n"Index":7}' },
   ];
   assert.deepEqual(new EventParser().push(text), expected);
   const parser = new EventParser();
-  assert.deepEqual(Array.from(text).flatMap((letter) => parser.push(letter)), expected);
+  assert.deepEqual(
+    Array.from(text).flatMap((letter) => parser.push(letter)),
+    expected,
+  );
 });
 
 test("an event without an end is refused", () => {

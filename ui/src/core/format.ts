@@ -78,8 +78,11 @@ export function names(list: readonly string[], max = 3): string {
 
 /** The agent's texts begin with a small letter, and names have to keep theirs. */
 export function sentence(text: string): string {
-  return /^(the|these|there|this|its|any|all|no|nothing|an?|requests|earlier|cannot) /.test(text) ? text.charAt(0).toUpperCase() + text.slice(1) : text;
+  return /^(the|these|there|this|its|any|all|no|nothing|an?|requests|earlier|cannot) /.test(text)
+    ? text.charAt(0).toUpperCase() + text.slice(1)
+    : text;
 }
 
 /** A token's description as the name of a user. Earlier versions of `weft init` described the first token by its origin. */
-export const tokenTitle = (description: string) => (description === "Created by weft init" ? "Initial Management Token" : description);
+export const tokenTitle = (description: string) =>
+  description === "Created by weft init" ? "Initial Management Token" : description;

@@ -88,7 +88,10 @@ function settle(): void {
   clearTimeout(settling);
   settling = setTimeout(() => {
     const topics = [...listeners.keys()].filter((topic) => topic !== GUARDED_TOPIC || mayFollowGuarded);
-    const wanted = topics.sort().map((topic) => url`topic=${topic}`).join("&");
+    const wanted = topics
+      .sort()
+      .map((topic) => url`topic=${topic}`)
+      .join("&");
     if (wanted === "") stop("connecting");
     if (document.hidden || wanted === "" || wanted === stream?.topics) return;
     const previous = stream?.controller;
@@ -141,7 +144,11 @@ async function readStream(topics: string, signal: AbortSignal, onOpen: () => voi
   let watchdog = setTimeout(() => silence.abort(), SILENCE_MILLIS_MAX);
   try {
     const ends = AbortSignal.any([signal, silence.signal]);
-    const response = await fetch(inDatacenter(`/v1/internal/ui/events?${topics}`), { headers: requestHeaders(), signal: ends, cache: "no-store" });
+    const response = await fetch(inDatacenter(`/v1/internal/ui/events?${topics}`), {
+      headers: requestHeaders(),
+      signal: ends,
+      cache: "no-store",
+    });
     if (response.status === 401 || response.status === 403) throw new StreamDeniedError();
     if (!response.ok || !response.body) throw new Error(`status ${response.status}`);
     onOpen();

@@ -13,11 +13,14 @@ import { ALL_NAMESPACES, DEFAULT_NAMESPACE, splitKey } from "./service-name";
 /** The namespaces that the token may see, without `default`. */
 export const otherNamespaces = signal<readonly string[]>([]);
 
-const isAboutOne = computed(() => /^(services|routing-config|intentions|proxies|config\/[^/]+)\/./.test(address.value.path));
+const isAboutOne = computed(() =>
+  /^(services|routing-config|intentions|proxies|config\/[^/]+)\/./.test(address.value.path),
+);
 
 /** Lists for names that are typed, and for deciding about calls. */
 const OF_ALL = /^\/v1\/(catalog\/services|connect\/intentions)$/;
-const LIST = /^\/v1\/(internal\/ui\/(services|nodes|node\/.*|catalog-overview|traffic|refusals|proxies|calls|changes)|config\/[^/]*|canaries|agent\/connect\/edges)$/;
+const LIST =
+  /^\/v1\/(internal\/ui\/(services|nodes|node\/.*|catalog-overview|traffic|refusals|proxies|calls|changes)|config\/[^/]*|canaries|agent\/connect\/edges)$/;
 const NAMED = /^\/v1\/(?:health\/[^/]+|config\/[^/]+|agent\/service\/maintenance|agent\/explain\/health)\/([^/]+)$/;
 
 /** The namespace of a key; a name in `default` may have a slash too. */

@@ -9,7 +9,11 @@ const parse = (address: string) => {
 };
 
 test("an address has a datacenter and a path", () => {
-  assert.deepEqual(parse("/ui/dc1/services/web%2F1/instances?filter=a%20b"), ["dc1", "services/web%2F1/instances", "filter=a+b"]);
+  assert.deepEqual(parse("/ui/dc1/services/web%2F1/instances?filter=a%20b"), [
+    "dc1",
+    "services/web%2F1/instances",
+    "filter=a+b",
+  ]);
   assert.deepEqual(parse("/ui/dc2/nodes"), ["dc2", "nodes", ""]);
   assert.deepEqual(parse("/ui/"), ["dc1", "", ""]);
   assert.deepEqual(parse("/ui/dc1"), ["dc1", "", ""]);
@@ -27,7 +31,11 @@ test("addresses of Consul's UI are read", () => {
 
 test("a namespace comes before the datacenter", () => {
   const namespace = (address: string) => parseAddress("/ui/", "dc1", new URL(address, "http://localhost")).namespace;
-  assert.deepEqual(["/ui/dc1/nodes", "/ui/_default/~Shop/dc1/nodes", "/ui/~*/dc1/"].map(namespace), ["default", "shop", "*"]);
+  assert.deepEqual(["/ui/dc1/nodes", "/ui/_default/~Shop/dc1/nodes", "/ui/~*/dc1/"].map(namespace), [
+    "default",
+    "shop",
+    "*",
+  ]);
 });
 
 test("a pattern selects parts of a path", () => {
@@ -42,7 +50,8 @@ test("a pattern selects parts of a path", () => {
     ["kv/*key", "kv/app/limits/", { key: "app/limits/" }],
     ["kv/*key", "kv/100%/x", { key: "100%/x" }],
   ];
-  for (const [pattern, path, expected] of cases) assert.deepEqual(matchPath(pattern, path), expected, `${pattern} ${path}`);
+  for (const [pattern, path, expected] of cases)
+    assert.deepEqual(matchPath(pattern, path), expected, `${pattern} ${path}`);
 });
 
 test("values in URLs are encoded", () => {

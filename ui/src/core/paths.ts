@@ -45,7 +45,11 @@ export interface PageAddress {
 }
 
 /** Reads an address. `own`: the datacenter of this agent, which addresses may leave out. */
-export function parseAddress(contentPath: string, own: string, location: Pick<Location, "pathname" | "search" | "hash">): PageAddress {
+export function parseAddress(
+  contentPath: string,
+  own: string,
+  location: Pick<Location, "pathname" | "search" | "hash">,
+): PageAddress {
   let { pathname, search } = location;
   if (location.hash.startsWith("#/")) {
     const [path = "", query = ""] = location.hash.slice(1).split("?", 2);
@@ -62,12 +66,19 @@ export function parseAddress(contentPath: string, own: string, location: Pick<Lo
   const first = decode(parts[0] ?? "");
   const hasDatacenter = first === own || (parts.length > 1 && !SCREEN_NAMES.has(first));
   if (hasDatacenter) parts.shift();
-  return { datacenter: hasDatacenter ? first : own, namespace, path: parts.join("/"), query: new URLSearchParams(search) };
+  return {
+    datacenter: hasDatacenter ? first : own,
+    namespace,
+    path: parts.join("/"),
+    query: new URLSearchParams(search),
+  };
 }
 
 /** First parts of addresses without a datacenter. */
 const SCREEN_NAMES = new Set(
-  "overview traffic refusals changes services nodes kv sessions intentions config acls proxies certificates peers diagnostics oidc".split(" "),
+  "overview traffic refusals changes services nodes kv sessions intentions config acls proxies certificates peers diagnostics oidc".split(
+    " ",
+  ),
 );
 
 /** Values of the named parts of a pattern. */

@@ -106,12 +106,24 @@ class CachedResource {
       if (result.ok) {
         lastDataAt.value = now;
         const staleSince = result.info.hasLeader ? 0 : previous.staleSince || now;
-        this.state.value = { data: result.data, info: result.info, at: now, error: undefined, staleSince, isLoading: false };
+        this.state.value = {
+          data: result.data,
+          info: result.info,
+          at: now,
+          error: undefined,
+          staleSince,
+          isLoading: false,
+        };
       } else if (result.error.kind === "not-found" || result.error.kind === "denied") {
         // It is gone, or the token may not read it any more.
         this.state.value = { ...initial, error: result.error, isLoading: false };
       } else {
-        this.state.value = { ...previous, error: result.error, staleSince: previous.staleSince || now, isLoading: false };
+        this.state.value = {
+          ...previous,
+          error: result.error,
+          staleSince: previous.staleSince || now,
+          isLoading: false,
+        };
       }
     }
     this.isReading = false;
@@ -140,7 +152,11 @@ function resourceOf(path: string): CachedResource {
 const nothing = new CachedResource("");
 
 /** Shows an answer of the API and follows its changes. Without a path, nothing is read. */
-export function useResource<T>(path: string | undefined, topics: readonly LiveTopic[] = [], options: ResourceOptions = {}): Resource<T> {
+export function useResource<T>(
+  path: string | undefined,
+  topics: readonly LiveTopic[] = [],
+  options: ResourceOptions = {},
+): Resource<T> {
   const resource = path === undefined ? nothing : resourceOf(inNamespace(path));
   const every = options.atMostEveryMillis ?? 0;
   useEffect(() => (resource === nothing ? undefined : resource.use(topics, every)), [resource, topics.join(), every]);

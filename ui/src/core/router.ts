@@ -104,7 +104,13 @@ export function useUnsavedText(isUnsaved: boolean): void {
 
 async function mayLeave(): Promise<boolean> {
   if (unsaved.size === 0) return true;
-  const leaves = await ask({ title: "Leave without saving?", text: "Your changes are not saved yet.", yes: "Leave", no: "Stay", isDangerous: true });
+  const leaves = await ask({
+    title: "Leave without saving?",
+    text: "Your changes are not saved yet.",
+    yes: "Leave",
+    no: "Stay",
+    isDangerous: true,
+  });
   if (leaves) unsaved.clear();
   return leaves;
 }
@@ -120,7 +126,11 @@ export function startRouter(): void {
   if (first.path === "" || here.hash.startsWith("#/")) {
     const path = first.path === "" ? "overview" : first.path;
     const query = first.query.toString();
-    window.history.replaceState(null, "", `${linkToPath(path, first.datacenter, first.namespace)}${query && `?${query}`}`);
+    window.history.replaceState(
+      null,
+      "",
+      `${linkToPath(path, first.datacenter, first.namespace)}${query && `?${query}`}`,
+    );
   } else if (hadToken) {
     window.history.replaceState(null, "", here);
   }

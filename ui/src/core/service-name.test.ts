@@ -4,9 +4,17 @@ import test from "node:test";
 import { covers, withKeys, withoutKeys } from "./service-name";
 
 test("names become keys, and names again", () => {
-  const upstreams = (own: string, other: string) => [{ DestinationName: own }, { DestinationName: other, DestinationNamespace: "default" }];
+  const upstreams = (own: string, other: string) => [
+    { DestinationName: own },
+    { DestinationName: other, DestinationNamespace: "default" },
+  ];
   const rows = (prefix: string) => [
-    { ID: `${prefix}web-1`, Service: `${prefix}web`, Namespace: "shop", Proxy: { DestinationServiceName: `${prefix}web`, Upstreams: upstreams(`${prefix}db`, "mail") } },
+    {
+      ID: `${prefix}web-1`,
+      Service: `${prefix}web`,
+      Namespace: "shop",
+      Proxy: { DestinationServiceName: `${prefix}web`, Upstreams: upstreams(`${prefix}db`, "mail") },
+    },
     { CheckID: "port", Name: "Port", ServiceName: `${prefix}web`, Namespace: "shop" },
     { SourceName: "web", SourceNS: "default", DestinationName: `${prefix}*`, DestinationNS: "shop" },
     { Name: "team/api", Meta: { Name: "a", Namespace: "b" } },

@@ -20,7 +20,9 @@ export function splitKey(key: string): ServiceName {
 }
 
 export function keyIn(namespace: unknown, name: string): string {
-  return typeof namespace !== "string" || ["", DEFAULT_NAMESPACE].includes(namespace) || name === "" ? name : `${namespace}/${name}`;
+  return typeof namespace !== "string" || ["", DEFAULT_NAMESPACE].includes(namespace) || name === ""
+    ? name
+    : `${namespace}/${name}`;
 }
 
 export const isWildcard = (key: string) => splitKey(key).name === "*";
@@ -40,11 +42,28 @@ const FREE_FORM = ["Meta", "NodeMeta", "LegacyMeta", "Config", "Arguments"];
 /** The members with a name or id, each with its namespace. `own`: that of the enclosing object. */
 function namesIn(object: JsonObject, own: unknown): [field: string, namespace: unknown][] {
   const { Namespace } = object;
-  if ("SourceName" in object) return [["SourceName", object.SourceNS], ["DestinationName", object.DestinationNS]];
+  if ("SourceName" in object)
+    return [
+      ["SourceName", object.SourceNS],
+      ["DestinationName", object.DestinationNS],
+    ];
   if ("DestinationName" in object) return [["DestinationName", object.DestinationNamespace ?? own]];
-  if ("DestinationServiceName" in object) return [["DestinationServiceName", own], ["DestinationServiceID", own]];
-  if ("CheckID" in object) return [["ServiceName", Namespace], ["ServiceID", Namespace]];
-  return typeof object.Service === "string" ? [["Service", Namespace], ["ID", Namespace]] : [["Name", Namespace]];
+  if ("DestinationServiceName" in object)
+    return [
+      ["DestinationServiceName", own],
+      ["DestinationServiceID", own],
+    ];
+  if ("CheckID" in object)
+    return [
+      ["ServiceName", Namespace],
+      ["ServiceID", Namespace],
+    ];
+  return typeof object.Service === "string"
+    ? [
+        ["Service", Namespace],
+        ["ID", Namespace],
+      ]
+    : [["Name", Namespace]];
 }
 
 function renamed(value: unknown, rename: Rename, own?: unknown): unknown {
@@ -67,10 +86,14 @@ function renamed(value: unknown, rename: Rename, own?: unknown): unknown {
 export const withKeys = <T>(value: T) => renamed(value, keyIn) as T;
 
 /** The reverse of {@link withKeys}, for what is written. */
-export const withoutKeys = <T>(value: T) => renamed(value, (namespace, key) => (keyIn(namespace, splitKey(key).name) === key ? splitKey(key).name : key)) as T;
+export const withoutKeys = <T>(value: T) =>
+  renamed(value, (namespace, key) => (keyIn(namespace, splitKey(key).name) === key ? splitKey(key).name : key)) as T;
 
 /** `Name` and `Namespace` of an entry, or of a reference in one of the namespace `own`, as {@link withKeys} leaves them. */
 export function nameMembers(key: string, own = DEFAULT_NAMESPACE): { Name: string; Namespace?: string } {
   const { namespace, name } = splitKey(key);
-  return { Name: keyIn(namespace, name), ...((namespace !== DEFAULT_NAMESPACE || own !== DEFAULT_NAMESPACE) && { Namespace: namespace }) };
+  return {
+    Name: keyIn(namespace, name),
+    ...((namespace !== DEFAULT_NAMESPACE || own !== DEFAULT_NAMESPACE) && { Namespace: namespace }),
+  };
 }

@@ -17,7 +17,8 @@ type TabMessage = { kind: "request" } | { kind: "token"; token: string } | { kin
 /** Secret id of the token; empty: none. */
 export const token = signal("");
 
-const tabs = typeof window !== "undefined" && "BroadcastChannel" in window ? new BroadcastChannel("weft-token") : undefined;
+const tabs =
+  typeof window !== "undefined" && "BroadcastChannel" in window ? new BroadcastChannel("weft-token") : undefined;
 const send = (message: TabMessage) => tabs?.postMessage(message);
 
 /**

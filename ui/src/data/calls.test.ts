@@ -2,39 +2,95 @@ import assert from "node:assert/strict";
 import test from "node:test";
 
 import { CLIENTS, NOT_FORWARDED } from "./call-names";
-import { callRows, isDenied, isFailing, isMostly4xx, isRefused, seriesByCall, stoppedWord, threadCount, totalRow } from "./calls";
+import {
+  callRows,
+  isDenied,
+  isFailing,
+  isMostly4xx,
+  isRefused,
+  seriesByCall,
+  stoppedWord,
+  threadCount,
+  totalRow,
+} from "./calls";
 import type { RefusedRequest } from "./observations";
 import { withWildcardDenials } from "./refusal-reasons";
 import { call, report } from "./test-traffic";
 
 test("each version is a row, and trouble comes first", () => {
-  const subset = (Subset: string, Failures: number) => ({ Subset, Requests: 30, Failures, P50Millis: 1, P95Millis: 2, Series: [] });
-  const rows = callRows(report(call({ PerSecond: 9 }), call({ Destination: "pay", Subsets: [subset("v1", 0), subset("v2", 3)] }), call({ Source: "web", Refusals: 60 })));
-  assert.deepEqual(rows.map((row) => row.key), ["web b", "a pay v2", "a b", "a pay v1"]);
+  const subset = (Subset: string, Failures: number) => ({
+    Subset,
+    Requests: 30,
+    Failures,
+    P50Millis: 1,
+    P95Millis: 2,
+    Series: [],
+  });
+  const rows = callRows(
+    report(
+      call({ PerSecond: 9 }),
+      call({ Destination: "pay", Subsets: [subset("v1", 0), subset("v2", 3)] }),
+      call({ Source: "web", Refusals: 60 }),
+    ),
+  );
+  assert.deepEqual(
+    rows.map((row) => row.key),
+    ["web b", "a pay v2", "a b", "a pay v1"],
+  );
   assert.equal(rows[1]!.failed, 0.1);
   assert.equal(rows[1]!.perSecond, 0.5);
 });
 
 test("the rates of the versions add up to that of the call, also within the first minute", () => {
-  const subset = (Subset: string, Requests: number) => ({ Subset, Requests, Failures: 0, P50Millis: 1, P95Millis: 2, Series: [] });
+  const subset = (Subset: string, Requests: number) => ({
+    Subset,
+    Requests,
+    Failures: 0,
+    P50Millis: 1,
+    P95Millis: 2,
+    Series: [],
+  });
   const rows = callRows(report(call({ Requests: 100, PerSecond: 5, Subsets: [subset("v1", 80), subset("v2", 20)] })));
-  assert.deepEqual(rows.map((row) => row.perSecond), [4, 1]);
+  assert.deepEqual(
+    rows.map((row) => row.perSecond),
+    [4, 1],
+  );
 });
 
 test("the sum of all other calls is last", () => {
   const rows = callRows(report(call({ Source: "", Destination: "", PerSecond: 900, Failures: 60 }), call({})));
-  assert.deepEqual(rows.map((row) => row.source), ["a", ""]);
+  assert.deepEqual(
+    rows.map((row) => row.source),
+    ["a", ""],
+  );
 });
 
 test("each halving of the rate costs a thread", () => {
-  assert.deepEqual([100, 96, 50, 25, 10, 0.01, 0].map((perSecond) => threadCount(perSecond, 100)), [5, 5, 4, 3, 1, 1, 0]);
+  assert.deepEqual(
+    [100, 96, 50, 25, 10, 0.01, 0].map((perSecond) => threadCount(perSecond, 100)),
+    [5, 5, 4, 3, 1, 1, 0],
+  );
 });
 
 test("a call that has stopped stays, with the time and the rank of its earlier requests", () => {
-  const Series = [[9, 0, 0], [9, 0, 0], [0, 0, 0]] as const;
-  const history = report(call({ Series }), call({ Destination: "old", PerSecond: 5, Series }), call({ Destination: NOT_FORWARDED, Series }));
+  const Series = [
+    [9, 0, 0],
+    [9, 0, 0],
+    [0, 0, 0],
+  ] as const;
+  const history = report(
+    call({ Series }),
+    call({ Destination: "old", PerSecond: 5, Series }),
+    call({ Destination: NOT_FORWARDED, Series }),
+  );
   const rows = callRows({ ...report(call({})), FromMillis: 45_000 }, history);
-  assert.deepEqual(rows.map((row) => [row.key, row.perSecond, row.stopped?.atMillis]), [["a old", 0, 30_000], ["a b", 1, undefined]]);
+  assert.deepEqual(
+    rows.map((row) => [row.key, row.perSecond, row.stopped?.atMillis]),
+    [
+      ["a old", 0, 30_000],
+      ["a b", 1, undefined],
+    ],
+  );
   // At an earlier time, it had not started.
   assert.deepEqual(callRows({ ...report(), FromMillis: -60_000 }, history), []);
 });
@@ -49,24 +105,61 @@ test("TCP has no latency, and is idle without new connections", () => {
 });
 
 test("4xx stands out when it is the usual response of a service", () => {
-  const rows = [{ ClientErrors: 3 }, { ClientErrors: 60 }, { ClientErrors: 60, Destination: NOT_FORWARDED }, {}].map((more) => totalRow(call(more)));
+  const rows = [{ ClientErrors: 3 }, { ClientErrors: 60 }, { ClientErrors: 60, Destination: NOT_FORWARDED }, {}].map(
+    (more) => totalRow(call(more)),
+  );
   assert.deepEqual(rows.map(isMostly4xx), [false, true, false, false]);
 });
 
 test("a few failed handshakes are no outage, and hide no other failure", () => {
-  const fails = (Requests: number, FailedConnections: number, others = 0) => isFailing(totalRow(call({ Source: CLIENTS, Requests, FailedConnections, Failures: FailedConnections + others })));
+  const fails = (Requests: number, FailedConnections: number, others = 0) =>
+    isFailing(totalRow(call({ Source: CLIENTS, Requests, FailedConnections, Failures: FailedConnections + others })));
   assert.deepEqual([fails(120, 20), fails(3, 3), fails(120, 120), fails(120, 5, 6)], [false, false, true, true]);
-  const clients = call({ Source: CLIENTS, Destination: "a", FailedConnections: 34, Series: [[30, 2, 0], [30, 5, 0], [30, 30, 0]] });
-  const series = seriesByCall({ ...report(call({ Series: [[28, 0, 0], [28, 3, 0], [0, 0, 0]] })), Clients: [clients] });
-  assert.deepEqual(series.get("(clients) a")!.map(([, failures]) => failures), [0, 3, 30]);
-  assert.equal(totalRow(call({ Destination: NOT_FORWARDED, Failures: 60, Reasons: { "gateway.no_route": 60 } })).failed, 0);
+  const clients = call({
+    Source: CLIENTS,
+    Destination: "a",
+    FailedConnections: 34,
+    Series: [
+      [30, 2, 0],
+      [30, 5, 0],
+      [30, 30, 0],
+    ],
+  });
+  const series = seriesByCall({
+    ...report(
+      call({
+        Series: [
+          [28, 0, 0],
+          [28, 3, 0],
+          [0, 0, 0],
+        ],
+      }),
+    ),
+    Clients: [clients],
+  });
+  assert.deepEqual(
+    series.get("(clients) a")!.map(([, failures]) => failures),
+    [0, 3, 30],
+  );
+  assert.equal(
+    totalRow(call({ Destination: NOT_FORWARDED, Failures: 60, Reasons: { "gateway.no_route": 60 } })).failed,
+    0,
+  );
 });
 
 test("an explicit deny is intended, and only a missing intention can be allowed", () => {
   const state = (reasons: string[], Rule = "a => b") => {
-    const refused = report(call({ Refusals: 60, Reasons: Object.fromEntries(reasons.map((reason) => [`intention.${reason}`, 30])) }));
-    const row = callRows(withWildcardDenials(refused, [{ Source: "a", Destination: "b", Reason: "intention.deny", Rule } as RefusedRequest]))[0]!;
-    return [isDenied(row) && "denied", isRefused(row) && "refused", row.isAllowable && "allowable"].filter(Boolean).join();
+    const refused = report(
+      call({ Refusals: 60, Reasons: Object.fromEntries(reasons.map((reason) => [`intention.${reason}`, 30])) }),
+    );
+    const row = callRows(
+      withWildcardDenials(refused, [
+        { Source: "a", Destination: "b", Reason: "intention.deny", Rule } as RefusedRequest,
+      ]),
+    )[0]!;
+    return [isDenied(row) && "denied", isRefused(row) && "refused", row.isAllowable && "allowable"]
+      .filter(Boolean)
+      .join();
   };
   for (const reasons of [["deny"], ["deny", "denied"], ["permission_deny"]]) assert.equal(state(reasons), "denied");
   for (const reasons of [["denied"], ["unknown"], ["deny", "default_deny"]]) assert.equal(state(reasons), "refused");

@@ -36,7 +36,19 @@ export interface CallRow {
 
 /** A call without requests. */
 export function emptyRow(source: string, destination: string): CallRow {
-  return { key: callKey(source, destination), source, destination, subset: "", perSecond: 0, failed: 0, refused: 0, clientErrors: 0, p95: 0, isTcp: false, statuses: {} };
+  return {
+    key: callKey(source, destination),
+    source,
+    destination,
+    subset: "",
+    perSecond: 0,
+    failed: 0,
+    refused: 0,
+    clientErrors: 0,
+    p95: 0,
+    isTcp: false,
+    statuses: {},
+  };
 }
 
 /** Calls between services, and those of outside clients to gateways. */
@@ -45,7 +57,10 @@ export const allCalls = (report: TrafficReport | undefined) => [...(report?.Clie
 /** Rows of a report, trouble first, then the busiest. Calls that only `history` has from an earlier time are stopped. */
 export function callRows(report: TrafficReport, history?: TrafficReport): CallRow[] {
   const seconds = report.Steps * report.StepSeconds || 1;
-  return [...allCalls(report).flatMap((call) => rowsOf(call, seconds)), ...(history ? stoppedRows(report, history) : [])].sort(byTrouble);
+  return [
+    ...allCalls(report).flatMap((call) => rowsOf(call, seconds)),
+    ...(history ? stoppedRows(report, history) : []),
+  ].sort(byTrouble);
 }
 
 /** A call with all its versions together. */
@@ -56,7 +71,8 @@ export function totalRow(call: TrafficCall): CallRow {
     perSecond: call.PerSecond,
     failed: (call.Failures - strayFailures(call)) / requests,
     refused: call.Refusals / requests,
-    clientErrors: (call.ClientErrors ?? 0) / Math.max(1, requests - strayConnections(call.FailedConnections ?? 0, call.Requests)),
+    clientErrors:
+      (call.ClientErrors ?? 0) / Math.max(1, requests - strayConnections(call.FailedConnections ?? 0, call.Requests)),
     p95: call.UsesHTTP === false ? 0 : call.P95Millis,
     // The protocol of a connection that fails at once is not known.
     isTcp: call.UsesHTTP === false && !hasOnlyFailedConnections(call),
@@ -92,7 +108,9 @@ function stoppedRows(report: TrafficReport, history: TrafficReport): CallRow[] {
     const row = emptyRow(call.Source, call.Destination);
     const reachedNoService = call.Destination === NOT_FORWARDED || hasOnlyFailedConnections(call);
     if (running.has(row.key) || reachedNoService || call.Destination === "") return [];
-    const last = call.Series.slice(0, earlierSteps).map(([requests]) => requests > 0).lastIndexOf(true);
+    const last = call.Series.slice(0, earlierSteps)
+      .map(([requests]) => requests > 0)
+      .lastIndexOf(true);
     const stopped = { atMillis: history.FromMillis + (last + 1) * stepMillis, perSecond: call.PerSecond };
     // A connection that is older than the history has bytes, but no requests.
     return last < 0 && call.Requests > 0 ? [] : [{ ...row, isTcp: totalRow(call).isTcp, stopped }];
@@ -125,26 +143,43 @@ const trouble = (row: CallRow) => (isRefused(row) ? 3 : isFailing(row) ? 2 : isM
 
 function byTrouble(a: CallRow, b: CallRow): number {
   const isOther = (row: CallRow) => (isService(row.source) || isService(row.destination) ? 0 : 1);
-  return isOther(a) - isOther(b) || trouble(b) - trouble(a) || rankedRate(b) - rankedRate(a) || a.key.localeCompare(b.key);
+  return (
+    isOther(a) - isOther(b) || trouble(b) - trouble(a) || rankedRate(b) - rankedRate(a) || a.key.localeCompare(b.key)
+  );
 }
 
 /** Series of all steps by the keys of the rows. Steps have no reasons, so those of the `latest` minute tell whether refusals are intended. */
 export function seriesByCall(report: TrafficReport, latest?: TrafficReport): Map<string, readonly StepCounts[]> {
   const series = new Map<string, readonly StepCounts[]>();
-  const denied = new Set([...report.Calls, ...(latest?.Calls ?? [])].filter(isIntended).map((call) => callKey(call.Source, call.Destination)));
+  const denied = new Set(
+    [...report.Calls, ...(latest?.Calls ?? [])]
+      .filter(isIntended)
+      .map((call) => callKey(call.Source, call.Destination)),
+  );
   for (const call of allCalls(report)) {
     const key = callKey(call.Source, call.Destination);
-    const withDenials = (steps: readonly StepCounts[]) => (denied.has(key) ? steps.map(([requests, failures, refusals]): StepCounts => [requests, failures, 0, refusals]) : steps);
+    const withDenials = (steps: readonly StepCounts[]) =>
+      denied.has(key)
+        ? steps.map(([requests, failures, refusals]): StepCounts => [requests, failures, 0, refusals])
+        : steps;
     series.set(key, withDenials(withoutStrayFailures(call, report)));
-    for (const subset of call.Subsets) series.set(callKey(call.Source, call.Destination, subset.Subset), withDenials(subset.Series));
+    for (const subset of call.Subsets)
+      series.set(callKey(call.Source, call.Destination, subset.Subset), withDenials(subset.Series));
   }
   return series;
 }
 
 function withoutStrayFailures(call: TrafficCall, report: TrafficReport): readonly StepCounts[] {
-  if (call.Source !== CLIENTS) return call.Failures > 0 && strayFailures(call) === call.Failures ? call.Series.map(([requests, , refusals]) => [requests, 0, refusals]) : call.Series;
+  if (call.Source !== CLIENTS)
+    return call.Failures > 0 && strayFailures(call) === call.Failures
+      ? call.Series.map(([requests, , refusals]) => [requests, 0, refusals])
+      : call.Series;
   const failed = failedConnectionsByStep(report, call.Destination);
-  return call.Series.map(([requests, failures, refusals], step) => [requests, failures - strayConnections(failed[step] ?? 0, requests), refusals]);
+  return call.Series.map(([requests, failures, refusals], step) => [
+    requests,
+    failures - strayConnections(failed[step] ?? 0, requests),
+    refusals,
+  ]);
 }
 
 /** Requests, failures and refusals of several calls together. */

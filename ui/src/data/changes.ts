@@ -19,7 +19,9 @@ export const isOfCanary = ({ Kind, Name }: CatalogChange) => Kind === "config-en
 /** The changes that are worth listing, each with a sentence. */
 export function wordedChanges(changes: readonly CatalogChange[]): CatalogChange[] {
   return changes.flatMap((change) => {
-    const Summary = isOfCanary(change) ? canaryText(change.Before as CanaryEntry | null, change.After as CanaryEntry | null) : withoutFieldNames(change.Summary);
+    const Summary = isOfCanary(change)
+      ? canaryText(change.Before as CanaryEntry | null, change.After as CanaryEntry | null)
+      : withoutFieldNames(change.Summary);
     return Summary === undefined ? [] : [{ ...change, Summary, Who: tokenTitle(change.Who) }];
   });
 }
@@ -31,7 +33,8 @@ function canaryText(before: CanaryEntry | null, after: CanaryEntry | null): stri
   const canary = `the canary of ${Name}`;
   const share = `${Target.ServiceSubset ?? Target.Service ?? Name} gets ${Share} %`;
   if (!before || before.StartedAt !== after.StartedAt) return `${canary} has started: ${share}`;
-  if (before.State === State) return before.Step === Step ? undefined : `${canary} is at step ${Step} of ${Steps.length}: ${share}`;
+  if (before.State === State)
+    return before.Step === Step ? undefined : `${canary} is at step ${Step} of ${Steps.length}: ${share}`;
   const texts: Record<string, string> = {
     running: `was resumed: ${share}`,
     paused: `was paused: ${share}`,

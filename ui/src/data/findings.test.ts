@@ -4,9 +4,21 @@ import test from "node:test";
 import { blindSpots, concernsCall, groupFindings, subjectTitle, verdictTitle, type ReportState } from "./findings";
 import type { DiagnosticFinding, DiagnosticReport } from "./observations";
 
-const finding = (more: Partial<DiagnosticFinding> = {}): DiagnosticFinding => ({ Node: "", ID: "disk.free", Group: "Disk", Status: "warning", Detail: "the disk is nearly full", Hint: "", ...more });
+const finding = (more: Partial<DiagnosticFinding> = {}): DiagnosticFinding => ({
+  Node: "",
+  ID: "disk.free",
+  Group: "Disk",
+  Status: "warning",
+  Detail: "the disk is nearly full",
+  Hint: "",
+  ...more,
+});
 const ALL = { Expected: 3, Reported: 3, Missing: [], Pending: [] };
-const state = (more: Partial<DiagnosticReport> = {}): ReportState => ({ data: { Findings: [], Nodes: ALL, Complete: true, ...more }, error: undefined, staleSince: 0 });
+const state = (more: Partial<DiagnosticReport> = {}): ReportState => ({
+  data: { Findings: [], Nodes: ALL, Complete: true, ...more },
+  error: undefined,
+  staleSince: 0,
+});
 
 test("all is well only with a complete report without findings", () => {
   assert.equal(verdictTitle(state()), "All is well");
@@ -19,7 +31,10 @@ test("all is well only with a complete report without findings", () => {
     [state({ Unreachable: [{ Server: "s2", Error: "timeout" }] }), "No answer from s2."],
     [state({ Complete: false }), "Your token may not read all findings."],
     [{ ...state(), staleSince: 1 }, "The cluster has no leader, so the findings may be out of date."],
-    [{ ...state(), error: { kind: "unavailable", status: 500, reason: "rpc.no_servers", text: "No known servers" } }, "The findings cannot be read now: No known servers."],
+    [
+      { ...state(), error: { kind: "unavailable", status: 500, reason: "rpc.no_servers", text: "No known servers" } },
+      "The findings cannot be read now: No known servers.",
+    ],
   ];
   for (const [partial, spot] of cases) {
     assert.equal(verdictTitle(partial), "Not everything could be checked", spot);
@@ -28,21 +43,48 @@ test("all is well only with a complete report without findings", () => {
 });
 
 test("the same words from several nodes are one finding, no other one is lost, and failures come first", () => {
-  const groups = groupFindings([finding({ Node: "n1" }), finding({ Node: "n2" }), finding({ Node: "n3", Detail: "the disk is full", Status: "critical" })]);
-  assert.deepEqual(groups.map(({ nodes }) => nodes), [["n3"], ["n1", "n2"]]);
+  const groups = groupFindings([
+    finding({ Node: "n1" }),
+    finding({ Node: "n2" }),
+    finding({ Node: "n3", Detail: "the disk is full", Status: "critical" }),
+  ]);
+  assert.deepEqual(
+    groups.map(({ nodes }) => nodes),
+    [["n3"], ["n1", "n2"]],
+  );
   assert.equal(new Set(groups.map(({ key }) => key)).size, 2);
 });
 
 test("a call has its own findings and those of the called service", () => {
-  const subjects = [["call", "db", "web"], ["call", "db", "api"], ["service", "db", ""], ["node", "db", ""], ["entry", "http-route/db", ""]];
-  const groups = groupFindings(subjects.map(([Kind, Name, Source]) => finding({ Subject: { Kind: Kind!, Name: Name!, Source: Source! } })));
-  assert.deepEqual(groups.map((group) => concernsCall(group, "web", "db")), [true, false, true, false, false]);
+  const subjects = [
+    ["call", "db", "web"],
+    ["call", "db", "api"],
+    ["service", "db", ""],
+    ["node", "db", ""],
+    ["entry", "http-route/db", ""],
+  ];
+  const groups = groupFindings(
+    subjects.map(([Kind, Name, Source]) => finding({ Subject: { Kind: Kind!, Name: Name!, Source: Source! } })),
+  );
+  assert.deepEqual(
+    groups.map((group) => concernsCall(group, "web", "db")),
+    [true, false, true, false, false],
+  );
   assert.deepEqual(groups.map(subjectTitle), ["web → db", "api → db", "db", "db", "http-route db"]);
 });
 
 test("consequences stand under their cause, and the title counts causes", () => {
-  const Findings = [finding({ Node: "n1", CausedBy: null }), finding({ ID: "a", CausedBy: 0 }), finding({ Node: "n2", CausedBy: null }), finding({ ID: "b", CausedBy: 2 }), finding({ ID: "other", CausedBy: null })];
-  assert.deepEqual(groupFindings(Findings).map((cause) => [cause, ...cause.consequences].map(({ ID }) => ID)), [["disk.free", "a", "b"], ["other"]]);
+  const Findings = [
+    finding({ Node: "n1", CausedBy: null }),
+    finding({ ID: "a", CausedBy: 0 }),
+    finding({ Node: "n2", CausedBy: null }),
+    finding({ ID: "b", CausedBy: 2 }),
+    finding({ ID: "other", CausedBy: null }),
+  ];
+  assert.deepEqual(
+    groupFindings(Findings).map((cause) => [cause, ...cause.consequences].map(({ ID }) => ID)),
+    [["disk.free", "a", "b"], ["other"]],
+  );
   assert.equal(verdictTitle(state({ Findings })), "2 problems need attention");
 });
 

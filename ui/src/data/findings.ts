@@ -33,14 +33,19 @@ export function groupFindings(findings: readonly DiagnosticFinding[]): GroupedFi
     let group = groups.get(text);
     if (!group) {
       keys.set(subject, (keys.get(subject) ?? 0) + 1);
-      groups.set(text, (group = { ...finding, key: `${subject} ${keys.get(subject) ?? 0}`, nodes: [], consequences: [] }));
+      groups.set(
+        text,
+        (group = { ...finding, key: `${subject} ${keys.get(subject) ?? 0}`, nodes: [], consequences: [] }),
+      );
       (cause?.consequences ?? causes).push(group);
     }
     if (Node !== "") group.nodes.push(Node);
     rootByPosition.push(cause ?? group);
   }
   const isSortedByServer = findings.some(({ CausedBy }) => CausedBy !== undefined);
-  return isSortedByServer ? causes : causes.sort((a, b) => Number(b.Status === "critical") - Number(a.Status === "critical"));
+  return isSortedByServer
+    ? causes
+    : causes.sort((a, b) => Number(b.Status === "critical") - Number(a.Status === "critical"));
 }
 
 /** The nodes that report a finding, without the one that it is about. */
@@ -55,7 +60,10 @@ export function subjectTitle({ Subject, Group }: GroupedFinding): string {
 
 /** Whether a finding is about this call, or about the service that it goes to. */
 export function concernsCall({ Subject }: GroupedFinding, source: string, destination: string): boolean {
-  return Subject?.Name === destination && (Subject.Kind === "service" || (Subject.Kind === "call" && Subject.Source === source));
+  return (
+    Subject?.Name === destination &&
+    (Subject.Kind === "service" || (Subject.Kind === "call" && Subject.Source === source))
+  );
 }
 
 /** The last report, and how the last attempt to read it went. */

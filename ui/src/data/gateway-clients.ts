@@ -10,12 +10,14 @@ export function strayConnections(failed: number, requests: number): number {
   return failed >= FAILED_CONNECTIONS_MIN && failed * 2 >= requests ? 0 : failed;
 }
 
-export const hasOnlyFailedConnections = (call: TrafficCall) => call.Requests > 0 && call.FailedConnections === call.Requests;
+export const hasOnlyFailedConnections = (call: TrafficCall) =>
+  call.Requests > 0 && call.FailedConnections === call.Requests;
 
 /** The failures of a call that stray clients have caused. */
 export function strayFailures(call: TrafficCall): number {
   // Older agents count the 404 of a request without a route as a failure.
-  if (call.Destination === NOT_FORWARDED && !call.UsesHTTP) return Math.min(call.Failures, call.Reasons["gateway.no_route"] ?? 0);
+  if (call.Destination === NOT_FORWARDED && !call.UsesHTTP)
+    return Math.min(call.Failures, call.Reasons["gateway.no_route"] ?? 0);
   return strayConnections(call.FailedConnections ?? 0, call.Requests);
 }
 
@@ -24,5 +26,7 @@ export function failedConnectionsByStep(report: TrafficReport, gateway: string):
   const clients = report.Clients?.find(({ Destination }) => Destination === gateway);
   if (!clients?.FailedConnections) return [];
   const calls = report.Calls.filter(({ Source }) => Source === gateway);
-  return clients.Series.map(([, failures], step) => Math.max(0, failures - calls.reduce((sum, { Series }) => sum + (Series[step]?.[1] ?? 0), 0)));
+  return clients.Series.map(([, failures], step) =>
+    Math.max(0, failures - calls.reduce((sum, { Series }) => sum + (Series[step]?.[1] ?? 0), 0)),
+  );
 }

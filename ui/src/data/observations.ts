@@ -105,7 +105,9 @@ export interface ObservedProxy {
 
 /** When each certificate of a proxy expires. */
 export function expiriesOf({ LeafExpiresMillis = 0, Certificates }: ObservedProxy): number[] {
-  return [LeafExpiresMillis, ...(Certificates ?? []).map(({ ExpiresMillis }) => ExpiresMillis)].filter((millis) => millis > 0);
+  return [LeafExpiresMillis, ...(Certificates ?? []).map(({ ExpiresMillis }) => ExpiresMillis)].filter(
+    (millis) => millis > 0,
+  );
 }
 
 /** `GET /v1/internal/ui/proxies` */

@@ -7,7 +7,10 @@ export function splitPeerName(name: string): { service: string; peer: string } {
 }
 
 /** Whether an intention's source is this caller. Also `*` stands only for the services of one cluster. */
-export function isSourceOf({ SourceName, SourcePeer = "" }: { SourceName: string; SourcePeer?: string }, caller: string): boolean {
+export function isSourceOf(
+  { SourceName, SourcePeer = "" }: { SourceName: string; SourcePeer?: string },
+  caller: string,
+): boolean {
   const { service, peer } = splitPeerName(caller.toLowerCase());
   return SourcePeer.toLowerCase() === peer && covers(SourceName, service);
 }
@@ -24,11 +27,20 @@ interface MatchedIntention {
  * The intention that decides about a call. `rows`: by precedence. One that restricts all callers of its own namespace also denies
  * those of others, unless its entry has a source for them.
  */
-export function firstMatch<Row extends MatchedIntention>(rows: readonly Row[], caller: string, destination: string): Row | undefined {
+export function firstMatch<Row extends MatchedIntention>(
+  rows: readonly Row[],
+  caller: string,
+  destination: string,
+): Row | undefined {
   const applying = rows.filter((row) => covers(row.DestinationName, destination));
-  const closes = (row: Row) => row.SourceName === keyIn(splitKey(row.DestinationName).namespace, "*") && (row.Action !== "allow" || Boolean(row.JWT));
+  const closes = (row: Row) =>
+    row.SourceName === keyIn(splitKey(row.DestinationName).namespace, "*") &&
+    (row.Action !== "allow" || Boolean(row.JWT));
   const named = applying.find((row) => isSourceOf(row, caller));
   const closing = applying.find((row) => closes(row) && isSourceOf({ ...row, SourceName: "*/*" }, caller));
-  const isFirst = closing && (!named || (named.DestinationName !== closing.DestinationName && applying.indexOf(closing) < applying.indexOf(named)));
+  const isFirst =
+    closing &&
+    (!named ||
+      (named.DestinationName !== closing.DestinationName && applying.indexOf(closing) < applying.indexOf(named)));
   return isFirst ? closing : named;
 }

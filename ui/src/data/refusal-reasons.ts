@@ -25,7 +25,11 @@ export const isExplicitlyDenied = (request: RefusedRequest) => isDeny(request.Re
 /** Marks the calls whose latest denial came from a wildcard. Only recorded requests name their rule. `denials`: newest first. */
 export function withWildcardDenials(report: TrafficReport, denials: readonly RefusedRequest[]): TrafficReport {
   const marked = (call: TrafficCall) => {
-    const latest = DENY in call.Reasons && denials.find(({ Source, Destination, Rule }) => Source === call.Source && Destination === call.Destination && Rule !== "");
+    const latest =
+      DENY in call.Reasons &&
+      denials.find(
+        ({ Source, Destination, Rule }) => Source === call.Source && Destination === call.Destination && Rule !== "",
+      );
     return latest && lacksIntention(latest) ? { ...call, isDeniedByWildcard: true } : call;
   };
   return { ...report, Calls: report.Calls.map(marked) };

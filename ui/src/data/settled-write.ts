@@ -18,5 +18,7 @@ export function settledText({ AfterMillis, Proxies }: SettledWrite<unknown>): st
   if (Proxies.Concerned === 0) return "No proxies are affected.";
   const behind = Proxies.Behind ?? [];
   const text = `Applied to ${Proxies.Current} of ${count(Proxies.Concerned, "proxy", "proxies")} in ${duration(AfterMillis)}.`;
-  return behind.length === 0 ? text : `${text} Pending: ${names(behind.map((proxy) => `${proxy.Service} on ${proxy.Node}`))}.`;
+  return behind.length === 0
+    ? text
+    : `${text} Pending: ${names(behind.map((proxy) => `${proxy.Service} on ${proxy.Node}`))}.`;
 }

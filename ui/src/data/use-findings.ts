@@ -9,7 +9,9 @@ const PENDING_MILLIS = 1_000;
 
 /** What the checks of all agents find. `findings` are the causes, each with its consequences. */
 export function useFindings(): { report: Resource<DiagnosticReport>; findings: GroupedFinding[] } {
-  const report = useResource<DiagnosticReport>("/v1/internal/ui/diagnostics", ["diagnostics", "leader"], { atMostEveryMillis: 3_000 });
+  const report = useResource<DiagnosticReport>("/v1/internal/ui/diagnostics", ["diagnostics", "leader"], {
+    atMostEveryMillis: 3_000,
+  });
   const { data, reload } = report;
   useEffect(() => {
     if (!data?.Nodes?.Pending?.length) return;

@@ -25,18 +25,37 @@ export interface BoxText {
   kind: "name" | "version" | "figure" | "alert";
 }
 
-const FONTS: Record<BoxText["kind"], GraphFont> = { name: NAME_FONT, version: BOLD_FONT, figure: FIGURE_FONT, alert: BOLD_FONT };
-const measured = (text: string, kind: BoxText["kind"], x: number, y: number): BoxText => ({ text, kind, x, y, width: textWidth(text, FONTS[kind]) });
+const FONTS: Record<BoxText["kind"], GraphFont> = {
+  name: NAME_FONT,
+  version: BOLD_FONT,
+  figure: FIGURE_FONT,
+  alert: BOLD_FONT,
+};
+const measured = (text: string, kind: BoxText["kind"], x: number, y: number): BoxText => ({
+  text,
+  kind,
+  x,
+  y,
+  width: textWidth(text, FONTS[kind]),
+});
 const endingAt = (right: number, text: BoxText): BoxText => ({ ...text, x: right - text.width });
 
 export function boxSize(box: GraphBox, isDetailed: boolean): { width: number; height: number } {
   const title = textWidth(box.title, NAME_FONT);
-  if (!isDetailed) return { width: Math.max(NAME_BOX.least, Math.min(NAME_BOX.width, title + 2 * NAME_BOX.padding)), height: NAME_BOX.height };
+  if (!isDetailed)
+    return {
+      width: Math.max(NAME_BOX.least, Math.min(NAME_BOX.width, title + 2 * NAME_BOX.padding)),
+      height: NAME_BOX.height,
+    };
   const head = Math.min(CARD.titleMax, 2 * CARD.padding + title + GAP + cornerWidth(box, true));
-  const lines = box.versions.length > 0 ? box.versions.map((version) => versionTexts(version, 0)) : [[summaryText(box)]];
+  const lines =
+    box.versions.length > 0 ? box.versions.map((version) => versionTexts(version, 0)) : [[summaryText(box)]];
   const needed = Math.max(head, ...lines.flat().map(({ x, width }) => x + width + CARD.padding));
   const width = CARD.least + Math.max(0, Math.ceil((needed - CARD.least) / WIDTH_STEP)) * WIDTH_STEP;
-  return { width, height: box.versions.length > 0 ? HEAD_HEIGHT + VERSION_HEIGHT * box.versions.length + 1 : CARD.height };
+  return {
+    width,
+    height: box.versions.length > 0 ? HEAD_HEIGHT + VERSION_HEIGHT * box.versions.length + 1 : CARD.height,
+  };
 }
 
 /** All texts of a box of at least the width of `boxSize`. Long names are cut. */
@@ -45,10 +64,15 @@ export function boxTexts(box: GraphBox & { width: number }, isDetailed: boolean)
   const right = box.width - padding;
   const taken = cornerWidth(box, isDetailed);
   const corner = cornerText(box, isDetailed);
-  const head = [measured(fittedText(box.title, NAME_FONT, right - padding - (taken > 0 ? taken + GAP : 0)), "name", padding, y), ...(corner ? [endingAt(right, { ...corner, y })] : [])];
+  const head = [
+    measured(fittedText(box.title, NAME_FONT, right - padding - (taken > 0 ? taken + GAP : 0)), "name", padding, y),
+    ...(corner ? [endingAt(right, { ...corner, y })] : []),
+  ];
   if (!isDetailed) return head;
   if (box.versions.length === 0) return [...head, summaryText(box)];
-  const rows = box.versions.flatMap((version, index) => versionTexts(version, HEAD_HEIGHT + VERSION_HEIGHT * index + 18));
+  const rows = box.versions.flatMap((version, index) =>
+    versionTexts(version, HEAD_HEIGHT + VERSION_HEIGHT * index + 18),
+  );
   return [...head, ...rows.map((text) => (text.kind === "alert" ? endingAt(right, text) : text))];
 }
 
@@ -56,18 +80,37 @@ export function boxTexts(box: GraphBox & { width: number }, isDetailed: boolean)
 function cornerText({ services, instances, critical }: GraphBox, isDetailed: boolean): BoxText | undefined {
   if (services > 1) return measured(String(services), "figure", 0, 0);
   if (!isDetailed || instances <= BARS_MAX) return undefined;
-  return critical > 0 ? measured(`${instances - critical} of ${instances}`, "alert", 0, 0) : measured(`×${instances}`, "figure", 0, 0);
+  return critical > 0
+    ? measured(`${instances - critical} of ${instances}`, "alert", 0, 0)
+    : measured(`×${instances}`, "figure", 0, 0);
 }
 
-const cornerWidth = (box: GraphBox, isDetailed: boolean) => cornerText(box, isDetailed)?.width ?? (isDetailed ? box.instances * BAR_STEP : 0);
+const cornerWidth = (box: GraphBox, isDetailed: boolean) =>
+  cornerText(box, isDetailed)?.width ?? (isDetailed ? box.instances * BAR_STEP : 0);
 
 function summaryText({ gateway, received, sent, p95, hasTcp }: GraphBox): BoxText {
-  const text = received > 0 ? (p95 > 0 ? `p95 ${latency(p95)}` : `${rate(received)}/s in`) : sent > 0 ? `${rate(sent)}/s out` : hasTcp ? "TCP" : "no requests";
+  const text =
+    received > 0
+      ? p95 > 0
+        ? `p95 ${latency(p95)}`
+        : `${rate(received)}/s in`
+      : sent > 0
+        ? `${rate(sent)}/s out`
+        : hasTcp
+          ? "TCP"
+          : "no requests";
   return measured(gateway || text, "figure", CARD.padding, 40);
 }
 
 function versionTexts({ name, share, p95, failed }: GraphVersion, y: number): BoxText[] {
   const title = measured(fittedText(name, BOLD_FONT, VERSION_NAME_MAX), "version", CARD.padding, y);
-  const figures = measured(p95 > 0 ? `${percent(share)}, p95 ${latency(p95)}` : percent(share), "figure", title.x + title.width + GAP, y);
-  return failed >= 0.01 ? [title, figures, measured(`${percent(failed)} fail`, "alert", figures.x + figures.width + GAP, y)] : [title, figures];
+  const figures = measured(
+    p95 > 0 ? `${percent(share)}, p95 ${latency(p95)}` : percent(share),
+    "figure",
+    title.x + title.width + GAP,
+    y,
+  );
+  return failed >= 0.01
+    ? [title, figures, measured(`${percent(failed)} fail`, "alert", figures.x + figures.width + GAP, y)]
+    : [title, figures];
 }

@@ -15,7 +15,13 @@ export interface BundleEnds {
 const round = (value: number) => Math.round(value * 10) / 10;
 
 /** One path for the threads `first` to `last` (exclusive) of a bundle with `count` threads. */
-export function threadsPath(ends: BundleEnds, waypoints: readonly Waypoint[], count: number, first = 0, last = count): string {
+export function threadsPath(
+  ends: BundleEnds,
+  waypoints: readonly Waypoint[],
+  count: number,
+  first = 0,
+  last = count,
+): string {
   let path = "";
   for (let thread = first; thread < last; thread++) {
     const offset = (thread - (count - 1) / 2) * THREAD_GAP;
@@ -23,7 +29,10 @@ export function threadsPath(ends: BundleEnds, waypoints: readonly Waypoint[], co
     path += `M${round(x)} ${round(y)}`;
     const curveTo = (nextX: number, nextY: number) => {
       const middle = round((x + nextX) / 2);
-      path += Math.abs(nextY - y) < 0.5 ? `H${round(nextX)}` : `C${middle} ${round(y)} ${middle} ${round(nextY)} ${round(nextX)} ${round(nextY)}`;
+      path +=
+        Math.abs(nextY - y) < 0.5
+          ? `H${round(nextX)}`
+          : `C${middle} ${round(y)} ${middle} ${round(nextY)} ${round(nextX)} ${round(nextY)}`;
       [x, y] = [nextX, nextY];
     };
     for (const waypoint of waypoints) {
@@ -41,14 +50,28 @@ export interface PathPoint {
 }
 
 /** Points on the middle of what `threadsPath` draws, from left to right, about `spacing` apart. */
-export function bundlePoints({ fromX, fromY, toX, toY }: BundleEnds, waypoints: readonly Waypoint[], spacing: number): PathPoint[] {
-  const corners = [{ x: fromX, y: fromY }, ...waypoints.flatMap(({ left, right, y }) => [{ x: left, y }, { x: Math.min(right, toX), y }]), { x: toX, y: toY }];
+export function bundlePoints(
+  { fromX, fromY, toX, toY }: BundleEnds,
+  waypoints: readonly Waypoint[],
+  spacing: number,
+): PathPoint[] {
+  const corners = [
+    { x: fromX, y: fromY },
+    ...waypoints.flatMap(({ left, right, y }) => [
+      { x: left, y },
+      { x: Math.min(right, toX), y },
+    ]),
+    { x: toX, y: toY },
+  ];
   return corners.slice(1).flatMap((to, index) => {
     const from = corners[index] ?? to;
     const steps = Math.max(1, Math.ceil(Math.hypot(to.x - from.x, to.y - from.y) / spacing));
     return Array.from({ length: steps }, (_, step) => {
       const t = (step + 1) / steps;
-      return { x: from.x + (to.x - from.x) * (1.5 * t * (1 - t) + t ** 3), y: from.y + (to.y - from.y) * t ** 2 * (3 - 2 * t) };
+      return {
+        x: from.x + (to.x - from.x) * (1.5 * t * (1 - t) + t ** 3),
+        y: from.y + (to.y - from.y) * t ** 2 * (3 - 2 * t),
+      };
     });
   });
 }
@@ -57,8 +80,14 @@ export function bundlePoints({ fromX, fromY, toX, toY }: BundleEnds, waypoints: 
  * Places of bundles along the side of a box: in the order of their other ends, around `centre`, within `height`.
  * Returns the places in the order of the input.
  */
-export function portsAlong(bundles: readonly { other: number; threads: number }[], centre: number, height: number): number[] {
-  const order = bundles.map((bundle, index) => ({ ...bundle, index })).sort((a, b) => a.other - b.other || a.index - b.index);
+export function portsAlong(
+  bundles: readonly { other: number; threads: number }[],
+  centre: number,
+  height: number,
+): number[] {
+  const order = bundles
+    .map((bundle, index) => ({ ...bundle, index }))
+    .sort((a, b) => a.other - b.other || a.index - b.index);
   const sizes = order.map((bundle) => Math.max(1, bundle.threads) * THREAD_GAP + 3);
   const sum = sizes.reduce((total, size) => total + size, 0);
   const scale = Math.min(1, height / sum);

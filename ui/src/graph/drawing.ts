@@ -69,10 +69,21 @@ export function drawGraph(model: TrafficGraphModel, width: number, memory: Drawi
   for (const bundle of model.bundles) {
     const key = `${bundle.source} ${bundle.target}`;
     // Once an edge is known, its weight stays: boxes must not move with the traffic.
-    if (!memory.edges.has(key)) memory.edges.set(key, { source: bundle.source, target: bundle.target, weight: threadCount(bundle.perSecond, busiest) || 1 });
+    if (!memory.edges.has(key))
+      memory.edges.set(key, {
+        source: bundle.source,
+        target: bundle.target,
+        weight: threadCount(bundle.perSecond, busiest) || 1,
+      });
   }
-  const edges = [...memory.edges].filter(([key, edge]) => (ids.has(edge.source) && ids.has(edge.target)) || !memory.edges.delete(key));
-  const troubledKeys = new Set(model.boxes.length > ONE_BAND_MAX ? model.bundles.filter(hasTrouble).map((bundle) => `${bundle.source} ${bundle.target}`) : []);
+  const edges = [...memory.edges].filter(
+    ([key, edge]) => (ids.has(edge.source) && ids.has(edge.target)) || !memory.edges.delete(key),
+  );
+  const troubledKeys = new Set(
+    model.boxes.length > ONE_BAND_MAX
+      ? model.bundles.filter(hasTrouble).map((bundle) => `${bundle.source} ${bundle.target}`)
+      : [],
+  );
   const troubled = edges.filter(([key]) => troubledKeys.has(key));
   const above = endsOf(troubled);
   const boxes: DrawnBox[] = [];
@@ -84,15 +95,34 @@ export function drawGraph(model: TrafficGraphModel, width: number, memory: Drawi
     const members = sized.filter((box) => connected.has(box.id) || (isDetailed && band !== troubled));
     if (members.length === 0) continue;
     const top = bottom > 0 ? bottom + BAND_GAP : 0;
-    const layout = layOut(members, band.map(([, edge]) => edge), { width, ...style, previous: memory.centres });
-    layout.routes.forEach((route, index) => routes.set(band[index]?.[0] ?? "", { ...route, waypoints: route.waypoints.map((point) => ({ ...point, y: point.y + top })) }));
-    const placed = members.map((box): DrawnBox => ({ ...box, ...(layout.nodes.get(box.id) ?? { x: 0, y: 0, layer: 0 }) }));
-    const layerWidth = (layer: number) => Math.max(...placed.filter((box) => box.layer === layer).map((box) => box.width));
+    const layout = layOut(
+      members,
+      band.map(([, edge]) => edge),
+      { width, ...style, previous: memory.centres },
+    );
+    layout.routes.forEach((route, index) =>
+      routes.set(band[index]?.[0] ?? "", {
+        ...route,
+        waypoints: route.waypoints.map((point) => ({ ...point, y: point.y + top })),
+      }),
+    );
+    const placed = members.map((box): DrawnBox => ({
+      ...box,
+      ...(layout.nodes.get(box.id) ?? { x: 0, y: 0, layer: 0 }),
+    }));
+    const layerWidth = (layer: number) =>
+      Math.max(...placed.filter((box) => box.layer === layer).map((box) => box.width));
     boxes.push(...placed.map((box) => ({ ...box, y: box.y + top, width: layerWidth(box.layer) })));
     [fullWidth, bottom] = [Math.max(fullWidth, layout.width), top + layout.height];
   }
   const layered = new Set(boxes.map((box) => box.id));
-  boxes.push(...placeInRows(sized.filter((box) => !layered.has(box.id)), bottom, fullWidth));
+  boxes.push(
+    ...placeInRows(
+      sized.filter((box) => !layered.has(box.id)),
+      bottom,
+      fullWidth,
+    ),
+  );
   memory.centres = new Map(boxes.map((box) => [box.id, box.y + box.height / 2]));
   const boxOf = new Map(boxes.map((box) => [box.id, box]));
   const bundles = model.bundles.flatMap((bundle): DrawnBundle[] => {
@@ -103,7 +133,11 @@ export function drawGraph(model: TrafficGraphModel, width: number, memory: Drawi
     const [left, right] = route.isBackward ? [target, source] : [source, target];
     const ends = { fromX: left.x + left.width, fromY: 0, toX: right.x, toY: 0 };
     const threads = Math.max(1, threadCount(bundle.perSecond, busiest));
-    const trouble = { isRefused: isRefusedBundle(bundle), isFailing: bundle.rows.some(isFailing), state: stateOf(bundle) };
+    const trouble = {
+      isRefused: isRefusedBundle(bundle),
+      isFailing: bundle.rows.some(isFailing),
+      state: stateOf(bundle),
+    };
     return [{ ...bundle, ...route, ...trouble, isMinor: !known, ends, threads }];
   });
   connectToBoxes(bundles, boxOf);
@@ -117,16 +151,27 @@ export function drawGraph(model: TrafficGraphModel, width: number, memory: Drawi
 /** Space between the bands, and above the rows. */
 const BAND_GAP = 36;
 
-const endsOf = (edges: readonly [string, LayoutEdge][]) => new Set(edges.flatMap(([, edge]) => [edge.source, edge.target]));
+const endsOf = (edges: readonly [string, LayoutEdge][]) =>
+  new Set(edges.flatMap(([, edge]) => [edge.source, edge.target]));
 
 /** Groups, and services that call only their members, stand in rows below the others. */
-function placeInRows(boxes: readonly (GraphBox & { width: number; height: number })[], top: number, width: number): DrawnBox[] {
+function placeInRows(
+  boxes: readonly (GraphBox & { width: number; height: number })[],
+  top: number,
+  width: number,
+): DrawnBox[] {
   const step = { x: NAME_BOX.width + NAME.gapY, y: NAME_BOX.height + NAME.gapY / 2 };
   const columns = Math.max(1, Math.floor((width + NAME.gapY) / step.x));
   const place = (box: GraphBox) => (box.title === OTHERS ? 2 : box.services > 1 ? 1 : 0);
   return [...boxes]
     .sort((a, b) => place(a) - place(b) || b.services - a.services || a.title.localeCompare(b.title))
-    .map((box, index) => ({ ...box, width: NAME_BOX.width, layer: -1 - (index % columns), x: (index % columns) * step.x, y: top + (top > 0 ? BAND_GAP : 0) + Math.floor(index / columns) * step.y }));
+    .map((box, index) => ({
+      ...box,
+      width: NAME_BOX.width,
+      layer: -1 - (index % columns),
+      x: (index % columns) * step.x,
+      y: top + (top > 0 ? BAND_GAP : 0) + Math.floor(index / columns) * step.y,
+    }));
 }
 
 const isRefusedBundle = (bundle: GraphBundle) => bundle.rows.every(hasRefusals) && bundle.refused > 0.5;
@@ -151,7 +196,10 @@ function connectToBoxes(bundles: DrawnBundle[], boxOf: ReadonlyMap<string, Drawn
   }
   for (const box of boxOf.values()) {
     const leaving = bundles.filter((bundle) => !bundle.isMinor && leftOf(bundle) === box.id);
-    const others = leaving.map((bundle) => ({ other: bundle.waypoints[0]?.y ?? rowCentre(boxOf, bundle) ?? centre(rightOf(bundle)), threads: bundle.threads }));
+    const others = leaving.map((bundle) => ({
+      other: bundle.waypoints[0]?.y ?? rowCentre(boxOf, bundle) ?? centre(rightOf(bundle)),
+      threads: bundle.threads,
+    }));
     portsAlong(others, centre(box.id), box.height - 8).forEach((y, index) => {
       const bundle = leaving[index];
       if (bundle) bundle.ends.fromY = y;
@@ -161,11 +209,16 @@ function connectToBoxes(bundles: DrawnBundle[], boxOf: ReadonlyMap<string, Drawn
       const same = arriving.filter((bundle) => bundle.version === version);
       const [first] = same;
       const row = first && rowCentre(boxOf, first);
-      const places = same.map((bundle) => ({ other: bundle.waypoints.at(-1)?.y ?? centre(leftOf(bundle)), threads: bundle.threads }));
-      portsAlong(places, row ?? centre(box.id), row === undefined ? box.height - 8 : VERSION_HEIGHT - 6).forEach((y, index) => {
-        const bundle = same[index];
-        if (bundle) bundle.ends.toY = y;
-      });
+      const places = same.map((bundle) => ({
+        other: bundle.waypoints.at(-1)?.y ?? centre(leftOf(bundle)),
+        threads: bundle.threads,
+      }));
+      portsAlong(places, row ?? centre(box.id), row === undefined ? box.height - 8 : VERSION_HEIGHT - 6).forEach(
+        (y, index) => {
+          const bundle = same[index];
+          if (bundle) bundle.ends.toY = y;
+        },
+      );
     }
   }
 }
@@ -197,7 +250,8 @@ function rowCentre(boxOf: ReadonlyMap<string, DrawnBox>, bundle: DrawnBundle): n
 export function drawnEnds(bundle: DrawnBundle, isDetailed: boolean): BundleEnds {
   const { ends } = bundle;
   const start = bundle.waypoints.at(-1)?.right ?? ends.fromX;
-  if (bundle.isRefused) return { ...ends, toX: Math.max(ends.toX - (isDetailed ? REFUSED_GAP : NAME_REFUSED_GAP), (start + ends.toX) / 2) };
+  if (bundle.isRefused)
+    return { ...ends, toX: Math.max(ends.toX - (isDetailed ? REFUSED_GAP : NAME_REFUSED_GAP), (start + ends.toX) / 2) };
   if (bundle.isBackward) return { ...ends, fromX: ends.fromX + HEAD };
   return isDetailed ? { ...ends, toX: ends.toX - HEAD } : ends;
 }

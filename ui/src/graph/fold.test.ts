@@ -5,10 +5,22 @@ import type { CallRow } from "../data/calls";
 import { boxOfServices } from "./fold";
 
 const call = (source: string, destination: string, perSecond: number, failed = 0): CallRow => ({
-  key: `${source} ${destination}`, source, destination, subset: "", perSecond, failed, refused: 0, clientErrors: 0, isTcp: false, statuses: {}, p95: 2,
+  key: `${source} ${destination}`,
+  source,
+  destination,
+  subset: "",
+  perSecond,
+  failed,
+  refused: 0,
+  clientErrors: 0,
+  isTcp: false,
+  statuses: {},
+  p95: 2,
 });
 const TEAMS = ["shop", "pay", "user", "mail", "risk"];
-const rows = Array.from({ length: 500 }, (_, index) => call(`${TEAMS[index % 5]}-${index}`, `${TEAMS[(index + 1) % 5]}-${index + 1}`, index));
+const rows = Array.from({ length: 500 }, (_, index) =>
+  call(`${TEAMS[index % 5]}-${index}`, `${TEAMS[(index + 1) % 5]}-${index + 1}`, index),
+);
 
 test("few services are all drawn", () => {
   const boxes = boxOfServices(rows.slice(0, 100));
@@ -18,12 +30,16 @@ test("few services are all drawn", () => {
 test("of many, troubled ones, their neighbours and the busiest are drawn, and others are folded", () => {
   const boxes = boxOfServices([...rows, call("shop-5", "pay-6", 1, 0.1)]);
   assert.ok(new Set(boxes.values()).size <= 150);
-  for (const service of ["shop-5", "pay-6", "risk-4", "user-7", "user-497"]) assert.equal(boxes.get(service), service, service);
+  for (const service of ["shop-5", "pay-6", "risk-4", "user-7", "user-497"])
+    assert.equal(boxes.get(service), service, service);
   assert.equal(boxes.get("shop-20"), "group:shop");
 });
 
 test("an opened group shows its members, as far as there is room", () => {
-  const members = (open: string[]) => [...boxOfServices(rows, { open: new Set(open) })].filter(([service, box]) => service.startsWith("mail") && service === box).length;
+  const members = (open: string[]) =>
+    [...boxOfServices(rows, { open: new Set(open) })].filter(
+      ([service, box]) => service.startsWith("mail") && service === box,
+    ).length;
   assert.ok(members(["mail"]) > 90);
   assert.ok(members([]) < 40);
 });

@@ -45,7 +45,10 @@ export function boxOfServices(rows: readonly CallRow[], options: FoldOptions = {
     if (troubled.has(row.destination)) raise(row.source, 2);
   }
   for (const name of rates.keys()) if (open.has(groupOf(name))) raise(name, 2.5);
-  const ranked = [...rates.keys()].sort((a, b) => (urgency.get(b) ?? 0) - (urgency.get(a) ?? 0) || (rates.get(b) ?? 0) - (rates.get(a) ?? 0) || a.localeCompare(b));
+  const ranked = [...rates.keys()].sort(
+    (a, b) =>
+      (urgency.get(b) ?? 0) - (urgency.get(a) ?? 0) || (rates.get(b) ?? 0) - (rates.get(a) ?? 0) || a.localeCompare(b),
+  );
   const groupsMax = Math.floor(max * GROUP_SHARE);
   const folded = ranked.slice(max - groupsMax);
 

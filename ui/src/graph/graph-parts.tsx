@@ -7,7 +7,11 @@ import { drawnEnds, type DrawnBox, type DrawnBundle } from "./drawing";
 export function BundleThreads({ bundle, isDetailed }: { bundle: DrawnBundle; isDetailed: boolean }) {
   const { waypoints, threads, isRefused, isFailing, isBackward } = bundle;
   const ends = drawnEnds(bundle, isDetailed);
-  const healthy = isRefused ? 0 : isFailing ? Math.min(threads - 1, Math.round(threads * (1 - bundle.failed))) : threads;
+  const healthy = isRefused
+    ? 0
+    : isFailing
+      ? Math.min(threads - 1, Math.round(threads * (1 - bundle.failed)))
+      : threads;
   const [tip, side] = isBackward ? [bundle.ends.fromX + 2, 7] : [bundle.ends.toX - 2, -7];
   const tipY = isBackward ? ends.fromY : ends.toY;
   return (
@@ -22,7 +26,9 @@ export function BundleThreads({ bundle, isDetailed }: { bundle: DrawnBundle; isD
           <path class="rest" d={`M${ends.toX + 10} ${ends.toY}H${bundle.ends.toX - 5}`} />
         </>
       ) : (
-        (isDetailed || isBackward) && <path class="head" d={`M${tip + side} ${tipY - 4.5}L${tip} ${tipY}L${tip + side} ${tipY + 4.5}Z`} />
+        (isDetailed || isBackward) && (
+          <path class="head" d={`M${tip + side} ${tipY - 4.5}L${tip} ${tipY}L${tip + side} ${tipY + 4.5}Z`} />
+        )
       )}
     </>
   );
@@ -49,8 +55,16 @@ export function BoxContent({ box, isDetailed }: { box: DrawnBox; isDetailed: boo
 
 /** A service is a rectangle and a gateway a hexagon. Everything else, such as outside clients, is round and dashed. */
 function BoxFrame({ box: { id, gateway, width, height } }: { box: DrawnBox }) {
-  if (gateway) return <path class="frame gateway" d={`M9 0H${width - 9}L${width + 1} ${height / 2}L${width - 9} ${height}H9L-1 ${height / 2}Z`} />;
-  return <rect class={isService(id) ? "frame" : "frame outside"} width={width} height={height} rx={isService(id) ? 3 : 14} />;
+  if (gateway)
+    return (
+      <path
+        class="frame gateway"
+        d={`M9 0H${width - 9}L${width + 1} ${height / 2}L${width - 9} ${height}H9L-1 ${height / 2}Z`}
+      />
+    );
+  return (
+    <rect class={isService(id) ? "frame" : "frame outside"} width={width} height={height} rx={isService(id) ? 3 : 14} />
+  );
 }
 
 /** A bar per instance, hollow when critical. */
@@ -58,7 +72,15 @@ function InstanceBars({ box }: { box: DrawnBox }) {
   return (
     <>
       {Array.from({ length: box.instances }, (_, index) => (
-        <rect key={index} class={index < box.critical ? "instance critical" : "instance"} x={box.width - 15 - index * BAR_STEP} y={12} width={3} height={11} rx={1} />
+        <rect
+          key={index}
+          class={index < box.critical ? "instance critical" : "instance"}
+          x={box.width - 15 - index * BAR_STEP}
+          y={12}
+          width={3}
+          height={11}
+          rx={1}
+        />
       ))}
     </>
   );

@@ -17,7 +17,10 @@ function generator(seed: number): () => number {
 function generatedCalls(services: number, seed: number, trouble = 0.2): CallRow[] {
   const random = generator(seed);
   const below = (limit: number) => Math.floor(random() * limit);
-  const names = Array.from({ length: services }, (_, index) => `${["db", "shop-cart", "pay", "user-notification-preferences"][below(4)]!}-${index}`);
+  const names = Array.from(
+    { length: services },
+    (_, index) => `${["db", "shop-cart", "pay", "user-notification-preferences"][below(4)]!}-${index}`,
+  );
   const subsets = names.map(() => [[""], [""], ["v1", "v2"], ["not-v2", "v2", "release-candidate-2031"]][below(4)]!);
   const rows = new Map<string, CallRow>();
   for (let target = 1; target < services; target++) {
@@ -27,14 +30,28 @@ function generatedCalls(services: number, seed: number, trouble = 0.2): CallRow[
       for (const subset of refused > 0 ? [""] : subsets[target]!) {
         const key = `${source} ${destination} ${subset}`;
         const failed = refused === 0 && random() < trouble / 2 ? Math.min(1, 0.01 + random() * 1.2) : 0;
-        rows.set(key, { key, source, destination, subset, perSecond: 10 ** (random() * 5 - 1), failed, refused, clientErrors: 0, isTcp: false, statuses: {}, p95: 10 ** (random() * 4) });
+        rows.set(key, {
+          key,
+          source,
+          destination,
+          subset,
+          perSecond: 10 ** (random() * 5 - 1),
+          failed,
+          refused,
+          clientErrors: 0,
+          isTcp: false,
+          statuses: {},
+          p95: 10 ** (random() * 4),
+        });
       }
     }
   }
   return [...rows.values()];
 }
 
-const covers = (a: Rectangle, b: Rectangle) => Math.min(a.x + a.width, b.x + b.width) > Math.max(a.x, b.x) && Math.min(a.y + a.height, b.y + b.height) > Math.max(a.y, b.y);
+const covers = (a: Rectangle, b: Rectangle) =>
+  Math.min(a.x + a.width, b.x + b.width) > Math.max(a.x, b.x) &&
+  Math.min(a.y + a.height, b.y + b.height) > Math.max(a.y, b.y);
 const troubled = ({ bundles }: GraphDrawing) => bundles.filter((bundle) => bundle.isFailing || bundle.isRefused);
 
 function assertApart(parts: readonly (Rectangle & { text: string })[], where: string): void {
@@ -46,7 +63,8 @@ function assertApart(parts: readonly (Rectangle & { text: string })[], where: st
 
 function assertReadable(drawing: GraphDrawing, labels: readonly PlacedLabel[], where: string): void {
   assertApart([...labels, ...drawing.boxes.map((box) => ({ ...box, text: `box ${box.id}` }))], where);
-  for (const label of labels) assert.ok(label.x >= 0 && label.x + label.width <= drawing.width, `${where}: "${label.text}" is outside`);
+  for (const label of labels)
+    assert.ok(label.x >= 0 && label.x + label.width <= drawing.width, `${where}: "${label.text}" is outside`);
 }
 
 test("in graphs of 3 to 50 services, no label covers another or a card, and all trouble has one", () => {
@@ -58,19 +76,35 @@ test("in graphs of 3 to 50 services, no label covers another or a card, and all 
       const drawing = drawGraph(graphModel(generatedCalls(services, seed), []), width, newMemory());
       const labels = placeLabels(drawing);
       assertReadable(drawing, labels, where);
-      for (const { key } of troubled(drawing)) assert.ok(labels.some((label) => label.key === key && label.state === "bad"), `${where}: ${key} has no label`);
-      if (drawing.isDetailed) Object.assign(rates, { wanted: rates.wanted + drawing.bundles.length, shown: rates.shown + labels.length });
+      for (const { key } of troubled(drawing))
+        assert.ok(
+          labels.some((label) => label.key === key && label.state === "bad"),
+          `${where}: ${key} has no label`,
+        );
+      if (drawing.isDetailed)
+        Object.assign(rates, { wanted: rates.wanted + drawing.bundles.length, shown: rates.shown + labels.length });
       for (const box of drawing.boxes) {
         const texts = boxTexts(box, drawing.isDetailed).map((text) => ({ ...text, y: text.y - 12, height: 15 }));
         assertApart(texts, `${where}, in ${box.id}`);
-        for (const { text, x, width } of texts) assert.ok(x > 0 && x + width < box.width, `${where}: "${text}" is wider than its box`);
+        for (const { text, x, width } of texts)
+          assert.ok(x > 0 && x + width < box.width, `${where}: "${text}" is wider than its box`);
       }
       for (const { id } of drawing.boxes.slice(0, 3)) {
-        assertReadable(drawing, placeLabels(drawing, drawing.bundles.filter(({ source, target }) => source === id || target === id)), `${where}, pointing at ${id}`);
+        assertReadable(
+          drawing,
+          placeLabels(
+            drawing,
+            drawing.bundles.filter(({ source, target }) => source === id || target === id),
+          ),
+          `${where}, pointing at ${id}`,
+        );
       }
     }
   }
-  assert.ok(rates.shown > 0.9 * rates.wanted, `between cards, only ${rates.shown} of ${rates.wanted} calls have a label`);
+  assert.ok(
+    rates.shown > 0.9 * rates.wanted,
+    `between cards, only ${rates.shown} of ${rates.wanted} calls have a label`,
+  );
 });
 
 test("with 300 services, the failing calls are at the top, within the width of the page", () => {
@@ -80,8 +114,15 @@ test("with 300 services, the failing calls are at the top, within the width of t
     assertReadable(drawing, labels, `seed ${seed}`);
     assert.ok(troubled(drawing).length > 0);
     for (const { key, source, target } of troubled(drawing)) {
-      const parts = [labels.find((label) => label.key === key), ...drawing.boxes.filter(({ id }) => id === source || id === target)];
-      for (const part of parts) assert.ok(part && part.x + part.width <= 1_201 && part.y + part.height <= 600, `seed ${seed}: ${key} is not in view`);
+      const parts = [
+        labels.find((label) => label.key === key),
+        ...drawing.boxes.filter(({ id }) => id === source || id === target),
+      ];
+      for (const part of parts)
+        assert.ok(
+          part && part.x + part.width <= 1_201 && part.y + part.height <= 600,
+          `seed ${seed}: ${key} is not in view`,
+        );
     }
   }
 });

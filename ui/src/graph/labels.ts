@@ -42,19 +42,37 @@ const PRIORITIES: readonly BundleState[] = ["bad", "client-errors", "denied", "s
 /** The labels of a drawing, or only those of the bundles that are pointed at, which say more. */
 export function placeLabels(drawing: GraphDrawing, pointed?: readonly DrawnBundle[]): PlacedLabel[] {
   const bundles = pointed ?? drawing.bundles.filter((bundle) => !bundle.isMinor);
-  const paths = new Map(bundles.map((bundle) => [bundle, bundlePoints(drawnEnds(bundle, drawing.isDetailed), bundle.waypoints, CELL)]));
+  const paths = new Map(
+    bundles.map((bundle) => [bundle, bundlePoints(drawnEnds(bundle, drawing.isDetailed), bundle.waypoints, CELL)]),
+  );
   const threads = threadCells(bundles, drawing.isDetailed);
   const labels: PlacedLabel[] = [];
   const isFree = (place: Rectangle) =>
-    place.x >= 0 && place.x + place.width <= drawing.width && place.y >= -OVERHANG && place.y + HEIGHT <= drawing.height + OVERHANG &&
-    !drawing.boxes.some((box) => overlap(place, box, MARGIN)) && !labels.some((label) => overlap(place, label, MARGIN));
-  for (const bundle of [...bundles].sort((a, b) => PRIORITIES.indexOf(a.state) - PRIORITIES.indexOf(b.state) || b.perSecond - a.perSecond)) {
+    place.x >= 0 &&
+    place.x + place.width <= drawing.width &&
+    place.y >= -OVERHANG &&
+    place.y + HEIGHT <= drawing.height + OVERHANG &&
+    !drawing.boxes.some((box) => overlap(place, box, MARGIN)) &&
+    !labels.some((label) => overlap(place, label, MARGIN));
+  for (const bundle of [...bundles].sort(
+    (a, b) => PRIORITIES.indexOf(a.state) - PRIORITIES.indexOf(b.state) || b.perSecond - a.perSecond,
+  )) {
     const isAlert = bundle.state !== "healthy";
     const texts = labelTexts(bundle, drawing.isDetailed, pointed !== undefined);
-    const attempts = Array.from({ length: isAlert ? TROUBLE_ROWS : 1 }, (_, row) => texts.map((text) => ({ text, row }))).flat();
+    const attempts = Array.from({ length: isAlert ? TROUBLE_ROWS : 1 }, (_, row) =>
+      texts.map((text) => ({ text, row })),
+    ).flat();
     for (const { text, row } of attempts) {
-      const free = placesBeside(bundle, paths.get(bundle) ?? [], textWidth(text, isAlert ? BOLD_FONT : FIGURE_FONT), row).filter(isFree);
-      const place = free.find((candidate) => isClear(candidate, threads, bundle, CLEARANCE)) ?? free.find((candidate) => isClear(candidate, threads, bundle, 0)) ?? free[0];
+      const free = placesBeside(
+        bundle,
+        paths.get(bundle) ?? [],
+        textWidth(text, isAlert ? BOLD_FONT : FIGURE_FONT),
+        row,
+      ).filter(isFree);
+      const place =
+        free.find((candidate) => isClear(candidate, threads, bundle, CLEARANCE)) ??
+        free.find((candidate) => isClear(candidate, threads, bundle, 0)) ??
+        free[0];
       if (!place) continue;
       labels.push({ ...place, key: bundle.key, text, state: bundle.state });
       break;
@@ -64,15 +82,23 @@ export function placeLabels(drawing: GraphDrawing, pointed?: readonly DrawnBundl
 }
 
 export function overlap(a: Rectangle, b: Rectangle, margin = 0): boolean {
-  return a.x < b.x + b.width + margin && b.x < a.x + a.width + margin && a.y < b.y + b.height + margin && b.y < a.y + a.height + margin;
+  return (
+    a.x < b.x + b.width + margin &&
+    b.x < a.x + a.width + margin &&
+    a.y < b.y + b.height + margin &&
+    b.y < a.y + a.height + margin
+  );
 }
 
 /** What a label may say, the longest text first. Between names without cards, only trouble has a label. */
 function labelTexts(bundle: DrawnBundle, isDetailed: boolean, isPointed: boolean): string[] {
   // Long-lived TCP connections carry data at a rate of 0 new connections.
-  const tcpBytes = bundle.rows.every((row) => row.isTcp) ? bundle.rows.reduce((sum, row) => sum + (row.bytesPerSecond ?? 0), 0) : 0;
+  const tcpBytes = bundle.rows.every((row) => row.isTcp)
+    ? bundle.rows.reduce((sum, row) => sum + (row.bytesPerSecond ?? 0), 0)
+    : 0;
   const perSecond = `${tcpBytes > 0 ? bytes(tcpBytes) : rate(bundle.perSecond)}/s`;
-  if (bundle.state === "client-errors") return [`${percent(Math.max(...bundle.rows.map((row) => row.clientErrors)))} 4xx`, "4xx"];
+  if (bundle.state === "client-errors")
+    return [`${percent(Math.max(...bundle.rows.map((row) => row.clientErrors)))} 4xx`, "4xx"];
   if (bundle.state !== "bad" && !isDetailed && !isPointed) return [];
   if (bundle.state === "stopped") return bundle.rows.slice(0, 1).map(stoppedWord);
   if (bundle.state !== "bad") return [bundle.state === "denied" ? "denied" : perSecond];
@@ -94,8 +120,12 @@ function placesBeside(bundle: DrawnBundle, path: readonly PathPoint[], width: nu
   const points = path.filter((_, index) => (path.length - 1 - index) % stride === 0);
   return (bundle.isBackward ? points : points.reverse()).flatMap((point) => {
     // Centred, or with a corner at the bundle where that is steep.
-    const lefts = [point.x - width / 2, point.x - width, point.x].map((x) => Math.max(first, Math.min(last - width, x)));
-    return [...new Set(lefts)].flatMap((x) => [point.y - distance - HEIGHT, point.y + distance].map((y) => ({ x, y, width, height: HEIGHT })));
+    const lefts = [point.x - width / 2, point.x - width, point.x].map((x) =>
+      Math.max(first, Math.min(last - width, x)),
+    );
+    return [...new Set(lefts)].flatMap((x) =>
+      [point.y - distance - HEIGHT, point.y + distance].map((y) => ({ x, y, width, height: HEIGHT })),
+    );
   });
 }
 
@@ -107,8 +137,12 @@ function threadCells(bundles: readonly DrawnBundle[], isDetailed: boolean): Map<
   for (const bundle of bundles) {
     const half = ((bundle.threads - 1) * THREAD_GAP) / 2;
     // After the bar of a refused call, dots lead on to its target.
-    const path = [drawnEnds(bundle, isDetailed), bundle.ends].flatMap((ends) => bundlePoints(ends, bundle.waypoints, CELL));
-    for (const key of path.flatMap(({ x, y }) => [-half, 0, half].map((offset) => cellKey(Math.floor(x / CELL), Math.floor((y + offset) / CELL))))) {
+    const path = [drawnEnds(bundle, isDetailed), bundle.ends].flatMap((ends) =>
+      bundlePoints(ends, bundle.waypoints, CELL),
+    );
+    for (const key of path.flatMap(({ x, y }) =>
+      [-half, 0, half].map((offset) => cellKey(Math.floor(x / CELL), Math.floor((y + offset) / CELL))),
+    )) {
       cells.set(key, (cells.get(key) ?? new Set<DrawnBundle>()).add(bundle));
     }
   }
@@ -116,7 +150,12 @@ function threadCells(bundles: readonly DrawnBundle[], isDetailed: boolean): Map<
 }
 
 /** Whether no thread crosses the place, and no other bundle than `own` comes within `clearance` above or below it. */
-function isClear({ x, y, width, height }: Rectangle, cells: ReadonlyMap<number, ReadonlySet<DrawnBundle>>, own: DrawnBundle, clearance: number): boolean {
+function isClear(
+  { x, y, width, height }: Rectangle,
+  cells: ReadonlyMap<number, ReadonlySet<DrawnBundle>>,
+  own: DrawnBundle,
+  clearance: number,
+): boolean {
   for (let column = Math.floor(x / CELL); column * CELL < x + width; column++) {
     for (let row = Math.ceil((y - clearance) / CELL); (row + 1) * CELL < y + height + clearance; row++) {
       const passing = cells.get(cellKey(column, row));

@@ -27,8 +27,12 @@ function assertNoOverlap(layout: GraphLayout, nodes: readonly LayoutNode[]): voi
   const placed = [...layout.nodes];
   for (const number of new Set(placed.map(([, position]) => position.layer))) {
     const layer = placed.filter(([, position]) => position.layer === number);
-    const sorted = layer.map(([id, { y }]) => ({ y, height: nodes.find((node) => node.id === id)!.height })).sort((a, b) => a.y - b.y);
-    sorted.forEach((node, index) => assert.ok(index === 0 || node.y >= sorted[index - 1]!.y + sorted[index - 1]!.height + 19.9));
+    const sorted = layer
+      .map(([id, { y }]) => ({ y, height: nodes.find((node) => node.id === id)!.height }))
+      .sort((a, b) => a.y - b.y);
+    sorted.forEach((node, index) =>
+      assert.ok(index === 0 || node.y >= sorted[index - 1]!.y + sorted[index - 1]!.height + 19.9),
+    );
   }
 }
 
@@ -51,18 +55,35 @@ for (const services of [5, 50, 500]) {
 }
 
 test("a chain is straight, and fills the width", () => {
-  const layout = layOut(["a", "b", "c"].map(box), [{ source: "a", target: "b" }, { source: "b", target: "c" }], { ...OPTIONS, width: 600 });
-  assert.deepEqual([...layout.nodes.values()], [
-    { layer: 0, x: 0, y: 0 },
-    { layer: 1, x: 235, y: 0 },
-    { layer: 2, x: 470, y: 0 },
-  ]);
+  const layout = layOut(
+    ["a", "b", "c"].map(box),
+    [
+      { source: "a", target: "b" },
+      { source: "b", target: "c" },
+    ],
+    { ...OPTIONS, width: 600 },
+  );
+  assert.deepEqual(
+    [...layout.nodes.values()],
+    [
+      { layer: 0, x: 0, y: 0 },
+      { layer: 1, x: 235, y: 0 },
+      { layer: 2, x: 470, y: 0 },
+    ],
+  );
 });
 
 test("a call that closes a cycle runs backwards", () => {
-  const edges = [{ source: "a", target: "b" }, { source: "b", target: "c" }, { source: "c", target: "a" }];
+  const edges = [
+    { source: "a", target: "b" },
+    { source: "b", target: "c" },
+    { source: "c", target: "a" },
+  ];
   const { routes } = layOut(["a", "b", "c"].map(box), edges, OPTIONS);
-  assert.deepEqual(routes.map((route) => route.isBackward), [false, false, true]);
+  assert.deepEqual(
+    routes.map((route) => route.isBackward),
+    [false, false, true],
+  );
   assert.equal(routes[2]?.waypoints.length, 1);
 });
 

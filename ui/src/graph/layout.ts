@@ -85,11 +85,22 @@ interface LayerItem {
   isWaypoint: boolean;
 }
 
-export function layOut(nodes: readonly LayoutNode[], edges: readonly LayoutEdge[], options: LayoutOptions): GraphLayout {
+export function layOut(
+  nodes: readonly LayoutNode[],
+  edges: readonly LayoutEdge[],
+  options: LayoutOptions,
+): GraphLayout {
   const indexOf = new Map(nodes.map((node, index) => [node.id, index]));
   const pairs = edges.map((edge) => [indexOf.get(edge.source) ?? 0, indexOf.get(edge.target) ?? 0] as const);
   const { layerOf, isBackward } = assignLayers(nodes.length, pairs);
-  const items = nodes.map((node, index): LayerItem => ({ layer: layerOf[index] ?? 0, height: node.height, y: 0, left: [], right: [], isWaypoint: false }));
+  const items = nodes.map((node, index): LayerItem => ({
+    layer: layerOf[index] ?? 0,
+    height: node.height,
+    y: 0,
+    left: [],
+    right: [],
+    isWaypoint: false,
+  }));
   const layers: LayerItem[][] = Array.from({ length: Math.max(0, ...layerOf) + 1 }, () => []);
   for (const item of items) layers[item.layer]?.push(item);
 
@@ -118,7 +129,10 @@ export function layOut(nodes: readonly LayoutNode[], edges: readonly LayoutEdge[
 }
 
 /** The longest path to each node, without the edges that close a cycle. */
-function assignLayers(count: number, pairs: readonly (readonly [number, number])[]): { layerOf: number[]; isBackward: boolean[] } {
+function assignLayers(
+  count: number,
+  pairs: readonly (readonly [number, number])[],
+): { layerOf: number[]; isBackward: boolean[] } {
   const outgoing: number[][] = Array.from({ length: count }, () => []);
   const incoming = new Uint32Array(count);
   pairs.forEach(([source, target], edge) => {
@@ -129,7 +143,9 @@ function assignLayers(count: number, pairs: readonly (readonly [number, number])
   const state = new Uint8Array(count);
   const finished: number[] = [];
   // Depth first, from the nodes that few others call. Without recursion: chains can be long.
-  const roots = Array.from({ length: count }, (_, index) => index).sort((a, b) => (incoming[a] ?? 0) - (incoming[b] ?? 0) || a - b);
+  const roots = Array.from({ length: count }, (_, index) => index).sort(
+    (a, b) => (incoming[a] ?? 0) - (incoming[b] ?? 0) || a - b,
+  );
   for (const root of roots) {
     if (state[root] !== 0) continue;
     state[root] = 1;
@@ -149,9 +165,12 @@ function assignLayers(count: number, pairs: readonly (readonly [number, number])
     }
   }
   const layerOf = new Array<number>(count).fill(0);
-  const targets = outgoing.map((edges) => edges.filter((edge) => !isBackward[edge]).map((edge) => pairs[edge]?.[1] ?? 0));
+  const targets = outgoing.map((edges) =>
+    edges.filter((edge) => !isBackward[edge]).map((edge) => pairs[edge]?.[1] ?? 0),
+  );
   for (const node of [...finished].reverse()) {
-    for (const target of targets[node] ?? []) layerOf[target] = Math.max(layerOf[target] ?? 0, (layerOf[node] ?? 0) + 1);
+    for (const target of targets[node] ?? [])
+      layerOf[target] = Math.max(layerOf[target] ?? 0, (layerOf[node] ?? 0) + 1);
   }
   // A node with more edges to the right than to the left moves to the right: edges become shorter, and layers more even.
   const sources = new Uint32Array(count);
@@ -168,7 +187,8 @@ function connect(from: LayerItem, to: LayerItem, weight: number, layers: LayerIt
   const waypoints: LayerItem[] = [];
   let last = from;
   for (let layer = from.layer + 1; layer <= to.layer; layer++) {
-    const next = layer === to.layer ? to : { layer, height: WAYPOINT_HEIGHT, y: 0, left: [], right: [], isWaypoint: true };
+    const next =
+      layer === to.layer ? to : { layer, height: WAYPOINT_HEIGHT, y: 0, left: [], right: [], isWaypoint: true };
     if (next !== to) {
       waypoints.push(next);
       layers[layer]?.push(next);
@@ -180,7 +200,8 @@ function connect(from: LayerItem, to: LayerItem, weight: number, layers: LayerIt
   return waypoints;
 }
 
-const mean = (neighbours: readonly ItemNeighbour[]) => neighbours.reduce((sum, { item }) => sum + item.y, 0) / neighbours.length;
+const mean = (neighbours: readonly ItemNeighbour[]) =>
+  neighbours.reduce((sum, { item }) => sum + item.y, 0) / neighbours.length;
 
 /** Mean in which heavy edges count by the square of their weight. */
 function heavyMean(neighbours: readonly ItemNeighbour[]): number {
@@ -226,7 +247,12 @@ function countCrossings(layer: readonly LayerItem[]): number {
 }
 
 /** Known nodes keep their order; new ones come beside their neighbours. */
-function orderAsBefore(layers: LayerItem[][], items: readonly LayerItem[], nodes: readonly LayoutNode[], previous: ReadonlyMap<string, number>): void {
+function orderAsBefore(
+  layers: LayerItem[][],
+  items: readonly LayerItem[],
+  nodes: readonly LayoutNode[],
+  previous: ReadonlyMap<string, number>,
+): void {
   const placed = new Set<LayerItem>();
   items.forEach((item, index) => {
     const y = previous.get(nodes[index]?.id ?? "");
@@ -259,7 +285,11 @@ function placeVertically(layers: readonly LayerItem[][], gap: number): void {
   for (let sweep = 0; sweep < MOVE_SWEEPS; sweep++) {
     const side = sweep % 2 === 0 ? "left" : "right";
     for (const layer of side === "left" ? layers : [...layers].reverse()) {
-      moveInOrder(layer, layer.map((item) => (item[side].length > 0 ? heavyMean(item[side]) : item.y)), gap);
+      moveInOrder(
+        layer,
+        layer.map((item) => (item[side].length > 0 ? heavyMean(item[side]) : item.y)),
+        gap,
+      );
     }
   }
 }
@@ -272,7 +302,8 @@ function moveInOrder(layer: readonly LayerItem[], wanted: readonly number[], gap
   let offset = 0;
   const offsets = layer.map((item, index) => {
     const previous = layer[index - 1];
-    if (previous) offset += (previous.height + item.height) / 2 + (previous.isWaypoint && item.isWaypoint ? gap / 3 : gap);
+    if (previous)
+      offset += (previous.height + item.height) / 2 + (previous.isWaypoint && item.isWaypoint ? gap / 3 : gap);
     return offset;
   });
   const blocks: { sum: number; weight: number; count: number }[] = [];
@@ -291,7 +322,12 @@ function moveInOrder(layer: readonly LayerItem[], wanted: readonly number[], gap
 }
 
 /** Gives each layer the width of its widest node, and shares the rest among the gaps. */
-function placeHorizontally(nodes: readonly LayoutNode[], layerOf: readonly number[], count: number, { width, gapX }: LayoutOptions) {
+function placeHorizontally(
+  nodes: readonly LayoutNode[],
+  layerOf: readonly number[],
+  count: number,
+  { width, gapX }: LayoutOptions,
+) {
   const widths = new Array<number>(count).fill(0);
   nodes.forEach((node, index) => {
     const layer = layerOf[index] ?? 0;

@@ -54,15 +54,33 @@ export interface TrafficGraphModel {
 /** Up to this number of services, boxes are cards with figures. */
 const DETAILED_MAX = 14;
 
-export function graphModel(rows: readonly CallRow[], services: readonly ServiceSummary[], options: FoldOptions = {}): TrafficGraphModel {
+export function graphModel(
+  rows: readonly CallRow[],
+  services: readonly ServiceSummary[],
+  options: FoldOptions = {},
+): TrafficGraphModel {
   const calls = rows.filter((row) => row.source !== "" && row.destination !== "" && row.destination !== NOT_FORWARDED);
   const boxOf = boxOfServices(calls, options);
   const isDetailed = boxOf.size <= DETAILED_MAX;
-  const summaries = new Map(services.filter((service) => service.Kind !== "connect-proxy").map((service) => [service.Name, service]));
+  const summaries = new Map(
+    services.filter((service) => service.Kind !== "connect-proxy").map((service) => [service.Name, service]),
+  );
 
   const boxes = new Map<string, GraphBox>();
   for (const [service, id] of boxOf) {
-    const box = boxes.get(id) ?? { id, title: displayName(id).replace(/^group:/, ""), gateway: "", services: 0, versions: [], received: 0, sent: 0, p95: 0, instances: 0, critical: 0, hasTrouble: false };
+    const box = boxes.get(id) ?? {
+      id,
+      title: displayName(id).replace(/^group:/, ""),
+      gateway: "",
+      services: 0,
+      versions: [],
+      received: 0,
+      sent: 0,
+      p95: 0,
+      instances: 0,
+      critical: 0,
+      hasTrouble: false,
+    };
     const summary = summaries.get(service);
     if (id === service) box.gateway = kindTitle(summary?.Kind ?? "");
     box.services += 1;
@@ -78,7 +96,16 @@ export function graphModel(rows: readonly CallRow[], services: readonly ServiceS
     if (source === target && row.source !== row.destination) continue;
     const version = isDetailed ? row.subset : "";
     const key = `${source.id} ${target.id} ${version}`;
-    const bundle = bundles.get(key) ?? { key, source: source.id, target: target.id, version, perSecond: 0, failed: 0, refused: 0, rows: [] };
+    const bundle = bundles.get(key) ?? {
+      key,
+      source: source.id,
+      target: target.id,
+      version,
+      perSecond: 0,
+      failed: 0,
+      refused: 0,
+      rows: [],
+    };
     const perSecond = bundle.perSecond + row.perSecond;
     const weight = perSecond > 0 ? row.perSecond / perSecond : 1;
     bundle.failed += (row.failed - bundle.failed) * weight;

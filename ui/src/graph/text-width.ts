@@ -25,6 +25,7 @@ export function textWidth(text: string, { size, isBold }: GraphFont): number {
 /** The text, or its beginning with an ellipsis. */
 export function fittedText(text: string, font: GraphFont, width: number): string {
   let shown = text;
-  for (let length = text.length - 1; length > 0 && textWidth(shown, font) > width; length--) shown = `${text.slice(0, length)}…`;
+  for (let length = text.length - 1; length > 0 && textWidth(shown, font) > width; length--)
+    shown = `${text.slice(0, length)}…`;
   return shown;
 }

@@ -7,7 +7,14 @@ import { link, navigate } from "../core/router";
 import { isService } from "../data/call-names";
 import type { ServiceSummary } from "../data/catalog";
 import type { CallRow } from "../data/calls";
-import { drawGraph, newMemory, type DrawingMemory, type DrawnBox, type DrawnBundle, type GraphDrawing } from "./drawing";
+import {
+  drawGraph,
+  newMemory,
+  type DrawingMemory,
+  type DrawnBox,
+  type DrawnBundle,
+  type GraphDrawing,
+} from "./drawing";
 import type { FoldOptions } from "./fold";
 import { BoxContent, BundleThreads } from "./graph-parts";
 import { placeLabels } from "./labels";
@@ -48,7 +55,15 @@ const trafficHref = (row: CallRow) => link`traffic?source=${row.source}&destinat
  * Arrow keys move along the calls, Enter opens a service. A table of the calls belongs beside it, with the same
  * content in words.
  */
-export function TrafficGraph({ rows, services, fold, boxHref = serviceHref, callHref = trafficHref, chosen, onOpenGroup }: TrafficGraphProps) {
+export function TrafficGraph({
+  rows,
+  services,
+  fold,
+  boxHref = serviceHref,
+  callHref = trafficHref,
+  chosen,
+  onOpenGroup,
+}: TrafficGraphProps) {
   const frame = useRef<HTMLDivElement>(null);
   const width = useWidth(frame);
   const [pointedBox, setPointedBox] = useState<string>();
@@ -73,16 +88,20 @@ export function TrafficGraph({ rows, services, fold, boxHref = serviceHref, call
   const opened = useRef("");
   useLayoutEffect(() => {
     // The opened group is gone, and its first service takes over the focus.
-    if (opened.current !== "") frame.current?.querySelector<SVGElement>(`[data-box^=${CSS.escape(opened.current)}]`)?.focus();
+    if (opened.current !== "")
+      frame.current?.querySelector<SVGElement>(`[data-box^=${CSS.escape(opened.current)}]`)?.focus();
     opened.current = "";
   }, [drawing]);
 
   const call = pointedCall.value;
-  const isPointed = (bundle: DrawnBundle) => bundle.rows.some((row) => row.key === call) || bundle.source === pointedBox || bundle.target === pointedBox;
+  const isPointed = (bundle: DrawnBundle) =>
+    bundle.rows.some((row) => row.key === call) || bundle.source === pointedBox || bundle.target === pointedBox;
   const lit = new Set(drawing?.bundles.filter(isPointed));
   const litBoxes = new Set([pointedBox, ...[...lit].flatMap((bundle) => [bundle.source, bundle.target])]);
   // A little too wide is better than a scroll bar.
-  const scale = drawing ? Math.max(chosen ? SCALE_MIN_BESIDE_PANEL : SCALE_MIN, Math.min(1, width / (drawing.width + 2))) : 1;
+  const scale = drawing
+    ? Math.max(chosen ? SCALE_MIN_BESIDE_PANEL : SCALE_MIN, Math.min(1, width / (drawing.width + 2)))
+    : 1;
   const dims = lit.size > 0 || pointedBox !== undefined;
 
   const bundleClass = (bundle: DrawnBundle) => {

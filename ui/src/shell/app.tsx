@@ -51,7 +51,8 @@ function CurrentScreen() {
     return (
       <Page title={`There is no datacenter ${datacenter}`}>
         <p>
-          This agent is in {settings.datacenter}. <a href={linkToPath(path, settings.datacenter)}>Open the same page of {settings.datacenter}</a>
+          This agent is in {settings.datacenter}.{" "}
+          <a href={linkToPath(path, settings.datacenter)}>Open the same page of {settings.datacenter}</a>
         </p>
       </Page>
     );

@@ -3,7 +3,8 @@ import { useResource } from "../core/resource";
 import { address, linkToPath, navigate } from "../core/router";
 
 /** The datacenters that this page's agent knows; `undefined`: not known yet. */
-export const useDatacenters = () => useResource<string[]>(DATACENTER_LIST, ["leader"], { atMostEveryMillis: 30_000 }).data;
+export const useDatacenters = () =>
+  useResource<string[]>(DATACENTER_LIST, ["leader"], { atMostEveryMillis: 30_000 }).data;
 
 /** The datacenter that is shown, and the choice of another one if there is any. */
 export function DatacenterChoice() {
@@ -21,7 +22,12 @@ export function DatacenterChoice() {
     if (!(await navigate(linkToPath(screen, select.value)))) select.value = datacenter;
   };
   return (
-    <select class="datacenter" aria-label="Datacenter" value={datacenter} onInput={(event) => void open(event.currentTarget)}>
+    <select
+      class="datacenter"
+      aria-label="Datacenter"
+      value={datacenter}
+      onInput={(event) => void open(event.currentTarget)}
+    >
       {names.map((name) => (
         <option key={name} value={name}>
           {name}

@@ -30,7 +30,13 @@ export function Header() {
           {tokenName ?? "Sign in"}
         </button>
       )}
-      <button type="button" class="theme" onClick={switchTheme} aria-label="Switch between light and dark theme" title="Light or dark">
+      <button
+        type="button"
+        class="theme"
+        onClick={switchTheme}
+        aria-label="Switch between light and dark theme"
+        title="Light or dark"
+      >
         <svg viewBox="0 0 18 18" aria-hidden="true">
           <circle cx="9" cy="9" r="6.5" />
           <path d="M9 2.5A6.5 6.5 0 0 1 9 15.5Z" />

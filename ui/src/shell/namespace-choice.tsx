@@ -8,7 +8,8 @@ import { ALL_NAMESPACES, DEFAULT_NAMESPACE } from "../core/service-name";
 
 /** The choice of the namespace that lists show, if there is another one than `default`. */
 export function NamespaceChoice() {
-  const rows = useResource<{ Name: string }[]>("/v1/namespaces", ["services", "config"], { atMostEveryMillis: 5_000 }).data ?? [];
+  const rows =
+    useResource<{ Name: string }[]>("/v1/namespaces", ["services", "config"], { atMostEveryMillis: 5_000 }).data ?? [];
   const others = rows.map(({ Name }) => Name).filter((name) => name !== DEFAULT_NAMESPACE);
   useEffect(() => void (otherNamespaces.value = others), [others.join()]);
   const shown = namespace.value;
@@ -19,7 +20,13 @@ export function NamespaceChoice() {
     if (!(await navigate(linkToPath(screen, datacenter, select.value)))) select.value = shown;
   };
   return (
-    <select class="datacenter" aria-label="Namespace" title="Namespace" value={shown} onInput={(event) => void open(event.currentTarget)}>
+    <select
+      class="datacenter"
+      aria-label="Namespace"
+      title="Namespace"
+      value={shown}
+      onInput={(event) => void open(event.currentTarget)}
+    >
       {[...new Set([ALL_NAMESPACES, DEFAULT_NAMESPACE, ...others, shown])].map((name) => (
         <option key={name} value={name}>
           {name === ALL_NAMESPACES ? "all namespaces" : name}

@@ -16,7 +16,10 @@ function useBadges(): Record<string, ScreenBadge> {
   const traffic = useTrafficReport("/v1/internal/ui/traffic?window=1m", ["traffic"]);
   const { findings } = useFindings();
   const refusals = traffic.data?.Calls.reduce((sum, call) => sum + (isIntended(call) ? 0 : call.Refusals), 0) ?? 0;
-  return { refusals: { value: refusals, isProblem: true }, diagnostics: { value: findings.length, isProblem: findings.some(({ Status }) => Status === "critical") } };
+  return {
+    refusals: { value: refusals, isProblem: true },
+    diagnostics: { value: findings.length, isProblem: findings.some(({ Status }) => Status === "critical") },
+  };
 }
 
 export function Navigation() {
@@ -39,7 +42,9 @@ export function Navigation() {
               <li key={path}>
                 <a href={linkToPath(path)} aria-current={isShown ? "page" : undefined}>
                   {title}
-                  {badge && badge.value > 0 && <span class={badge.isProblem ? "badge bad" : "badge odd"}>{badge.value}</span>}
+                  {badge && badge.value > 0 && (
+                    <span class={badge.isProblem ? "badge bad" : "badge odd"}>{badge.value}</span>
+                  )}
                 </a>
               </li>
             );

@@ -24,7 +24,11 @@ interface PendingLogin {
 
 /** Sends the browser to the identity provider; an error if there is none. */
 export async function beginOidcLogin(method: string): Promise<ApiError | undefined> {
-  const pending: PendingLogin = { method, nonce: crypto.getRandomValues(new Uint32Array(8)).join("-"), back: window.location.href };
+  const pending: PendingLogin = {
+    method,
+    nonce: crypto.getRandomValues(new Uint32Array(8)).join("-"),
+    back: window.location.href,
+  };
   const RedirectURI = `${window.location.origin}${settings.contentPath}oidc/callback`;
   const body = { AuthMethod: method, RedirectURI, ClientNonce: pending.nonce, Meta: { client: "web UI" } };
   const result = await write<{ AuthURL: string }>("POST", "/v1/acl/oidc/auth-url", { body });
@@ -47,8 +51,14 @@ async function finishLogin(query: URLSearchParams): Promise<ApiError | undefined
   const pending = JSON.parse(sessionStorage.getItem(STORAGE_KEY) ?? "null") as PendingLogin | null;
   sessionStorage.removeItem(STORAGE_KEY);
   const refused = query.get("error_description") ?? query.get("error");
-  if (!pending || refused) return { kind: "denied", status: 403, reason: "", text: refused ?? "This login was not started in this tab." };
-  const body = { AuthMethod: pending.method, State: query.get("state"), Code: query.get("code"), ClientNonce: pending.nonce };
+  if (!pending || refused)
+    return { kind: "denied", status: 403, reason: "", text: refused ?? "This login was not started in this tab." };
+  const body = {
+    AuthMethod: pending.method,
+    State: query.get("state"),
+    Code: query.get("code"),
+    ClientNonce: pending.nonce,
+  };
   const result = await write<{ SecretID: string }>("POST", "/v1/acl/oidc/callback", { body });
   if (!result.ok) return result.error;
   adoptToken(result.data.SecretID);

@@ -97,7 +97,9 @@ export function SearchBox() {
 function useResults(text: string, isOpen: boolean): SearchResult[] {
   const services = useResource<Record<string, unknown>>(isOpen ? "/v1/catalog/services" : undefined, ["services"]);
   const nodes = useResource<{ Node: string }[]>(isOpen ? "/v1/catalog/nodes" : undefined, ["nodes"]);
-  const keys = useResource<string[]>(isOpen && text.length > 1 ? url`/v1/kv/${slashed(text)}?keys&separator=/` : undefined);
+  const keys = useResource<string[]>(
+    isOpen && text.length > 1 ? url`/v1/kv/${slashed(text)}?keys&separator=/` : undefined,
+  );
   if (text === "") return [];
   const found = [
     ...Object.keys(services.data ?? {}).map((name) => ({ kind: "service", name, href: link`services/${name}` })),
@@ -107,7 +109,9 @@ function useResults(text: string, isOpen: boolean): SearchResult[] {
   const wanted = text.toLowerCase();
   // Names that begin with the text come first.
   const rank = ({ name }: SearchResult) => name.toLowerCase().indexOf(wanted);
-  const byName = found.filter((result) => rank(result) >= 0).sort((a, b) => rank(a) - rank(b) || a.name.length - b.name.length);
+  const byName = found
+    .filter((result) => rank(result) >= 0)
+    .sort((a, b) => rank(a) - rank(b) || a.name.length - b.name.length);
   const ofKeys = (keys.data ?? []).slice(0, 4).map((name) => ({ kind: "key", name, href: link`kv/${slashed(name)}` }));
   return [...byName.slice(0, RESULTS_MAX - ofKeys.length), ...ofKeys];
 }

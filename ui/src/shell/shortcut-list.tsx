@@ -33,7 +33,12 @@ export function ShortcutList() {
         </div>
       </dl>
       <label class="check">
-        <input type="checkbox" checked={areShortcutsOn.value} onInput={(event) => turnShortcuts(event.currentTarget.checked)} /> Enable single-key shortcuts
+        <input
+          type="checkbox"
+          checked={areShortcutsOn.value}
+          onInput={(event) => turnShortcuts(event.currentTarget.checked)}
+        />{" "}
+        Enable single-key shortcuts
       </label>
     </Dialog>
   );

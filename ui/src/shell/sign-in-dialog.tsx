@@ -46,8 +46,14 @@ function CurrentToken() {
               </>
             ),
             "Auth method": data.AuthMethod,
-            Policies: names((data.Policies ?? []).map((policy) => policy.Name), 8),
-            Roles: names((data.Roles ?? []).map((role) => role.Name), 8),
+            Policies: names(
+              (data.Policies ?? []).map((policy) => policy.Name),
+              8,
+            ),
+            Roles: names(
+              (data.Roles ?? []).map((role) => role.Name),
+              8,
+            ),
             Expires: data.ExpirationTime && <Time at={Date.parse(data.ExpirationTime)} />,
           }}
         />
@@ -90,11 +96,20 @@ function SignInForm() {
         <legend class="hidden">Sign-in method</legend>
         {(["token", "method"] as const).map((value) => (
           <label key={value}>
-            <input type="radio" name="way" checked={way === value} onInput={() => setWay(value)} /> {value === "token" ? "Token" : "Auth method"}
+            <input type="radio" name="way" checked={way === value} onInput={() => setWay(value)} />{" "}
+            {value === "token" ? "Token" : "Auth method"}
           </label>
         ))}
       </fieldset>
-      {way === "method" && <TextField label="Auth method" value={method} onInput={setMethod} isRequired hint="Its name, as in weft acl auth-method list" />}
+      {way === "method" && (
+        <TextField
+          label="Auth method"
+          value={method}
+          onInput={setMethod}
+          isRequired
+          hint="Its name, as in weft acl auth-method list"
+        />
+      )}
       <TextField
         label={way === "token" ? "Secret id of the token" : "Credential, such as a JSON Web Token"}
         type="password"
@@ -102,7 +117,11 @@ function SignInForm() {
         onInput={setSecret}
         isRequired={way === "token"}
         isFirst
-        hint={way === "token" ? "It is kept in this browser until you close its tabs." : "Leave it empty to log in at the identity provider."}
+        hint={
+          way === "token"
+            ? "It is kept in this browser until you close its tabs."
+            : "Leave it empty to log in at the identity provider."
+        }
       />
       {error && (
         <p class="bad" role="alert">

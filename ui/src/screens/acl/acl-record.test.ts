@@ -14,20 +14,42 @@ test("a right is added once, by its name", () => {
 
 test("records have a name for people, and a path", () => {
   assert.equal(titleOf({ AccessorID: "1f4c7a52-7f0e", Description: " " }), "Token 1f4c7a52");
-  assert.equal(titleOf({ ID: "b", AuthMethod: "ci", BindType: "templated-policy", BindName: "builtin/node", BindVars: { name: "n1" } }), "ci: template builtin/node n1");
+  assert.equal(
+    titleOf({
+      ID: "b",
+      AuthMethod: "ci",
+      BindType: "templated-policy",
+      BindName: "builtin/node",
+      BindVars: { name: "n1" },
+    }),
+    "ci: template builtin/node n1",
+  );
   assert.equal(recordPath(KINDS[3]!, "a b"), "/v1/acl/auth-method/a%20b");
   assert.equal(recordPath(KINDS[0]!), "/v1/acl/token");
 });
 
 test("a copy has neither ids nor secrets", () => {
-  const token = { AccessorID: "a", SecretID: "s", Description: "ci", Policies: [{ Name: "deploy" }], ExpirationTime: "2026-01-01T00:00:00Z", ModifyIndex: 9 };
+  const token = {
+    AccessorID: "a",
+    SecretID: "s",
+    Description: "ci",
+    Policies: [{ Name: "deploy" }],
+    ExpirationTime: "2026-01-01T00:00:00Z",
+    ModifyIndex: 9,
+  };
   assert.deepEqual(copyOf(token), { Description: "ci", Policies: [{ Name: "deploy" }] });
   // Slashes are in names of built-in policies alone.
   assert.equal(copyOf({ ID: "p", Name: "builtin/global-read-only" }).Name, "builtin-global-read-only-copy");
 });
 
 test("errors in rules have their line", () => {
-  const problem = rulesProblem('Failed to parse ACL rules: 2:11: Invalid service policy: "reed" is not an access level here');
-  assert.deepEqual(problem, { line: 2, column: 11, text: 'Invalid service policy: "reed" is not an access level here' });
+  const problem = rulesProblem(
+    'Failed to parse ACL rules: 2:11: Invalid service policy: "reed" is not an access level here',
+  );
+  assert.deepEqual(problem, {
+    line: 2,
+    column: 11,
+    text: 'Invalid service policy: "reed" is not an access level here',
+  });
   assert.equal(rulesProblem("No cluster leader"), undefined);
 });

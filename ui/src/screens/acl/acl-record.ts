@@ -59,27 +59,58 @@ export interface RecordKind {
 
 export const KINDS: readonly RecordKind[] = [
   { part: "tokens", title: "Tokens", noun: "token", empty: { title: "No tokens yet", command: "weft acl bootstrap" } },
-  { part: "policies", title: "Policies", noun: "policy", uses: [["tokens", "policy"], ["roles", "policy"]], empty: { title: "No policies yet", command: "weft acl policy create -name=deploy -rules=@deploy.hcl" } },
-  { part: "roles", title: "Roles", noun: "role", uses: [["tokens", "role"]], empty: { title: "No roles yet", text: "A role gives the same policies to several tokens.", command: "weft acl role create -name=ops -policy-name=deploy" } },
+  {
+    part: "policies",
+    title: "Policies",
+    noun: "policy",
+    uses: [
+      ["tokens", "policy"],
+      ["roles", "policy"],
+    ],
+    empty: { title: "No policies yet", command: "weft acl policy create -name=deploy -rules=@deploy.hcl" },
+  },
+  {
+    part: "roles",
+    title: "Roles",
+    noun: "role",
+    uses: [["tokens", "role"]],
+    empty: {
+      title: "No roles yet",
+      text: "A role gives the same policies to several tokens.",
+      command: "weft acl role create -name=ops -policy-name=deploy",
+    },
+  },
   {
     part: "auth-methods",
     title: "Auth methods",
     noun: "auth method",
-    uses: [["binding-rules", "authmethod"], ["tokens", "authmethod"]],
-    empty: { title: "No auth methods yet", text: "People and programs can log in with accounts that they already have.", command: "weft acl auth-method create -type=oidc -name=company -config=@company.json" },
+    uses: [
+      ["binding-rules", "authmethod"],
+      ["tokens", "authmethod"],
+    ],
+    empty: {
+      title: "No auth methods yet",
+      text: "People and programs can log in with accounts that they already have.",
+      command: "weft acl auth-method create -type=oidc -name=company -config=@company.json",
+    },
   },
   {
     part: "binding-rules",
     title: "Binding rules",
     noun: "binding rule",
-    empty: { title: "No binding rules yet", text: "They determine what a login may do. Without one, each login is refused.", command: "weft acl binding-rule create -method=company -bind-type=role -bind-name=ops" },
+    empty: {
+      title: "No binding rules yet",
+      text: "They determine what a login may do. Without one, each login is refused.",
+      command: "weft acl binding-rule create -method=company -bind-type=role -bind-name=ops",
+    },
   },
 ];
 
 export const idOf = (record: AclRecord) => record.AccessorID ?? record.ID ?? record.Name ?? "";
 
 /** Path of one record in the API; without an id, for a new one. */
-export const recordPath = ({ noun }: RecordKind, id = "") => url`/v1/acl/${noun.replace(" ", "-")}${{ encoded: id && "/" }}${id}`;
+export const recordPath = ({ noun }: RecordKind, id = "") =>
+  url`/v1/acl/${noun.replace(" ", "-")}${{ encoded: id && "/" }}${id}`;
 
 /** The name of a record for people. */
 export function titleOf(record: AclRecord): string {
@@ -104,7 +135,11 @@ function bindingText({ BindType, BindName, BindVars }: AclRecord): string {
 }
 
 export type GrantField = (typeof GRANTS)[number]["field"];
-type GivenGrant = RecordLink | { ServiceName: string } | { NodeName: string } | { TemplateName: string; TemplateVariables?: { name?: string; Name?: string } };
+type GivenGrant =
+  | RecordLink
+  | { ServiceName: string }
+  | { NodeName: string }
+  | { TemplateName: string; TemplateVariables?: { name?: string; Name?: string } };
 
 export function grantName(grant: GivenGrant): string {
   if ("ServiceName" in grant) return grant.ServiceName;
@@ -130,7 +165,10 @@ export function withGrant(record: AclRecord, field: GrantField, text: string): A
 
 /** What a token or role gives, such as `policy deploy, service web`. */
 export function grantsText(record: AclRecord): string {
-  return names(GRANTS.flatMap(({ field, noun }) => (record[field] ?? []).map((grant) => `${noun} ${grantName(grant)}`)), 4);
+  return names(
+    GRANTS.flatMap(({ field, noun }) => (record[field] ?? []).map((grant) => `${noun} ${grantName(grant)}`)),
+    4,
+  );
 }
 
 /** Fields that a copy does not take over. */
@@ -155,4 +193,5 @@ export function rulesProblem(message: string): RulesProblem | undefined {
 }
 
 /** Policies that are part of every cluster: their rules are fixed. */
-export const isBuiltIn = (record: AclRecord) => record.Rules !== undefined && (record.ID ?? "").startsWith("00000000-0000-0000-0000-0000000000");
+export const isBuiltIn = (record: AclRecord) =>
+  record.Rules !== undefined && (record.ID ?? "").startsWith("00000000-0000-0000-0000-0000000000");

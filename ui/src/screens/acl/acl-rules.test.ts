@@ -32,13 +32,18 @@ test("the most exact rule decides", () => {
     ["mesh", "", "read"],
     ["acl", "", ""],
   ];
-  for (const [resource, name, access] of cases) assert.equal(accessTo(rules, resource, name), access, `${resource} ${name}`);
+  for (const [resource, name, access] of cases)
+    assert.equal(accessTo(rules, resource, name), access, `${resource} ${name}`);
 });
 
 test("JSON has the same rules, and a denial in one policy is the strongest", () => {
-  const json = '{"service": [{"web": {"policy": "read"}}, {"api": {"policy": "write"}}], "key_prefix": {"": {"policy": "list"}}, "acl": "read"}';
+  const json =
+    '{"service": [{"web": {"policy": "read"}}, {"api": {"policy": "write"}}], "key_prefix": {"": {"policy": "list"}}, "acl": "read"}';
   const rules = mergeRules([json, 'service "api" { policy = "deny" }', 'service "web" { policy = "write" }']);
-  assert.deepEqual(["web", "api"].map((name) => accessTo(rules, "service", name)), ["write", "deny"]);
+  assert.deepEqual(
+    ["web", "api"].map((name) => accessTo(rules, "service", name)),
+    ["write", "deny"],
+  );
   assert.deepEqual([accessTo(rules, "key", "x"), accessTo(rules, "acl")], ["list", "read"]);
   assert.equal(accessTo(mergeRules([""], true), "service", "web"), "write");
 });
@@ -50,13 +55,22 @@ test("rights are sentences about what exists here", () => {
     Keys: "writes app/…; not app/license",
     Cluster: "reads operator, mesh and peering",
   });
-  assert.deepEqual(allowedHere(mergeRules(['service "new" { policy = "write" } node_prefix "" { policy = "write" } acl = "write" session_prefix "n" { policy = "write" }']), here), {
-    ACL: "writes tokens and policies, and so can get every right",
-    Services: "none of the 5 here",
-    Intentions: "none of the 5 here",
-    Nodes: "writes n1 and n2",
-    Sessions: "writes those of n…",
-  });
+  assert.deepEqual(
+    allowedHere(
+      mergeRules([
+        'service "new" { policy = "write" } node_prefix "" { policy = "write" } acl = "write" session_prefix "n" { policy = "write" }',
+      ]),
+      here,
+    ),
+    {
+      ACL: "writes tokens and policies, and so can get every right",
+      Services: "none of the 5 here",
+      Intentions: "none of the 5 here",
+      Nodes: "writes n1 and n2",
+      Sessions: "writes those of n…",
+    },
+  );
   // While rules are typed, they are often incomplete.
-  for (const text of ["service", 'service "web" {', "}}", '{"a":', "{ {"]) assert.deepEqual(allowedHere(mergeRules([text]), { services: [], nodes: [] }), {}, text);
+  for (const text of ["service", 'service "web" {', "}}", '{"a":', "{ {"])
+    assert.deepEqual(allowedHere(mergeRules([text]), { services: [], nodes: [] }), {}, text);
 });

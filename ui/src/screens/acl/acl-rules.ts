@@ -82,7 +82,11 @@ export function mergeRules(texts: readonly string[], isAllowedByDefault = false)
       }
       for (const [name, body] of value) {
         if (typeof body === "string") continue;
-        const setting = (wanted: string) => body.find(([name]) => name.toLowerCase() === wanted)?.[1].toString().toLowerCase();
+        const setting = (wanted: string) =>
+          body
+            .find(([name]) => name.toLowerCase() === wanted)?.[1]
+            .toString()
+            .toLowerCase();
         const label = (isExact(resource) ? name : name.toLowerCase()) + (kind.length > resource.length ? "*" : "");
         add(resource, label, setting("policy"));
         if (resource === "service") add("given intention", label, setting("intentions"));
@@ -109,7 +113,8 @@ export function accessTo(rules: MergedRules, resource: string, name = ""): strin
   const found = rules.get(resource);
   const wanted = isExact(resource) ? name : name.toLowerCase();
   let access = found?.get(wanted);
-  for (let length = wanted.length; access === undefined && length >= 0; length--) access = found?.get(`${wanted.slice(0, length)}*`);
+  for (let length = wanted.length; access === undefined && length >= 0; length--)
+    access = found?.get(`${wanted.slice(0, length)}*`);
   return access ?? "";
 }
 
@@ -124,7 +129,12 @@ export function allowedHere(rules: MergedRules, here: NamesHere): Record<string,
   const cluster = CLUSTER.map((resource) => [accessTo(rules, resource), resource] as const);
   const acl = accessTo(rules, "acl");
   const given = {
-    ACL: acl === "write" ? "writes tokens and policies, and so can get every right" : acl === "read" ? "reads tokens and policies" : "",
+    ACL:
+      acl === "write"
+        ? "writes tokens and policies, and so can get every right"
+        : acl === "read"
+          ? "reads tokens and policies"
+          : "",
     Services: countText(rules, "service", here.services),
     Intentions: countText(rules, "intention", here.services),
     Nodes: countText(rules, "node", here.nodes),
@@ -133,10 +143,12 @@ export function allowedHere(rules: MergedRules, here: NamesHere): Record<string,
     "Agent API": labelText(rules.get("agent"), "that of "),
     Events: labelText(rules.get("event")),
     Queries: labelText(rules.get("query")),
-    Cluster: ["write", "read"].flatMap((wanted) => {
-      const resources = cluster.filter(([access]) => access === wanted).map(([, resource]) => resource);
-      return resources.length > 0 ? [`${wanted}s ${names(resources, 4)}`] : [];
-    }).join(", "),
+    Cluster: ["write", "read"]
+      .flatMap((wanted) => {
+        const resources = cluster.filter(([access]) => access === wanted).map(([, resource]) => resource);
+        return resources.length > 0 ? [`${wanted}s ${names(resources, 4)}`] : [];
+      })
+      .join(", "),
   };
   return Object.fromEntries(Object.entries(given).filter(([, text]) => text !== ""));
 }
@@ -145,13 +157,18 @@ export function allowedHere(rules: MergedRules, here: NamesHere): Record<string,
 function countText(rules: MergedRules, resource: string, all: readonly string[]): string {
   const may = (access: RegExp) => all.filter((name) => access.test(accessTo(rules, resource, name)));
   const [read, written] = [may(/read|write/), may(/write/)];
-  const whole = (list: readonly string[]) => (list.length < all.length ? "" : all.length < 3 ? names(all) : `all ${all.length}`);
+  const whole = (list: readonly string[]) =>
+    list.length < all.length ? "" : all.length < 3 ? names(all) : `all ${all.length}`;
   if (written.length > 0 && written.length === all.length) return `writes ${whole(written)}`;
   const others = all.filter((name) => !read.includes(name));
   const except = others.length > 0 && others.length < 4 && read.length > others.length ? `, not ${names(others)}` : "";
-  const parts = [read.length > 0 && `reads ${whole(read) || `${read.length} of ${all.length}`}${except}`, written.length > 0 && `writes ${names(written)}`];
+  const parts = [
+    read.length > 0 && `reads ${whole(read) || `${read.length} of ${all.length}`}${except}`,
+    written.length > 0 && `writes ${names(written)}`,
+  ];
   // A rule for names that do not exist yet.
-  const isWaiting = read.length === 0 && [...(rules.get(resource)?.values() ?? [])].some((access) => /read|write/.test(access));
+  const isWaiting =
+    read.length === 0 && [...(rules.get(resource)?.values() ?? [])].some((access) => /read|write/.test(access));
   return isWaiting ? `none of the ${all.length} here` : parts.filter(Boolean).join("; ");
 }
 
@@ -159,9 +176,13 @@ function countText(rules: MergedRules, resource: string, all: readonly string[])
 function labelText(rules: ReadonlyMap<string, string> | undefined, before = ""): string {
   const labels = (wanted: string) => {
     const found = [...(rules ?? [])].filter(([, access]) => access === wanted).map(([label]) => label);
-    return found.map((label) => (label === "*" ? (rules?.size === 1 ? "all" : "all others") : before + label.replace(/\*$/, "…")));
+    return found.map((label) =>
+      label === "*" ? (rules?.size === 1 ? "all" : "all others") : before + label.replace(/\*$/, "…"),
+    );
   };
-  const parts = ["write", "list", "read"].flatMap((access) => (labels(access).length > 0 ? [`${access}s ${names(labels(access), 6)}`] : []));
+  const parts = ["write", "list", "read"].flatMap((access) =>
+    labels(access).length > 0 ? [`${access}s ${names(labels(access), 6)}`] : [],
+  );
   const denied = labels("deny");
   return parts.length > 0 ? [...parts, ...(denied.length > 0 ? [`not ${names(denied, 6)}`] : [])].join("; ") : "";
 }

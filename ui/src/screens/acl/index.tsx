@@ -37,7 +37,11 @@ function AclScreen({ parameters: { part, id } }: ScreenProps) {
     );
   }
   if (!kind) return null;
-  return id ? <RecordPage key={`${kind.part} ${id}`} kind={kind} id={id} /> : <RecordList key={kind.part} kind={kind} />;
+  return id ? (
+    <RecordPage key={`${kind.part} ${id}`} kind={kind} id={id} />
+  ) : (
+    <RecordList key={kind.part} kind={kind} />
+  );
 }
 
 function RecordList({ kind }: { kind: RecordKind }) {
@@ -78,8 +82,13 @@ const DETAILS: Record<RecordKind["part"], [title: string, text: (record: AclReco
 
 function RecordTable({ kind, records }: { kind: RecordKind; records: readonly AclRecord[] }) {
   const [title, detail] = DETAILS[kind.part];
-  const shown = useFilter(records, (record) => `${titleOf(record)} ${idOf(record)} ${detail(record)} ${record.Description ?? ""} ${record.AuthMethod ?? ""}`);
-  const by = (text: (record: AclRecord) => string) => (a: AclRecord, b: AclRecord) => text(a).localeCompare(text(b), "en", { numeric: true });
+  const shown = useFilter(
+    records,
+    (record) =>
+      `${titleOf(record)} ${idOf(record)} ${detail(record)} ${record.Description ?? ""} ${record.AuthMethod ?? ""}`,
+  );
+  const by = (text: (record: AclRecord) => string) => (a: AclRecord, b: AclRecord) =>
+    text(a).localeCompare(text(b), "en", { numeric: true });
   const columns: TableColumn<AclRecord>[] = [
     {
       id: "name",
@@ -88,7 +97,9 @@ function RecordTable({ kind, records }: { kind: RecordKind; records: readonly Ac
       compare: by(titleOf),
       cell: (record) => (
         <a href={link`acls/${kind.part}/${idOf(record)}`}>
-          {titleOf(record)} {record.AuthMethod && !record.BindType && <span class="soft">login by {record.AuthMethod}</span>} <span class="soft">{record.Type}</span>
+          {titleOf(record)}{" "}
+          {record.AuthMethod && !record.BindType && <span class="soft">login by {record.AuthMethod}</span>}{" "}
+          <span class="soft">{record.Type}</span>
         </a>
       ),
     },
@@ -97,8 +108,22 @@ function RecordTable({ kind, records }: { kind: RecordKind; records: readonly Ac
   if (kind.part === "tokens") {
     const time = (text: string | undefined) => (text ? <Time at={Date.parse(text)} /> : "–");
     columns.push(
-      { id: "created", title: "Created", width: "130px", from: "wide", compare: by((record) => record.CreateTime ?? ""), cell: (record) => time(record.CreateTime) },
-      { id: "expires", title: "Expires", width: "130px", from: "medium", compare: by((record) => record.ExpirationTime ?? "9"), cell: (record) => time(record.ExpirationTime) },
+      {
+        id: "created",
+        title: "Created",
+        width: "130px",
+        from: "wide",
+        compare: by((record) => record.CreateTime ?? ""),
+        cell: (record) => time(record.CreateTime),
+      },
+      {
+        id: "expires",
+        title: "Expires",
+        width: "130px",
+        from: "medium",
+        compare: by((record) => record.ExpirationTime ?? "9"),
+        cell: (record) => time(record.ExpirationTime),
+      },
     );
   }
   return (

@@ -6,7 +6,16 @@ import { JsonEditor } from "../../components/json-editor";
 import { link } from "../../core/router";
 import { settings } from "../../core/settings";
 import { useResource } from "../../core/resource";
-import { GRANTS, grantName, isBuiltIn, withGrant, type AclRecord, type GrantField, type RecordKind, type RulesProblem } from "./acl-record";
+import {
+  GRANTS,
+  grantName,
+  isBuiltIn,
+  withGrant,
+  type AclRecord,
+  type GrantField,
+  type RecordKind,
+  type RulesProblem,
+} from "./acl-record";
 import { RulesField } from "./rules-field";
 
 /** What the form of a record changes: its fields, and text that is not part of it yet. */
@@ -34,20 +43,51 @@ export function RecordForm({ kind: { part }, record, isNew, change, problem }: R
   );
   return (
     <>
-      {part !== "tokens" && part !== "binding-rules" && (isNew || part !== "auth-methods") && text("Name", "Name", isNew ? "Letters, digits, - and _" : undefined)}
+      {part !== "tokens" &&
+        part !== "binding-rules" &&
+        (isNew || part !== "auth-methods") &&
+        text("Name", "Name", isNew ? "Letters, digits, - and _" : undefined)}
       {text("Description")}
-      {part === "policies" && <RulesField text={record.Rules ?? ""} onInput={(Rules) => change({ Rules })} isReadOnly={isBuiltIn(record)} problem={problem} />}
-      {(part === "tokens" || part === "roles") && <GrantsField record={record} change={change} hasRoles={part === "tokens"} />}
+      {part === "policies" && (
+        <RulesField
+          text={record.Rules ?? ""}
+          onInput={(Rules) => change({ Rules })}
+          isReadOnly={isBuiltIn(record)}
+          problem={problem}
+        />
+      )}
+      {(part === "tokens" || part === "roles") && (
+        <GrantsField record={record} change={change} hasRoles={part === "tokens"} />
+      )}
       {part === "tokens" && isNew && (
         <Choice
           label="Expires"
           value={record.ExpirationTTL ?? ""}
           onInput={(ExpirationTTL) => change({ ExpirationTTL })}
-          options={[{ value: "", label: "never" }, { value: "1h", label: "after an hour" }, { value: "8h", label: "after 8 hours" }, { value: "24h", label: "after a day" }]}
+          options={[
+            { value: "", label: "never" },
+            { value: "1h", label: "after an hour" },
+            { value: "8h", label: "after 8 hours" },
+            { value: "24h", label: "after a day" },
+          ]}
         />
       )}
-      {part === "auth-methods" && <MethodFields record={record} isNew={isNew} change={change} lifetime={text("MaxTokenTTL", "Tokens expire after", "Such as 8h; at most 24h")} />}
-      {part === "binding-rules" && <BindingFields record={record} isNew={isNew} change={change} selector={text("Selector", "For logins with", "Such as value.team == ops; empty: all")} />}
+      {part === "auth-methods" && (
+        <MethodFields
+          record={record}
+          isNew={isNew}
+          change={change}
+          lifetime={text("MaxTokenTTL", "Tokens expire after", "Such as 8h; at most 24h")}
+        />
+      )}
+      {part === "binding-rules" && (
+        <BindingFields
+          record={record}
+          isNew={isNew}
+          change={change}
+          selector={text("Selector", "For logins with", "Such as value.team == ops; empty: all")}
+        />
+      )}
     </>
   );
 }
@@ -71,7 +111,12 @@ function GrantsField({ record, change, hasRoles }: PartFormProps & { hasRoles: b
               <li key={`${noun} ${name}`}>
                 <span class="soft">{noun}</span>
                 {id ? <a href={link`acls/${field.toLowerCase()}/${id}`}>{name}</a> : <b>{name}</b>}
-                <button type="button" class="plain" aria-label={`Remove ${noun} ${name}`} onClick={() => change({ [field]: record[field]?.filter((other) => other !== grant) })}>
+                <button
+                  type="button"
+                  class="plain"
+                  aria-label={`Remove ${noun} ${name}`}
+                  onClick={() => change({ [field]: record[field]?.filter((other) => other !== grant) })}
+                >
                   Remove
                 </button>
               </li>
@@ -85,7 +130,12 @@ function GrantsField({ record, change, hasRoles }: PartFormProps & { hasRoles: b
           change({ ...withGrant(record, field, text), pending: { field, text: "" } });
         }}
       >
-        <Choice label="Kind" value={field} onInput={(field) => change({ pending: { field: field as GrantField, text } })} options={kinds.map(({ field, noun }) => ({ value: field, label: noun }))} />
+        <Choice
+          label="Kind"
+          value={field}
+          onInput={(field) => change({ pending: { field: field as GrantField, text } })}
+          options={kinds.map(({ field, noun }) => ({ value: field, label: noun }))}
+        />
         <TextField label="Name" value={text} onInput={(text) => change({ pending: { field, text } })} options={names} />
         <button type="submit" class="button">
           Add
@@ -114,34 +164,87 @@ const callback = () => `${window.location.origin}${settings.contentPath}oidc/cal
 
 /** What each type of auth method needs at least. */
 const CONFIGS: Record<string, () => unknown> = {
-  oidc: () => ({ OIDCDiscoveryURL: "", OIDCClientID: "", OIDCClientSecret: "", AllowedRedirectURIs: [callback()], ClaimMappings: { team: "team" } }),
+  oidc: () => ({
+    OIDCDiscoveryURL: "",
+    OIDCClientID: "",
+    OIDCClientSecret: "",
+    AllowedRedirectURIs: [callback()],
+    ClaimMappings: { team: "team" },
+  }),
   jwt: () => ({ JWKSURL: "", BoundAudiences: [""], ClaimMappings: { project: "project" } }),
   kubernetes: () => ({ Host: "", CACert: "", ServiceAccountJWT: "" }),
 };
 
-export const configText = (record: RecordChanges) => record.configText ?? prettyJson(record.Config ?? CONFIGS[record.Type ?? "oidc"]?.());
+export const configText = (record: RecordChanges) =>
+  record.configText ?? prettyJson(record.Config ?? CONFIGS[record.Type ?? "oidc"]?.());
 
-function MethodFields({ record, isNew, change, lifetime }: PartFormProps & { isNew: boolean; lifetime: ComponentChildren }) {
+function MethodFields({
+  record,
+  isNew,
+  change,
+  lifetime,
+}: PartFormProps & { isNew: boolean; lifetime: ComponentChildren }) {
   return (
     <>
-      {isNew && <Choice label="Type" value={record.Type ?? "oidc"} onInput={(Type) => change({ Type })} options={options(Object.keys(CONFIGS))} />}
+      {isNew && (
+        <Choice
+          label="Type"
+          value={record.Type ?? "oidc"}
+          onInput={(Type) => change({ Type })}
+          options={options(Object.keys(CONFIGS))}
+        />
+      )}
       {lifetime}
-      <JsonEditor label="Configuration" text={configText(record)} onInput={(configText) => change({ configText })} rows={12} />
+      <JsonEditor
+        label="Configuration"
+        text={configText(record)}
+        onInput={(configText) => change({ configText })}
+        rows={12}
+      />
     </>
   );
 }
 
-function BindingFields({ record, isNew, change, selector }: PartFormProps & { isNew: boolean; selector: ComponentChildren }) {
+function BindingFields({
+  record,
+  isNew,
+  change,
+  selector,
+}: PartFormProps & { isNew: boolean; selector: ComponentChildren }) {
   const methods = useNames("/v1/acl/auth-methods");
   const type = record.BindType ?? "role";
   const names = useNames(GRANTS.find((grant) => grant.bindType === type)?.list);
   return (
     <>
-      {isNew && <Choice label="Auth method" value={record.AuthMethod ?? ""} onInput={(AuthMethod) => change({ AuthMethod })} options={[{ value: "", label: "Choose one" }, ...options(methods)]} />}
+      {isNew && (
+        <Choice
+          label="Auth method"
+          value={record.AuthMethod ?? ""}
+          onInput={(AuthMethod) => change({ AuthMethod })}
+          options={[{ value: "", label: "Choose one" }, ...options(methods)]}
+        />
+      )}
       {selector}
-      <Choice label="Gives the rights of a" value={type} onInput={(BindType) => change({ BindType })} options={GRANTS.map(({ bindType, noun }) => ({ value: bindType, label: noun }))} />
-      <TextField label="With the name" value={record.BindName ?? ""} onInput={(BindName) => change({ BindName })} options={names} hint="It may have values of the login, as in ${value.team}" />
-      {type === "templated-policy" && <TextField label="Name in the template" value={record.BindVars?.Name ?? record.BindVars?.name ?? ""} onInput={(Name) => change({ BindVars: { Name } })} />}
+      <Choice
+        label="Gives the rights of a"
+        value={type}
+        onInput={(BindType) => change({ BindType })}
+        options={GRANTS.map(({ bindType, noun }) => ({ value: bindType, label: noun }))}
+      />
+      <TextField
+        label="With the name"
+        value={record.BindName ?? ""}
+        onInput={(BindName) => change({ BindName })}
+        options={names}
+        hint="It may have values of the login, as in ${value.team}"
+      />
+      {type === "templated-policy" && (
+        <TextField
+          label="Name in the template"
+          value={record.BindVars?.Name ?? record.BindVars?.name ?? ""}
+          onInput={(Name) => change({ BindVars: { Name } })}
+        />
+      )}
     </>
   );
 }

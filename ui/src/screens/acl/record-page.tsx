@@ -17,7 +17,18 @@ import { useWrite } from "../../core/use-write";
 import { useOwnToken } from "../../shell/token-name";
 import { LostRace } from "../kv/lost-race";
 import { useUnsavedEditor } from "../kv/unsaved-editor";
-import { copyOf, idOf, isBuiltIn, KINDS, recordPath, rulesProblem, titleOf, withGrant, type AclRecord, type RecordKind } from "./acl-record";
+import {
+  copyOf,
+  idOf,
+  isBuiltIn,
+  KINDS,
+  recordPath,
+  rulesProblem,
+  titleOf,
+  withGrant,
+  type AclRecord,
+  type RecordKind,
+} from "./acl-record";
 import { AllowedHere } from "./allowed-here";
 import { newSecret } from "./new-secret";
 import { configText, RecordForm, type RecordChanges } from "./record-forms";
@@ -30,7 +41,8 @@ export function RecordPage({ kind, id }: { kind: RecordKind; id: string }) {
   const source = isNew ? (address.value.query.get("from") ?? "") : id;
   const found = useResource<AclRecord>(source ? recordPath(kind, source) : undefined, isNew ? [] : ["acl"]);
   // The agent refuses unknown tokens as it does unknown secrets.
-  const error = found.error?.reason === "acl.token.unknown" ? { ...found.error, kind: "not-found" as const } : found.error;
+  const error =
+    found.error?.reason === "acl.token.unknown" ? { ...found.error, kind: "not-found" as const } : found.error;
   const method = address.value.query.get("method");
   const blank: AclRecord = method ? { AuthMethod: method } : {};
   const record = source ? found.data && (isNew ? copyOf(found.data) : found.data) : blank;
@@ -50,7 +62,10 @@ export function RecordPage({ kind, id }: { kind: RecordKind; id: string }) {
       }
     >
       {newSecret.value?.accessor === id && <SecretMessage secret={newSecret.value.secret} />}
-      <LoadedData of={{ ...found, error, data: record }} empty={{ title: `There is no such ${kind.noun}`, text: "Perhaps it was deleted, or has expired." }}>
+      <LoadedData
+        of={{ ...found, error, data: record }}
+        empty={{ title: `There is no such ${kind.noun}`, text: "Perhaps it was deleted, or has expired." }}
+      >
         {(record) => <RecordEditor kind={kind} record={record} isNew={isNew} reload={found.reload} />}
       </LoadedData>
     </Page>
@@ -63,7 +78,14 @@ function SecretMessage({ secret }: { secret: string }) {
       <h2>Save this secret now: it is never shown again</h2>
       <p>Programs send it with each request. weft keeps only its hash.</p>
       <p>
-        <input readOnly aria-label="Secret id" value={secret} size={38} onFocus={(event) => event.currentTarget.select()} /> <CopyButton text={secret} />
+        <input
+          readOnly
+          aria-label="Secret id"
+          value={secret}
+          size={38}
+          onFocus={(event) => event.currentTarget.select()}
+        />{" "}
+        <CopyButton text={secret} />
       </p>
       <button type="button" class="button" onClick={() => (newSecret.value = undefined)}>
         I have saved it
@@ -144,14 +166,25 @@ function RecordEditor({ kind, record: loaded, isNew, reload }: RecordEditorProps
     leave(list);
   };
 
-  const content = (record: AclRecord) => JSON.stringify({ ...bodyOf(kind, record, configText(record)), Hash: undefined, ModifyIndex: undefined }, null, 2).replaceAll("\\n", "\n");
+  const content = (record: AclRecord) =>
+    JSON.stringify(
+      { ...bodyOf(kind, record, configText(record)), Hash: undefined, ModifyIndex: undefined },
+      null,
+      2,
+    ).replaceAll("\\n", "\n");
   const isInvalid = kind.part === "auth-methods" && jsonProblem(configText(shown)) !== undefined;
   return (
     <div class="acl-parts">
       <div>
         <RecordForm kind={kind} record={shown} isNew={isNew} change={change} problem={problem} />
         {isBehind ? (
-          <LostRace noun={kind.noun} theirs={content(record)} mine={content(shown)} onKeep={() => setBase(record.ModifyIndex)} onDiscard={() => setChanges({})} />
+          <LostRace
+            noun={kind.noun}
+            theirs={content(record)}
+            mine={content(shown)}
+            onKeep={() => setBase(record.ModifyIndex)}
+            onDiscard={() => setChanges({})}
+          />
         ) : (
           <>
             {write.error && !problem && <ErrorMessage error={write.error} onLook={() => void navigate(list)} />}
@@ -160,7 +193,12 @@ function RecordEditor({ kind, record: loaded, isNew, reload }: RecordEditorProps
                 <MissingRightNote missing={missing} />
               ) : (
                 <>
-                  <button type="button" class="button primary" disabled={write.isBusy || isInvalid || !(isNew || isChanged)} onClick={() => void save()}>
+                  <button
+                    type="button"
+                    class="button primary"
+                    disabled={write.isBusy || isInvalid || !(isNew || isChanged)}
+                    onClick={() => void save()}
+                  >
                     {isNew ? `Create ${kind.noun}` : "Save"}
                   </button>
                   {!isNew && id !== ANONYMOUS && !isBuiltIn(record) && (
@@ -186,7 +224,8 @@ function RecordEditor({ kind, record: loaded, isNew, reload }: RecordEditorProps
 /** What is sent to the agent. */
 function bodyOf({ part }: RecordKind, { pending, ...record }: RecordChanges, config: string): AclRecord {
   const body = { ...(pending ? withGrant(record, pending.field, pending.text) : record), configText: undefined };
-  if (part === "auth-methods") return { Type: "oidc", ...body, Config: jsonProblem(config) ? config : JSON.parse(config) };
+  if (part === "auth-methods")
+    return { Type: "oidc", ...body, Config: jsonProblem(config) ? config : JSON.parse(config) };
   if (part !== "binding-rules") return body;
   const { BindVars, ...rule } = { BindType: "role", ...body };
   return rule.BindType === "templated-policy" ? { ...rule, BindVars } : rule;
@@ -200,7 +239,9 @@ interface DependentRecord {
 /** The records that depend on another one. */
 function useDependents({ uses = [] }: RecordKind, id: string): DependentRecord[] {
   const useList = ([part, parameter]: readonly [string, string] = ["", ""]) => {
-    const { data } = useResource<AclRecord[]>(id && part ? url`/v1/acl/${part}?${parameter}=${id}` : undefined, ["acl"]);
+    const { data } = useResource<AclRecord[]>(id && part ? url`/v1/acl/${part}?${parameter}=${id}` : undefined, [
+      "acl",
+    ]);
     return (data ?? []).map((record) => ({ kind: KINDS.find((kind) => kind.part === part), record }));
   };
   return [...useList(uses[0]), ...useList(uses[1])];
@@ -221,7 +262,9 @@ function RecordUse({ kind, id, dependents }: { kind: RecordKind; id: string; dep
         )
       }
     >
-      {dependents.length === 0 && <p class="soft">{isMethod ? "Nothing: without a binding rule, each login is refused." : "Nothing"}</p>}
+      {dependents.length === 0 && (
+        <p class="soft">{isMethod ? "Nothing: without a binding rule, each login is refused." : "Nothing"}</p>
+      )}
       <ul class="acl-list">
         {dependents.slice(0, DEPENDENTS_MAX).map(({ kind, record }) => (
           <li key={idOf(record)}>
@@ -240,7 +283,13 @@ function TokenFacts({ record }: { record: AclRecord }) {
   const expanded = useResource<AclRecord>(url`/v1/acl/token/${id}?expanded`, ["acl"]).data;
   return (
     <>
-      {expanded && <AllowedHere rules={(expanded.ExpandedPolicies ?? []).filter((policy) => policy.Datacenters?.includes(datacenter) ?? true).map((policy) => policy.Rules ?? "")} />}
+      {expanded && (
+        <AllowedHere
+          rules={(expanded.ExpandedPolicies ?? [])
+            .filter((policy) => policy.Datacenters?.includes(datacenter) ?? true)
+            .map((policy) => policy.Rules ?? "")}
+        />
+      )}
       <Section title="Token">
         <ValueList
           values={{
@@ -251,7 +300,9 @@ function TokenFacts({ record }: { record: AclRecord }) {
             ),
             Created: record.CreateTime && <Time at={Date.parse(record.CreateTime)} />,
             Expires: record.ExpirationTime ? <Time at={Date.parse(record.ExpirationTime)} /> : "never",
-            "Login by": record.AuthMethod && <a href={link`acls/auth-methods/${record.AuthMethod}`}>{record.AuthMethod}</a>,
+            "Login by": record.AuthMethod && (
+              <a href={link`acls/auth-methods/${record.AuthMethod}`}>{record.AuthMethod}</a>
+            ),
             Valid: record.Local ? `only in ${datacenter}` : "",
             Used: id === ANONYMOUS ? "by requests without a token" : "",
           }}

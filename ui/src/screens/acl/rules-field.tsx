@@ -23,7 +23,14 @@ export function RulesField({ text, onInput, isReadOnly, problem }: RulesFieldPro
   };
   return (
     <div ref={frame} class="acl-rules">
-      <JsonEditor label="Rules" text={text} onInput={onInput} isPlain isReadOnly={isReadOnly} rows={Math.min(24, Math.max(10, text.split("\n").length + 1))} />
+      <JsonEditor
+        label="Rules"
+        text={text}
+        onInput={onInput}
+        isPlain
+        isReadOnly={isReadOnly}
+        rows={Math.min(24, Math.max(10, text.split("\n").length + 1))}
+      />
       {problem && (
         <p class="bad" role="alert">
           <button type="button" class="plain" onClick={() => goToProblem(problem)}>

@@ -12,11 +12,20 @@ import { useMissingRight } from "../../core/rights";
 import { link } from "../../core/router";
 import { useWrite } from "../../core/use-write";
 import { parseDuration } from "../certificates/leaf-certificates";
-import { canaryMark, canaryText, isActive, waitText, type CanaryCounts, type CanaryFigures, type CanaryStatus } from "./canary-status";
+import {
+  canaryMark,
+  canaryText,
+  isActive,
+  waitText,
+  type CanaryCounts,
+  type CanaryFigures,
+  type CanaryStatus,
+} from "./canary-status";
 import "./canary.css";
 
 /** All canaries that the token may read, also those that have ended. */
-export const useCanaries = () => useResource<CanaryStatus[]>("/v1/canaries", ["config"], { atMostEveryMillis: 2_000 }).data ?? [];
+export const useCanaries = () =>
+  useResource<CanaryStatus[]>("/v1/canaries", ["config"], { atMostEveryMillis: 2_000 }).data ?? [];
 
 /** Tells that a canary sets the shares of this service, or has left them as they are. */
 export function CanaryNotice({ service }: { service: string }) {
@@ -25,7 +34,10 @@ export function CanaryNotice({ service }: { service: string }) {
   return (
     <p class="banner quiet canary-notice">
       <span>
-        <a href={link`services/${service}/canary`}>{isActive(canary) ? "A canary sets these shares" : "The last canary"}</a>. {canaryText(canary)}.
+        <a href={link`services/${service}/canary`}>
+          {isActive(canary) ? "A canary sets these shares" : "The last canary"}
+        </a>
+        . {canaryText(canary)}.
       </span>
     </p>
   );
@@ -35,7 +47,14 @@ export function CanaryNotice({ service }: { service: string }) {
 export function CanaryDetails({ service }: { service: string }) {
   const status = useResource<CanaryStatus>(url`/v1/canary/status/${service}`, ["config", "traffic"]);
   return (
-    <LoadedData of={status} empty={{ title: `${service} has no canary`, text: "A canary gives a new version a rising share of the requests.", command: `weft canary start ${service} -to=v2` }}>
+    <LoadedData
+      of={status}
+      empty={{
+        title: `${service} has no canary`,
+        text: "A canary gives a new version a rising share of the requests.",
+        command: `weft canary start ${service} -to=v2`,
+      }}
+    >
       {(canary) => (
         <>
           <div class="canary-verdict">
@@ -50,7 +69,9 @@ export function CanaryDetails({ service }: { service: string }) {
             <ValueList
               values={{
                 Errors: `at most ${canary.MaxErrors} %`,
-                "99th percentile": canary.MaxLatency ? `at most ${canary.MaxLatency}` : `compared with ${canary.Baseline}`,
+                "99th percentile": canary.MaxLatency
+                  ? `at most ${canary.MaxLatency}`
+                  : `compared with ${canary.Baseline}`,
                 "Each step": `${duration(parseDuration(canary.Every))}, and at least ${count(canary.MinRequests, "request")}`,
                 Started: canary.StartedAt && <Time at={Date.parse(canary.StartedAt)} />,
                 Ended: canary.EndedAt && <Time at={Date.parse(canary.EndedAt)} />,
@@ -63,11 +84,22 @@ export function CanaryDetails({ service }: { service: string }) {
   );
 }
 
-function AbortButton({ canary: { Service, Version, Baseline }, onChanged }: { canary: CanaryStatus; onChanged: () => void }) {
+function AbortButton({
+  canary: { Service, Version, Baseline },
+  onChanged,
+}: {
+  canary: CanaryStatus;
+  onChanged: () => void;
+}) {
   const write = useWrite<CanaryStatus>();
   const missing = useMissingRight("service:write", Service);
   const abort = async () => {
-    const isSure = await ask({ title: `Abort the canary of ${Service}?`, text: `All requests return to ${Baseline}, and ${Version} gets none. You can start another canary later.`, yes: "Abort", isDangerous: true });
+    const isSure = await ask({
+      title: `Abort the canary of ${Service}?`,
+      text: `All requests return to ${Baseline}, and ${Version} gets none. You can start another canary later.`,
+      yes: "Abort",
+      isDangerous: true,
+    });
     if (!isSure || !(await write.run("PUT", url`/v1/canary/abort/${Service}`)).ok) return;
     notify(`The canary of ${Service} is aborted.`);
     onChanged();
@@ -100,10 +132,24 @@ function StepTable({ canary }: { canary: CanaryStatus }) {
     const passed = canary.Checks.find((check) => check.Share === share);
     const step = index + 1;
     if (step === canary.Step) return { step, share, outcome: canary.State, counts: canary.Current ?? passed };
-    return { step, share, outcome: step > canary.Step ? (isActive(canary) ? "to come" : "not reached") : passed ? "passed" : "promoted", counts: passed };
+    return {
+      step,
+      share,
+      outcome: step > canary.Step ? (isActive(canary) ? "to come" : "not reached") : passed ? "passed" : "promoted",
+      counts: passed,
+    };
   });
   const columns: TableColumn<StepRow>[] = [
-    { id: "step", title: "Steps", width: "24%", cell: ({ step, share, outcome }) => <>{share} % {step === canary.Step ? <b>{outcome}</b> : <span class="soft">{outcome}</span>}</> },
+    {
+      id: "step",
+      title: "Steps",
+      width: "24%",
+      cell: ({ step, share, outcome }) => (
+        <>
+          {share} % {step === canary.Step ? <b>{outcome}</b> : <span class="soft">{outcome}</span>}
+        </>
+      ),
+    },
     { id: "new", title: canary.Version, cell: ({ counts }) => <Figures of={counts?.New} /> },
     { id: "present", title: canary.Baseline, cell: ({ counts }) => <Figures of={counts?.Present} /> },
   ];
@@ -116,7 +162,8 @@ function Figures({ of: figures }: { of: CanaryFigures | undefined }) {
   if (Requests === 0) return <>no requests counted</>;
   return (
     <span class="canary-figures">
-      <span>{count(Requests, "request")},</span> <span>{percent(Errors / Requests)} errors,</span> <span>p99 {latency(P99Millis)}</span>
+      <span>{count(Requests, "request")},</span> <span>{percent(Errors / Requests)} errors,</span>{" "}
+      <span>p99 {latency(P99Millis)}</span>
     </span>
   );
 }

@@ -29,7 +29,10 @@ export interface CaReport {
 function CertificatesScreen() {
   // Agents learn of a new root soon; nothing announces it to pages.
   const roots = useResource<TrustedRoots>("/v1/connect/ca/roots", ["leader", "proxies"], { atMostEveryMillis: 15_000 });
-  const gateways = useResource<ProxyReport>("/v1/internal/ui/proxies", ["proxies"]).data?.Proxies.filter((proxy) => proxy.Certificates?.length) ?? [];
+  const gateways =
+    useResource<ProxyReport>("/v1/internal/ui/proxies", ["proxies"]).data?.Proxies.filter(
+      (proxy) => proxy.Certificates?.length,
+    ) ?? [];
   const [isRotating, setRotating] = useState(false);
   const missing = useMissingRight("operator:write");
   return (
@@ -95,8 +98,22 @@ function RootTable({ roots, onChanged }: { roots: readonly TrustedRoot[]; onChan
         </>
       ),
     },
-    { id: "state", title: "State", cell: (root) => <StatusMark status={root.Active ? "passing" : "unknown"}>{root.Active ? "signs new certificates" : `trusted, replaced ${moment(Date.parse(root.RotatedOutAt ?? ""))}`}</StatusMark> },
-    { id: "until", title: "Valid until", width: "120px", from: "medium", cell: (root) => <Time at={Date.parse(root.NotAfter)} /> },
+    {
+      id: "state",
+      title: "State",
+      cell: (root) => (
+        <StatusMark status={root.Active ? "passing" : "unknown"}>
+          {root.Active ? "signs new certificates" : `trusted, replaced ${moment(Date.parse(root.RotatedOutAt ?? ""))}`}
+        </StatusMark>
+      ),
+    },
+    {
+      id: "until",
+      title: "Valid until",
+      width: "120px",
+      from: "medium",
+      cell: (root) => <Time at={Date.parse(root.NotAfter)} />,
+    },
     {
       id: "action",
       title: <span class="hidden">Action</span>,
@@ -110,10 +127,19 @@ function RootTable({ roots, onChanged }: { roots: readonly TrustedRoot[]; onChan
         ),
     },
   ];
-  const shown = [...roots].sort((a, b) => Number(b.Active) - Number(a.Active) || Date.parse(b.NotBefore) - Date.parse(a.NotBefore));
+  const shown = [...roots].sort(
+    (a, b) => Number(b.Active) - Number(a.Active) || Date.parse(b.NotBefore) - Date.parse(a.NotBefore),
+  );
   return (
     <>
-      <DataTable caption="Root certificates" columns={columns} rows={shown} rowKey={(root) => root.ID} sortParameter="roots" class="certificate-roots" />
+      <DataTable
+        caption="Root certificates"
+        columns={columns}
+        rows={shown}
+        rowKey={(root) => root.ID}
+        sortParameter="roots"
+        class="certificate-roots"
+      />
       {write.error && <ErrorMessage error={write.error} onLook={onChanged} />}
     </>
   );

@@ -7,15 +7,31 @@ import { leafCertificates, leafState, parseDuration, type LeafCertificate } from
 const HOUR = 3_600_000;
 
 test("certificates in use replace what the leader knows, and the soonest expiry comes first", () => {
-  const issued = (Node: string, Service: string, SerialNumber: string) => ({ Node, Service, SerialNumber, ValidBefore: new Date(72 * HOUR).toISOString(), RootID: "a1" });
+  const issued = (Node: string, Service: string, SerialNumber: string) => ({
+    Node,
+    Service,
+    SerialNumber,
+    ValidBefore: new Date(72 * HOUR).toISOString(),
+    RootID: "a1",
+  });
   const proxies = [
     { Node: "n1", Service: "web", LeafSerial: "5d", LeafExpiresMillis: 72 * HOUR },
     { Node: "n2", Service: "web", LeafSerial: "old", LeafExpiresMillis: 30 * HOUR },
     { Node: "n2", Service: "api", LeafSerial: "", LeafExpiresMillis: 0 },
     { Node: "n3", Service: "mesh-gateway", LeafSerial: "" },
   ] as ObservedProxy[];
-  const rows = leafCertificates(proxies, { Since: "", Leaves: [issued("n1", "web", "5d"), issued("n2", "web", "new"), issued("n3", "native", "77")] });
-  assert.deepEqual(rows.map((row) => [row.node, row.service, row.rootId, row.isUsed]), [["n2", "web", "", true], ["n3", "native", "a1", false], ["n1", "web", "a1", true]]);
+  const rows = leafCertificates(proxies, {
+    Since: "",
+    Leaves: [issued("n1", "web", "5d"), issued("n2", "web", "new"), issued("n3", "native", "77")],
+  });
+  assert.deepEqual(
+    rows.map((row) => [row.node, row.service, row.rootId, row.isUsed]),
+    [
+      ["n2", "web", "", true],
+      ["n3", "native", "a1", false],
+      ["n1", "web", "a1", true],
+    ],
+  );
 });
 
 test("a certificate that is not renewed in time is noticed", () => {

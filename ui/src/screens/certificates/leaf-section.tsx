@@ -13,7 +13,14 @@ import { keyIn } from "../../core/service-name";
 import { useWrite } from "../../core/use-write";
 import type { ProxyReport } from "../../data/observations";
 import type { CaReport } from "./index";
-import { leafCertificates, leafState, parseDuration, type IssuedLeaves, type LeafCertificate, type TrustedRoots } from "./leaf-certificates";
+import {
+  leafCertificates,
+  leafState,
+  parseDuration,
+  type IssuedLeaves,
+  type LeafCertificate,
+  type TrustedRoots,
+} from "./leaf-certificates";
 
 const DEFAULT_LIFETIME = "72h";
 
@@ -28,19 +35,32 @@ export function LeafSection({ roots, onChanged }: { roots: TrustedRoots; onChang
     onChanged();
   };
   return (
-    <Section title="Certificates of services" aside={rows.length > 0 && <span class="soft">Valid for {duration(lifetime)}; agents renew them before half of that</span>}>
+    <Section
+      title="Certificates of services"
+      aside={
+        rows.length > 0 && (
+          <span class="soft">Valid for {duration(lifetime)}; agents renew them before half of that</span>
+        )
+      }
+    >
       <LoadedData of={proxies}>
         {() =>
           rows.length > 0 ? (
             <LeafTable rows={rows} lifetime={lifetime} activeRoot={roots.ActiveRootID} onChanged={reload} />
           ) : (
-            <EmptyList info={proxies.info} title="No certificates yet" text="Each service with connect { sidecar_service {} } gets one." command="weft services register web.hcl" />
+            <EmptyList
+              info={proxies.info}
+              title="No certificates yet"
+              text="Each service with connect { sidecar_service {} } gets one."
+              command="weft services register web.hcl"
+            />
           )
         }
       </LoadedData>
       {(roots.CutOffs ?? []).map((cut) => (
         <p key={cut.SpiffeID} class="soft">
-          Certificates of {keyIn(/\/ns\/([^/]+)/.exec(cut.SpiffeID)?.[1], cut.SpiffeID.split("/").at(-1) ?? "")} that were issued before {moment(cut.NotIssuedBefore)} are refused.
+          Certificates of {keyIn(/\/ns\/([^/]+)/.exec(cut.SpiffeID)?.[1], cut.SpiffeID.split("/").at(-1) ?? "")} that
+          were issued before {moment(cut.NotIssuedBefore)} are refused.
         </p>
       ))}
     </Section>
@@ -71,10 +91,35 @@ function LeafTable({ rows, lifetime, activeRoot, onChanged }: LeafTableProps) {
     onChanged();
   };
   const columns: TableColumn<LeafCertificate>[] = [
-    { id: "service", title: "Service", width: "24%", compare: (a, b) => a.service.localeCompare(b.service), cell: (row) => <a href={link`services/${row.service}`}>{row.service}</a> },
-    { id: "expires", title: "Expires in", width: "34%", compare: (a, b) => a.expiresMillis - b.expiresMillis, cell: (row) => <LeafLife row={row} lifetime={lifetime} /> },
-    { id: "node", title: "Node", compare: (a, b) => a.node.localeCompare(b.node, "en", { numeric: true }), cell: (row) => <a href={link`nodes/${row.node}`}>{row.node}</a> },
-    { id: "root", title: "Root", from: "wide", width: "110px", cell: (row) => <span class="soft">{row.rootId === "" ? "" : row.rootId === activeRoot ? "active" : "replaced"}</span> },
+    {
+      id: "service",
+      title: "Service",
+      width: "24%",
+      compare: (a, b) => a.service.localeCompare(b.service),
+      cell: (row) => <a href={link`services/${row.service}`}>{row.service}</a>,
+    },
+    {
+      id: "expires",
+      title: "Expires in",
+      width: "34%",
+      compare: (a, b) => a.expiresMillis - b.expiresMillis,
+      cell: (row) => <LeafLife row={row} lifetime={lifetime} />,
+    },
+    {
+      id: "node",
+      title: "Node",
+      compare: (a, b) => a.node.localeCompare(b.node, "en", { numeric: true }),
+      cell: (row) => <a href={link`nodes/${row.node}`}>{row.node}</a>,
+    },
+    {
+      id: "root",
+      title: "Root",
+      from: "wide",
+      width: "110px",
+      cell: (row) => (
+        <span class="soft">{row.rootId === "" ? "" : row.rootId === activeRoot ? "active" : "replaced"}</span>
+      ),
+    },
     {
       id: "action",
       title: <span class="hidden">Action</span>,
@@ -92,11 +137,19 @@ function LeafTable({ rows, lifetime, activeRoot, onChanged }: LeafTableProps) {
     <>
       {late > 0 && (
         <p class="banner" role="status">
-          <StatusMark status="warning">{count(late, "certificate")} should have been renewed. weft monitor on these nodes shows why (leaf.*).</StatusMark>
+          <StatusMark status="warning">
+            {count(late, "certificate")} should have been renewed. weft monitor on these nodes shows why (leaf.*).
+          </StatusMark>
         </p>
       )}
       <FilterBar label="Filter by service, node or serial number" />
-      <DataTable caption="Leaf certificates" columns={columns} rows={shown} rowKey={(row) => `${row.node} ${row.service}`} sort="expires:asc" />
+      <DataTable
+        caption="Leaf certificates"
+        columns={columns}
+        rows={shown}
+        rowKey={(row) => `${row.node} ${row.service}`}
+        sort="expires:asc"
+      />
       {write.error && <ErrorMessage error={write.error} onLook={onChanged} />}
     </>
   );

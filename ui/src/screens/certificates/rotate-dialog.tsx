@@ -29,16 +29,26 @@ export function RotateDialog({ onClose, onRotated }: { onClose: () => void; onRo
   const isTested = report !== undefined;
   return (
     <Dialog title="Rotate the root certificate?" onClose={onClose}>
-      <p>{isForced ? "The old root does not sign the new one. Connections fail until every proxy knows the new one." : "The old root signs the new one, so connections are not interrupted. It stays trusted until its last certificate has expired."}</p>
+      <p>
+        {isForced
+          ? "The old root does not sign the new one. Connections fail until every proxy knows the new one."
+          : "The old root signs the new one, so connections are not interrupted. It stays trusted until its last certificate has expired."}
+      </p>
       {isTested && <DrillReport text={report} />}
       {!isTested && !drill.error && <Loading />}
       {drill.error && <ErrorMessage error={drill.error} onRetry={() => void test()} />}
       <label class="check">
-        <input type="checkbox" checked={isForced} onInput={(event) => setForced(event.currentTarget.checked)} /> The key of the old root was stolen
+        <input type="checkbox" checked={isForced} onInput={(event) => setForced(event.currentTarget.checked)} /> The key
+        of the old root was stolen
       </label>
       {rotation.error && <ErrorMessage error={rotation.error} onLook={onRotated} />}
       <p class="buttons">
-        <button type="button" class={isForced ? "button danger" : "button primary"} disabled={rotation.isBusy || (!isTested && !isForced)} onClick={() => void rotate()}>
+        <button
+          type="button"
+          class={isForced ? "button danger" : "button primary"}
+          disabled={rotation.isBusy || (!isTested && !isForced)}
+          onClick={() => void rotate()}
+        >
           {rotation.isBusy ? "Rotating…" : "Rotate"}
         </button>
         <button type="button" class="button" onClick={onClose}>

@@ -22,7 +22,7 @@ export function ChangeEntry({ change, isOpen, onToggle, onRestore }: ChangeEntry
     if (isOpen) item.current?.scrollIntoView({ block: "nearest" });
   }, []);
   return (
-    <li ref={item} class={`change ${isCritical(change) ? "critical" : KNOTS[change.Kind] ?? ""}`}>
+    <li ref={item} class={`change ${isCritical(change) ? "critical" : (KNOTS[change.Kind] ?? "")}`}>
       <button type="button" aria-expanded={isOpen} onClick={onToggle}>
         <time dateTime={new Date(change.AtMillis).toISOString()}>{clock(change.AtMillis, true)}</time>
         <span class="knot" />
@@ -35,10 +35,16 @@ export function ChangeEntry({ change, isOpen, onToggle, onRestore }: ChangeEntry
 }
 
 /** Changes that people make, and those of the leader, are easy to find between the others. */
-const KNOTS: Readonly<Record<string, string>> = { "config-entry": "made", acl: "made", ca: "made", leader: "made leads" };
+const KNOTS: Readonly<Record<string, string>> = {
+  "config-entry": "made",
+  acl: "made",
+  ca: "made",
+  leader: "made leads",
+};
 
 /** New checks are critical until their first result. */
-const isCritical = ({ Kind, Before, After }: CatalogChange) => Kind === "check" && Before !== null && (After as { Status?: string } | null)?.Status === "critical";
+const isCritical = ({ Kind, Before, After }: CatalogChange) =>
+  Kind === "check" && Before !== null && (After as { Status?: string } | null)?.Status === "critical";
 
 /** The token's description, or the begin of its id. */
 const authorOf = ({ Who, AccessorID }: CatalogChange) => Who || (AccessorID && `token ${AccessorID.slice(0, 8)}`);

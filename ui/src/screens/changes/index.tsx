@@ -16,7 +16,15 @@ import { changeKeys, entryOf } from "./records";
 import { RestoreDialog } from "./restore-dialog";
 import "./changes.css";
 
-const KINDS: Readonly<Record<string, string>> = { "config-entry": "configuration", service: "services", check: "checks", node: "nodes", leader: "leader", acl: "access control", ca: "certificates" };
+const KINDS: Readonly<Record<string, string>> = {
+  "config-entry": "configuration",
+  service: "services",
+  check: "checks",
+  node: "nodes",
+  leader: "leader",
+  acl: "access control",
+  ca: "certificates",
+};
 /** Default and maximum of the API. */
 const FIRST = 100;
 const ALL = 500;
@@ -28,7 +36,10 @@ function ChangesScreen() {
   // What an address names may be older than the first page.
   const [limit, setLimit] = useState(index ? ALL : FIRST);
   const path = withQuery(`/v1/internal/ui/changes?limit=${limit}`, { kind, name });
-  const report = useResource<ChangeReport>(path, ["config", "services", "checks", "nodes", "leader", "acl"], { atMostEveryMillis: 2_000, keepsPrevious: true });
+  const report = useResource<ChangeReport>(path, ["config", "services", "checks", "nodes", "leader", "acl"], {
+    atMostEveryMillis: 2_000,
+    keepsPrevious: true,
+  });
   return (
     <Page title="Changes">
       <LoadedData of={report}>
@@ -36,7 +47,13 @@ function ChangesScreen() {
           <>
             <FilterBar label="Filter by name, text or author">
               {Object.entries(KINDS).map(([value, title]) => (
-                <button key={value} type="button" class="toggle" aria-pressed={kind === value} onClick={() => setKind(kind === value ? "" : value)}>
+                <button
+                  key={value}
+                  type="button"
+                  class="toggle"
+                  aria-pressed={kind === value}
+                  onClick={() => setKind(kind === value ? "" : value)}
+                >
                   {title}
                 </button>
               ))}
@@ -61,7 +78,8 @@ function ChangesScreen() {
 function endText(rows: number, knownAfter: number, isFiltered: boolean): string {
   if (rows >= ALL) return `These are the latest ${ALL}. Choose a kind to see older ones.`;
   const none = isFiltered ? "No matching changes" : "No changes";
-  if (knownAfter > 0) return `${rows === 0 ? `${none} since then. ` : ""}Changes up to index ${knownAfter} are no longer stored.`;
+  if (knownAfter > 0)
+    return `${rows === 0 ? `${none} since then. ` : ""}Changes up to index ${knownAfter} are no longer stored.`;
   return rows === 0 ? `${none} yet.` : "There are no older changes.";
 }
 
@@ -73,19 +91,26 @@ function Timeline({ changes: latest }: { changes: readonly CatalogChange[] }) {
   const changes = held ?? latest;
   const waiting = held ? latest.findIndex((change) => change.Index <= (held[0]?.Index ?? 0)) : 0;
   const keys = changeKeys(changes);
-  const filtered = useFilter(changes.map((change, place) => ({ change, key: keys[place] ?? "" })), ({ change }) => `${change.Summary} ${change.Name} ${change.Node} ${change.Who} ${change.AccessorID}`);
-  const dayOf = ({ change }: { change: CatalogChange }) => new Date(change.AtMillis).toLocaleDateString("en-GB", { weekday: "long", day: "numeric", month: "long" });
+  const filtered = useFilter(
+    changes.map((change, place) => ({ change, key: keys[place] ?? "" })),
+    ({ change }) => `${change.Summary} ${change.Name} ${change.Node} ${change.Who} ${change.AccessorID}`,
+  );
+  const dayOf = ({ change }: { change: CatalogChange }) =>
+    new Date(change.AtMillis).toLocaleDateString("en-GB", { weekday: "long", day: "numeric", month: "long" });
   const days = [...new Set(filtered.map(dayOf))];
   const hold = () => setHeld((old) => old ?? latest);
   const release = (event: PointerEvent | FocusEvent) => {
     const list = event.currentTarget as HTMLElement;
     const focused = event instanceof FocusEvent ? event.relatedTarget : document.activeElement;
-    if (!list.contains(focused as Element | null) && (event.type === "pointerleave" || !list.matches(":hover"))) setHeld(undefined);
+    if (!list.contains(focused as Element | null) && (event.type === "pointerleave" || !list.matches(":hover")))
+      setHeld(undefined);
   };
   const entry = restored && entryOf(restored);
   return (
     <>
-      {index !== "" && !keys.includes(index) && <p class="banner quiet">The change with index {index} is not among these.</p>}
+      {index !== "" && !keys.includes(index) && (
+        <p class="banner quiet">The change with index {index} is not among these.</p>
+      )}
       <div class="timeline" onPointerEnter={hold} onFocusIn={hold} onPointerLeave={release} onFocusOut={release}>
         {waiting > 0 && (
           <button type="button" class="plain newer" onClick={() => setHeld(latest)}>
@@ -96,9 +121,17 @@ function Timeline({ changes: latest }: { changes: readonly CatalogChange[] }) {
           <section key={day} aria-label={day}>
             <h2>{day}</h2>
             <ol>
-              {filtered.filter((row) => dayOf(row) === day).map(({ change, key }) => (
-                <ChangeEntry key={key} change={change} isOpen={key === index} onToggle={() => setIndex(key === index ? "" : key)} onRestore={() => setRestored(change)} />
-              ))}
+              {filtered
+                .filter((row) => dayOf(row) === day)
+                .map(({ change, key }) => (
+                  <ChangeEntry
+                    key={key}
+                    change={change}
+                    isOpen={key === index}
+                    onToggle={() => setIndex(key === index ? "" : key)}
+                    onRestore={() => setRestored(change)}
+                  />
+                ))}
             </ol>
           </section>
         ))}

@@ -8,15 +8,27 @@ interface PlannedRoute {
 /** Answer of a dry run: what would change for services and their callers. */
 export interface ConfigPlan {
   Warnings: readonly string[];
-  Routes: readonly { Service: string; Callers: readonly string[]; Before: readonly PlannedRoute[]; After: readonly PlannedRoute[] }[];
-  Decisions: readonly { Source: string; Destination: string; Before: string; After: string; RequestsPerMinute: number }[];
+  Routes: readonly {
+    Service: string;
+    Callers: readonly string[];
+    Before: readonly PlannedRoute[];
+    After: readonly PlannedRoute[];
+  }[];
+  Decisions: readonly {
+    Source: string;
+    Destination: string;
+    Before: string;
+    After: string;
+    RequestsPerMinute: number;
+  }[];
 }
 
 const WORDS: Readonly<Record<string, string>> = { allow: "allowed", deny: "refused" };
 
 /** What a write would change, in sentences. */
 export function PlanResult({ plan: { Warnings, Routes, Decisions } }: { plan: ConfigPlan }) {
-  if (Warnings.length + Routes.length + Decisions.length === 0) return <p class="soft">No routes or intention decisions would change.</p>;
+  if (Warnings.length + Routes.length + Decisions.length === 0)
+    return <p class="soft">No routes or intention decisions would change.</p>;
   return (
     <ul class="change-plan">
       {Decisions.map(({ Source, Destination, After, RequestsPerMinute }) => (
@@ -26,7 +38,8 @@ export function PlanResult({ plan: { Warnings, Routes, Decisions } }: { plan: Co
       ))}
       {Routes.map(({ Service, Callers, Before, After }) => (
         <li key={Service}>
-          Requests to {Service} would go {routesText(After)}, now {routesText(Before)}. {Callers.length > 0 && `${count(Callers.length, "service calls", "services call")} it: ${names(Callers)}.`}
+          Requests to {Service} would go {routesText(After)}, now {routesText(Before)}.{" "}
+          {Callers.length > 0 && `${count(Callers.length, "service calls", "services call")} it: ${names(Callers)}.`}
         </li>
       ))}
       {Warnings.map((warning) => (
@@ -39,6 +52,9 @@ export function PlanResult({ plan: { Warnings, Routes, Decisions } }: { plan: Co
 }
 
 function routesText(routes: readonly PlannedRoute[]): string {
-  const shares = ({ Shares }: PlannedRoute) => Shares.map(({ Percent, Service, Subset }) => `${percent(Percent / 100)} to ${Subset || Service}`).join(", ");
-  return routes.length === 1 ? routes.map(shares).join("") : names(routes.map((route) => `${route.Matches}: ${shares(route)}`));
+  const shares = ({ Shares }: PlannedRoute) =>
+    Shares.map(({ Percent, Service, Subset }) => `${percent(Percent / 100)} to ${Subset || Service}`).join(", ");
+  return routes.length === 1
+    ? routes.map(shares).join("")
+    : names(routes.map((route) => `${route.Matches}: ${shares(route)}`));
 }

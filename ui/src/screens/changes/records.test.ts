@@ -5,8 +5,18 @@ import type { CatalogChange } from "../../data/observations";
 import { changeKeys, entryOf, ownFields, writeRight } from "./records";
 
 test("what the servers add to an entry is left out, at any depth", () => {
-  const entry = { Kind: "service-intentions", Hash: 9, ModifyIndex: 7, Sources: [{ Name: "web", Precedence: 9, Action: "allow" }], Meta: null };
-  assert.deepEqual(ownFields(entry), { Kind: "service-intentions", Sources: [{ Name: "web", Action: "allow" }], Meta: null });
+  const entry = {
+    Kind: "service-intentions",
+    Hash: 9,
+    ModifyIndex: 7,
+    Sources: [{ Name: "web", Precedence: 9, Action: "allow" }],
+    Meta: null,
+  };
+  assert.deepEqual(ownFields(entry), {
+    Kind: "service-intentions",
+    Sources: [{ Name: "web", Action: "allow" }],
+    Meta: null,
+  });
   assert.equal(ownFields(null), undefined);
 });
 
@@ -17,7 +27,10 @@ test("the name of an entry may contain slashes", () => {
 });
 
 test("each kind of entry needs its own permission", () => {
-  assert.deepEqual(["service-intentions", "service-router", "proxy-defaults"].map((kind) => writeRight({ kind, name: "db" }).right), ["intention:write", "service:write", "mesh:write"]);
+  assert.deepEqual(
+    ["service-intentions", "service-router", "proxy-defaults"].map((kind) => writeRight({ kind, name: "db" }).right),
+    ["intention:write", "service:write", "mesh:write"],
+  );
 });
 
 test("changes that were made together have different keys", () => {

@@ -13,7 +13,9 @@ export function ownFields(record: unknown): JsonRecord | undefined {
   const clean = (value: unknown): unknown => {
     if (Array.isArray(value)) return value.map(clean);
     if (typeof value !== "object" || value === null) return value;
-    return Object.fromEntries(Object.entries(value).flatMap(([name, part]) => (MADE_BY_SERVERS.has(name) ? [] : [[name, clean(part)]])));
+    return Object.fromEntries(
+      Object.entries(value).flatMap(([name, part]) => (MADE_BY_SERVERS.has(name) ? [] : [[name, clean(part)]])),
+    );
   };
   return clean(record) as JsonRecord;
 }

@@ -34,7 +34,15 @@ export function RestoreDialog({ change, entry, onClose }: RestoreDialogProps) {
       <p>As it was before {moment(change.AtMillis)}.</p>
       <LoadedData of={isMissing ? { ...current, data: {}, error: undefined } : current}>
         {(record) => (
-          <RestoreForm key={String(record.ModifyIndex)} path={path} entry={entry} current={isMissing ? undefined : record} wanted={ownFields(change.Before)} onLook={current.reload} onClose={onClose} />
+          <RestoreForm
+            key={String(record.ModifyIndex)}
+            path={path}
+            entry={entry}
+            current={isMissing ? undefined : record}
+            wanted={ownFields(change.Before)}
+            onLook={current.reload}
+            onClose={onClose}
+          />
         )}
       </LoadedData>
     </Dialog>
@@ -51,7 +59,12 @@ interface RestoreFormProps {
   onClose: () => void;
 }
 
-const LOST_RACE: ApiError = { kind: "conflict", status: 409, reason: "", text: "This page now compares with the newest version." };
+const LOST_RACE: ApiError = {
+  kind: "conflict",
+  status: 409,
+  reason: "",
+  text: "This page now compares with the newest version.",
+};
 
 function RestoreForm({ path, entry, current, wanted, onLook, onClose }: RestoreFormProps) {
   const [before, after] = [prettyJson(ownFields(current)), prettyJson(wanted)];
@@ -80,13 +93,24 @@ function RestoreForm({ path, entry, current, wanted, onLook, onClose }: RestoreF
       {!wanted && <p>There was no such entry, so this deletes it.</p>}
       <Difference before={before} after={after} />
       <h3>What would change</h3>
-      {plan === undefined ? <p class="soft">Checking…</p> : plan.ok ? <PlanResult plan={plan.data} /> : <ErrorMessage error={plan.error} />}
+      {plan === undefined ? (
+        <p class="soft">Checking…</p>
+      ) : plan.ok ? (
+        <PlanResult plan={plan.data} />
+      ) : (
+        <ErrorMessage error={plan.error} />
+      )}
       {error && <ErrorMessage error={error} onLook={onLook} />}
       <p class="buttons">
         {missing ? (
           <MissingRightNote missing={missing} />
         ) : (
-          <button type="button" class={wanted ? "button primary" : "button danger"} disabled={save.isBusy || !plan?.ok} onClick={() => void restore()}>
+          <button
+            type="button"
+            class={wanted ? "button primary" : "button danger"}
+            disabled={save.isBusy || !plan?.ok}
+            onClick={() => void restore()}
+          >
             {save.isBusy ? "Waiting for the proxies…" : wanted ? "Restore" : "Delete"}
           </button>
         )}
@@ -105,7 +129,9 @@ function usePlan(path: string, wanted: JsonRecord | undefined, isNeeded: boolean
     if (!isNeeded) return;
     const controller = new AbortController();
     const { signal } = controller;
-    const answer = wanted ? planWrite<ConfigPlan>("PUT", "/v1/config", { body: wanted, signal }) : planWrite<ConfigPlan>("DELETE", path, { signal });
+    const answer = wanted
+      ? planWrite<ConfigPlan>("PUT", "/v1/config", { body: wanted, signal })
+      : planWrite<ConfigPlan>("DELETE", path, { signal });
     void answer.then((result) => !signal.aborted && setPlan(result));
     return () => controller.abort();
   }, []);

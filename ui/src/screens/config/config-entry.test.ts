@@ -7,13 +7,25 @@ const entry = (Kind: string, Name: string, fields: object = {}): ConfigEntry => 
 
 test("the text has no computed fields, but metadata of the same names", () => {
   const Sources = [{ Name: "web", Action: "allow", Precedence: 9, Type: "consul" }];
-  const stored = entry("service-intentions", "db", { CreateIndex: 4, ModifyIndex: 7, Hash: 9, Sources, Meta: { Hash: "x" } });
-  assert.deepEqual(JSON.parse(entryText(stored)), { Kind: "service-intentions", Name: "db", Sources: [{ Name: "web", Action: "allow" }], Meta: { Hash: "x" } });
+  const stored = entry("service-intentions", "db", {
+    CreateIndex: 4,
+    ModifyIndex: 7,
+    Hash: 9,
+    Sources,
+    Meta: { Hash: "x" },
+  });
+  assert.deepEqual(JSON.parse(entryText(stored)), {
+    Kind: "service-intentions",
+    Name: "db",
+    Sources: [{ Name: "web", Action: "allow" }],
+    Meta: { Hash: "x" },
+  });
 });
 
 test("warnings in one header belong to their entries", () => {
   const entries = [entry("service-defaults", "web"), entry("service-defaults", "web-api"), entry("mesh", "mesh")];
-  const header = "service-defaults web-api: Expose has no effect: no client, without a certificate, may call, service-defaults web: A has no effect: b, mesh mesh has no effect: c, and 3 more";
+  const header =
+    "service-defaults web-api: Expose has no effect: no client, without a certificate, may call, service-defaults web: A has no effect: b, mesh mesh has no effect: c, and 3 more";
   assert.deepEqual(Object.fromEntries(problemsByEntry(header, entries)), {
     "service-defaults/web-api": ["Expose has no effect: no client, without a certificate, may call"],
     "service-defaults/web": ["A has no effect: b"],

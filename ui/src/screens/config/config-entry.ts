@@ -26,16 +26,37 @@ const other: EntryKind = { resource: "mesh" };
 
 /** In the order in which a service needs them. */
 export const ENTRY_KINDS: Readonly<Record<string, EntryKind>> = {
-  "service-defaults": { does: "Protocol, timeouts and limits of a service", resource: "service", example: { Protocol: "http" } },
-  "service-resolver": { does: "Versions of a service, failover and redirects", resource: "service", example: { Subsets: { v1: { Filter: "Service.Meta.version == v1" } } } },
-  "service-splitter": { does: "Shares of the requests for each version", resource: "service", example: { Splits: [{ Weight: 100 }] } },
+  "service-defaults": {
+    does: "Protocol, timeouts and limits of a service",
+    resource: "service",
+    example: { Protocol: "http" },
+  },
+  "service-resolver": {
+    does: "Versions of a service, failover and redirects",
+    resource: "service",
+    example: { Subsets: { v1: { Filter: "Service.Meta.version == v1" } } },
+  },
+  "service-splitter": {
+    does: "Shares of the requests for each version",
+    resource: "service",
+    example: { Splits: [{ Weight: 100 }] },
+  },
   "service-router": {
     does: "Routes by path, method and header",
     resource: "service",
     example: { Routes: [{ Match: { HTTP: { PathPrefix: "/reports" } }, Destination: { RequestTimeout: "60s" } }] },
   },
-  "service-intentions": { does: "Services that may call a service", resource: "intention", example: { Sources: [{ Name: "*", Action: "allow" }] } },
-  "proxy-defaults": { does: "Defaults of all proxies", resource: "mesh", fixedName: "global", example: { Config: { protocol: "http" } } },
+  "service-intentions": {
+    does: "Services that may call a service",
+    resource: "intention",
+    example: { Sources: [{ Name: "*", Action: "allow" }] },
+  },
+  "proxy-defaults": {
+    does: "Defaults of all proxies",
+    resource: "mesh",
+    fixedName: "global",
+    example: { Config: { protocol: "http" } },
+  },
   mesh: { does: "Settings of the whole mesh", resource: "mesh", fixedName: "mesh" },
   "jwt-provider": other,
   "exported-services": { ...other, fixedName: "default" },
@@ -55,7 +76,11 @@ export function withoutComputed(entry: ConfigEntry): ConfigEntry {
   const rest = Object.entries(fields).filter(([name]) => !["CreateIndex", "ModifyIndex", "Hash"].includes(name));
   const written: ConfigEntry = { Kind, Name, ...Object.fromEntries(rest) };
   if (Kind !== "service-intentions" || !Array.isArray(entry.Sources)) return written;
-  const sources = (entry.Sources as Record<string, unknown>[]).map((source) => ({ ...source, Precedence: undefined, Type: undefined }));
+  const sources = (entry.Sources as Record<string, unknown>[]).map((source) => ({
+    ...source,
+    Precedence: undefined,
+    Type: undefined,
+  }));
   return { ...written, Sources: sources };
 }
 
@@ -75,17 +100,25 @@ interface SummarizedFields {
   Splits?: readonly { Weight?: number; Service?: string; ServiceSubset?: string }[];
   Subsets?: object | null;
   Redirect?: { Service?: string; ServiceSubset?: string } | null;
-  Routes?: readonly { Match?: { HTTP?: { PathExact?: string; PathPrefix?: string; PathRegex?: string } | null } | null }[] | null;
+  Routes?:
+    | readonly { Match?: { HTTP?: { PathExact?: string; PathPrefix?: string; PathRegex?: string } | null } | null }[]
+    | null;
   Sources?: readonly { Name: string }[] | null;
 }
 
 /** The most important content of an entry in a few words, such as `80 % v1, 20 % v2`. */
 export function entrySummary(entry: ConfigEntry): string {
   const { Protocol, Config, Splits, Subsets, Redirect, Routes, Sources } = entry as SummarizedFields;
-  if (Splits) return Splits.map((split) => `${split.Weight ?? 0} % ${split.ServiceSubset ?? split.Service ?? entry.Name}`).join(", ");
+  if (Splits)
+    return Splits.map((split) => `${split.Weight ?? 0} % ${split.ServiceSubset ?? split.Service ?? entry.Name}`).join(
+      ", ",
+    );
   if (Redirect) return `redirects to ${Redirect.Service ?? Redirect.ServiceSubset ?? ""}`;
   if (Subsets) return Object.keys(Subsets).join(", ");
-  if (Routes) return Routes.map(({ Match }) => Match?.HTTP?.PathExact ?? Match?.HTTP?.PathPrefix ?? Match?.HTTP?.PathRegex ?? "others").join(", ");
+  if (Routes)
+    return Routes.map(
+      ({ Match }) => Match?.HTTP?.PathExact ?? Match?.HTTP?.PathPrefix ?? Match?.HTTP?.PathRegex ?? "others",
+    ).join(", ");
   if (Sources) return `callers ${Sources.map((source) => source.Name).join(", ")}`;
   return Protocol ?? Config?.protocol ?? "";
 }
@@ -101,7 +134,8 @@ export function addressProblem(text: string, kind: string, name: string): string
   // Field names may be written in other ways; the agent reads them all.
   const field = (wanted: string) => Object.entries(entry ?? {}).find(([key]) => key.toLowerCase() === wanted)?.[1];
   const [writtenKind = kind, writtenName = name] = [field("kind"), field("name")];
-  if (writtenKind === kind && typeof writtenName === "string" && keyIn(field("namespace"), writtenName) === name) return undefined;
+  if (writtenKind === kind && typeof writtenName === "string" && keyIn(field("namespace"), writtenName) === name)
+    return undefined;
   return `This page saves ${kind} ${name} only. Create an entry with the other kind or name instead.`;
 }
 
@@ -110,7 +144,9 @@ export function problemsByEntry(warnings: string, entries: readonly ConfigEntry[
   const problems = new Map<string, string[]>();
   const kinds = [...new Set(entries.map((entry) => entry.Kind))].join("|");
   for (const warning of warnings.split(new RegExp(`, (?=(?:${kinds}) |and \\d+ more$)`))) {
-    const found = entries.find(({ Kind, Name }) => [":", " has no effect"].some((next) => warning.startsWith(`${Kind} ${Name}${next}`)));
+    const found = entries.find(({ Kind, Name }) =>
+      [":", " has no effect"].some((next) => warning.startsWith(`${Kind} ${Name}${next}`)),
+    );
     if (!found) continue;
     const key = `${found.Kind}/${found.Name}`;
     problems.set(key, [...(problems.get(key) ?? []), problemText(warning, `${found.Kind} ${found.Name}`)]);

@@ -27,9 +27,20 @@ export type CallDecision = "allow" | "deny" | "permissions";
 /** Answer of a write with `dry-run`. */
 export interface ConfigPlan {
   Warnings: readonly string[];
-  Routes: readonly { Service: string; Callers: readonly string[]; Before: readonly ChainRoute[]; After: readonly ChainRoute[] }[];
+  Routes: readonly {
+    Service: string;
+    Callers: readonly string[];
+    Before: readonly ChainRoute[];
+    After: readonly ChainRoute[];
+  }[];
   /** `RequestsPerMinute`: in the last 15 minutes. */
-  Decisions: readonly { Source: string; Destination: string; Before: CallDecision; After: CallDecision; RequestsPerMinute: number }[];
+  Decisions: readonly {
+    Source: string;
+    Destination: string;
+    Before: CallDecision;
+    After: CallDecision;
+    RequestsPerMinute: number;
+  }[];
 }
 
 export interface PlannedChange {
@@ -56,7 +67,12 @@ interface PlanAnswer extends Pick<PlannedChange, "plan" | "error"> {
  * What `method path body` would change. A change of the body is sent after a pause, and one request runs at a time. Without a
  * path, nothing is sent. `index`: of the stored entry; another one needs a new plan.
  */
-export function usePlan(method: "PUT" | "DELETE", path: string | undefined, index: number, body?: string): PlannedChange {
+export function usePlan(
+  method: "PUT" | "DELETE",
+  path: string | undefined,
+  index: number,
+  body?: string,
+): PlannedChange {
   const [answer, setAnswer] = useState<PlanAnswer>();
   const [isBusy, setBusy] = useState(false);
   const request = `${path ?? ""} ${index} ${body ?? ""}`;

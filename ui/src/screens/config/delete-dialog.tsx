@@ -22,7 +22,12 @@ interface DeleteDialogProps {
 export function DeleteDialog({ subject, entry, remaining, onClose, onDeleted }: DeleteDialogProps) {
   const index = entry.ModifyIndex ?? 0;
   const body = remaining && entryText(remaining);
-  const planned = usePlan(body ? "PUT" : "DELETE", body ? "/v1/config" : url`/v1/config/${entry.Kind}/${entry.Name}`, index, body);
+  const planned = usePlan(
+    body ? "PUT" : "DELETE",
+    body ? "/v1/config" : url`/v1/config/${entry.Kind}/${entry.Name}`,
+    index,
+    body,
+  );
   const write = useEntryWrite();
   const remove = async () => {
     const { settled } = await (body ? write.save(body, index) : write.remove(entry));
@@ -36,7 +41,12 @@ export function DeleteDialog({ subject, entry, remaining, onClose, onDeleted }: 
       <PlanView planned={planned} subject={`${entry.Kind} ${entry.Name}`} />
       {write.error && <ErrorMessage error={write.error} />}
       <p class="buttons">
-        <button type="button" class="button danger" disabled={write.isBusy || !planned.maySave} onClick={() => void remove()}>
+        <button
+          type="button"
+          class="button danger"
+          disabled={write.isBusy || !planned.maySave}
+          onClick={() => void remove()}
+        >
           {write.isBusy ? "Waiting for the proxies…" : "Delete"}
         </button>
         <button type="button" class="button" autofocus onClick={onClose}>

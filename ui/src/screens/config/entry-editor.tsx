@@ -43,13 +43,27 @@ export function EntryEditor({ kind, name }: { kind: string; name: string }) {
   const [draft, setDraft] = useState<EntryDraft>();
   useEffect(() => setDraft((old) => (old?.isSaved ? undefined : old)), [stored.at]);
   const isMissing = stored.error?.kind === "not-found";
-  const current = stored.data ? { text: entryText(stored.data), index: stored.data.ModifyIndex ?? 0 } : isMissing ? MISSING : undefined;
+  const current = stored.data
+    ? { text: entryText(stored.data), index: stored.data.ModifyIndex ?? 0 }
+    : isMissing
+      ? MISSING
+      : undefined;
   const version = current ?? draft?.begun;
   if (!version) return <LoadedData of={stored}>{() => null}</LoadedData>;
   return (
     // The editor stays when the entry, or the permission to read it, is gone.
     <LoadedData of={{ ...stored, data: version, error: isMissing ? undefined : stored.error }}>
-      {() => <OpenEditor kind={kind} name={name} entry={stored.data} current={version} draft={draft} setDraft={setDraft} reload={stored.reload} />}
+      {() => (
+        <OpenEditor
+          kind={kind}
+          name={name}
+          entry={stored.data}
+          current={version}
+          draft={draft}
+          setDraft={setDraft}
+          reload={stored.reload}
+        />
+      )}
     </LoadedData>
   );
 }
@@ -74,7 +88,10 @@ function OpenEditor({ kind, name, entry, current, draft, setDraft, reload }: Ope
   const isOvertaken = isChanged && !write.isBusy && begun.index !== current.index;
   useUnsavedText(isChanged);
 
-  const missing = useMissingRight(`${ENTRY_KINDS[kind]?.resource ?? "mesh"}:write`, ENTRY_KINDS[kind]?.resource === "mesh" ? "" : name);
+  const missing = useMissingRight(
+    `${ENTRY_KINDS[kind]?.resource ?? "mesh"}:write`,
+    ENTRY_KINDS[kind]?.resource === "mesh" ? "" : name,
+  );
   const problem = addressProblem(text, kind, name);
   const isValid = problem === undefined && jsonProblem(text) === undefined;
   const planned = usePlan("PUT", isValid && !missing ? "/v1/config" : undefined, current.index, text);
@@ -108,7 +125,13 @@ function OpenEditor({ kind, name, entry, current, draft, setDraft, reload }: Ope
       reload();
     }
   };
-  const canSave = write.error?.kind !== "unknown-outcome" && isValid && planned.maySave && !isOvertaken && !write.isBusy && (isChanged || current.index === 0);
+  const canSave =
+    write.error?.kind !== "unknown-outcome" &&
+    isValid &&
+    planned.maySave &&
+    !isOvertaken &&
+    !write.isBusy &&
+    (isChanged || current.index === 0);
   return (
     <div class="config-editor">
       <div>
@@ -131,7 +154,10 @@ function OpenEditor({ kind, name, entry, current, draft, setDraft, reload }: Ope
             onDiscard={() => setDraft(undefined)}
           />
         ) : (
-          isValid && !missing && <PlanView planned={planned} subject={`${kind} ${name}`} isUnchanged={!isChanged && current.index > 0} />
+          isValid &&
+          !missing && (
+            <PlanView planned={planned} subject={`${kind} ${name}`} isUnchanged={!isChanged && current.index > 0} />
+          )
         )}
         {isChanged && !isOvertaken && begun.index > 0 && (
           <>
@@ -140,7 +166,9 @@ function OpenEditor({ kind, name, entry, current, draft, setDraft, reload }: Ope
           </>
         )}
         <div class="config-finish">
-          {write.error && write.error.kind !== "conflict" && <ErrorMessage error={write.error} onLook={() => void look()} />}
+          {write.error && write.error.kind !== "conflict" && (
+            <ErrorMessage error={write.error} onLook={() => void look()} />
+          )}
           <p class="buttons">
             {missing ? (
               <MissingRightNote missing={missing} />

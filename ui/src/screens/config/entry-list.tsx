@@ -26,13 +26,22 @@ interface EntryRow {
 export function EntryListScreen({ parameters: { kind = "" } }: ScreenProps) {
   const entries = useResource<ConfigEntry[]>(url`/v1/config/${kind}`, ["config"]);
   const changes = useResource<ChangeReport>("/v1/internal/ui/changes?kind=config-entry&limit=500", ["config"]);
-  const rows = useMemo(() => entries.data && rowsOf(entries.data, entries.info?.warnings ?? "", changes.data?.Changes ?? []), [entries.data, changes.data]);
+  const rows = useMemo(
+    () => entries.data && rowsOf(entries.data, entries.info?.warnings ?? "", changes.data?.Changes ?? []),
+    [entries.data, changes.data],
+  );
   const troubled = rows?.filter((row) => row.problems.length > 0).length ?? 0;
   return (
     <Page
       title={kind || "Config entries"}
       parent={kind ? { title: "Config entries", href: link`config` } : undefined}
-      facts={rows && [ENTRY_KINDS[kind]?.does, count(rows.length, "entry", "entries"), troubled > 0 && `${troubled} with problems`]}
+      facts={
+        rows && [
+          ENTRY_KINDS[kind]?.does,
+          count(rows.length, "entry", "entries"),
+          troubled > 0 && `${troubled} with problems`,
+        ]
+      }
       actions={
         <a class="button" href={link`config/create?kind=${kind || "service-defaults"}`}>
           New entry
@@ -41,7 +50,11 @@ export function EntryListScreen({ parameters: { kind = "" } }: ScreenProps) {
     >
       <LoadedData
         of={{ ...entries, data: rows }}
-        empty={{ title: "No config entries yet", text: "They set protocols, routes and limits for services, and for the whole mesh.", command: `echo '{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}' | weft config write -` }}
+        empty={{
+          title: "No config entries yet",
+          text: "They set protocols, routes and limits for services, and for the whole mesh.",
+          command: `echo '{"Kind": "service-defaults", "Name": "web", "Protocol": "http"}' | weft config write -`,
+        }}
       >
         {(rows) => <EntryTable rows={rows} />}
       </LoadedData>
@@ -64,7 +77,11 @@ const byName = (a: EntryRow, b: EntryRow) => a.entry.Name.localeCompare(b.entry.
 const kindOrder = ({ entry }: EntryRow) => Object.keys(ENTRY_KINDS).indexOf(entry.Kind);
 
 function EntryTable({ rows }: { rows: readonly EntryRow[] }) {
-  const shown = useFilter(rows, ({ key, entry }) => `${key} ${JSON.stringify(entry)}`, ({ entry }) => entry.Kind);
+  const shown = useFilter(
+    rows,
+    ({ key, entry }) => `${key} ${JSON.stringify(entry)}`,
+    ({ entry }) => entry.Kind,
+  );
   const columns: TableColumn<EntryRow>[] = [
     {
       id: "name",
@@ -112,7 +129,13 @@ function EntryTable({ rows }: { rows: readonly EntryRow[] }) {
   return (
     <>
       <FilterBar label="Filter by name or content" statuses={Object.fromEntries(kinds) as Record<string, number>} />
-      <DataTable class="config-entries" caption="Config entries" columns={columns} rows={shown} rowKey={(row) => row.key} />
+      <DataTable
+        class="config-entries"
+        caption="Config entries"
+        columns={columns}
+        rows={shown}
+        rowKey={(row) => row.key}
+      />
     </>
   );
 }

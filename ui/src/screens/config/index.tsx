@@ -16,7 +16,10 @@ import "./config.css";
 const ROUTING_KINDS = ["service-defaults", "service-router", "service-splitter", "service-resolver"];
 
 function EntryScreen({ parameters: { kind = "", name = "" } }: ScreenProps) {
-  const changes = useResource<ChangeReport>(url`/v1/internal/ui/changes?kind=config-entry&name=${`${kind}/${name}`}&limit=1`, ["config"]);
+  const changes = useResource<ChangeReport>(
+    url`/v1/internal/ui/changes?kind=config-entry&name=${`${kind}/${name}`}&limit=1`,
+    ["config"],
+  );
   const [last] = changes.data?.Changes ?? [];
   const facts = [
     ENTRY_KINDS[kind]?.does,

@@ -21,10 +21,22 @@ export function NewEntryScreen() {
           void navigate(link`config/${kind}/${name}`);
         }}
       >
-        <Choice label="Kind" value={kind} onInput={setKind} options={Object.keys(ENTRY_KINDS).map((value) => ({ value, label: value }))} />
+        <Choice
+          label="Kind"
+          value={kind}
+          onInput={setKind}
+          options={Object.keys(ENTRY_KINDS).map((value) => ({ value, label: value }))}
+        />
         {does && <p class="soft">{does}.</p>}
         {fixedName === undefined && (
-          <TextField label="Name" value={typed} onInput={setTyped} isRequired options={Object.keys(services.data ?? {})} hint="Most kinds have the name of the service that they configure." />
+          <TextField
+            label="Name"
+            value={typed}
+            onInput={setTyped}
+            isRequired
+            options={Object.keys(services.data ?? {})}
+            hint="Most kinds have the name of the service that they configure."
+          />
         )}
         <p class="buttons">
           <button type="submit" class="button primary">

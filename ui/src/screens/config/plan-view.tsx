@@ -15,7 +15,12 @@ interface PlanViewProps {
 
 /** Which routes and calls a change affects, or why the agent would refuse it. */
 export function PlanView({ planned: { plan, error, isOutdated }, subject, isUnchanged }: PlanViewProps) {
-  if (error) return error.reason.startsWith("config.") ? <p class="bad">The agent would refuse this: {error.text}</p> : <ErrorMessage error={error} />;
+  if (error)
+    return error.reason.startsWith("config.") ? (
+      <p class="bad">The agent would refuse this: {error.text}</p>
+    ) : (
+      <ErrorMessage error={error} />
+    );
   if (!plan) return <p class="soft">…</p>;
   const problems = <ProblemList problems={plan.Warnings.map((warning) => problemText(warning, subject))} />;
   if (isUnchanged) {
@@ -29,7 +34,9 @@ export function PlanView({ planned: { plan, error, isOutdated }, subject, isUnch
   return (
     <div class="config-plan" aria-busy={isOutdated}>
       {problems}
-      {plan.Routes.length + plan.Decisions.length === 0 && <p class="soft">No routes or intention decisions would change.</p>}
+      {plan.Routes.length + plan.Decisions.length === 0 && (
+        <p class="soft">No routes or intention decisions would change.</p>
+      )}
       {plan.Decisions.length > 0 && <DecisionList decisions={plan.Decisions} />}
       {plan.Routes.map(({ Service, Callers, Before, After }) => (
         <section key={Service} aria-label={`Routes of ${Service}`}>
@@ -57,7 +64,11 @@ export function ProblemList({ problems }: { problems: readonly string[] }) {
   );
 }
 
-const DECISIONS: Record<CallDecision, string> = { allow: "allowed", deny: "refused", permissions: "depends on the request" };
+const DECISIONS: Record<CallDecision, string> = {
+  allow: "allowed",
+  deny: "refused",
+  permissions: "depends on the request",
+};
 /** The others are summed up. */
 const DECISIONS_MAX = 12;
 
@@ -70,7 +81,9 @@ function DecisionList({ decisions }: { decisions: ConfigPlan["Decisions"] }) {
           <b>
             {Source} → {Destination}
           </b>
-          <span class="soft">{RequestsPerMinute > 0 ? `${short(RequestsPerMinute)} a minute` : "no calls at present"}</span>
+          <span class="soft">
+            {RequestsPerMinute > 0 ? `${short(RequestsPerMinute)} a minute` : "no calls at present"}
+          </span>
           <span class="config-decided">
             {DECISIONS[Before]} → <b class={After === "deny" ? "bad" : ""}>{DECISIONS[After]}</b>
           </span>

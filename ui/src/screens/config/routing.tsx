@@ -24,7 +24,9 @@ const KINDS = ["service-router", "service-splitter", "service-resolver"];
 
 /** Everything that decides where the requests for a service go. */
 export function RoutingScreen({ parameters: { name = "" } }: ScreenProps) {
-  const chain = useResource<DiscoveryChain>(url`/v1/internal/ui/chain/${name}`, ["config", "services", "checks"], { atMostEveryMillis: 2_000 });
+  const chain = useResource<DiscoveryChain>(url`/v1/internal/ui/chain/${name}`, ["config", "services", "checks"], {
+    atMostEveryMillis: 2_000,
+  });
   const facts = [
     <a href={link`services/${name}`}>Service {name}</a>,
     chain.data && (
@@ -102,7 +104,11 @@ function RoutingPart({ kind, name }: { kind: string; name: string }) {
   const isMissing = entry.error?.kind === "not-found";
   return (
     <Section title={kind} aside={<a href={link`config/${kind}/${name}`}>{isMissing ? "Create…" : "Edit…"}</a>}>
-      {isMissing ? <p class="soft">{ENTRY_KINDS[kind]?.does}: none.</p> : <LoadedData of={entry}>{(data) => <CodeBlock text={entryText(data)} label={`${kind} as JSON`} />}</LoadedData>}
+      {isMissing ? (
+        <p class="soft">{ENTRY_KINDS[kind]?.does}: none.</p>
+      ) : (
+        <LoadedData of={entry}>{(data) => <CodeBlock text={entryText(data)} label={`${kind} as JSON`} />}</LoadedData>
+      )}
     </Section>
   );
 }

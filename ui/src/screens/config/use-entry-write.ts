@@ -21,7 +21,12 @@ export interface EntryWriteResult {
   error?: ApiError;
 }
 
-const LOST_RACE: ApiError = { kind: "conflict", status: 409, reason: "", text: "Nothing was saved. Compare the two versions." };
+const LOST_RACE: ApiError = {
+  kind: "conflict",
+  status: 409,
+  reason: "",
+  text: "Nothing was saved. Compare the two versions.",
+};
 
 /** Writes of config entries. A lost race is an error of the kind `conflict`. */
 export function useEntryWrite(): EntryWrite {

@@ -22,7 +22,15 @@ function DiagnosticsScreen() {
     return (
       <>
         <BlindSpots of={report} />
-        {findings.length > 0 ? <FilteredFindings findings={findings} /> : <EmptyMessage title={title} text="Agents repeat their checks while this page is open. This lists what they check:" command="weft check -v" />}
+        {findings.length > 0 ? (
+          <FilteredFindings findings={findings} />
+        ) : (
+          <EmptyMessage
+            title={title}
+            text="Agents repeat their checks while this page is open. This lists what they check:"
+            command="weft check -v"
+          />
+        )}
       </>
     );
   };
@@ -43,14 +51,18 @@ function DiagnosticsScreen() {
 }
 
 /** A filter that matches a consequence shows it with its cause. */
-const searchText = ({ ID, Group, Detail, nodes, consequences }: GroupedFinding): string => [ID, Group, Detail, ...nodes, ...consequences.map(searchText)].join(" ");
+const searchText = ({ ID, Group, Detail, nodes, consequences }: GroupedFinding): string =>
+  [ID, Group, Detail, ...nodes, ...consequences.map(searchText)].join(" ");
 
 function FilteredFindings({ findings }: { findings: readonly GroupedFinding[] }) {
   const shown = useFilter(findings, searchText, ({ Status }) => Status);
   const number = (status: string) => findings.filter(({ Status }) => Status === status).length;
   return (
     <>
-      <FilterBar label="Filter by node, check or text" statuses={{ critical: number("critical"), warning: number("warning") }} />
+      <FilterBar
+        label="Filter by node, check or text"
+        statuses={{ critical: number("critical"), warning: number("warning") }}
+      />
       <FindingList findings={shown} />
       {shown.length === 0 && <p class="soft">No finding matches the filter.</p>}
     </>

@@ -9,7 +9,10 @@ test("commands are found within the sentence of a remedy", () => {
     "find the reason with weft ca status and weft monitor (ca.csr.* and leaf.*)": ["weft ca status", "weft monitor"],
     "weft members -why shows the members that suspect it, and since when": ["weft members -why"],
     "see the output of each check: curl -s localhost:8500/v1/agent/checks": ["curl -s localhost:8500/v1/agent/checks"],
-    "enable the timer: systemctl enable --now weft-snapshot.timer. If it runs: journalctl -u weft-snapshot": ["systemctl enable --now weft-snapshot.timer", "journalctl -u weft-snapshot"],
+    "enable the timer: systemctl enable --now weft-snapshot.timer. If it runs: journalctl -u weft-snapshot": [
+      "systemctl enable --now weft-snapshot.timer",
+      "journalctl -u weft-snapshot",
+    ],
     "find the largest directories with du -xh / | sort -h | tail": ["du -xh / | sort -h | tail"],
     "start it again, or remove it with weft force-leave NAME if it is gone for good": ["weft force-leave NAME"],
     "weft itself needs about 15 MiB on a client: find the largest processes with top -o RES": ["top -o RES"],

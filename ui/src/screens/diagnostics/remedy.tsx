@@ -2,9 +2,13 @@ import { CopyButton } from "../../components/code";
 import { hasPlaceholder } from "../../core/placeholders";
 
 /** Words after which a sentence goes on. */
-const PROSE = "and|or|to|on|if|in|for|it|itself|does|shows?|names|lists|finds|frees|describes|creates|makes|has|removes|again|with|then|when|there|as|is|prints|reports|says|sends|replaces|once|#";
+const PROSE =
+  "and|or|to|on|if|in|for|it|itself|does|shows?|names|lists|finds|frees|describes|creates|makes|has|removes|again|with|then|when|there|as|is|prints|reports|says|sends|replaces|once|#";
 /** A command with its arguments, as the remedies of `weft check` have them. */
-const COMMAND = new RegExp(`\\b(?:weft|curl|journalctl|systemctl|top|du|ss|chronyc)(?: (?!(?:${PROSE})(?![\\w/-]))(?:[\\w=-]*'[^']*'|[^\\s,;()]*[^\\s,;:.()]))+`, "g");
+const COMMAND = new RegExp(
+  `\\b(?:weft|curl|journalctl|systemctl|top|du|ss|chronyc)(?: (?!(?:${PROSE})(?![\\w/-]))(?:[\\w=-]*'[^']*'|[^\\s,;()]*[^\\s,;:.()]))+`,
+  "g",
+);
 
 /** The commands within a sentence. */
 export function remedyCommands(text: string): string[] {
@@ -27,7 +31,9 @@ export function RemedyText({ text: remedy }: { text: string }) {
         </span>
       ))}
       {commands[0] === text ? " " : ". "}
-      {commands[0] !== undefined && !commands.some(hasPlaceholder) && <CopyButton text={commands[0]} label={commands.length > 1 ? "Copy first command" : "Copy command"} />}
+      {commands[0] !== undefined && !commands.some(hasPlaceholder) && (
+        <CopyButton text={commands[0]} label={commands.length > 1 ? "Copy first command" : "Copy command"} />
+      )}
     </p>
   );
 }

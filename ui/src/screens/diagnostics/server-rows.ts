@@ -34,7 +34,11 @@ export function serverRows({ Servers }: AutopilotState, members: readonly Cluste
     // The servers' own version is that of the Consul that they are compatible with.
     version: /weft-([\w.-]+)/.exec(members.find((member) => member.Name === server.Name)?.Tags.build ?? "")?.[1] ?? "",
   }));
-  return rows.sort((a, b) => Number(b.server.Status === "leader") - Number(a.server.Status === "leader") || a.server.Name.localeCompare(b.server.Name, "en", { numeric: true }));
+  return rows.sort(
+    (a, b) =>
+      Number(b.server.Status === "leader") - Number(a.server.Status === "leader") ||
+      a.server.Name.localeCompare(b.server.Name, "en", { numeric: true }),
+  );
 }
 
 /** Whether a server's state has a beginning. */
@@ -66,12 +70,22 @@ export function tolerance({ Servers }: AutopilotState): ToleranceVerdict {
   const failed = servers.filter(isUnhealthy).map((server) => server.Name);
   const state = failed.length > 0 ? `${names(failed)} ${failed.length === 1 ? "is" : "are"} unhealthy. ` : "";
   if (!servers.some((server) => server.Status === "leader")) {
-    return { status: "critical", text: `${state}The cluster has no leader, so nothing can be written. Start the missing servers: a majority must run.` };
+    return {
+      status: "critical",
+      text: `${state}The cluster has no leader, so nothing can be written. Start the missing servers: a majority must run.`,
+    };
   }
-  if (servers.length === 1) return { status: "passing", text: "This is the only server: if it fails, nothing can be written. Three servers tolerate one failure." };
+  if (servers.length === 1)
+    return {
+      status: "passing",
+      text: "This is the only server: if it fails, nothing can be written. Three servers tolerate one failure.",
+    };
   if (spare === 0) {
     const remedy = servers.length < 3 ? "Three servers tolerate one failure." : "Repair or replace it soon.";
-    return { status: servers.length < 3 && failed.length === 0 ? "passing" : "warning", text: `${state}If one more fails, nothing can be written. ${remedy}` };
+    return {
+      status: servers.length < 3 && failed.length === 0 ? "passing" : "warning",
+      text: `${state}If one more fails, nothing can be written. ${remedy}`,
+    };
   }
   const more = spare === 1 ? "One server" : `${spare} servers`;
   return { status: failed.length > 0 ? "warning" : "passing", text: `${state}${more} can fail without an outage.` };

@@ -15,13 +15,21 @@ import { isJudged, isUnhealthy, serverRows, tolerance, type ClusterMember, type 
 /** The servers: which one leads, how healthy they are, and how many of them may fail. */
 export function ServersScreen() {
   // Nothing announces that a server has become slow, so the page also follows the reports of the agents.
-  const autopilot = useResource<AutopilotState>("/v1/operator/autopilot/state", ["leader", "nodes", "checks", "diagnostics"], { atMostEveryMillis: 3_000 });
+  const autopilot = useResource<AutopilotState>(
+    "/v1/operator/autopilot/state",
+    ["leader", "nodes", "checks", "diagnostics"],
+    { atMostEveryMillis: 3_000 },
+  );
   const members = useResource<ClusterMember[]>("/v1/agent/members", ["nodes"], { atMostEveryMillis: 30_000 });
   const rows = autopilot.data ? serverRows(autopilot.data, members.data) : [];
   const leader = rows.find((row) => row.server.Status === "leader");
   const verdict = autopilot.data && tolerance(autopilot.data);
   return (
-    <Page title="Servers" parent={{ title: "Overview", href: link`overview` }} facts={[rows.length > 0 && count(rows.length, "server"), leader && `${leader.server.Name} leads`]}>
+    <Page
+      title="Servers"
+      parent={{ title: "Overview", href: link`overview` }}
+      facts={[rows.length > 0 && count(rows.length, "server"), leader && `${leader.server.Name} leads`]}
+    >
       <LoadedData of={autopilot}>
         {() => (
           <>
@@ -42,16 +50,36 @@ function ServerTable({ rows, onChanged }: { rows: readonly ServerRow[]; onChange
   const transfer = useWrite<{ Success: boolean }>();
   const missing = useMissingRight("operator:write");
   const lead = async ({ server }: ServerRow) => {
-    const isSure = await ask({ title: `Make ${server.Name} the leader?`, text: "Writes wait for a moment while the leadership moves. Nothing is lost.", yes: "Make it the leader" });
+    const isSure = await ask({
+      title: `Make ${server.Name} the leader?`,
+      text: "Writes wait for a moment while the leadership moves. Nothing is lost.",
+      yes: "Make it the leader",
+    });
     if (!isSure || !(await transfer.run("POST", url`/v1/operator/raft/transfer-leader?id=${server.ID}`)).ok) return;
     notify(`${server.Name} leads.`);
     onChanged();
   };
   const columns: TableColumn<ServerRow>[] = [
-    { id: "server", title: "Server", width: "22%", cell: ({ server }) => <a href={link`nodes/${server.Name}`}>{server.Name}</a> },
-    { id: "role", title: "Role", width: "18%", cell: (row) => (row.server.Status === "leader" ? <b>{row.role}</b> : row.role) },
+    {
+      id: "server",
+      title: "Server",
+      width: "22%",
+      cell: ({ server }) => <a href={link`nodes/${server.Name}`}>{server.Name}</a>,
+    },
+    {
+      id: "role",
+      title: "Role",
+      width: "18%",
+      cell: (row) => (row.server.Status === "leader" ? <b>{row.role}</b> : row.role),
+    },
     { id: "health", title: "Health", cell: (row) => <ServerHealth row={row} /> },
-    { id: "stable", title: "Unchanged for", from: "medium", cell: ({ server }) => (isJudged(server.StableSince) ? duration(Date.now() - Date.parse(server.StableSince)) : "–") },
+    {
+      id: "stable",
+      title: "Unchanged for",
+      from: "medium",
+      cell: ({ server }) =>
+        isJudged(server.StableSince) ? duration(Date.now() - Date.parse(server.StableSince)) : "–",
+    },
     { id: "address", title: "Address", from: "wide", cell: ({ server }) => server.Address },
     { id: "version", title: "weft", from: "wide", width: "80px", cell: ({ version }) => version },
     {
@@ -86,7 +114,13 @@ const ENTRIES_ON_THE_WAY = 100;
 function ServerHealth({ row: { server, entriesBehind } }: { row: ServerRow }) {
   if (isUnhealthy(server)) {
     const contact = server.LastContact === "never" ? "no contact yet" : `last contact ${server.LastContact} ago`;
-    return <StatusMark status="critical">{`${server.NodeStatus === "alive" ? "unhealthy" : server.NodeStatus}, ${contact}`}</StatusMark>;
+    return (
+      <StatusMark status="critical">{`${server.NodeStatus === "alive" ? "unhealthy" : server.NodeStatus}, ${contact}`}</StatusMark>
+    );
   }
-  return <StatusMark status="passing">{entriesBehind > ENTRIES_ON_THE_WAY ? `healthy, ${count(entriesBehind, "entry", "entries")} behind` : "healthy"}</StatusMark>;
+  return (
+    <StatusMark status="passing">
+      {entriesBehind > ENTRIES_ON_THE_WAY ? `healthy, ${count(entriesBehind, "entry", "entries")} behind` : "healthy"}
+    </StatusMark>
+  );
 }

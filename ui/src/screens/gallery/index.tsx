@@ -15,9 +15,11 @@ import { ask, notify } from "../../core/questions";
 import { link, useUnsavedText } from "../../core/router";
 import type { ScreenDefinition } from "../screen";
 
-const BEFORE = '{\n  "Kind": "service-splitter",\n  "Name": "payments",\n  "Splits": [\n    { "Weight": 100, "ServiceSubset": "v1" }\n  ]\n}';
-const AFTER = BEFORE.replace("100", "80").replace("v1\" }", 'v1" },\n    { "Weight": 20, "ServiceSubset": "v2" }');
-const DENIED = "Permission denied: token with AccessorID '1f4c' lacks permission 'key:read' on \"app/\". To allow it, give the token a policy with this rule: key_prefix \"app/\" { policy = \"read\" }";
+const BEFORE =
+  '{\n  "Kind": "service-splitter",\n  "Name": "payments",\n  "Splits": [\n    { "Weight": 100, "ServiceSubset": "v1" }\n  ]\n}';
+const AFTER = BEFORE.replace("100", "80").replace('v1" }', 'v1" },\n    { "Weight": 20, "ServiceSubset": "v2" }');
+const DENIED =
+  'Permission denied: token with AccessorID \'1f4c\' lacks permission \'key:read\' on "app/". To allow it, give the token a policy with this rule: key_prefix "app/" { policy = "read" }';
 
 /** All components on one page, at `gallery`; only in development. */
 function GalleryScreen() {
@@ -37,7 +39,13 @@ function GalleryScreen() {
         </button>
       }
     >
-      <Tabs label="Parts" tabs={[{ title: "First", href: link`gallery` }, { title: "Second", href: link`gallery/second`, count: 3 }]} />
+      <Tabs
+        label="Parts"
+        tabs={[
+          { title: "First", href: link`gallery` },
+          { title: "Second", href: link`gallery/second`, count: 3 },
+        ]}
+      />
       <Section title="Status, times, values">
         <ValueList
           values={{
@@ -58,7 +66,13 @@ function GalleryScreen() {
           caption="Example"
           columns={[
             { id: "name", title: "Name", cell: (row) => row, compare: (a, b) => a.localeCompare(b) },
-            { id: "length", title: "Length", isNumber: true, cell: (row) => row.length, compare: (a, b) => a.length - b.length },
+            {
+              id: "length",
+              title: "Length",
+              isNumber: true,
+              cell: (row) => row.length,
+              compare: (a, b) => a.length - b.length,
+            },
           ]}
           rows={["stock", "api", "payments"]}
           rowKey={(row) => row}
@@ -66,14 +80,38 @@ function GalleryScreen() {
         />
       </Section>
       <Section title="Fields">
-        <TextField label="Name" value={name} onInput={setName} hint="Lower case" error={/[A-Z]/.test(name) ? "Only lower-case letters" : undefined} options={["web", "api"]} />
-        <Choice label="Action" value={action} onInput={setAction} options={["allow", "deny"].map((value) => ({ value, label: value }))} />
+        <TextField
+          label="Name"
+          value={name}
+          onInput={setName}
+          hint="Lower case"
+          error={/[A-Z]/.test(name) ? "Only lower-case letters" : undefined}
+          options={["web", "api"]}
+        />
+        <Choice
+          label="Action"
+          value={action}
+          onInput={setAction}
+          options={["allow", "deny"].map((value) => ({ value, label: value }))}
+        />
         <JsonEditor label="Config entry" text={text} onInput={setText} rows={9} />
         <p class="buttons">
           <button type="button" class="button primary" onClick={() => void ask({ title: "Save?", yes: "Save" })}>
             Save
           </button>
-          <button type="button" class="button danger" onClick={() => void ask({ title: "Delete 12 keys?", text: "They cannot be restored.", yes: "Delete", isDangerous: true, typed: "app/" })}>
+          <button
+            type="button"
+            class="button danger"
+            onClick={() =>
+              void ask({
+                title: "Delete 12 keys?",
+                text: "They cannot be restored.",
+                yes: "Delete",
+                isDangerous: true,
+                typed: "app/",
+              })
+            }
+          >
             Delete
           </button>
           <button type="button" class="plain">
@@ -85,9 +123,16 @@ function GalleryScreen() {
         <Difference before={BEFORE} after={text} />
       </Section>
       <Section title="Messages">
-        <EmptyMessage title="No services yet" text="A service appears here once an agent has registered it." command="weft services register web.json" />
+        <EmptyMessage
+          title="No services yet"
+          text="A service appears here once an agent has registered it."
+          command="weft services register web.json"
+        />
         <ErrorMessage error={classifyError("GET", 403, "acl.denied", DENIED)} />
-        <ErrorMessage error={classifyError("PUT", 500, "raft.outcome_unknown", "the write was sent, but its result is not known")} onLook={() => notify("Read again", true)} />
+        <ErrorMessage
+          error={classifyError("PUT", 500, "raft.outcome_unknown", "the write was sent, but its result is not known")}
+          onLook={() => notify("Read again", true)}
+        />
         <CodeBlock text="weft intention create web stock" />
       </Section>
       <Section title="Explanation">

@@ -4,14 +4,35 @@ import test from "node:test";
 import { conditionStatus, matchesText, shareText } from "./gateway-entry";
 
 test("a conflict is the one condition that should not hold", () => {
-  const cases = [["Accepted", "True"], ["Accepted", "False"], ["Conflicted", "True"], ["Conflicted", "False"], ["Bound", "Unknown"]] as const;
-  assert.deepEqual(cases.map(([Type, Status]) => conditionStatus({ Type, Status, Reason: "", Message: "" })), ["passing", "critical", "critical", "passing", "unknown"]);
+  const cases = [
+    ["Accepted", "True"],
+    ["Accepted", "False"],
+    ["Conflicted", "True"],
+    ["Conflicted", "False"],
+    ["Bound", "Unknown"],
+  ] as const;
+  assert.deepEqual(
+    cases.map(([Type, Status]) => conditionStatus({ Type, Status, Reason: "", Message: "" })),
+    ["passing", "critical", "critical", "passing", "unknown"],
+  );
 });
 
 test("rules are described by their requests and shares", () => {
   assert.equal(matchesText([]), "all requests");
-  assert.equal(matchesText([{ Method: "GET", Path: { Match: "prefix", Value: "/a" }, Headers: [{ Name: "x-beta" }] }, { Path: { Match: "exact", Value: "/b" } }]), "GET /a* with x-beta, /b");
-  const targets = [{ Name: "a", Weight: 9 }, { Name: "b", Weight: 1 }];
-  assert.deepEqual(targets.map((target) => shareText(target, targets)), ["90 %", "10 %"]);
+  assert.equal(
+    matchesText([
+      { Method: "GET", Path: { Match: "prefix", Value: "/a" }, Headers: [{ Name: "x-beta" }] },
+      { Path: { Match: "exact", Value: "/b" } },
+    ]),
+    "GET /a* with x-beta, /b",
+  );
+  const targets = [
+    { Name: "a", Weight: 9 },
+    { Name: "b", Weight: 1 },
+  ];
+  assert.deepEqual(
+    targets.map((target) => shareText(target, targets)),
+    ["90 %", "10 %"],
+  );
   assert.equal(shareText(targets[0]!, targets.slice(0, 1)), "");
 });

@@ -89,14 +89,22 @@ export function conditionStatus({ Type, Status }: StatusCondition): string {
 }
 
 /** Whether a condition says more than that all is well. An accepted route names its ignored settings after a "but". */
-export const isNoteworthy = (condition: StatusCondition) => conditionStatus(condition) !== "passing" || condition.Message.includes(", but ");
+export const isNoteworthy = (condition: StatusCondition) =>
+  conditionStatus(condition) !== "passing" || condition.Message.includes(", but ");
 
 /** The requests that a rule is about: `GET /orders* with x-beta`. */
 export function matchesText(matches: readonly RouteMatch[]): string {
   const text = ({ Method, Path, Headers, Query }: RouteMatch) => {
-    const path = Path?.Value && ({ prefix: `${Path.Value}*`, segments: `${Path.Value.replace(/\/$/, "")}/*`, regex: `~ ${Path.Value}` }[Path.Match] ?? Path.Value);
+    const path =
+      Path?.Value &&
+      ({ prefix: `${Path.Value}*`, segments: `${Path.Value.replace(/\/$/, "")}/*`, regex: `~ ${Path.Value}` }[
+        Path.Match
+      ] ??
+        Path.Value);
     const conditions = [...(Headers ?? []).map(({ Name }) => Name), ...(Query ?? []).map(({ Name }) => `?${Name}`)];
-    return [Method, path, conditions.length > 0 && `with ${names(conditions)}`].filter(Boolean).join(" ") || "all requests";
+    return (
+      [Method, path, conditions.length > 0 && `with ${names(conditions)}`].filter(Boolean).join(" ") || "all requests"
+    );
   };
   return matches.map(text).join(", ") || "all requests";
 }

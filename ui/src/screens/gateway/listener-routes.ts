@@ -1,6 +1,14 @@
 /** The routes of each listener, in one form for API and ingress gateways. */
 import { DEFAULT_NAMESPACE, splitKey } from "../../core/service-name";
-import { matchesText, type AddressChange, type BoundGateway, type GatewayListener, type RouteEntry, type RouteRule, type RouteTarget } from "./gateway-entry";
+import {
+  matchesText,
+  type AddressChange,
+  type BoundGateway,
+  type GatewayListener,
+  type RouteEntry,
+  type RouteRule,
+  type RouteTarget,
+} from "./gateway-entry";
 
 export interface ListenerRoute {
   /** Empty: any host. */
@@ -19,11 +27,19 @@ export interface ListenerRule {
 }
 
 /** The routes that the servers have bound to a listener of an API gateway. */
-export function apiRoutes(listener: GatewayListener, bound: BoundGateway, routes: readonly RouteEntry[]): ListenerRoute[] {
+export function apiRoutes(
+  listener: GatewayListener,
+  bound: BoundGateway,
+  routes: readonly RouteEntry[],
+): ListenerRoute[] {
   const references = bound.Listeners?.find(({ Name }) => Name === listener.Name)?.Routes ?? [];
   return routes
     .filter((route) => references.some(({ Kind, Name }) => Kind === route.Kind && Name === route.Name))
-    .map((entry) => ({ entry, hosts: commonHosts(listener.Hostname ?? "", entry.Hostnames ?? []), rules: entry.Rules?.map(ruleOf) ?? [{ requests: "all connections", targets: entry.Services ?? [] }] }));
+    .map((entry) => ({
+      entry,
+      hosts: commonHosts(listener.Hostname ?? "", entry.Hostnames ?? []),
+      rules: entry.Rules?.map(ruleOf) ?? [{ requests: "all connections", targets: entry.Services ?? [] }],
+    }));
 }
 
 export function ingressRoutes({ Protocol, Services }: GatewayListener): ListenerRoute[] {
@@ -43,9 +59,16 @@ function defaultHost(service: string): string {
 export function commonHosts(ofListener: string, ofRoute: readonly string[]): readonly string[] {
   if (ofListener === "" || ofListener === "*") return ofRoute;
   if (ofRoute.length === 0) return [ofListener];
-  const covers = (pattern: string, host: string) => pattern === host || (pattern.startsWith("*") && host.endsWith(pattern.slice(1)));
+  const covers = (pattern: string, host: string) =>
+    pattern === host || (pattern.startsWith("*") && host.endsWith(pattern.slice(1)));
   const own = ofListener.toLowerCase();
-  return [...new Set(ofRoute.map((host) => host.toLowerCase()).flatMap((host) => (covers(own, host) ? [host] : covers(host, own) ? [own] : [])))];
+  return [
+    ...new Set(
+      ofRoute
+        .map((host) => host.toLowerCase())
+        .flatMap((host) => (covers(own, host) ? [host] : covers(host, own) ? [own] : [])),
+    ),
+  ];
 }
 
 function ruleOf({ Matches, Filters, Services }: RouteRule): ListenerRule {

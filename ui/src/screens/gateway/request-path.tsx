@@ -14,10 +14,16 @@ interface GatewayProps {
   traffic: ObservedTraffic;
 }
 
-export const EntryLink = ({ entry: { Kind, Name } }: { entry: EntryReference }) => <a href={link`config/${Kind}/${Name}`}>{`${Kind} ${Name}`}</a>;
+export const EntryLink = ({ entry: { Kind, Name } }: { entry: EntryReference }) => (
+  <a href={link`config/${Kind}/${Name}`}>{`${Kind} ${Name}`}</a>
+);
 
 /** The way of a request through a gateway: listener, host, route and service, with the figures of the last minute. */
-export function RequestPath({ gateway, traffic, routesOf }: GatewayProps & { routesOf: (listener: GatewayListener) => ListenerRoute[] }) {
+export function RequestPath({
+  gateway,
+  traffic,
+  routesOf,
+}: GatewayProps & { routesOf: (listener: GatewayListener) => ListenerRoute[] }) {
   const { minute, rows, window } = traffic;
   return (
     <>
@@ -28,7 +34,9 @@ export function RequestPath({ gateway, traffic, routesOf }: GatewayProps & { rou
         </p>
       )}
       <div class="gateway-columns" aria-hidden="true">
-        {["Listener", "Host", "Route", "Service"].map((title) => <span key={title}>{title}</span>)}
+        {["Listener", "Host", "Route", "Service"].map((title) => (
+          <span key={title}>{title}</span>
+        ))}
       </div>
       <ul class="gateway-path" aria-label="Listeners">
         {gateway.Listeners?.map((listener, index) => (
@@ -40,16 +48,27 @@ export function RequestPath({ gateway, traffic, routesOf }: GatewayProps & { rou
       </ul>
       {rows.some(({ key }) => key === callKey(gateway.Name, NOT_FORWARDED)) && (
         <p class="gateway-total">
-          <a href={link`traffic?source=${gateway.Name}&destination=${NOT_FORWARDED}`}>Not forwarded (no route, redirects)</a>
+          <a href={link`traffic?source=${gateway.Name}&destination=${NOT_FORWARDED}`}>
+            Not forwarded (no route, redirects)
+          </a>
           <Figures source={gateway.Name} destination={NOT_FORWARDED} traffic={traffic} />
         </p>
       )}
-      <p class="gateway-note">Figures cover {window.at ? `the minute before ${clock(window.at, true)}` : "the last minute"}. They are per service: routes to the same service show the same total.</p>
+      <p class="gateway-note">
+        Figures cover {window.at ? `the minute before ${clock(window.at, true)}` : "the last minute"}. They are per
+        service: routes to the same service show the same total.
+      </p>
     </>
   );
 }
 
-function Listener({ listener: { Name, Port, Protocol, TLS }, gateway }: { listener: GatewayListener; gateway: GatewayEntry }) {
+function Listener({
+  listener: { Name, Port, Protocol, TLS },
+  gateway,
+}: {
+  listener: GatewayListener;
+  gateway: GatewayEntry;
+}) {
   const certificates = TLS?.Certificates ?? [];
   const hasTls = certificates.length > 0 || (TLS?.Enabled ?? gateway.TLS?.Enabled);
   return (
@@ -58,8 +77,12 @@ function Listener({ listener: { Name, Port, Protocol, TLS }, gateway }: { listen
       <span class="soft">
         {Protocol.toUpperCase()} {hasTls ? "with" : "without"} TLS
       </span>
-      {!hasTls && Protocol !== "tcp" && gateway.Meta?.["weft-https-redirect"] === "true" && <span class="soft">redirects hosts that have HTTPS</span>}
-      {certificates.map((certificate) => <EntryLink key={certificate.Name} entry={certificate} />)}
+      {!hasTls && Protocol !== "tcp" && gateway.Meta?.["weft-https-redirect"] === "true" && (
+        <span class="soft">redirects hosts that have HTTPS</span>
+      )}
+      {certificates.map((certificate) => (
+        <EntryLink key={certificate.Name} entry={certificate} />
+      ))}
     </div>
   );
 }
@@ -106,7 +129,12 @@ function Targets({ rule: { redirect, targets }, gateway, traffic }: GatewayProps
             <>
               <span class="gateway-service">
                 <a href={link`services/${target.Name}`}>{target.Name}</a> {shareText(target, targets)}
-                <button type="button" class="plain" aria-label={`Why? ${gateway.Name} calls ${target.Name}`} onClick={() => explainCall({ source: gateway.Name, destination: target.Name })}>
+                <button
+                  type="button"
+                  class="plain"
+                  aria-label={`Why? ${gateway.Name} calls ${target.Name}`}
+                  onClick={() => explainCall({ source: gateway.Name, destination: target.Name })}
+                >
                   Why?
                 </button>
               </span>
@@ -119,9 +147,19 @@ function Targets({ rule: { redirect, targets }, gateway, traffic }: GatewayProps
   );
 }
 
-function Figures({ source, destination, traffic: { minute, rows } }: { source: string; destination: string; traffic: ObservedTraffic }) {
+function Figures({
+  source,
+  destination,
+  traffic: { minute, rows },
+}: {
+  source: string;
+  destination: string;
+  traffic: ObservedTraffic;
+}) {
   if (!minute.data || minute.error) return <span class="soft">{minute.error ? "traffic unknown" : "…"}</span>;
-  const call = allCalls(minute.data).find(({ Source, Destination }) => Source === source && Destination === destination);
+  const call = allCalls(minute.data).find(
+    ({ Source, Destination }) => Source === source && Destination === destination,
+  );
   const row = call ? totalRow(call) : rows.find(({ key }) => key === callKey(source, destination));
   if (!row) return <span class="soft">no requests reported</span>;
   return (
@@ -130,7 +168,9 @@ function Figures({ source, destination, traffic: { minute, rows } }: { source: s
       <CallErrors row={row} />
       {row.p95 > 0 && <span>p95 {latency(row.p95)}</span>}
       {call?.Statuses && <StatusCodes row={row} max={4} />}
-      {call?.FailedConnections ? <span class="soft">{count(call.FailedConnections, "connection")} failed before a request</span> : null}
+      {call?.FailedConnections ? (
+        <span class="soft">{count(call.FailedConnections, "connection")} failed before a request</span>
+      ) : null}
     </span>
   );
 }

@@ -34,9 +34,20 @@ export function AuditMode({ mesh, entries, rows, traffic }: AuditModeProps) {
     const text = turnsOn
       ? "All services accept calls that intentions or the default policy deny. Certificates are still checked."
       : calls.length > 0
-        ? `${names(calls.map((call) => call.name), 6)} would be refused.`
+        ? `${names(
+            calls.map((call) => call.name),
+            6,
+          )} would be refused.`
         : "No call of the last 15 minutes would be refused.";
-    if (!(await ask({ title, text, yes: turnsOn ? "Turn audit mode on" : "Deny calls", isDangerous: turnsOn || calls.length > 0 }))) return;
+    if (
+      !(await ask({
+        title,
+        text,
+        yes: turnsOn ? "Turn audit mode on" : "Deny calls",
+        isDangerous: turnsOn || calls.length > 0,
+      }))
+    )
+      return;
     const { settled } = await write.save(entryText(withAudit(entry, turnsOn)), entry.ModifyIndex ?? 0);
     if (settled) notify(`Audit mode is ${turnsOn ? "on" : "off"}. ${settledText(settled)}`);
   };
@@ -46,17 +57,31 @@ export function AuditMode({ mesh, entries, rows, traffic }: AuditModeProps) {
   };
   const entry = mesh.data ?? { Kind: "mesh", Name: "mesh" };
   return (
-    <Section title={`Audit mode: ${isOn ? "on" : entries.length > 0 ? `on for ${names(entries.map((entry) => entry.Name))}` : "off"}`}>
-      <p class="soft">{isOn || entries.length > 0 ? "Denied calls pass, and are recorded." : "With audit mode, denied calls pass and are listed here. It shows what stricter intentions would break."}</p>
+    <Section
+      title={`Audit mode: ${isOn ? "on" : entries.length > 0 ? `on for ${names(entries.map((entry) => entry.Name))}` : "off"}`}
+    >
+      <p class="soft">
+        {isOn || entries.length > 0
+          ? "Denied calls pass, and are recorded."
+          : "With audit mode, denied calls pass and are listed here. It shows what stricter intentions would break."}
+      </p>
       {calls.length > 0 && (
         <ul class="intention-calls" aria-label="Calls that would be denied">
           {calls.map(({ name, source, destination, requests, denied, isExplicit }) => (
             <li key={name}>
               <span>
-                <b>{name}</b> <span class="soft">would be denied by {denied}: {requests}</span>
+                <b>{name}</b>{" "}
+                <span class="soft">
+                  would be denied by {denied}: {requests}
+                </span>
               </span>
               {!isExplicit && (
-                <button type="button" class="plain" aria-label={`Allow ${name}…`} onClick={() => allowCall({ source, destination })}>
+                <button
+                  type="button"
+                  class="plain"
+                  aria-label={`Allow ${name}…`}
+                  onClick={() => allowCall({ source, destination })}
+                >
                   Allow…
                 </button>
               )}
@@ -77,7 +102,13 @@ export function AuditMode({ mesh, entries, rows, traffic }: AuditModeProps) {
         )}
         {!isOn &&
           entries.map((entry) => (
-            <button key={entry.Name} type="button" class="button" disabled={write.isBusy} onClick={() => void turn(entry, false)}>
+            <button
+              key={entry.Name}
+              type="button"
+              class="button"
+              disabled={write.isBusy}
+              onClick={() => void turn(entry, false)}
+            >
               Enforce {entry.Name}…
             </button>
           ))}
@@ -98,16 +129,35 @@ interface AuditedCall {
 }
 
 /** Calls of the last 15 minutes that pass only because of audit mode, without those that are allowed meanwhile. */
-function useAuditedCalls(isOn: boolean, rows: readonly IntentionRecord[], traffic: TrafficReport | undefined): AuditedCall[] {
-  const recorded = useResource<RefusalReport>(isOn ? `/v1/internal/ui/refusals?reason=${AUDITED}` : undefined, ["refusals"], { atMostEveryMillis: 15_000 });
+function useAuditedCalls(
+  isOn: boolean,
+  rows: readonly IntentionRecord[],
+  traffic: TrafficReport | undefined,
+): AuditedCall[] {
+  const recorded = useResource<RefusalReport>(
+    isOn ? `/v1/internal/ui/refusals?reason=${AUDITED}` : undefined,
+    ["refusals"],
+    { atMostEveryMillis: 15_000 },
+  );
   if (!isOn) return [];
   return (traffic?.Calls ?? []).flatMap(({ Source: source, Destination: destination, Reasons }) => {
     const number = Reasons[AUDITED] ?? 0;
     const rule = decidingIntention(rows, { source, destination });
     if (number === 0 || (rule && actionOf(rule) === "allow")) return [];
-    const requests = (recorded.data?.Refusals ?? []).filter((request) => request.Source === source && request.Destination === destination);
+    const requests = (recorded.data?.Refusals ?? []).filter(
+      (request) => request.Source === source && request.Destination === destination,
+    );
     const examples = [...new Set(requests.map(({ Method, Path }) => `${Method} ${Path}`.trim()))].filter(Boolean);
     const denied = rule ? `${rule.SourceName} → ${rule.DestinationName}` : "default";
-    return [{ name: `${source} → ${destination}`, source, destination, requests: [count(number, "request"), ...examples.slice(0, 2)].join(", "), denied, isExplicit: namesItsSource(rule) }];
+    return [
+      {
+        name: `${source} → ${destination}`,
+        source,
+        destination,
+        requests: [count(number, "request"), ...examples.slice(0, 2)].join(", "),
+        denied,
+        isExplicit: namesItsSource(rule),
+      },
+    ];
   });
 }

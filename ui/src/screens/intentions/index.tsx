@@ -26,21 +26,32 @@ function IntentionsScreen() {
   const defaults = useDefaultPolicy().data?.Allowed;
   const mesh = useResource<ConfigEntry>("/v1/config/mesh/mesh", ["config"]);
   const entries = useResource<ConfigEntry[]>("/v1/config/service-intentions", ["config"]);
-  const traffic = useResource<TrafficReport>("/v1/internal/ui/traffic?window=15m", ["traffic"], { atMostEveryMillis: 15_000 });
+  const traffic = useResource<TrafficReport>("/v1/internal/ui/traffic?window=15m", ["traffic"], {
+    atMostEveryMillis: 15_000,
+  });
   const rows = intentions.data;
-  const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services"], { atMostEveryMillis: 15_000 }).data;
+  const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services"], {
+    atMostEveryMillis: 15_000,
+  }).data;
   const calls = useMemo(() => {
     const meshGateways = services?.filter(({ Kind }) => Kind === "mesh-gateway").map(({ Name }) => Name);
     return callsByIntention(all.data ?? [], traffic.data, meshGateways);
   }, [all.data, traffic.data, services]);
   const audited = (entries.data ?? []).filter(isAudited);
   const isMeshAudited = isAudited(mesh.data);
-  const isInAudit = (destination: string) => isMeshAudited || audited.some((entry) => entry.Name.toLowerCase() === destination.toLowerCase());
+  const isInAudit = (destination: string) =>
+    isMeshAudited || audited.some((entry) => entry.Name.toLowerCase() === destination.toLowerCase());
   useConsulFilter();
   return (
     <Page
       title="Intentions"
-      facts={rows && [count(rows.length, "intention"), defaults !== undefined && `${defaults ? "allow" : "deny"} by default`, isMeshAudited && <span class="odd">audit mode: nothing is denied</span>]}
+      facts={
+        rows && [
+          count(rows.length, "intention"),
+          defaults !== undefined && `${defaults ? "allow" : "deny"} by default`,
+          isMeshAudited && <span class="odd">audit mode: nothing is denied</span>,
+        ]
+      }
       actions={
         <a class="button" href={link`intentions/create`}>
           New intention
@@ -54,7 +65,14 @@ function IntentionsScreen() {
             {(rows) => (
               <>
                 <IntentionTable rows={rows} calls={calls} isAllowedByDefault={defaults} isAudited={isInAudit} />
-                {rows.length === 0 && <EmptyList title="No intentions yet" text="They allow or deny calls between services." command="weft intention create web db" info={intentions.info} />}
+                {rows.length === 0 && (
+                  <EmptyList
+                    title="No intentions yet"
+                    text="They allow or deny calls between services."
+                    command="weft intention create web db"
+                    info={intentions.info}
+                  />
+                )}
               </>
             )}
           </LoadedData>

@@ -21,7 +21,22 @@ import { PlanView } from "../config/plan-view";
 import { TwoVersions } from "../config/two-versions";
 import { useDeparture } from "../config/use-departure";
 import { useEntryWrite } from "../config/use-entry-write";
-import { actionOf, intentionId, isAudited, parseIntentionId, precedenceOf, sourceOf, withAudit, withoutSource, withSource, type IntentionEntry, type IntentionNames, type IntentionRecord, type IntentionSource, type RequestPermission } from "./intention";
+import {
+  actionOf,
+  intentionId,
+  isAudited,
+  parseIntentionId,
+  precedenceOf,
+  sourceOf,
+  withAudit,
+  withoutSource,
+  withSource,
+  type IntentionEntry,
+  type IntentionNames,
+  type IntentionRecord,
+  type IntentionSource,
+  type RequestPermission,
+} from "./intention";
 import { NameField } from "./name-field";
 import { RequestRules } from "./request-rules";
 import { useSeenCalls } from "./suggestions";
@@ -54,7 +69,11 @@ export function IntentionScreen({ parameters: { id = "" } }: ScreenProps) {
       {names ? (
         <IntentionEditor key={id} names={names} />
       ) : (
-        <LoadedData of={intentions}>{() => <EmptyMessage title="There is no such intention" text="It was deleted, or your token may not read it." />}</LoadedData>
+        <LoadedData of={intentions}>
+          {() => (
+            <EmptyMessage title="There is no such intention" text="It was deleted, or your token may not read it." />
+          )}
+        </LoadedData>
       )}
     </Page>
   );
@@ -82,7 +101,10 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
   const path = url`/v1/config/service-intentions/${quietDestination}`;
   const stored = useResource<IntentionEntry>(quietDestination ? path : undefined, ["config"]);
   const isAllowedByDefault = useDefaultPolicy().data?.Allowed;
-  const seen = useSeenCalls().find((call) => call.Source === (peer ? `${source}.${peer}.peer` : source) && call.Destination === destination)?.Paths ?? [];
+  const seen =
+    useSeenCalls().find(
+      (call) => call.Source === (peer ? `${source}.${peer}.peer` : source) && call.Destination === destination,
+    )?.Paths ?? [];
   const missing = useMissingRight("intention:write", destination);
   const write = useEntryWrite();
   const leave = useDeparture();
@@ -93,7 +115,8 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
 
   const entry = stored.data;
   // A token may read an intention, but not the whole entry.
-  const isListed = (row: IntentionRecord) => row.SourceName === source && row.DestinationName === destination && row.SourcePeer === peer;
+  const isListed = (row: IntentionRecord) =>
+    row.SourceName === source && row.DestinationName === destination && row.SourcePeer === peer;
   const listed = stored.error?.kind === "denied" ? intentions.data?.find(isListed) : undefined;
   const existing: IntentionSource | undefined = sourceOf(entry, names) ?? (listed && { ...listed, Name: source });
   const now = existing ? prettyJson(existing) : "";
@@ -160,19 +183,50 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
       >
         <p class="intention-sentence">
           {fields?.source ?? <b>{peer ? `${source} of ${peer}` : source}</b>}
-          <select aria-label="Decision" disabled={missing !== undefined} value={shown.action} onInput={(event) => edit({ action: event.currentTarget.value, rules: shown.rules.length > 0 ? shown.rules : [{ Action: "allow", HTTP: { PathPrefix: "/" } }] })}>
+          <select
+            aria-label="Decision"
+            disabled={missing !== undefined}
+            value={shown.action}
+            onInput={(event) =>
+              edit({
+                action: event.currentTarget.value,
+                rules: shown.rules.length > 0 ? shown.rules : [{ Action: "allow", HTTP: { PathPrefix: "/" } }],
+              })
+            }
+          >
             <option value="allow">may</option>
             <option value="deny">may not</option>
             <option value="by request">may, with some requests,</option>
           </select>
           call {fields?.destination ?? <b>{destination}</b>}
         </p>
-        {isNew !== (fields !== undefined) && <p class="soft">{isNew ? "There is no such intention yet." : "This intention exists already."} Save it to {isNew ? "create" : "change"} it.</p>}
+        {isNew !== (fields !== undefined) && (
+          <p class="soft">
+            {isNew ? "There is no such intention yet." : "This intention exists already."} Save it to{" "}
+            {isNew ? "create" : "change"} it.
+          </p>
+        )}
         <fieldset class="intention-details" disabled={missing !== undefined}>
-          {shown.action === "by request" && <RequestRules rules={shown.rules} onChange={(rules) => edit({ rules })} seen={seen} isAllowedByDefault={isAllowedByDefault} />}
-          <TextField label="Description" value={shown.description} onInput={(description) => edit({ description })} hint="The reason for this intention" />
+          {shown.action === "by request" && (
+            <RequestRules
+              rules={shown.rules}
+              onChange={(rules) => edit({ rules })}
+              seen={seen}
+              isAllowedByDefault={isAllowedByDefault}
+            />
+          )}
+          <TextField
+            label="Description"
+            value={shown.description}
+            onInput={(description) => edit({ description })}
+            hint="The reason for this intention"
+          />
           <label class="check">
-            <input type="checkbox" checked={shown.isAudited} onInput={(event) => edit({ isAudited: event.currentTarget.checked })} />
+            <input
+              type="checkbox"
+              checked={shown.isAudited}
+              onInput={(event) => edit({ isAudited: event.currentTarget.checked })}
+            />
             Audit mode for {destination || "the called service"}: denied calls pass, and are recorded
           </label>
         </fieldset>
@@ -181,7 +235,13 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
           {missing ? (
             <MissingRightNote missing={missing} />
           ) : (
-            <button type="submit" class="button primary" disabled={!canPlan || !planned.maySave || write.isBusy || isOvertaken || write.error?.kind === "unknown-outcome"}>
+            <button
+              type="submit"
+              class="button primary"
+              disabled={
+                !canPlan || !planned.maySave || write.isBusy || isOvertaken || write.error?.kind === "unknown-outcome"
+              }
+            >
               {write.isBusy ? "Waiting for the proxies…" : "Save"}
             </button>
           )}
@@ -208,7 +268,9 @@ function IntentionEditor({ names, fields }: IntentionEditorProps) {
           ) : stored.error && !isKnown && !missing ? (
             <ErrorMessage error={stored.error} onRetry={stored.reload} />
           ) : (
-            <p class="soft">{isNamed ? "Nothing yet. Edit it to see the effect." : "Name both services to see the effect."}</p>
+            <p class="soft">
+              {isNamed ? "Nothing yet. Edit it to see the effect." : "Name both services to see the effect."}
+            </p>
           )}
         </Section>
         {destination && <CallersOf names={names} action={shown.action} isAllowedByDefault={isAllowedByDefault} />}
@@ -239,8 +301,15 @@ interface CallersOfProps {
 /** All intentions about a called service, in the order in which they decide. */
 function CallersOf({ names: { source, destination, peer = "" }, action, isAllowedByDefault }: CallersOfProps) {
   const intentions = useIntentions();
-  const own: IntentionRecord = { SourceName: source || "…", SourcePeer: peer, DestinationName: destination, Action: action, Precedence: precedenceOf({ source, destination }) };
-  const isOwn = (row: IntentionRecord) => row.SourceName === own.SourceName && row.DestinationName === destination && (row.SourcePeer ?? "") === peer;
+  const own: IntentionRecord = {
+    SourceName: source || "…",
+    SourcePeer: peer,
+    DestinationName: destination,
+    Action: action,
+    Precedence: precedenceOf({ source, destination }),
+  };
+  const isOwn = (row: IntentionRecord) =>
+    row.SourceName === own.SourceName && row.DestinationName === destination && (row.SourcePeer ?? "") === peer;
   const others = (intentions.data ?? []).filter((row) => !isOwn(row) && covers(row.DestinationName, destination));
   return (
     <Section title={`Who may call ${destination}: the first match decides`}>
@@ -258,7 +327,10 @@ function CallersOf({ names: { source, destination, peer = "" }, action, isAllowe
             );
           })}
         <li>
-          all others <span class="soft">{isAllowedByDefault === undefined ? "default" : isAllowedByDefault ? "allow" : "deny"}</span>
+          all others{" "}
+          <span class="soft">
+            {isAllowedByDefault === undefined ? "default" : isAllowedByDefault ? "allow" : "deny"}
+          </span>
         </li>
       </ol>
     </Section>

@@ -20,7 +20,12 @@ import {
 } from "./intention";
 
 const record = (SourceName: string, DestinationName: string, Action = "allow"): IntentionRecord => {
-  return { SourceName, DestinationName, Action, Precedence: precedenceOf({ source: SourceName, destination: DestinationName }) };
+  return {
+    SourceName,
+    DestinationName,
+    Action,
+    Precedence: precedenceOf({ source: SourceName, destination: DestinationName }),
+  };
 };
 const seen = (request: string) => {
   const [Method = "", Prefix = ""] = request.split(" ");
@@ -29,19 +34,35 @@ const seen = (request: string) => {
 
 test("the first intention that matches decides", () => {
   const rows = [record("web", "db"), record("*", "db", "deny"), record("web", "*"), record("*", "*", "deny")];
-  const decides = (source: string, destination: string) => rows.findIndex((row) => row === decidingIntention(rows, { source, destination }));
-  assert.deepEqual([decides("Web", "DB"), decides("api", "db"), decides("web", "mail"), decides("api", "mail")], [0, 1, 2, 3]);
+  const decides = (source: string, destination: string) =>
+    rows.findIndex((row) => row === decidingIntention(rows, { source, destination }));
+  assert.deepEqual(
+    [decides("Web", "DB"), decides("api", "db"), decides("web", "mail"), decides("api", "mail")],
+    [0, 1, 2, 3],
+  );
   assert.equal(decidingIntention(rows.slice(0, 1), { source: "api", destination: "db" }), undefined);
-  assert.equal(decidingIntention([{ ...record("web", "db"), SourcePeer: "other" }], { source: "web", destination: "db" }), undefined);
+  assert.equal(
+    decidingIntention([{ ...record("web", "db"), SourcePeer: "other" }], { source: "web", destination: "db" }),
+    undefined,
+  );
   const ofPeer = { ...record("*", "db"), SourcePeer: "other" };
   assert.equal(decidingIntention([record("*", "db"), ofPeer], { source: "web.other.peer", destination: "db" }), ofPeer);
-  assert.equal(decidingIntention([record("*", "db"), ofPeer], { source: "web.third.peer", destination: "db" }), undefined);
-  assert.deepEqual(rows.map((row) => row.Precedence), [9, 8, 6, 5]);
+  assert.equal(
+    decidingIntention([record("*", "db"), ofPeer], { source: "web.third.peer", destination: "db" }),
+    undefined,
+  );
+  assert.deepEqual(
+    rows.map((row) => row.Precedence),
+    [9, 8, 6, 5],
+  );
 });
 
 test("ids are those of Consul's UI", () => {
   assert.equal(intentionId({ source: "web", destination: "db" }).encoded, "default:default:web:default:default:db");
-  for (const names of [{ source: "a:b %", destination: "*" }, { source: "web", destination: "db", peer: "east" }]) {
+  for (const names of [
+    { source: "a:b %", destination: "*" },
+    { source: "web", destination: "db", peer: "east" },
+  ]) {
     assert.deepEqual(parseIntentionId(decodeURIComponent(intentionId(names).encoded)), names);
   }
   assert.deepEqual(parseIntentionId("default:web:default:db"), { source: "web", destination: "db" });
@@ -49,15 +70,32 @@ test("ids are those of Consul's UI", () => {
 });
 
 test("a change of one intention keeps the others and unknown fields", () => {
-  const entry = { Kind: "service-intentions", Name: "db", Meta: { owner: "ops" }, Sources: [{ Name: "web", Action: "allow" }] };
+  const entry = {
+    Kind: "service-intentions",
+    Name: "db",
+    Meta: { owner: "ops" },
+    Sources: [{ Name: "web", Action: "allow" }],
+  };
   const more = withSource(entry, "db", { Name: "api", Action: "deny" });
-  assert.deepEqual(more, { ...entry, Sources: [{ Name: "web", Action: "allow" }, { Name: "api", Action: "deny" }] });
-  assert.deepEqual(withSource(more, "db", { Name: "WEB", Action: "deny" }).Sources?.map((source) => source.Action), ["deny", "deny"]);
+  assert.deepEqual(more, {
+    ...entry,
+    Sources: [
+      { Name: "web", Action: "allow" },
+      { Name: "api", Action: "deny" },
+    ],
+  });
+  assert.deepEqual(
+    withSource(more, "db", { Name: "WEB", Action: "deny" }).Sources?.map((source) => source.Action),
+    ["deny", "deny"],
+  );
   assert.deepEqual(withoutSource(more, { source: "api", destination: "db" }), entry);
   assert.equal(withoutSource(entry, { source: "web", destination: "db" }), undefined);
   const ofPeer = { ...record("*", "db"), SourcePeer: "other" };
   assert.equal(decidingIntention([record("*", "db"), ofPeer], { source: "web.other.peer", destination: "db" }), ofPeer);
-  assert.equal(decidingIntention([record("*", "db"), ofPeer], { source: "web.third.peer", destination: "db" }), undefined);
+  assert.equal(
+    decidingIntention([record("*", "db"), ofPeer], { source: "web.third.peer", destination: "db" }),
+    undefined,
+  );
   assert.deepEqual(withAudit(withAudit(entry, true), false), entry);
   const mesh: ConfigEntry = { Kind: "mesh", Name: "mesh" };
   assert.deepEqual(withAudit(mesh, true).Meta, { "weft-mode": "audit" });
@@ -65,8 +103,20 @@ test("a change of one intention keeps the others and unknown fields", () => {
 
 test("traffic belongs to the intention that decides", () => {
   const rows = [record("web", "db"), record("*", "db", "deny")];
-  const call = (Source: string, Destination: string, counts: [number, number, number]) => ({ Source, Destination, Series: [[900, 0, 0], counts, counts, counts, counts] });
-  const report = { StepSeconds: 15, Calls: [call("web", "db", [30, 0, 0]), call("api", "db", [15, 0, 15]), call("api", "mail", [15, 0, 0]), call("hidden", "db", [15, 0, 0])] };
+  const call = (Source: string, Destination: string, counts: [number, number, number]) => ({
+    Source,
+    Destination,
+    Series: [[900, 0, 0], counts, counts, counts, counts],
+  });
+  const report = {
+    StepSeconds: 15,
+    Calls: [
+      call("web", "db", [30, 0, 0]),
+      call("api", "db", [15, 0, 15]),
+      call("api", "mail", [15, 0, 0]),
+      call("hidden", "db", [15, 0, 0]),
+    ],
+  };
   const calls = callsByIntention(rows, report as unknown as TrafficReport);
   assert.deepEqual(calls.get(rows[0]), { perSecond: 2, refusedPerSecond: 0, calls: ["web → db"] });
   assert.deepEqual(calls.get(rows[1]), { perSecond: 1, refusedPerSecond: 1, calls: ["api → db"] });
@@ -76,18 +126,23 @@ test("traffic belongs to the intention that decides", () => {
 test("permissions for seen requests allow all of them, and no others", () => {
   const requests = ["GET /", "GET /orders/*", "POST /orders/*", "GET /carts", "LINK /x"].map(seen);
   const permissions = permissionsFor(requests);
-  assert.deepEqual(permissions.map((permission) => permission.HTTP), [
-    { PathExact: "/", Methods: ["GET"] },
-    { PathPrefix: "/orders/", Methods: ["GET", "POST"] },
-    { PathPrefix: "/carts", Methods: ["GET"] },
-    { PathPrefix: "/x" },
-  ]);
+  assert.deepEqual(
+    permissions.map((permission) => permission.HTTP),
+    [
+      { PathExact: "/", Methods: ["GET"] },
+      { PathPrefix: "/orders/", Methods: ["GET", "POST"] },
+      { PathPrefix: "/carts", Methods: ["GET"] },
+      { PathPrefix: "/x" },
+    ],
+  );
   for (const request of requests) assert.equal(decisionOfSeen(permissions, request), "allow", request.Prefix);
-  for (const request of ["PUT /", "DELETE /orders/*", "GET /users"]) assert.equal(decisionOfSeen(permissions, seen(request)), undefined, request);
+  for (const request of ["PUT /", "DELETE /orders/*", "GET /users"])
+    assert.equal(decisionOfSeen(permissions, seen(request)), undefined, request);
 });
 
 test("rules that need more than is known about a request are not guessed", () => {
-  const decide = (HTTP: RequestPermission["HTTP"], request: string) => decisionOfSeen([{ Action: "deny", HTTP }], seen(request));
+  const decide = (HTTP: RequestPermission["HTTP"], request: string) =>
+    decisionOfSeen([{ Action: "deny", HTTP }], seen(request));
   assert.equal(decide({ PathPrefix: "/admin" }, "GET /admin/users"), "deny");
   assert.equal(decide({ PathExact: "/admin" }, "GET /admin"), "deny");
   assert.equal(decide({ PathExact: "/orders/7" }, "GET /orders/*"), "perhaps");

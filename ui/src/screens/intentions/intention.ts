@@ -75,7 +75,10 @@ export interface IntentionNames {
 const isSame = (a: string, b: string) => a.toLowerCase() === b.toLowerCase();
 
 /** The intention that decides about a call; `undefined`: the default policy does. `rows`: by precedence. */
-export function decidingIntention(rows: readonly IntentionRecord[], { source, destination, peer }: IntentionNames): IntentionRecord | undefined {
+export function decidingIntention(
+  rows: readonly IntentionRecord[],
+  { source, destination, peer }: IntentionNames,
+): IntentionRecord | undefined {
   return firstMatch(rows, peer ? `${source}.${peer}.peer` : source, destination);
 }
 
@@ -105,7 +108,11 @@ export function parseIntentionId(id: string): IntentionNames | undefined {
   const isOfPeer = first === "peer" && parts.length === 7;
   if (!isOfPeer && parts.length !== 6 && parts.length !== 4) return undefined;
   const middle = isOfPeer ? 4 : parts.length / 2;
-  return { source: keyIn(parts[middle - 2], parts[middle - 1] ?? ""), destination: keyIn(parts.at(-2), parts.at(-1) ?? ""), ...(isOfPeer && { peer: second }) };
+  return {
+    source: keyIn(parts[middle - 2], parts[middle - 1] ?? ""),
+    destination: keyIn(parts.at(-2), parts.at(-1) ?? ""),
+    ...(isOfPeer && { peer: second }),
+  };
 }
 
 function decoded(part: string): string {
@@ -116,18 +123,30 @@ function decoded(part: string): string {
   }
 }
 
-const isOf = (name: string, peer = "") => (source: IntentionSource) => isSame(source.Name, name) && isSame(source.Peer ?? "", peer);
+const isOf =
+  (name: string, peer = "") =>
+  (source: IntentionSource) =>
+    isSame(source.Name, name) && isSame(source.Peer ?? "", peer);
 
-export function sourceOf(entry: IntentionEntry | undefined, { source, peer }: IntentionNames): IntentionSource | undefined {
+export function sourceOf(
+  entry: IntentionEntry | undefined,
+  { source, peer }: IntentionNames,
+): IntentionSource | undefined {
   return entry?.Sources?.find(isOf(source, peer));
 }
 
 /** The entry of a service with one intention more, or another one. Fields that are not mentioned stay. */
-export function withSource(entry: IntentionEntry | undefined, destination: string, source: IntentionSource): IntentionEntry {
+export function withSource(
+  entry: IntentionEntry | undefined,
+  destination: string,
+  source: IntentionSource,
+): IntentionEntry {
   const sources = entry?.Sources ?? [];
   const added = { ...source, ...nameMembers(source.Name, splitKey(destination).namespace) };
   const isReplaced = isOf(added.Name, added.Peer);
-  const Sources = sources.some(isReplaced) ? sources.map((old) => (isReplaced(old) ? added : old)) : [...sources, added];
+  const Sources = sources.some(isReplaced)
+    ? sources.map((old) => (isReplaced(old) ? added : old))
+    : [...sources, added];
   return { Kind: "service-intentions", ...nameMembers(destination), ...entry, Sources };
 }
 
@@ -163,7 +182,11 @@ const MINUTE_STEPS = 4;
  * Traffic by the intention that decides about it; `undefined` stands for the default policy. No intention of this cluster decides
  * about calls to a peer, or about what its `meshGateways` forward.
  */
-export function callsByIntention(rows: readonly IntentionRecord[], report: TrafficReport | undefined, meshGateways: readonly string[] = []): Map<IntentionRecord | undefined, DecidedCalls> {
+export function callsByIntention(
+  rows: readonly IntentionRecord[],
+  report: TrafficReport | undefined,
+  meshGateways: readonly string[] = [],
+): Map<IntentionRecord | undefined, DecidedCalls> {
   const sums = new Map<IntentionRecord | undefined, DecidedCalls>();
   const seconds = MINUTE_STEPS * (report?.StepSeconds ?? 15);
   for (const { Source, Destination, Series } of report?.Calls ?? []) {
@@ -174,7 +197,11 @@ export function callsByIntention(rows: readonly IntentionRecord[], report: Traff
     if (rate(0) + rate(2) === 0) continue;
     const rule = decidingIntention(rows, { source: Source, destination: Destination });
     const sum = sums.get(rule) ?? { perSecond: 0, refusedPerSecond: 0, calls: [] };
-    sums.set(rule, { perSecond: sum.perSecond + rate(0), refusedPerSecond: sum.refusedPerSecond + rate(2), calls: [...sum.calls, `${Source} → ${Destination}`] });
+    sums.set(rule, {
+      perSecond: sum.perSecond + rate(0),
+      refusedPerSecond: sum.refusedPerSecond + rate(2),
+      calls: [...sum.calls, `${Source} → ${Destination}`],
+    });
   }
   return sums;
 }
@@ -211,7 +238,10 @@ export function permissionsFor(paths: readonly SeenPath[]): RequestPermission[] 
   }
   return [...methods].map(([path, names]) => {
     const isNamed = names.every((name) => METHODS.includes(name));
-    return { Action: "allow", HTTP: { ...(JSON.parse(path) as RequestConditions), ...(isNamed && { Methods: [...new Set(names)].sort() }) } };
+    return {
+      Action: "allow",
+      HTTP: { ...(JSON.parse(path) as RequestConditions), ...(isNamed && { Methods: [...new Set(names)].sort() }) },
+    };
   });
 }
 
@@ -229,15 +259,20 @@ export function decisionOfSeen(permissions: readonly RequestPermission[], seen: 
   return undefined;
 }
 
-function matchOfSeen({ PathExact, PathPrefix, PathRegex, Methods, Header }: RequestConditions, { Method, Prefix }: SeenPath): PartialMatch {
+function matchOfSeen(
+  { PathExact, PathPrefix, PathRegex, Methods, Header }: RequestConditions,
+  { Method, Prefix }: SeenPath,
+): PartialMatch {
   if (Methods && Methods.length > 0 && !Methods.includes(Method)) return "no";
   const known = fixedPart(Prefix);
   // Only the begin of longer paths is known.
   const isWhole = known === Prefix && Prefix.split("/").length < 3;
   const path = ((): PartialMatch => {
     if (PathRegex) return "perhaps";
-    if (PathPrefix) return known.startsWith(PathPrefix) ? "yes" : PathPrefix.startsWith(known) && !isWhole ? "perhaps" : "no";
-    if (PathExact) return PathExact === known && isWhole ? "yes" : PathExact.startsWith(known) && !isWhole ? "perhaps" : "no";
+    if (PathPrefix)
+      return known.startsWith(PathPrefix) ? "yes" : PathPrefix.startsWith(known) && !isWhole ? "perhaps" : "no";
+    if (PathExact)
+      return PathExact === known && isWhole ? "yes" : PathExact.startsWith(known) && !isWhole ? "perhaps" : "no";
     return "yes";
   })();
   return path === "yes" && Header && Header.length > 0 ? "perhaps" : path;
@@ -248,8 +283,17 @@ export function permissionText({ Action, HTTP, JWT }: RequestPermission): string
   const { PathExact, PathPrefix, PathRegex, Methods, Header } = HTTP ?? {};
   const path = PathExact ?? (PathPrefix ? `${PathPrefix}…` : PathRegex ? `~ ${PathRegex}` : "");
   const headers = (Header ?? []).map((header) => header.Name).join(", ");
-  return [Action === "allow" ? "" : "not", (Methods ?? []).join(", "), path, headers && `with ${headers}`, JWT ? "with a token" : ""].filter(Boolean).join(" ");
+  return [
+    Action === "allow" ? "" : "not",
+    (Methods ?? []).join(", "),
+    path,
+    headers && `with ${headers}`,
+    JWT ? "with a token" : "",
+  ]
+    .filter(Boolean)
+    .join(" ");
 }
 
 /** Whether an intention is about one caller. Without one, or with a wildcard, a denied call merely lacks an intention. */
-export const namesItsSource = (rule: IntentionRecord | undefined) => rule !== undefined && !rule.SourceName.endsWith("*");
+export const namesItsSource = (rule: IntentionRecord | undefined) =>
+  rule !== undefined && !rule.SourceName.endsWith("*");

@@ -1,7 +1,15 @@
 import { useState } from "preact/hooks";
 
 import { count } from "../../core/format";
-import { decisionOfSeen, METHODS, permissionsFor, type HeaderRule, type RequestConditions, type RequestPermission, type SeenPath } from "./intention";
+import {
+  decisionOfSeen,
+  METHODS,
+  permissionsFor,
+  type HeaderRule,
+  type RequestConditions,
+  type RequestPermission,
+  type SeenPath,
+} from "./intention";
 
 interface RequestRulesProps {
   rules: readonly RequestPermission[];
@@ -12,25 +20,54 @@ interface RequestRulesProps {
   isAllowedByDefault: boolean | undefined;
 }
 
-const PATH_TESTS = { "": "any path", PathPrefix: "paths that begin with", PathExact: "the path", PathRegex: "paths that match" };
-const HEADER_TESTS = { Present: "exists", Exact: "is", Prefix: "begins with", Suffix: "ends with", Contains: "contains", Regex: "matches" };
+const PATH_TESTS = {
+  "": "any path",
+  PathPrefix: "paths that begin with",
+  PathExact: "the path",
+  PathRegex: "paths that match",
+};
+const HEADER_TESTS = {
+  Present: "exists",
+  Exact: "is",
+  Prefix: "begins with",
+  Suffix: "ends with",
+  Contains: "contains",
+  Regex: "matches",
+};
 
 /** Rules for single requests, in the order in which they are compared. */
 export function RequestRules({ rules, onChange, seen, isAllowedByDefault }: RequestRulesProps) {
-  const replace = (at: number, ...next: RequestPermission[]) => onChange([...rules.slice(0, at), ...next, ...rules.slice(at + 1)]);
+  const replace = (at: number, ...next: RequestPermission[]) =>
+    onChange([...rules.slice(0, at), ...next, ...rules.slice(at + 1)]);
   return (
     <fieldset class="intention-rules">
       <legend>For each request, the first rule that matches decides</legend>
       <ol>
         {rules.map((rule, index) => (
           <li key={index}>
-            <RuleFields rule={rule} position={index + 1} onChange={(next) => replace(index, next)} onRemove={() => replace(index)} />
+            <RuleFields
+              rule={rule}
+              position={index + 1}
+              onChange={(next) => replace(index, next)}
+              onRemove={() => replace(index)}
+            />
           </li>
         ))}
-        <li class="soft">All other requests: {isAllowedByDefault === undefined ? "use the default policy" : isAllowedByDefault ? "allowed by default" : "refused by default"}</li>
+        <li class="soft">
+          All other requests:{" "}
+          {isAllowedByDefault === undefined
+            ? "use the default policy"
+            : isAllowedByDefault
+              ? "allowed by default"
+              : "refused by default"}
+        </li>
       </ol>
       <p class="buttons">
-        <button type="button" class="plain" onClick={() => onChange([...rules, { Action: "allow", HTTP: { PathPrefix: "/" } }])}>
+        <button
+          type="button"
+          class="plain"
+          onClick={() => onChange([...rules, { Action: "allow", HTTP: { PathPrefix: "/" } }])}
+        >
           Add a rule
         </button>
         {seen.length > 0 && (
@@ -53,24 +90,57 @@ interface RuleFieldsProps {
 
 function RuleFields({ rule, position, onChange, onRemove }: RuleFieldsProps) {
   const { PathExact, PathPrefix, PathRegex, ...others } = rule.HTTP ?? {};
-  const test = PathExact !== undefined ? "PathExact" : PathPrefix !== undefined ? "PathPrefix" : PathRegex !== undefined ? "PathRegex" : "";
+  const test =
+    PathExact !== undefined
+      ? "PathExact"
+      : PathPrefix !== undefined
+        ? "PathPrefix"
+        : PathRegex !== undefined
+          ? "PathRegex"
+          : "";
   const path = PathExact ?? PathPrefix ?? PathRegex ?? "";
   const headers = others.Header ?? [];
-  const change = (next: RequestConditions) => onChange({ ...rule, HTTP: { ...others, ...(test && { [test]: path }), ...next } });
+  const change = (next: RequestConditions) =>
+    onChange({ ...rule, HTTP: { ...others, ...(test && { [test]: path }), ...next } });
   const changeHeaders = (Header: readonly HeaderRule[]) => change({ Header: Header.length > 0 ? Header : undefined });
   const of = (text: string) => `${text} of rule ${position}`;
   return (
     <>
       <div class="intention-rule">
-        <select aria-label={of("Action")} value={rule.Action} onInput={(event) => onChange({ ...rule, Action: event.currentTarget.value })}>
+        <select
+          aria-label={of("Action")}
+          value={rule.Action}
+          onInput={(event) => onChange({ ...rule, Action: event.currentTarget.value })}
+        >
           <option value="allow">may</option>
           <option value="deny">may not</option>
         </select>
-        <MethodField label={of("Methods")} methods={others.Methods ?? []} onChange={(Methods) => change({ Methods: Methods.length > 0 ? Methods : undefined })} />
-        <select aria-label={of("Kind of path")} value={test} onInput={(event) => onChange({ ...rule, HTTP: { ...others, ...(event.currentTarget.value && { [event.currentTarget.value]: path || "/" }) } })}>
+        <MethodField
+          label={of("Methods")}
+          methods={others.Methods ?? []}
+          onChange={(Methods) => change({ Methods: Methods.length > 0 ? Methods : undefined })}
+        />
+        <select
+          aria-label={of("Kind of path")}
+          value={test}
+          onInput={(event) =>
+            onChange({
+              ...rule,
+              HTTP: { ...others, ...(event.currentTarget.value && { [event.currentTarget.value]: path || "/" }) },
+            })
+          }
+        >
           <Options of={PATH_TESTS} />
         </select>
-        {test !== "" && <input type="text" aria-label={of("Path")} value={path} spellcheck={false} onInput={(event) => change({ [test]: event.currentTarget.value })} />}
+        {test !== "" && (
+          <input
+            type="text"
+            aria-label={of("Path")}
+            value={path}
+            spellcheck={false}
+            onInput={(event) => change({ [test]: event.currentTarget.value })}
+          />
+        )}
         <button type="button" class="plain" onClick={() => changeHeaders([...headers, { Name: "", Exact: "" }])}>
           + header
         </button>
@@ -113,7 +183,12 @@ function MethodField({ label, methods, onChange }: MethodFieldProps) {
       spellcheck={false}
       onInput={(event) => {
         setTyped(event.currentTarget.value);
-        onChange(event.currentTarget.value.toUpperCase().split(/[\s,]+/).filter(Boolean));
+        onChange(
+          event.currentTarget.value
+            .toUpperCase()
+            .split(/[\s,]+/)
+            .filter(Boolean),
+        );
       }}
       onBlur={() => setTyped(undefined)}
     />
@@ -131,17 +206,38 @@ function HeaderFields({ header, label, onChange, onRemove }: HeaderFieldsProps) 
   const { Name, Invert, IgnoreCase, ...condition } = header;
   const [test = "Exact", value] = Object.entries(condition).find(([name]) => name in HEADER_TESTS) ?? [];
   const text = typeof value === "string" ? value : "";
-  const change = (test: string, text: string) => onChange({ Name, Invert, IgnoreCase, [test]: test === "Present" || text });
+  const change = (test: string, text: string) =>
+    onChange({ Name, Invert, IgnoreCase, [test]: test === "Present" || text });
   return (
     <div class="intention-rule">
       <span>if</span>
-      <input type="text" aria-label={`Name of ${label}`} placeholder="header" value={Name} spellcheck={false} onInput={(event) => onChange({ ...header, Name: event.currentTarget.value.trim() })} />
+      <input
+        type="text"
+        aria-label={`Name of ${label}`}
+        placeholder="header"
+        value={Name}
+        spellcheck={false}
+        onInput={(event) => onChange({ ...header, Name: event.currentTarget.value.trim() })}
+      />
       <select aria-label={`Kind of ${label}`} value={test} onInput={(event) => change(event.currentTarget.value, text)}>
         <Options of={HEADER_TESTS} />
       </select>
-      {test !== "Present" && <input type="text" aria-label={`Value of ${label}`} value={text} spellcheck={false} onInput={(event) => change(test, event.currentTarget.value)} />}
+      {test !== "Present" && (
+        <input
+          type="text"
+          aria-label={`Value of ${label}`}
+          value={text}
+          spellcheck={false}
+          onInput={(event) => change(test, event.currentTarget.value)}
+        />
+      )}
       <label>
-        <input type="checkbox" checked={Invert} onInput={(event) => onChange({ ...header, Invert: event.currentTarget.checked || undefined })} /> not
+        <input
+          type="checkbox"
+          checked={Invert}
+          onInput={(event) => onChange({ ...header, Invert: event.currentTarget.checked || undefined })}
+        />{" "}
+        not
       </label>
       <button type="button" class="plain" aria-label={`Remove ${label}`} onClick={onRemove}>
         ✕
@@ -165,7 +261,11 @@ function Options({ of: options }: { of: Readonly<Record<string, string>> }) {
 const SEEN_MAX = 12;
 
 /** What the rules decide about requests that were seen. */
-function SeenRequests({ seen, rules, isAllowedByDefault }: Pick<RequestRulesProps, "seen" | "rules" | "isAllowedByDefault">) {
+function SeenRequests({
+  seen,
+  rules,
+  isAllowedByDefault,
+}: Pick<RequestRulesProps, "seen" | "rules" | "isAllowedByDefault">) {
   const words: Record<string, string> = { allow: "allowed", deny: "refused", perhaps: "depends on more than the path" };
   const byDefault = isAllowedByDefault ? "allow" : "deny";
   return (

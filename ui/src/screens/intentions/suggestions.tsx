@@ -14,27 +14,49 @@ import { isService } from "../../data/call-names";
 import { splitPeerName } from "../../data/peer-name";
 import { entryText } from "../config/config-entry";
 import { useEntryWrite } from "../config/use-entry-write";
-import { decidingIntention, permissionsFor, withSource, type IntentionEntry, type IntentionRecord, type IntentionSource, type SeenCall } from "./intention";
+import {
+  decidingIntention,
+  permissionsFor,
+  withSource,
+  type IntentionEntry,
+  type IntentionRecord,
+  type IntentionSource,
+  type SeenCall,
+} from "./intention";
 
 interface CallReport extends ReportCoverage {
   Calls: readonly SeenCall[];
 }
 
 /** Calls since the proxies were started, with their paths. */
-export const useSeenCalls = () => useResource<CallReport>("/v1/internal/ui/calls", ["config", "traffic"], { atMostEveryMillis: 30_000 }).data?.Calls ?? [];
+export const useSeenCalls = () =>
+  useResource<CallReport>("/v1/internal/ui/calls", ["config", "traffic"], { atMostEveryMillis: 30_000 }).data?.Calls ??
+  [];
 
 const SHOWN_MAX = 5;
 /** With fewer requests, other paths are probably used, too. */
 const COMPLETE_REQUESTS = 100;
 
 /** Calls that no intention is about. They could be allowed before all others are denied. */
-export function SuggestedIntentions({ rows, isAllowedByDefault }: { rows: readonly IntentionRecord[]; isAllowedByDefault: boolean | undefined }) {
+export function SuggestedIntentions({
+  rows,
+  isAllowedByDefault,
+}: {
+  rows: readonly IntentionRecord[];
+  isAllowedByDefault: boolean | undefined;
+}) {
   const [isOpen, setOpen] = useState(false);
   // The token may not read all intentions; the agent knows them, but its answer may be older.
-  const isOpenCall = ({ Source: source, Destination: destination, Reason }: SeenCall) => Reason === "intention.default_deny" && isService(source) && !splitPeerName(destination).peer && !decidingIntention(rows, { source, destination });
+  const isOpenCall = ({ Source: source, Destination: destination, Reason }: SeenCall) =>
+    Reason === "intention.default_deny" &&
+    isService(source) &&
+    !splitPeerName(destination).peer &&
+    !decidingIntention(rows, { source, destination });
   const calls = useSeenCalls().filter(isOpenCall);
   if (calls.length === 0) return null;
-  const fate = isAllowedByDefault ? "They pass, because calls are allowed by default." : "They are refused, because calls are denied by default.";
+  const fate = isAllowedByDefault
+    ? "They pass, because calls are allowed by default."
+    : "They are refused, because calls are denied by default.";
   return (
     <Section
       title={`${count(calls.length, "call")} without an intention`}
@@ -51,7 +73,12 @@ export function SuggestedIntentions({ rows, isAllowedByDefault }: { rows: readon
             <span>
               <b>{callName(call)}</b> <span class="soft">{pathsText(call)}</span>
             </span>
-            <button type="button" class="plain" aria-label={`Allow ${callName(call)}…`} onClick={() => allowCall({ source: call.Source, destination: call.Destination })}>
+            <button
+              type="button"
+              class="plain"
+              aria-label={`Allow ${callName(call)}…`}
+              onClick={() => allowCall({ source: call.Source, destination: call.Destination })}
+            >
               Allow…
             </button>
           </li>
@@ -64,7 +91,11 @@ export function SuggestedIntentions({ rows, isAllowedByDefault }: { rows: readon
 }
 
 const callName = ({ Source, Destination }: SeenCall) => `${Source} → ${Destination}`;
-const pathsText = ({ Paths }: SeenCall) => names(Paths.map(({ Method, Prefix }) => `${Method} ${Prefix}`), 2) || "all paths";
+const pathsText = ({ Paths }: SeenCall) =>
+  names(
+    Paths.map(({ Method, Prefix }) => `${Method} ${Prefix}`),
+    2,
+  ) || "all paths";
 
 /** Chooses some of the calls, and writes their intentions. */
 function AllowSeveralDialog({ calls, onClose }: { calls: readonly SeenCall[]; onClose: () => void }) {
@@ -113,7 +144,8 @@ function AllowSeveralDialog({ calls, onClose }: { calls: readonly SeenCall[]; on
             <label class="check">
               <input type="checkbox" checked={chosen.has(callName(call))} onInput={() => toggle(callName(call))} />
               <span>
-                <b>{callName(call)}</b> <span class="soft">{`${short(call.Requests)} requests, ${pathsText(call)}`}</span>
+                <b>{callName(call)}</b>{" "}
+                <span class="soft">{`${short(call.Requests)} requests, ${pathsText(call)}`}</span>
               </span>
             </label>
           </li>
@@ -125,7 +157,12 @@ function AllowSeveralDialog({ calls, onClose }: { calls: readonly SeenCall[]; on
       </label>
       {error && <ErrorMessage error={error} onRetry={() => void allow()} />}
       <p class="buttons">
-        <button type="button" class="button primary" disabled={write.isBusy || chosen.size === 0} onClick={() => void allow()}>
+        <button
+          type="button"
+          class="button primary"
+          disabled={write.isBusy || chosen.size === 0}
+          onClick={() => void allow()}
+        >
           {write.isBusy ? `${chosen.size} to go…` : `Allow ${count(chosen.size, "call")}`}
         </button>
         <button type="button" class="button" onClick={onClose}>
@@ -139,5 +176,9 @@ function AllowSeveralDialog({ calls, onClose }: { calls: readonly SeenCall[]; on
 function sourceFor({ Source, Paths, Requests }: SeenCall, byPath: boolean): IntentionSource {
   const isComplete = Requests >= COMPLETE_REQUESTS && Paths.length > 0;
   const { service, peer } = splitPeerName(Source);
-  return { Name: service, ...(peer && { Peer: peer }), ...(byPath && isComplete ? { Permissions: permissionsFor(Paths) } : { Action: "allow" }) };
+  return {
+    Name: service,
+    ...(peer && { Peer: peer }),
+    ...(byPath && isComplete ? { Permissions: permissionsFor(Paths) } : { Action: "allow" }),
+  };
 }

@@ -8,7 +8,13 @@ import { NameField } from "./name-field";
 import { useQuietValue } from "./use-intentions";
 
 /** Answers "May web call stock?" with the intention that decides. */
-export function WhoDecides({ rows, isAudited }: { rows: readonly IntentionRecord[]; isAudited: (destination: string) => boolean }) {
+export function WhoDecides({
+  rows,
+  isAudited,
+}: {
+  rows: readonly IntentionRecord[];
+  isAudited: (destination: string) => boolean;
+}) {
   const [source, setSource] = useParameter("source");
   const [destination, setDestination] = useParameter("destination");
   const path = source && destination && url`/v1/connect/intentions/check?source=${source}&destination=${destination}`;
@@ -17,7 +23,8 @@ export function WhoDecides({ rows, isAudited }: { rows: readonly IntentionRecord
   return (
     <section class="intention-decision" aria-label="Who decides?">
       <p class="intention-sentence">
-        May <NameField label="Calling service" value={source} onInput={setSource} /> call <NameField label="Called service" value={destination} onInput={setDestination} /> ?
+        May <NameField label="Calling service" value={source} onInput={setSource} /> call{" "}
+        <NameField label="Called service" value={destination} onInput={setDestination} /> ?
       </p>
       <p class="buttons" aria-live="polite">
         {path === "" && <span class="soft">Enter two services to see which intention applies.</span>}
@@ -48,13 +55,20 @@ function Decision({ isAllowed, rule }: { isAllowed: boolean; rule: IntentionReco
       {rule.SourceName} → {rule.DestinationName}
     </a>
   );
-  if (action === "by request") return (
+  if (action === "by request")
+    return (
       <span>
         <b>Some requests</b>, by the rules of {name}.
       </span>
     );
   const isExpected = action === undefined || (action === "allow") === isAllowed;
-  const why = !isExpected ? "by an intention that your token may not read" : rule ? <>by {name}</> : `by default: no intention matches`;
+  const why = !isExpected ? (
+    "by an intention that your token may not read"
+  ) : rule ? (
+    <>by {name}</>
+  ) : (
+    `by default: no intention matches`
+  );
   return (
     <span>
       <b>{isAllowed ? "Yes" : "No"}</b>, {why}.

@@ -17,7 +17,8 @@ import { countFolders, encodeName, entriesOf, folderOf, nameText, shellWord, typ
 import { useSmallAnswer } from "./small-answer";
 
 /** Names directly below a folder. */
-const useFolder = (folder: string) => useResource<string[]>(url`/v1/kv/${encodeName(folder)}?keys&separator=/`, ["kv"], { atMostEveryMillis: 1_000 });
+const useFolder = (folder: string) =>
+  useResource<string[]>(url`/v1/kv/${encodeName(folder)}?keys&separator=/`, ["kv"], { atMostEveryMillis: 1_000 });
 
 /** The list stays where it is while keys beside it are opened. On narrow windows the key takes its place. */
 const WIDE = "(min-width: 900px)";
@@ -27,10 +28,16 @@ export function FolderList({ folder, chosen }: { folder: string; chosen: string 
   const entries = useMemo(() => found.data && entriesOf(folder, found.data), [folder, found.data]);
   const text = nameText(folder);
   const missing = useMissingRight("key:read", text);
-  const empty = { title: text ? `No keys below ${text}` : "No keys yet", command: `weft kv put ${shellWord(`${text || "app/"}color`)} red` };
+  const empty = {
+    title: text ? `No keys below ${text}` : "No keys yet",
+    command: `weft kv put ${shellWord(`${text || "app/"}color`)} red`,
+  };
   const isEmpty = found.error?.kind === "not-found" || entries?.length === 0;
   return (
-    <div class="kv-list" onClickCapture={({ currentTarget }) => currentTarget.toggleAttribute("data-stay", matchMedia(WIDE).matches)}>
+    <div
+      class="kv-list"
+      onClickCapture={({ currentTarget }) => currentTarget.toggleAttribute("data-stay", matchMedia(WIDE).matches)}
+    >
       {missing && isEmpty ? (
         // The API leaves out keys that the token may not read, without a word.
         <ErrorMessage error={{ kind: "denied", status: 403, reason: "", text: "", missing }} />
@@ -87,7 +94,13 @@ function EntryTable({ folder, entries, chosen, at }: EntryTableProps) {
   return (
     <>
       {entries.length > 12 && <FilterBar label="Filter by name" />}
-      <DataTable caption={`Keys in ${nameText(folder) || "the store"}`} columns={columns} rows={shown} rowKey={(entry) => entry.name} rowClass={({ name }) => (name === chosen ? "kv-chosen" : "")} />
+      <DataTable
+        caption={`Keys in ${nameText(folder) || "the store"}`}
+        columns={columns}
+        rows={shown}
+        rowKey={(entry) => entry.name}
+        rowClass={({ name }) => (name === chosen ? "kv-chosen" : "")}
+      />
     </>
   );
 }
@@ -165,7 +178,10 @@ export function MissingKey({ name }: { name: string }) {
   }
   // The list has replaced bytes that are not text.
   return text.includes("�") ? (
-    <EmptyMessage title="The name of this key is not UTF-8" text="The API shows � for bytes that are not text. To open the key, write these bytes into the address, such as kv/caf%E9/edit." />
+    <EmptyMessage
+      title="The name of this key is not UTF-8"
+      text="The API shows � for bytes that are not text. To open the key, write these bytes into the address, such as kv/caf%E9/edit."
+    />
   ) : (
     <EmptyMessage title={`There is no key ${text}`} command={`weft kv put ${shellWord(text)} VALUE`} />
   );

@@ -16,7 +16,10 @@ function KeyScreen() {
       facts={[(isOpen || folder !== "") && <FolderTrail key="trail" folder={folder} />]}
       actions={
         !isNew && (
-          <a class="button" href={link`kv/${folder === "" ? { encoded: "create" } : encodeName(folder.slice(0, -1), "/create")}`}>
+          <a
+            class="button"
+            href={link`kv/${folder === "" ? { encoded: "create" } : encodeName(folder.slice(0, -1), "/create")}`}
+          >
             New key
           </a>
         )
@@ -25,7 +28,13 @@ function KeyScreen() {
       <div class={isOpen ? "kv-parts kv-open" : "kv-parts"}>
         <FolderList folder={folder} chosen={key} />
         <div class="kv-panel">
-          {isNew ? <NewKey key={folder} folder={folder} /> : key === undefined ? <FolderPanel folder={folder} /> : <KeyPanel key={key} name={key} />}
+          {isNew ? (
+            <NewKey key={folder} folder={folder} />
+          ) : key === undefined ? (
+            <FolderPanel folder={folder} />
+          ) : (
+            <KeyPanel key={key} name={key} />
+          )}
         </div>
       </div>
     </Page>
@@ -41,7 +50,9 @@ function FolderTrail({ folder }: { folder: string }) {
       {parts.map((part, index) => (
         <span key={index}>
           {" / "}
-          <a href={link`kv/${encodeName(`${parts.slice(0, index + 1).join("/")}/`)}`}>{nameText(part) || "(no name)"}</a>
+          <a href={link`kv/${encodeName(`${parts.slice(0, index + 1).join("/")}/`)}`}>
+            {nameText(part) || "(no name)"}
+          </a>
         </span>
       ))}
     </nav>

@@ -57,9 +57,20 @@ test("folders come first, and have the number of their keys", () => {
   const entries = entriesOf("app/", ["app/", "app/a", "app/b/", "app/c"]);
   assert.deepEqual(
     entries.map((entry) => [entry.name, entry.label]),
-    [["app/b/", "b/"], ["app/", ""], ["app/a", "a"], ["app/c", "c"]],
+    [
+      ["app/b/", "b/"],
+      ["app/", ""],
+      ["app/a", "a"],
+      ["app/c", "c"],
+    ],
   );
-  assert.deepEqual([...countFolders("app/", ["app/a", "app/b/1", "app/b/2/x", "app//y"])], [["b/", 2], ["/", 1]]);
+  assert.deepEqual(
+    [...countFolders("app/", ["app/a", "app/b/1", "app/b/2/x", "app//y"])],
+    [
+      ["b/", 2],
+      ["/", 1],
+    ],
+  );
   // The API replaces the byte in the folder's name.
   assert.equal(encodeName(entriesOf(decodeName("caf%E9/"), ["caf�/x"])[0]!.name).encoded, "caf%E9/x");
 });

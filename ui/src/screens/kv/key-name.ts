@@ -31,14 +31,18 @@ export function encodeName(name: string, ending = ""): EncodedText {
   const parts = (name + ending).split("/");
   const isRewritten = parts.some((part, index) => /^\.{0,2}$/.test(part) && (part !== "" || index < parts.length - 1));
   const texts = name.split(LONE_BYTE).map((text) => encodeURIComponent(text.replace(/[\ud800-\udfff]/gu, "�")));
-  const bytes = [...name.matchAll(LONE_BYTE)].map(([byte]) => `%${(byte.charCodeAt(0) - 0xdc00).toString(16).toUpperCase()}`);
+  const bytes = [...name.matchAll(LONE_BYTE)].map(
+    ([byte]) => `%${(byte.charCodeAt(0) - 0xdc00).toString(16).toUpperCase()}`,
+  );
   const encoded = texts.reduce((sum, text, index) => sum + (bytes[index - 1] ?? "") + text);
   return { encoded: (isRewritten ? encoded : encoded.replaceAll("%2F", "/")) + ending };
 }
 
 /** A name as text; bytes that are none become `�`, as in answers of the API. */
 export function nameText(name: string): string {
-  return name.replace(/[\udc80-\udcff]+/gu, (bytes) => new TextDecoder().decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0) - 0xdc00)));
+  return name.replace(/[\udc80-\udcff]+/gu, (bytes) =>
+    new TextDecoder().decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0) - 0xdc00)),
+  );
 }
 
 /** The folder of a key, or of another folder: with a slash at the end, or empty. */
@@ -58,7 +62,8 @@ export interface KeyPlace {
 /** Reads the address below `kv/`, with the paths of Consul's UI: `app/`, `app/color/edit`, `app/create`. */
 export function placeOf(encoded: string): KeyPlace {
   const [, before, verb] = /^(?:(.*)\/)?(edit|create)$/s.exec(encoded) ?? [];
-  if (verb === "create") return { folder: before === undefined ? "" : decodeName(before).replace(/\/?$/, "/"), isNew: true };
+  if (verb === "create")
+    return { folder: before === undefined ? "" : decodeName(before).replace(/\/?$/, "/"), isNew: true };
   const name = decodeName(before ?? encoded);
   const isKey = before !== undefined || !/^$|\/$/.test(name);
   return isKey ? { folder: folderOf(name), key: name } : { folder: name };

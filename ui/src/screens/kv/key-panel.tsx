@@ -78,10 +78,19 @@ function KeyEditor({ name, record, draft, setDraft, reload }: KeyEditorProps) {
   };
   const remove = async () => {
     const lock = record?.Session ? " A program holds a lock on it, which ends with the key." : "";
-    if (!(await ask({ title: `Delete ${title}?`, text: `It cannot be restored.${lock}`, yes: "Delete", isDangerous: true }))) return;
+    if (
+      !(await ask({
+        title: `Delete ${title}?`,
+        text: `It cannot be restored.${lock}`,
+        yes: "Delete",
+        isDangerous: true,
+      }))
+    )
+      return;
     const result = await write.run("DELETE", path, { cas: record?.ModifyIndex ?? 0 });
     if (!result.ok) {
-      if (result.error.kind === "conflict") notify(`${title} was changed in the meantime, so it was not deleted.`, true);
+      if (result.error.kind === "conflict")
+        notify(`${title} was changed in the meantime, so it was not deleted.`, true);
       reload();
       return;
     }
@@ -90,7 +99,10 @@ function KeyEditor({ name, record, draft, setDraft, reload }: KeyEditorProps) {
   };
   const download = () => {
     const href = URL.createObjectURL(new Blob([value.bytes]));
-    Object.assign(document.createElement("a"), { href, download: title.split("/").findLast(Boolean) ?? "value" }).click();
+    Object.assign(document.createElement("a"), {
+      href,
+      download: title.split("/").findLast(Boolean) ?? "value",
+    }).click();
     setTimeout(() => URL.revokeObjectURL(href), 60_000);
   };
 
@@ -117,10 +129,22 @@ function KeyEditor({ name, record, draft, setDraft, reload }: KeyEditorProps) {
       {text === undefined ? (
         <ByteView bytes={value.bytes} name={title} />
       ) : (
-        <ValueField text={text} isReadOnly={missing !== undefined} onInput={(text) => setDraft({ text, base: isChanged ? current.base : record })} isJson={isJson} onJson={setJson} />
+        <ValueField
+          text={text}
+          isReadOnly={missing !== undefined}
+          onInput={(text) => setDraft({ text, base: isChanged ? current.base : record })}
+          isJson={isJson}
+          onJson={setJson}
+        />
       )}
       {isBehind && isChanged ? (
-        <LostRace noun="key" theirs={record && (value.text ?? hexDump(value.bytes))} mine={current.text} onKeep={() => setDraft({ text: current.text, base: record })} onDiscard={() => (record ? setDraft(undefined) : leave(link`kv/${encodeName(folderOf(name))}`))} />
+        <LostRace
+          noun="key"
+          theirs={record && (value.text ?? hexDump(value.bytes))}
+          mine={current.text}
+          onKeep={() => setDraft({ text: current.text, base: record })}
+          onDiscard={() => (record ? setDraft(undefined) : leave(link`kv/${encodeName(folderOf(name))}`))}
+        />
       ) : (
         <>
           {write.error && write.error.kind !== "conflict" && <ErrorMessage error={write.error} onLook={lookAgain} />}
@@ -130,7 +154,12 @@ function KeyEditor({ name, record, draft, setDraft, reload }: KeyEditorProps) {
             ) : (
               <>
                 {text !== undefined && (
-                  <button type="button" class="button primary" disabled={!isChanged || write.isBusy || flags === undefined} onClick={() => void save()}>
+                  <button
+                    type="button"
+                    class="button primary"
+                    disabled={!isChanged || write.isBusy || flags === undefined}
+                    onClick={() => void save()}
+                  >
                     Save
                   </button>
                 )}

@@ -10,7 +10,8 @@ test("only text that a field leaves as it is can be edited", () => {
   assert.equal(textOf("Grüße 🧵\n\tx"), "Grüße 🧵\n\tx");
   // A mark at the beginning is part of the value.
   assert.equal(textOf("\ufeffa"), "\ufeffa");
-  for (const value of [Buffer.from([0xff, 0xfe]), "a\0b", "a\rb", "a\r\nb\nc", "\x1b[0m"]) assert.equal(textOf(value), undefined);
+  for (const value of [Buffer.from([0xff, 0xfe]), "a\0b", "a\rb", "a\r\nb\nc", "\x1b[0m"])
+    assert.equal(textOf(value), undefined);
   const windows = decodeValue(Buffer.from("a\r\nb\r\n").toString("base64"));
   assert.deepEqual([windows.text, windows.lineEnd], ["a\nb\n", "\r\n"]);
 });
@@ -21,7 +22,10 @@ test("objects and lists count as JSON, single words do not", () => {
 });
 
 test("flags are exact, also behind a key with their name", () => {
-  assert.equal(flagsOf('[{"LockIndex":0,"Key":"a\\"Flags\\":1","Flags":18446744073709551615,"Value":null}]'), "18446744073709551615");
+  assert.equal(
+    flagsOf('[{"LockIndex":0,"Key":"a\\"Flags\\":1","Flags":18446744073709551615,"Value":null}]'),
+    "18446744073709551615",
+  );
   assert.equal(flagsOf('[\n  {\n    "Flags": 7'), "7");
 });
 

@@ -35,11 +35,20 @@ export function NewKey({ folder }: { folder: string }) {
         if (!write.isBusy && !problem) void save();
       }}
     >
-      <TextField label={folder ? `Name below ${nameText(folder)}` : "Name"} value={label} onInput={setLabel} isRequired isFirst error={problem} hint="A slash makes a folder, as in limits/cart" />
+      <TextField
+        label={folder ? `Name below ${nameText(folder)}` : "Name"}
+        value={label}
+        onInput={setLabel}
+        isRequired
+        isFirst
+        error={problem}
+        hint="A slash makes a folder, as in limits/cart"
+      />
       <ValueField text={text} onInput={setText} isJson={isJson} onJson={setJson} />
       {write.error?.kind === "conflict" ? (
         <p role="alert">
-          There is already a key <a href={link`kv/${encodeName(name, "/edit")}`}>{nameText(name)}</a>. Nothing was written.
+          There is already a key <a href={link`kv/${encodeName(name, "/edit")}`}>{nameText(name)}</a>. Nothing was
+          written.
         </p>
       ) : (
         write.error && <ErrorMessage error={write.error} />

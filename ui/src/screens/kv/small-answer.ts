@@ -23,7 +23,9 @@ export function useSmallAnswer<T>(path: string | undefined, version: number): Sm
     const controller = new AbortController();
     const timer = setTimeout(
       () => {
-        void readSmall<T>(path, controller.signal).then((data) => controller.signal.aborted || setAnswer({ path, data }));
+        void readSmall<T>(path, controller.signal).then(
+          (data) => controller.signal.aborted || setAnswer({ path, data }),
+        );
       },
       known ? PAUSE_MILLIS : 0,
     );
@@ -42,7 +44,7 @@ async function readSmall<T>(path: string, signal: AbortSignal): Promise<T | unde
     if (response.status === 404) return [] as T;
     if (!response.ok || !response.body) return undefined;
     const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-    for (let text = ""; ; ) {
+    for (let text = ""; ;) {
       const { done, value } = await reader.read();
       if (done) return JSON.parse(text) as T;
       text += value;

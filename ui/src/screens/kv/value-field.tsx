@@ -36,5 +36,10 @@ export function useJsonChoice(isJsonValue: boolean): [boolean, (isJson: boolean)
 export async function mayWrite(text: string, isJson: boolean): Promise<boolean> {
   const problem = isJson ? jsonProblem(text) : undefined;
   if (!problem) return true;
-  return ask({ title: "Save text that is not JSON?", text: `Line ${problem.line}, column ${problem.column}: ${problem.text} Programs that read this key may fail.`, yes: "Save anyway", isDangerous: true });
+  return ask({
+    title: "Save text that is not JSON?",
+    text: `Line ${problem.line}, column ${problem.column}: ${problem.text} Programs that read this key may fail.`,
+    yes: "Save anyway",
+    isDangerous: true,
+  });
 }

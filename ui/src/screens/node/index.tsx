@@ -31,9 +31,14 @@ interface NodeTab {
 }
 
 function NodeScreen({ parameters: { name = "", tab } }: ScreenProps) {
-  const node = useResource<NodeSummary>(url`/v1/internal/ui/node/${name}`, ["nodes", "services", "checks"], { atMostEveryMillis: 1_000 });
+  const node = useResource<NodeSummary>(url`/v1/internal/ui/node/${name}`, ["nodes", "services", "checks"], {
+    atMostEveryMillis: 1_000,
+  });
   // The topic of the traffic comes every 5 seconds: suspicions do not last longer.
-  const members = useResource<PoolMember[]>(url`/v1/agent/members?why&filter=${`Name == ${JSON.stringify(name)}`}`, ["nodes", "traffic"]);
+  const members = useResource<PoolMember[]>(url`/v1/agent/members?why&filter=${`Name == ${JSON.stringify(name)}`}`, [
+    "nodes",
+    "traffic",
+  ]);
   const member = members.data?.[0];
   const hasCheck = (id: string) => node.data?.Checks.some((check) => check.CheckID === id) ?? false;
   const state = members.data && memberState(member, hasCheck("serfHealth"));
@@ -56,20 +61,40 @@ function NodeScreen({ parameters: { name = "", tab } }: ScreenProps) {
             {state.isGone ? (
               <RemoveNodeButton node={node.data} hasAgent={member !== undefined} />
             ) : (
-              <MaintenanceButton subject={name} node={name} path="/v1/agent/maintenance" right="node:write" rightName={name} command="" isOn={hasCheck("_node_maintenance")} onDone={node.reload} />
+              <MaintenanceButton
+                subject={name}
+                node={name}
+                path="/v1/agent/maintenance"
+                right="node:write"
+                rightName={name}
+                command=""
+                isOn={hasCheck("_node_maintenance")}
+                onDone={node.reload}
+              />
             )}
           </>
         )
       }
     >
-      <LoadedData of={node} empty={{ title: `There is no node ${name}`, text: "It has left, or was removed. See the list of nodes." }}>
+      <LoadedData
+        of={node}
+        empty={{ title: `There is no node ${name}`, text: "It has left, or was removed. See the list of nodes." }}
+      >
         {(data) => <NodeParts node={data} member={member} tab={tab} />}
       </LoadedData>
     </Page>
   );
 }
 
-function NodeParts({ node, member, tab }: { node: NodeSummary; member: PoolMember | undefined; tab: string | undefined }) {
+function NodeParts({
+  node,
+  member,
+  tab,
+}: {
+  node: NodeSummary;
+  member: PoolMember | undefined;
+  tab: string | undefined;
+}) {
   const { Node, Checks } = node;
   const history = useCheckHistory(Node);
   const proxies = useResource<ProxyReport>("/v1/internal/ui/proxies", ["proxies"]).data?.Proxies;
@@ -77,8 +102,18 @@ function NodeParts({ node, member, tab }: { node: NodeSummary; member: PoolMembe
   // An alias check repeats the state of an instance.
   const checks = Checks.filter((check) => check.Type !== "alias");
   const tabs: NodeTab[] = [
-    { path: "health-checks", title: "Health checks", count: checks.length, content: () => <CheckList checks={checks} history={history} /> },
-    { path: "service-instances", title: "Service instances", count: instances.length, content: () => <InstanceTable of={Node} rows={instances} /> },
+    {
+      path: "health-checks",
+      title: "Health checks",
+      count: checks.length,
+      content: () => <CheckList checks={checks} history={history} />,
+    },
+    {
+      path: "service-instances",
+      title: "Service instances",
+      count: instances.length,
+      content: () => <InstanceTable of={Node} rows={instances} />,
+    },
     { path: "round-trip-time", title: "Round-trip time", content: () => <RoundTripTable node={Node} /> },
     { path: "lock-sessions", title: "Lock sessions", content: () => <NodeSessions node={Node} /> },
     { path: "metadata", title: "Metadata", content: () => <NodeMetadata node={node} member={member} /> },
@@ -86,7 +121,14 @@ function NodeParts({ node, member, tab }: { node: NodeSummary; member: PoolMembe
   const shown = tabs.find(({ path }) => path === tab) ?? tabs[0];
   return (
     <>
-      <Tabs label={`Parts of ${Node}`} tabs={tabs.map(({ title, path, count }) => ({ title, href: link`nodes/${Node}/${path}`, ...(count !== undefined && { count }) }))} />
+      <Tabs
+        label={`Parts of ${Node}`}
+        tabs={tabs.map(({ title, path, count }) => ({
+          title,
+          href: link`nodes/${Node}/${path}`,
+          ...(count !== undefined && { count }),
+        }))}
+      />
       {shown?.content()}
     </>
   );
@@ -99,14 +141,30 @@ function instancesOf({ Node, Address, Meta, Services, Checks }: NodeSummary, pro
     Checks: Checks.filter((check) => check.ServiceID === "" || check.ServiceID === service.ID),
   }));
   const isSidecar = ({ Service }: (typeof health)[number]) => Service.Kind === "connect-proxy";
-  return instanceRows(health.filter((row) => !isSidecar(row)), health.filter(isSidecar), proxies);
+  return instanceRows(
+    health.filter((row) => !isSidecar(row)),
+    health.filter(isSidecar),
+    proxies,
+  );
 }
 
-function NodeMetadata({ node: { ID, TaggedAddresses, Meta }, member }: { node: NodeSummary; member: PoolMember | undefined }) {
+function NodeMetadata({
+  node: { ID, TaggedAddresses, Meta },
+  member,
+}: {
+  node: NodeSummary;
+  member: PoolMember | undefined;
+}) {
   const isEmpty = Object.keys(Meta).length === 0;
   return (
     <>
-      <Section title="Metadata">{isEmpty ? <p class="soft">No metadata. The agent’s setting node_meta adds it.</p> : <ValueList values={Meta} />}</Section>
+      <Section title="Metadata">
+        {isEmpty ? (
+          <p class="soft">No metadata. The agent’s setting node_meta adds it.</p>
+        ) : (
+          <ValueList values={Meta} />
+        )}
+      </Section>
       <Section title="Addresses">
         <ValueList values={TaggedAddresses} />
       </Section>

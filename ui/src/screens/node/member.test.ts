@@ -5,7 +5,12 @@ import { agentVersion, memberState, parseDuration, type PoolMember } from "./mem
 import { roundTrips, type NodeCoordinate } from "./round-trips";
 
 const why = { Since: "2m3.5s", Suspected: false, AccusedBy: [], Rivals: [], ClockAhead: "-1ms" };
-const member = (Status: number, more: object = {}): PoolMember => ({ Name: "n1", Status, Tags: { build: "1.22.0:weft-0.1.0" }, Why: { ...why, ...more } });
+const member = (Status: number, more: object = {}): PoolMember => ({
+  Name: "n1",
+  Status,
+  Tags: { build: "1.22.0:weft-0.1.0" },
+  Why: { ...why, ...more },
+});
 
 test("durations have several units", () => {
   assert.equal(parseDuration("1h2m3.5s"), 3_723_500);
@@ -15,10 +20,20 @@ test("durations have several units", () => {
 });
 
 test("the state of a node names those that suspect it", () => {
-  const AccusedBy = [{ Node: "s1", Ago: "1s" }, { Node: "n2", Ago: "2s" }];
+  const AccusedBy = [
+    { Node: "s1", Ago: "1s" },
+    { Node: "n2", Ago: "2s" },
+  ];
   assert.equal(memberState(member(1), true).text, "alive for 2 min");
-  assert.equal(memberState(member(1, { Suspected: true, AccusedBy, FailsIn: "3s" }), true).text, "suspected by s1 and n2; counts as failed in 3 s");
-  assert.deepEqual(memberState(member(4, { AccusedBy }), true), { status: "critical", text: "failed for 2 min: no answer to s1 and n2", isGone: true });
+  assert.equal(
+    memberState(member(1, { Suspected: true, AccusedBy, FailsIn: "3s" }), true).text,
+    "suspected by s1 and n2; counts as failed in 3 s",
+  );
+  assert.deepEqual(memberState(member(4, { AccusedBy }), true), {
+    status: "critical",
+    text: "failed for 2 min: no answer to s1 and n2",
+    isGone: true,
+  });
   assert.equal(memberState(member(3), true).text, "has left, 2 min ago");
   assert.equal(memberState(member(1, { ClockAhead: "-90s" }), true).text, "alive, but its clock is 90 s behind");
   assert.equal(memberState(undefined, false).isGone, true);
@@ -30,7 +45,10 @@ test("other programs have the version of Consul", () => {
 });
 
 test("round trips are estimated from coordinates, the nearest node first", () => {
-  const node = (Node: string, x: number, Adjustment = 0): NodeCoordinate => ({ Node, Coord: { Vec: [x, 0], Height: 0.001, Adjustment } });
+  const node = (Node: string, x: number, Adjustment = 0): NodeCoordinate => ({
+    Node,
+    Coord: { Vec: [x, 0], Height: 0.001, Adjustment },
+  });
   const nodes = [node("a", 0), node("b", 0.01), node("c", 0.003), node("d", 0, -1)];
   const found = roundTrips("a", nodes)?.map(({ node, millis }) => `${node} ${millis.toFixed(1)}`);
   // An adjustment that leads below zero does not count.

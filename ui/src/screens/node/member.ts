@@ -45,11 +45,21 @@ const CLOCK_MILLIS_MAX = 2_000;
 
 /** The state of a node in one sentence. `hadAgent`: the servers have watched an agent there. */
 export function memberState(member: PoolMember | undefined, hadAgent: boolean): MemberState {
-  if (!member) return { status: "unknown", text: hadAgent ? "no agent is known there any more" : "has no agent: it was registered through the API", isGone: true };
+  if (!member)
+    return {
+      status: "unknown",
+      text: hadAgent ? "no agent is known there any more" : "has no agent: it was registered through the API",
+      isGone: true,
+    };
   const { Status, Why } = member;
   const since = Why ? ` for ${duration(parseDuration(Why.Since))}` : "";
   const accusers = Why?.AccusedBy.map(({ Node }) => Node) ?? [];
-  if (Status === 4) return { status: "critical", text: `failed${since}${accusers.length > 0 ? `: no answer to ${names(accusers)}` : ""}`, isGone: true };
+  if (Status === 4)
+    return {
+      status: "critical",
+      text: `failed${since}${accusers.length > 0 ? `: no answer to ${names(accusers)}` : ""}`,
+      isGone: true,
+    };
   if (Status === 3) return { status: "unknown", text: `has left${since && `, ${since.slice(5)} ago`}`, isGone: true };
   if (Status === 2) return { status: "warning", text: "is leaving", isGone: false };
   if (Why?.Suspected) {
@@ -57,8 +67,14 @@ export function memberState(member: PoolMember | undefined, hadAgent: boolean): 
     return { status: "warning", text: `suspected by ${names(accusers) || "others"}${end}`, isGone: false };
   }
   const ahead = parseDuration(Why?.ClockAhead ?? "");
-  if (Why && Why.Rivals.length > 0) return { status: "warning", text: `another node has the same name: ${names(Why.Rivals)}`, isGone: false };
-  if (Math.abs(ahead) > CLOCK_MILLIS_MAX) return { status: "warning", text: `alive, but its clock is ${duration(Math.abs(ahead))} ${ahead > 0 ? "ahead" : "behind"}`, isGone: false };
+  if (Why && Why.Rivals.length > 0)
+    return { status: "warning", text: `another node has the same name: ${names(Why.Rivals)}`, isGone: false };
+  if (Math.abs(ahead) > CLOCK_MILLIS_MAX)
+    return {
+      status: "warning",
+      text: `alive, but its clock is ${duration(Math.abs(ahead))} ${ahead > 0 ? "ahead" : "behind"}`,
+      isGone: false,
+    };
   return { status: "alive", text: `alive${since}`, isGone: false };
 }
 

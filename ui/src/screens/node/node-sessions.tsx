@@ -22,7 +22,10 @@ export function NodeSessions({ node }: { node: string }) {
   const missing = useMissingRight("session:write", node);
   const write = useWrite<unknown>();
   const end = async ({ ID, Name, Behavior }: LockSession) => {
-    const effect = Behavior === "delete" ? "The keys that it has locked are deleted." : "Its locks are released, and others can take them.";
+    const effect =
+      Behavior === "delete"
+        ? "The keys that it has locked are deleted."
+        : "Its locks are released, and others can take them.";
     if (!(await ask({ title: `End the session ${Name || ID}?`, text: effect, yes: "End", isDangerous: true }))) return;
     if ((await write.run("PUT", url`/v1/session/destroy/${ID}`)).ok) notify("The session has ended.");
     sessions.reload();
@@ -35,7 +38,14 @@ export function NodeSessions({ node }: { node: string }) {
           To end sessions: <MissingRightNote missing={missing} />
         </p>
       )}
-      <LoadedData of={sessions} empty={{ title: "No sessions", text: "A program that holds a lock has one.", command: "weft lock app/leader ./program" }}>
+      <LoadedData
+        of={sessions}
+        empty={{
+          title: "No sessions",
+          text: "A program that holds a lock has one.",
+          command: "weft lock app/leader ./program",
+        }}
+      >
         {(rows) => (
           <DataTable
             caption="Lock sessions"
@@ -43,10 +53,45 @@ export function NodeSessions({ node }: { node: string }) {
             rowKey={(row) => row.ID}
             sort="name:asc"
             columns={[
-              { id: "name", title: "Session", width: "36%", compare: (a, b) => a.Name.localeCompare(b.Name), cell: ({ Name, ID }) => (Name ? <>{Name} <span class="soft">{ID}</span></> : ID) },
+              {
+                id: "name",
+                title: "Session",
+                width: "36%",
+                compare: (a, b) => a.Name.localeCompare(b.Name),
+                cell: ({ Name, ID }) =>
+                  Name ? (
+                    <>
+                      {Name} <span class="soft">{ID}</span>
+                    </>
+                  ) : (
+                    ID
+                  ),
+              },
               { id: "ends", title: "Ends", cell: endingOf },
-              { id: "behavior", title: "Its keys", from: "medium", width: "120px", cell: ({ Behavior }) => (Behavior === "delete" ? "are deleted" : "are released") },
-              { id: "end", title: <span class="hidden">Actions</span>, width: "60px", cell: (row) => (missing ? null : <button type="button" class="plain" aria-label={`End… ${row.Name || row.ID}`} disabled={write.isBusy} onClick={() => void end(row)}>End…</button>) },
+              {
+                id: "behavior",
+                title: "Its keys",
+                from: "medium",
+                width: "120px",
+                cell: ({ Behavior }) => (Behavior === "delete" ? "are deleted" : "are released"),
+              },
+              {
+                id: "end",
+                title: <span class="hidden">Actions</span>,
+                width: "60px",
+                cell: (row) =>
+                  missing ? null : (
+                    <button
+                      type="button"
+                      class="plain"
+                      aria-label={`End… ${row.Name || row.ID}`}
+                      disabled={write.isBusy}
+                      onClick={() => void end(row)}
+                    >
+                      End…
+                    </button>
+                  ),
+              },
             ]}
           />
         )}
@@ -57,6 +102,9 @@ export function NodeSessions({ node }: { node: string }) {
 
 function endingOf({ TTL, NodeChecks, ServiceChecks }: LockSession): string {
   const checks = [...(NodeChecks ?? []), ...(ServiceChecks ?? []).map((check) => check.ID)];
-  const causes = [TTL !== "" && TTL !== "0s" && `${TTL} after its last renewal`, checks.length > 0 && `when ${names(checks)} fails`].filter((cause) => cause !== false);
+  const causes = [
+    TTL !== "" && TTL !== "0s" && `${TTL} after its last renewal`,
+    checks.length > 0 && `when ${names(checks)} fails`,
+  ].filter((cause) => cause !== false);
   return causes.join(", or ") || "only manually";
 }

@@ -18,7 +18,9 @@ export function RemoveNodeButton({ node: { Node, Services }, hasAgent }: { node:
     const text = `${Services.length > 0 ? `${count(Services.length, "service instance")} and all checks` : "Its checks"} disappear from the catalog, too. ${hasAgent ? "If its agent starts again, it comes back." : ""}`;
     if (!(await ask({ title: `Remove ${Node}?`, text, yes: "Remove", isDangerous: true }))) return;
     // Without `prune`: the servers remove the node from the catalog when they see that it has left.
-    const result = hasAgent ? await write.run("PUT", url`/v1/agent/force-leave/${Node}`) : await write.run("PUT", "/v1/catalog/deregister", { body: { Node } });
+    const result = hasAgent
+      ? await write.run("PUT", url`/v1/agent/force-leave/${Node}`)
+      : await write.run("PUT", "/v1/catalog/deregister", { body: { Node } });
     if (!result.ok) return;
     notify(`${Node} is removed.`);
     void navigate(link`nodes`);

@@ -13,7 +13,13 @@ export function RoundTripTable({ node }: { node: string }) {
       {(nodes) => {
         const rows = roundTrips(node, nodes);
         const [nearest, median, farthest] = [rows?.[0], rows?.[Math.floor(rows.length / 2)], rows?.at(-1)];
-        if (!nearest || !median || !farthest) return <EmptyMessage title="No round-trip times yet" text="Agents estimate them from gossip. The estimates settle a few minutes after the start." />;
+        if (!nearest || !median || !farthest)
+          return (
+            <EmptyMessage
+              title="No round-trip times yet"
+              text="Agents estimate them from gossip. The estimates settle a few minutes after the start."
+            />
+          );
         return (
           <>
             <ul class="facts node-trips">
@@ -33,8 +39,20 @@ export function RoundTripTable({ node }: { node: string }) {
               rowKey={(row) => row.node}
               sort="rtt:asc"
               columns={[
-                { id: "node", title: "Node", width: "26%", compare: (a, b) => a.node.localeCompare(b.node, "en", { numeric: true }), cell: (row) => <a href={link`nodes/${row.node}`}>{row.node}</a> },
-                { id: "rtt", title: "Round trip", isNumber: true, compare: (a, b) => a.millis - b.millis, cell: (row) => latency(row.millis) },
+                {
+                  id: "node",
+                  title: "Node",
+                  width: "26%",
+                  compare: (a, b) => a.node.localeCompare(b.node, "en", { numeric: true }),
+                  cell: (row) => <a href={link`nodes/${row.node}`}>{row.node}</a>,
+                },
+                {
+                  id: "rtt",
+                  title: "Round trip",
+                  isNumber: true,
+                  compare: (a, b) => a.millis - b.millis,
+                  cell: (row) => latency(row.millis),
+                },
                 { id: "distance", title: "Distance", cell: (row) => <Distance row={row} farthest={farthest.millis} /> },
               ]}
             />

@@ -22,5 +22,10 @@ export interface RoundTrip {
 export function roundTrips(name: string, nodes: readonly NodeCoordinate[]): RoundTrip[] | undefined {
   const from = nodes.find((node) => node.Node === name);
   const others = nodes.filter((node) => node !== from);
-  return from && others.map((other) => ({ node: other.Node, millis: roundTripMillis(from, other) })).sort((a, b) => a.millis - b.millis);
+  return (
+    from &&
+    others
+      .map((other) => ({ node: other.Node, millis: roundTripMillis(from, other) }))
+      .sort((a, b) => a.millis - b.millis)
+  );
 }

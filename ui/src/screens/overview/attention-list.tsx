@@ -33,27 +33,46 @@ export function AttentionList({ findings, calls }: { findings: readonly GroupedF
   );
 }
 
-function AttentionEntry({ finding, calls, isBrief }: { finding: ShownFinding; calls: readonly CallRow[]; isBrief: boolean }) {
+function AttentionEntry({
+  finding,
+  calls,
+  isBrief,
+}: {
+  finding: ShownFinding;
+  calls: readonly CallRow[];
+  isBrief: boolean;
+}) {
   const { Detail, Hint, Subject, consequences, isGone } = finding;
-  const call = Subject?.Kind === "call" && isService(Subject.Source) && isService(Subject.Name) ? { source: Subject.Source, destination: Subject.Name } : undefined;
+  const call =
+    Subject?.Kind === "call" && isService(Subject.Source) && isService(Subject.Name)
+      ? { source: Subject.Source, destination: Subject.Name }
+      : undefined;
   const nodes = reporters(finding);
   return (
     <li class={`${isGone ? "resolved" : ""} ${isBrief ? "brief" : ""}`}>
       <Icon kind={isGone ? "unknown" : finding.Status === "critical" ? "fails" : "warning"} />
       <div>
         <h2>
-          <a href={subjectHref(finding) ?? link`diagnostics`}>{subjectTitle(finding)}</a> {nodes.length > 0 && <span class="soft">reported by {names(nodes)}</span>}
+          <a href={subjectHref(finding) ?? link`diagnostics`}>{subjectTitle(finding)}</a>{" "}
+          {nodes.length > 0 && <span class="soft">reported by {names(nodes)}</span>}
         </h2>
         <p class="detail">{isGone ? "No longer reported." : sentence(Detail)}</p>
         {Hint && !isGone && !isBrief && <RemedyText text={Hint} />}
         {!isBrief && (call !== undefined || Subject?.Kind === "service") && (
           <p class="buttons">
-            {call && calls.some((row) => row.source === call.source && row.destination === call.destination && row.isAllowable) && (
-              <button type="button" class="button" aria-disabled={isGone} onClick={() => !isGone && allowCall(call)}>
-                Allow…
-              </button>
-            )}
-            <button type="button" class="plain" onClick={() => (call ? explainCall(call) : explain("health", Subject?.Name ?? ""))}>
+            {call &&
+              calls.some(
+                (row) => row.source === call.source && row.destination === call.destination && row.isAllowable,
+              ) && (
+                <button type="button" class="button" aria-disabled={isGone} onClick={() => !isGone && allowCall(call)}>
+                  Allow…
+                </button>
+              )}
+            <button
+              type="button"
+              class="plain"
+              onClick={() => (call ? explainCall(call) : explain("health", Subject?.Name ?? ""))}
+            >
               Why?
             </button>
           </p>
@@ -76,13 +95,18 @@ function useStillFindings(findings: readonly GroupedFinding[]) {
   const [isHeld, setHeld] = useState(false);
   const shown = useRef<readonly ShownFinding[]>(findings);
   if (isHeld) {
-    const kept = shown.current.map((old): ShownFinding => findings.find(({ key }) => key === old.key) ?? { ...old, isGone: true });
+    const kept = shown.current.map(
+      (old): ShownFinding => findings.find(({ key }) => key === old.key) ?? { ...old, isGone: true },
+    );
     shown.current = [...kept, ...findings.filter(({ key }) => !kept.some((old) => old.key === key))];
   } else {
     shown.current = findings;
   }
   const [hold, release] = [() => setHeld(true), () => setHeld(false)];
-  return { current: shown.current, handlers: { onPointerEnter: hold, onPointerLeave: release, onFocusIn: hold, onFocusOut: release } };
+  return {
+    current: shown.current,
+    handlers: { onPointerEnter: hold, onPointerLeave: release, onFocusIn: hold, onFocusOut: release },
+  };
 }
 
 /** Reads out problems that are new since the page was opened. */

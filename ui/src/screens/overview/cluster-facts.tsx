@@ -14,8 +14,14 @@ const APPLYING_MILLIS = 5_000;
 
 /** One line about the cluster. What the token may not read is left out. */
 export function useClusterFacts(): ComponentChildren[] {
-  const autopilot = useResource<AutopilotState>("/v1/operator/autopilot/state", ["leader", "nodes", "checks", "traffic"], { atMostEveryMillis: 3_000 }).data;
-  const catalog = useResource<CatalogOverview>("/v1/internal/ui/catalog-overview", ["nodes", "checks"], { atMostEveryMillis: 5_000 }).data;
+  const autopilot = useResource<AutopilotState>(
+    "/v1/operator/autopilot/state",
+    ["leader", "nodes", "checks", "traffic"],
+    { atMostEveryMillis: 3_000 },
+  ).data;
+  const catalog = useResource<CatalogOverview>("/v1/internal/ui/catalog-overview", ["nodes", "checks"], {
+    atMostEveryMillis: 5_000,
+  }).data;
   const report = useResource<ProxyReport>("/v1/internal/ui/proxies", ["proxies"]).data;
   const canaries = useCanaries().filter(isActive);
   const servers = Object.values(autopilot?.Servers ?? {});

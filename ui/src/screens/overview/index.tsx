@@ -27,7 +27,9 @@ const NO_SERVICES: readonly ServiceSummary[] = [];
 function OverviewScreen() {
   const traffic = useTraffic();
   const { report, findings } = useFindings();
-  const summaries = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks", "config"], { atMostEveryMillis: 3_000 });
+  const summaries = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks", "config"], {
+    atMostEveryMillis: 3_000,
+  });
   const services = summaries.isLoading ? undefined : (summaries.data ?? NO_SERVICES);
   const { rows } = traffic;
   const title = verdictTitle(report);
@@ -43,13 +45,24 @@ function OverviewScreen() {
   );
 }
 
-function TrafficMap({ traffic: { minute, rows, window }, services }: { traffic: ObservedTraffic; services: readonly ServiceSummary[] | undefined }) {
+function TrafficMap({
+  traffic: { minute, rows, window },
+  services,
+}: {
+  traffic: ObservedTraffic;
+  services: readonly ServiceSummary[] | undefined;
+}) {
   // The same element is not drawn again.
-  const graph = useMemo(() => services && <TrafficGraph rows={rows} services={services} fold={FOLD} />, [rows, services]);
+  const graph = useMemo(
+    () => services && <TrafficGraph rows={rows} services={services} fold={FOLD} />,
+    [rows, services],
+  );
   return (
     <section class="map" aria-labelledby="traffic-title">
       <div class="section-head">
-        <h2 id="traffic-title">{window.at ? `Traffic in the minute before ${clock(window.at, true)}` : "Traffic in the last minute"}</h2>
+        <h2 id="traffic-title">
+          {window.at ? `Traffic in the minute before ${clock(window.at, true)}` : "Traffic in the last minute"}
+        </h2>
         <GraphKey />
       </div>
       <LoadedData of={minute}>
@@ -59,7 +72,12 @@ function TrafficMap({ traffic: { minute, rows, window }, services }: { traffic: 
           ) : window.at ? (
             <p class="soft">No calls in this minute.</p>
           ) : (
-            <EmptyList info={minute.info} title="No calls yet" text="Services with connect { sidecar_service {} } in their definition appear here, once they call each other." command="weft services register web.hcl" />
+            <EmptyList
+              info={minute.info}
+              title="No calls yet"
+              text="Services with connect { sidecar_service {} } in their definition appear here, once they call each other."
+              command="weft services register web.hcl"
+            />
           )
         }
       </LoadedData>
@@ -68,7 +86,10 @@ function TrafficMap({ traffic: { minute, rows, window }, services }: { traffic: 
 }
 
 function BusiestCalls({ traffic: { rows, series, window, choose } }: { traffic: ObservedTraffic }) {
-  const table = useMemo(() => <CallTable rows={rows.slice(0, CALLS_MAX)} series={series} window={window} onChoose={choose} />, [rows, series, window]);
+  const table = useMemo(
+    () => <CallTable rows={rows.slice(0, CALLS_MAX)} series={series} window={window} onChoose={choose} />,
+    [rows, series, window],
+  );
   return (
     <div class="all-calls">
       {table}

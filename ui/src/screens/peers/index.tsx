@@ -13,7 +13,12 @@ interface Peering {
   State: string;
   /** The datacenter is empty until the peer has connected. */
   Remote: { Datacenter: string };
-  StreamStatus: { ImportedServices: string[]; ExportedServices: string[]; LastHeartbeat: string | null; LastError?: string };
+  StreamStatus: {
+    ImportedServices: string[];
+    ExportedServices: string[];
+    LastHeartbeat: string | null;
+    LastError?: string;
+  };
 }
 
 const STATUSES: Record<string, string> = { ACTIVE: "passing", FAILING: "critical", TERMINATED: "warning" };
@@ -23,7 +28,14 @@ function PeersScreen() {
   const peerings = useResource<Peering[]>("/v1/peerings", ["services", "leader"], { atMostEveryMillis: 5_000 });
   return (
     <Page title="Peers" facts={peerings.data && [count(peerings.data.length, "cluster")]}>
-      <LoadedData of={peerings} empty={{ title: "No peered clusters", text: "Peered clusters share services.", command: "weft peering generate-token -name=west" }}>
+      <LoadedData
+        of={peerings}
+        empty={{
+          title: "No peered clusters",
+          text: "Peered clusters share services.",
+          command: "weft peering generate-token -name=west",
+        }}
+      >
         {(rows) => <PeerTable rows={rows} />}
       </LoadedData>
     </Page>
@@ -33,7 +45,13 @@ function PeersScreen() {
 function PeerTable({ rows }: { rows: readonly Peering[] }) {
   const shared = (services: string[]) => (services.length > 0 ? names(services, 4) : <span class="soft">nothing</span>);
   const columns: TableColumn<Peering>[] = [
-    { id: "name", title: "Peer", width: "18%", compare: (a, b) => a.Name.localeCompare(b.Name, "en", { numeric: true }), cell: (row) => row.Name },
+    {
+      id: "name",
+      title: "Peer",
+      width: "18%",
+      compare: (a, b) => a.Name.localeCompare(b.Name, "en", { numeric: true }),
+      cell: (row) => row.Name,
+    },
     {
       id: "state",
       title: "State",
@@ -45,12 +63,38 @@ function PeerTable({ rows }: { rows: readonly Peering[] }) {
         </span>
       ),
     },
-    { id: "datacenter", title: "Datacenter", width: "12%", from: "wide", compare: (a, b) => a.Remote.Datacenter.localeCompare(b.Remote.Datacenter, "en"), cell: ({ Remote }) => Remote.Datacenter || "–" },
-    { id: "imported", title: "Imported", compare: (a, b) => a.StreamStatus.ImportedServices.length - b.StreamStatus.ImportedServices.length, cell: (row) => shared(row.StreamStatus.ImportedServices) },
-    { id: "exported", title: "Exported", from: "medium", compare: (a, b) => a.StreamStatus.ExportedServices.length - b.StreamStatus.ExportedServices.length, cell: (row) => shared(row.StreamStatus.ExportedServices) },
-    { id: "heartbeat", title: "Last heartbeat", width: "130px", from: "wide", cell: ({ StreamStatus: { LastHeartbeat } }) => (LastHeartbeat ? <Ago at={Date.parse(LastHeartbeat)} /> : "never") },
+    {
+      id: "datacenter",
+      title: "Datacenter",
+      width: "12%",
+      from: "wide",
+      compare: (a, b) => a.Remote.Datacenter.localeCompare(b.Remote.Datacenter, "en"),
+      cell: ({ Remote }) => Remote.Datacenter || "–",
+    },
+    {
+      id: "imported",
+      title: "Imported",
+      compare: (a, b) => a.StreamStatus.ImportedServices.length - b.StreamStatus.ImportedServices.length,
+      cell: (row) => shared(row.StreamStatus.ImportedServices),
+    },
+    {
+      id: "exported",
+      title: "Exported",
+      from: "medium",
+      compare: (a, b) => a.StreamStatus.ExportedServices.length - b.StreamStatus.ExportedServices.length,
+      cell: (row) => shared(row.StreamStatus.ExportedServices),
+    },
+    {
+      id: "heartbeat",
+      title: "Last heartbeat",
+      width: "130px",
+      from: "wide",
+      cell: ({ StreamStatus: { LastHeartbeat } }) => (LastHeartbeat ? <Ago at={Date.parse(LastHeartbeat)} /> : "never"),
+    },
   ];
-  return <DataTable caption="Peered clusters" columns={columns} rows={rows} rowKey={(row) => row.Name} sort="name:asc" />;
+  return (
+    <DataTable caption="Peered clusters" columns={columns} rows={rows} rowKey={(row) => row.Name} sort="name:asc" />
+  );
 }
 
 export const peerScreens: ScreenDefinition[] = [{ path: "peers", component: PeersScreen }];

@@ -59,7 +59,10 @@ function proxyFacts(rows: readonly ProxyRow[]) {
       </b>{" "}
       {rows.length === 1 ? "has" : "have"} the latest configuration
     </>,
-    versions.length === 1 ? `weft ${versions[0]?.[0] ?? ""}` : versions.length > 1 && `different versions: ${names(versions.map(([version, number]) => `${number} × ${version}`))}`,
+    versions.length === 1
+      ? `weft ${versions[0]?.[0] ?? ""}`
+      : versions.length > 1 &&
+        `different versions: ${names(versions.map(([version, number]) => `${number} × ${version}`))}`,
     expiredCertificate(rows.map(({ proxy }) => proxy)),
   ];
 }
@@ -68,9 +71,18 @@ function proxyFacts(rows: readonly ProxyRow[]) {
 const firstExpiry = (proxy: ObservedProxy) => expiriesOf(proxy).sort((a, b) => a - b)[0] ?? 0;
 
 function ProxyTable({ rows }: { rows: readonly ProxyRow[] }) {
-  const shown = useFilter(rows, ({ proxy }) => `${proxy.Service} ${proxy.ID} ${proxy.Node} ${proxy.Version} ${proxy.Upstreams.map((upstream) => upstream.Name).join(" ")}`, (row) => row.status);
-  const byName = (a: ProxyRow, b: ProxyRow) => a.proxy.Service.localeCompare(b.proxy.Service) || a.proxy.Node.localeCompare(b.proxy.Node, "en", { numeric: true }) || a.proxy.ID.localeCompare(b.proxy.ID);
-  const byState = (a: ProxyRow, b: ProxyRow) => severityOf(a.status) - severityOf(b.status) || b.proxy.BehindMillis - a.proxy.BehindMillis || byName(a, b);
+  const shown = useFilter(
+    rows,
+    ({ proxy }) =>
+      `${proxy.Service} ${proxy.ID} ${proxy.Node} ${proxy.Version} ${proxy.Upstreams.map((upstream) => upstream.Name).join(" ")}`,
+    (row) => row.status,
+  );
+  const byName = (a: ProxyRow, b: ProxyRow) =>
+    a.proxy.Service.localeCompare(b.proxy.Service) ||
+    a.proxy.Node.localeCompare(b.proxy.Node, "en", { numeric: true }) ||
+    a.proxy.ID.localeCompare(b.proxy.ID);
+  const byState = (a: ProxyRow, b: ProxyRow) =>
+    severityOf(a.status) - severityOf(b.status) || b.proxy.BehindMillis - a.proxy.BehindMillis || byName(a, b);
   const columns: TableColumn<ProxyRow>[] = [
     {
       id: "service",
@@ -79,27 +91,65 @@ function ProxyTable({ rows }: { rows: readonly ProxyRow[] }) {
       compare: byName,
       cell: ({ proxy }) => (
         <a href={link`proxies/${proxy.Node}/${proxy.ID}`}>
-          {proxy.Service} <span class="soft">{proxy.ID === `${proxy.Service}-sidecar-proxy` ? "" : proxy.ID.replace(/-sidecar-proxy$/, "")}</span>
+          {proxy.Service}{" "}
+          <span class="soft">
+            {proxy.ID === `${proxy.Service}-sidecar-proxy` ? "" : proxy.ID.replace(/-sidecar-proxy$/, "")}
+          </span>
         </a>
       ),
     },
     { id: "state", title: "Configuration", width: "34%", compare: byState, cell: (row) => <StateCell row={row} /> },
-    { id: "node", title: "Node", from: "medium", compare: (a, b) => a.proxy.Node.localeCompare(b.proxy.Node, "en", { numeric: true }) || byName(a, b), cell: ({ proxy }) => proxy.Node },
+    {
+      id: "node",
+      title: "Node",
+      from: "medium",
+      compare: (a, b) => a.proxy.Node.localeCompare(b.proxy.Node, "en", { numeric: true }) || byName(a, b),
+      cell: ({ proxy }) => proxy.Node,
+    },
     {
       id: "certificate",
       title: "Certificate",
       isNumber: true,
       from: "medium",
       compare: (a, b) => firstExpiry(a.proxy) - firstExpiry(b.proxy),
-      cell: ({ proxy }) => (firstExpiry(proxy) === 0 ? "–" : firstExpiry(proxy) > Date.now() ? duration(firstExpiry(proxy) - Date.now()) : <b class="bad">expired</b>),
+      cell: ({ proxy }) =>
+        firstExpiry(proxy) === 0 ? (
+          "–"
+        ) : firstExpiry(proxy) > Date.now() ? (
+          duration(firstExpiry(proxy) - Date.now())
+        ) : (
+          <b class="bad">expired</b>
+        ),
     },
-    { id: "upstreams", title: "Calls", from: "wide", width: "20%", cell: ({ proxy }) => <span class="soft">{names(proxy.Upstreams.map((upstream) => upstream.Name), 4)}</span> },
+    {
+      id: "upstreams",
+      title: "Calls",
+      from: "wide",
+      width: "20%",
+      cell: ({ proxy }) => (
+        <span class="soft">
+          {names(
+            proxy.Upstreams.map((upstream) => upstream.Name),
+            4,
+          )}
+        </span>
+      ),
+    },
   ];
   const number = (status: string) => rows.filter((row) => row.status === status).length;
   return (
     <>
-      <FilterBar label="Filter by service, node or version" statuses={{ critical: number("critical"), warning: number("warning"), passing: number("passing") }} />
-      <DataTable caption="Proxies" columns={columns} rows={shown} rowKey={({ proxy }) => `${proxy.Node} ${proxy.ID}`} sort="state:asc" />
+      <FilterBar
+        label="Filter by service, node or version"
+        statuses={{ critical: number("critical"), warning: number("warning"), passing: number("passing") }}
+      />
+      <DataTable
+        caption="Proxies"
+        columns={columns}
+        rows={shown}
+        rowKey={({ proxy }) => `${proxy.Node} ${proxy.ID}`}
+        sort="state:asc"
+      />
     </>
   );
 }
@@ -115,7 +165,11 @@ function StateCell({ row: { proxy, findings, status } }: { row: ProxyRow }) {
       </StatusMark>
     );
   }
-  return <StatusMark status="passing">{proxy.CarriedBy ? `run by ${proxy.CarriedBy}` : `newest, index ${proxy.AppliedIndex}`}</StatusMark>;
+  return (
+    <StatusMark status="passing">
+      {proxy.CarriedBy ? `run by ${proxy.CarriedBy}` : `newest, index ${proxy.AppliedIndex}`}
+    </StatusMark>
+  );
 }
 
 export const proxyScreens: ScreenDefinition[] = [

@@ -5,7 +5,23 @@ import type { ObservedProxy } from "../../data/observations";
 import { proxyFindings, proxyStatus, versionCounts } from "./proxy-state";
 
 const proxy = (more: Partial<ObservedProxy>): ObservedProxy => ({
-  Node: "n1", ID: "web-sidecar-proxy", Service: "web", CarriedBy: "", Listen: "", WantedIndex: 9, AppliedIndex: 9, SettledIndex: 9, BehindMillis: 0, IntentionsKnown: true, LeafSerial: "5d", LeafExpiresMillis: 2_000, Version: "0.1.0", UptimeSeconds: 1, Upstreams: [], Problems: [], ...more,
+  Node: "n1",
+  ID: "web-sidecar-proxy",
+  Service: "web",
+  CarriedBy: "",
+  Listen: "",
+  WantedIndex: 9,
+  AppliedIndex: 9,
+  SettledIndex: 9,
+  BehindMillis: 0,
+  IntentionsKnown: true,
+  LeafSerial: "5d",
+  LeafExpiresMillis: 2_000,
+  Version: "0.1.0",
+  UptimeSeconds: 1,
+  Upstreams: [],
+  Problems: [],
+  ...more,
 });
 const shorts = (more: Partial<ObservedProxy>) => proxyFindings(proxy(more), 1_000).map((finding) => finding.short);
 
@@ -15,12 +31,21 @@ test("a proxy with the latest configuration has no findings", () => {
 });
 
 test("the worst comes first", () => {
-  const Problems = [{ Reason: "proxy.tracing", Detail: "the collector is unknown", Severity: "warning" }, { Reason: "proxy.listen", Detail: "cannot listen", Severity: "critical" }];
-  assert.deepEqual(shorts({ Problems, BehindMillis: 8_000, IntentionsKnown: false }), ["cannot listen", "no intentions", "the collector is unknown", "8 s behind"]);
+  const Problems = [
+    { Reason: "proxy.tracing", Detail: "the collector is unknown", Severity: "warning" },
+    { Reason: "proxy.listen", Detail: "cannot listen", Severity: "critical" },
+  ];
+  assert.deepEqual(shorts({ Problems, BehindMillis: 8_000, IntentionsKnown: false }), [
+    "cannot listen",
+    "no intentions",
+    "the collector is unknown",
+    "8 s behind",
+  ]);
 });
 
 test("why a proxy is behind: its process, or its agent", () => {
-  const text = (more: Partial<ObservedProxy>) => proxyFindings(proxy({ BehindMillis: 8_000, ...more }), 1_000)[0]?.text ?? "";
+  const text = (more: Partial<ObservedProxy>) =>
+    proxyFindings(proxy({ BehindMillis: 8_000, ...more }), 1_000)[0]?.text ?? "";
   assert.match(text({ AppliedIndex: 7 }), /wants index 9, and has 7/);
   assert.match(text({ SettledIndex: 8 }), /only up to index 8/);
 });
@@ -32,5 +57,16 @@ test("other programs report neither certificates nor intentions", () => {
 });
 
 test("versions are counted, the most frequent first", () => {
-  assert.deepEqual(versionCounts([proxy({ Version: "0.1.0" }), proxy({ Version: "0.2.0" }), proxy({ Version: "0.2.0" }), proxy({ Version: "" })]), [["0.2.0", 2], ["0.1.0", 1]]);
+  assert.deepEqual(
+    versionCounts([
+      proxy({ Version: "0.1.0" }),
+      proxy({ Version: "0.2.0" }),
+      proxy({ Version: "0.2.0" }),
+      proxy({ Version: "" }),
+    ]),
+    [
+      ["0.2.0", 2],
+      ["0.1.0", 1],
+    ],
+  );
 });

@@ -25,9 +25,15 @@ export function proxyFindings(proxy: ObservedProxy, now = Date.now()): ProxyFind
     reason: Reason,
   }));
   // Other programs report neither certificates nor intentions, and mesh gateways have no certificate.
-  if (isOwn && proxy.LeafExpiresMillis !== undefined && proxy.LeafExpiresMillis < now) findings.push(certificateFinding(proxy));
+  if (isOwn && proxy.LeafExpiresMillis !== undefined && proxy.LeafExpiresMillis < now)
+    findings.push(certificateFinding(proxy));
   if (isOwn && !proxy.IntentionsKnown) {
-    findings.push({ status: "critical", short: "no intentions", text: "It has not received the intentions yet, and refuses all callers.", remedy: "check that there is a leader with weft operator raft list-peers" });
+    findings.push({
+      status: "critical",
+      short: "no intentions",
+      text: "It has not received the intentions yet, and refuses all callers.",
+      remedy: "check that there is a leader with weft operator raft list-peers",
+    });
   }
   if (proxy.BehindMillis >= APPLYING_MILLIS) findings.push(lagFinding(proxy));
   return findings.sort((a, b) => (a.status === b.status ? 0 : a.status === "critical" ? -1 : 1));
@@ -36,8 +42,18 @@ export function proxyFindings(proxy: ObservedProxy, now = Date.now()): ProxyFind
 function certificateFinding({ LeafExpiresMillis }: ObservedProxy): ProxyFinding {
   const remedy = "find the reason with weft ca status and weft monitor (leaf.*)";
   return LeafExpiresMillis === 0
-    ? { status: "critical", short: "no certificate", text: "It has no certificate yet, so it can neither call nor be called.", remedy }
-    : { status: "critical", short: "certificate expired", text: "Its certificate has expired, so other proxies refuse it.", remedy };
+    ? {
+        status: "critical",
+        short: "no certificate",
+        text: "It has no certificate yet, so it can neither call nor be called.",
+        remedy,
+      }
+    : {
+        status: "critical",
+        short: "certificate expired",
+        text: "Its certificate has expired, so other proxies refuse it.",
+        remedy,
+      };
 }
 
 function lagFinding({ Node, WantedIndex, AppliedIndex, SettledIndex, BehindMillis }: ObservedProxy): ProxyFinding {
@@ -46,7 +62,12 @@ function lagFinding({ Node, WantedIndex, AppliedIndex, SettledIndex, BehindMilli
     AppliedIndex < WantedIndex
       ? `Its process has not applied its new configuration: it wants index ${WantedIndex}, and has ${AppliedIndex}.`
       : `The agent on ${Node} has received the catalog only up to index ${SettledIndex}.`;
-  return { status: "warning", short: `${time} behind`, text: `It lacks changes of the last ${time}. ${why}`, remedy: `find the reason on ${Node} with weft monitor` };
+  return {
+    status: "warning",
+    short: `${time} behind`,
+    text: `It lacks changes of the last ${time}. ${why}`,
+    remedy: `find the reason on ${Node} with weft monitor`,
+  };
 }
 
 export function proxyStatus(findings: readonly ProxyFinding[]): string {

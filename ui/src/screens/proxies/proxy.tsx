@@ -34,7 +34,16 @@ export function ProxyScreen({ parameters: { node = "", id = "" } }: ScreenProps)
       ]}
     >
       <LoadedData of={report}>
-        {() => (proxy ? <ProxyParts proxy={proxy} /> : <EmptyList title={`${node} reports no such proxy`} text="Its service was deregistered, or the agent there has not reported yet." />)}
+        {() =>
+          proxy ? (
+            <ProxyParts proxy={proxy} />
+          ) : (
+            <EmptyList
+              title={`${node} reports no such proxy`}
+              text="Its service was deregistered, or the agent there has not reported yet."
+            />
+          )
+        }
       </LoadedData>
     </Page>
   );
@@ -75,7 +84,9 @@ function ProxyState({ proxy }: { proxy: ObservedProxy }) {
   if (findings.length === 0) {
     return (
       <p class="summary">
-        <StatusMark status="passing">{proxy.CarriedBy ? "Another program runs it." : "It has the latest configuration."}</StatusMark>
+        <StatusMark status="passing">
+          {proxy.CarriedBy ? "Another program runs it." : "It has the latest configuration."}
+        </StatusMark>
       </p>
     );
   }
@@ -84,7 +95,9 @@ function ProxyState({ proxy }: { proxy: ObservedProxy }) {
       {findings.map((finding) => (
         <li key={finding.text}>
           <StatusMark status={finding.status}>{finding.text}</StatusMark>
-          {(finding.remedy ?? finding.reason) && <RemedyText text={finding.remedy ?? `weft explain ${finding.reason ?? ""} describes it`} />}
+          {(finding.remedy ?? finding.reason) && (
+            <RemedyText text={finding.remedy ?? `weft explain ${finding.reason ?? ""} describes it`} />
+          )}
         </li>
       ))}
     </ul>
@@ -96,11 +109,35 @@ type ProxyUpstream = ObservedProxy["Upstreams"][number];
 function UpstreamTable({ upstreams }: { upstreams: readonly ProxyUpstream[] }) {
   if (upstreams.length === 0) return <p class="soft">It calls no other service.</p>;
   const columns: TableColumn<ProxyUpstream>[] = [
-    { id: "name", title: "Service", width: "24%", cell: ({ Name }) => (Name === "hidden" ? <span class="soft">hidden</span> : <a href={link`services/${Name}`}>{Name}</a>) },
+    {
+      id: "name",
+      title: "Service",
+      width: "24%",
+      cell: ({ Name }) =>
+        Name === "hidden" ? <span class="soft">hidden</span> : <a href={link`services/${Name}`}>{Name}</a>,
+    },
     { id: "bind", title: "Local address", width: "24%", cell: ({ Bind }) => Bind },
-    { id: "endpoints", title: "Instances", cell: ({ Name, Endpoints }) => (Endpoints.length > 0 || Name === "hidden" ? Endpoints.join(", ") : <StatusMark status="critical">none is healthy</StatusMark>) },
+    {
+      id: "endpoints",
+      title: "Instances",
+      cell: ({ Name, Endpoints }) =>
+        Endpoints.length > 0 || Name === "hidden" ? (
+          Endpoints.join(", ")
+        ) : (
+          <StatusMark status="critical">none is healthy</StatusMark>
+        ),
+    },
   ];
-  return <DataTable caption="Upstreams" columns={columns} rows={upstreams} rowKey={({ Name, Bind }) => `${Name} ${Bind}`} sortParameter="upstreams" class="proxy-upstreams" />;
+  return (
+    <DataTable
+      caption="Upstreams"
+      columns={columns}
+      rows={upstreams}
+      rowKey={({ Name, Bind }) => `${Name} ${Bind}`}
+      sortParameter="upstreams"
+      class="proxy-upstreams"
+    />
+  );
 }
 
 interface ProxyPlan {
@@ -111,7 +148,9 @@ interface ProxyPlan {
 /** Only the agent that runs a proxy has its configuration. */
 function ProxyConfiguration({ proxy }: { proxy: ObservedProxy }) {
   const isHere = proxy.Node.toLowerCase() === settings.node.toLowerCase() && proxy.CarriedBy === "";
-  const plan = useResource<ProxyPlan>(isHere ? url`/v1/agent/connect/proxies/config/${proxy.ID}` : undefined, ["proxies"]);
+  const plan = useResource<ProxyPlan>(isHere ? url`/v1/agent/connect/proxies/config/${proxy.ID}` : undefined, [
+    "proxies",
+  ]);
   if (proxy.CarriedBy) return <p class="soft">{proxy.CarriedBy} has it.</p>;
   if (!isHere) {
     return (

@@ -28,12 +28,50 @@ export function GroupTable({ groups, chosen, onChoose }: GroupTableProps) {
       ),
     },
     { id: "cause", title: "Cause", cell: ({ latest }) => causeOf(latest) },
-    { id: "reason", title: "Reason", width: "190px", from: "wide", compare: (a, b) => a.latest.Reason.localeCompare(b.latest.Reason), cell: ({ latest }) => <code>{latest.Reason}</code> },
-    { id: "count", title: "Requests", width: "82px", isNumber: true, from: "medium", compare: (a, b) => a.count - b.count, cell: ({ count }) => count },
-    { id: "latest", title: "Latest", width: "84px", isNumber: true, from: "medium", compare: (a, b) => a.latest.AtMillis - b.latest.AtMillis, cell: ({ latest }) => clock(latest.AtMillis, true) },
-    { id: "actions", title: <span class="hidden">Actions</span>, width: "128px", cell: ({ latest }) => <GroupActions group={latest} /> },
+    {
+      id: "reason",
+      title: "Reason",
+      width: "190px",
+      from: "wide",
+      compare: (a, b) => a.latest.Reason.localeCompare(b.latest.Reason),
+      cell: ({ latest }) => <code>{latest.Reason}</code>,
+    },
+    {
+      id: "count",
+      title: "Requests",
+      width: "82px",
+      isNumber: true,
+      from: "medium",
+      compare: (a, b) => a.count - b.count,
+      cell: ({ count }) => count,
+    },
+    {
+      id: "latest",
+      title: "Latest",
+      width: "84px",
+      isNumber: true,
+      from: "medium",
+      compare: (a, b) => a.latest.AtMillis - b.latest.AtMillis,
+      cell: ({ latest }) => clock(latest.AtMillis, true),
+    },
+    {
+      id: "actions",
+      title: <span class="hidden">Actions</span>,
+      width: "128px",
+      cell: ({ latest }) => <GroupActions group={latest} />,
+    },
   ];
-  return <DataTable caption="Causes" class="causes" sortParameter="causes" columns={columns} rows={groups} rowKey={({ key }) => key} rowClass={({ key }) => (key === chosen ? "chosen" : "")} />;
+  return (
+    <DataTable
+      caption="Causes"
+      class="causes"
+      sortParameter="causes"
+      columns={columns}
+      rows={groups}
+      rowKey={({ key }) => key}
+      rowClass={({ key }) => (key === chosen ? "chosen" : "")}
+    />
+  );
 }
 
 function GroupActions({ group }: { group: RequestGroup["latest"] }) {
@@ -42,11 +80,21 @@ function GroupActions({ group }: { group: RequestGroup["latest"] }) {
   if (!isExplainable(group)) return null;
   return (
     <>
-      <button type="button" class="plain" aria-label={`Why? ${name}`} onClick={() => (id ? explain("request", id) : explainCall({ source, destination }))}>
+      <button
+        type="button"
+        class="plain"
+        aria-label={`Why? ${name}`}
+        onClick={() => (id ? explain("request", id) : explainCall({ source, destination }))}
+      >
         Why?
       </button>
       {isAllowable(group) && (
-        <button type="button" class="plain" aria-label={`Allow… ${name}`} onClick={() => allowCall({ source, destination })}>
+        <button
+          type="button"
+          class="plain"
+          aria-label={`Allow… ${name}`}
+          onClick={() => allowCall({ source, destination })}
+        >
           Allow…
         </button>
       )}

@@ -7,7 +7,17 @@ import { clock, count } from "../../core/format";
 import { link } from "../../core/router";
 import { callTitle } from "../../data/call-names";
 import type { RefusedRequest } from "../../data/observations";
-import { causeOf, isAllowable, isExplainable, kindOf, KINDS, outcomeOf, progressOf, requestName, tookText } from "./requests";
+import {
+  causeOf,
+  isAllowable,
+  isExplainable,
+  kindOf,
+  KINDS,
+  outcomeOf,
+  progressOf,
+  requestName,
+  tookText,
+} from "./requests";
 
 /** All that a proxy has recorded of a request, with what can be done about it. */
 export function RequestPanel({ request, onClose }: { request: RefusedRequest; onClose: () => void }) {
@@ -34,7 +44,13 @@ export function RequestPanel({ request, onClose }: { request: RefusedRequest; on
             </button>
           )}
           {isExplainable(request) && (
-            <button type="button" class="plain" onClick={instead(() => (request.RequestID ? explain("request", request.RequestID) : explainCall({ source, destination })))}>
+            <button
+              type="button"
+              class="plain"
+              onClick={instead(() =>
+                request.RequestID ? explain("request", request.RequestID) : explainCall({ source, destination }),
+              )}
+            >
               Why?
             </button>
           )}
@@ -48,21 +64,31 @@ export function RequestPanel({ request, onClose }: { request: RefusedRequest; on
         )}
         <ValueList
           values={{
-            Call: <a href={link`traffic?source=${source}&destination=${destination}`} onClick={onClose}>{callTitle(source, destination)}</a>,
+            Call: (
+              <a href={link`traffic?source=${source}&destination=${destination}`} onClick={onClose}>
+                {callTitle(source, destination)}
+              </a>
+            ),
             Time: clock(request.AtMillis, true),
             Took: tookText(request),
             "Got as far as": progressOf(request),
             Reason: request.Reason && <code>{request.Reason}</code>,
             Rule: request.Rule && (
               <>
-                {request.Rule}, <a href={link`changes?index=${request.RuleIndex}`} onClick={onClose}>its last change</a>
+                {request.Rule},{" "}
+                <a href={link`changes?index=${request.RuleIndex}`} onClick={onClose}>
+                  its last change
+                </a>
               </>
             ),
             "Recorded by": `${request.Instance} on ${request.Node}`,
             "Sent to": request.Upstream,
             "Request id": request.RequestID && <code>{request.RequestID}</code>,
             "Trace id": request.TraceID && <code>{request.TraceID}</code>,
-            "Before it": request.Skipped > 0 ? `${count(request.Skipped, "failure")} without a record: there were too many at once` : "",
+            "Before it":
+              request.Skipped > 0
+                ? `${count(request.Skipped, "failure")} without a record: there were too many at once`
+                : "",
           }}
         />
       </div>

@@ -23,11 +23,39 @@ export function RequestTable({ rows, call, onOpen }: RequestTableProps) {
         </button>
       ),
     },
-    ...(call === undefined ? [{ id: "call", title: "Call", from: "medium" as const, cell: (row: RefusedRequest) => callTitle(row.Source, row.Destination) }] : []),
+    ...(call === undefined
+      ? [
+          {
+            id: "call",
+            title: "Call",
+            from: "medium" as const,
+            cell: (row: RefusedRequest) => callTitle(row.Source, row.Destination),
+          },
+        ]
+      : []),
     { id: "reason", title: "Reason", from: "wide", cell: (row) => <span class="soft">{row.Reason || "–"}</span> },
-    { id: "status", title: "Status", width: "92px", isNumber: true, cell: (row) => (row.Audited ? <span class="odd">audited</span> : <span class={isTrouble(row) ? "bad" : ""}>{row.Status || "–"}</span>) },
+    {
+      id: "status",
+      title: "Status",
+      width: "92px",
+      isNumber: true,
+      cell: (row) =>
+        row.Audited ? (
+          <span class="odd">audited</span>
+        ) : (
+          <span class={isTrouble(row) ? "bad" : ""}>{row.Status || "–"}</span>
+        ),
+    },
     { id: "took", title: "Took", width: "80px", isNumber: true, from: "medium", cell: tookText },
     { id: "time", title: "Time", width: "84px", isNumber: true, cell: (row) => clock(row.AtMillis, true) },
   ];
-  return <DataTable caption="Requests" class="requests" columns={columns} rows={rows} rowKey={(row) => `${row.RequestID} ${row.AtMillis} ${row.Node} ${row.Instance} ${row.TookMicros}`} />;
+  return (
+    <DataTable
+      caption="Requests"
+      class="requests"
+      columns={columns}
+      rows={rows}
+      rowKey={(row) => `${row.RequestID} ${row.AtMillis} ${row.Node} ${row.Instance} ${row.TookMicros}`}
+    />
+  );
 }

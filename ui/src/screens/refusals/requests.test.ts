@@ -5,21 +5,55 @@ import type { RefusedRequest } from "../../data/observations";
 import { causeOf, groupRequests, isAllowable, kindOf, outcomeOf, requestName } from "./requests";
 
 const request = (more: Partial<RefusedRequest>): RefusedRequest => ({
-  Node: "n1", AtMillis: 0, Outbound: false, Source: "web", Destination: "db", Instance: "db", Method: "GET", Path: "/a", Status: 200, Reason: "", Detail: "", TookMicros: 0, RequestID: "", TraceID: "", Rule: "", RuleIndex: 0, Audited: false, Upstream: "", Trail: [], Skipped: 0, ...more,
+  Node: "n1",
+  AtMillis: 0,
+  Outbound: false,
+  Source: "web",
+  Destination: "db",
+  Instance: "db",
+  Method: "GET",
+  Path: "/a",
+  Status: 200,
+  Reason: "",
+  Detail: "",
+  TookMicros: 0,
+  RequestID: "",
+  TraceID: "",
+  Rule: "",
+  RuleIndex: 0,
+  Audited: false,
+  Upstream: "",
+  Trail: [],
+  Skipped: 0,
+  ...more,
 });
-const denied = request({ Status: 403, Reason: "intention.deny", Rule: "* => db", Detail: "the intention * => db, last changed at index 36, does not allow it" });
+const denied = request({
+  Status: 403,
+  Reason: "intention.deny",
+  Rule: "* => db",
+  Detail: "the intention * => db, last changed at index 36, does not allow it",
+});
 const broken = request({ Status: 500 });
 const lost = request({ Method: "", Path: "", Status: 0, Reason: "proxy.connect", Detail: "db cannot be reached: " });
 
 test("what became of a request", () => {
-  assert.deepEqual([denied, broken, lost, { ...denied, Audited: true }, request({})].map(kindOf), ["refused", "failed", "failed", "audited", "answered"]);
+  assert.deepEqual([denied, broken, lost, { ...denied, Audited: true }, request({})].map(kindOf), [
+    "refused",
+    "failed",
+    "failed",
+    "audited",
+    "answered",
+  ]);
   assert.deepEqual([denied, broken].map(outcomeOf), ["Refused with status 403", "Failed with status 500"]);
   assert.equal(requestName(lost), "Connection");
 });
 
 test("the cause is the agent's, and none is deduced from a rule or a status", () => {
   const allowed = { ...broken, Rule: "web => db" };
-  assert.equal(causeOf({ ...allowed, Cause: "the application answered with status 500" }), "The application answered with status 500");
+  assert.equal(
+    causeOf({ ...allowed, Cause: "the application answered with status 500" }),
+    "The application answered with status 500",
+  );
   assert.deepEqual(new Set([allowed, denied, lost].map(causeOf)), new Set(["The agent has reported no cause"]));
 });
 
@@ -29,10 +63,19 @@ test("only named services can be allowed", () => {
 
 test("refusals come before failures, and requests without a record count", () => {
   const groups = groupRequests([broken, broken, broken, denied, { ...denied, Path: "/b", Skipped: 7 }]);
-  assert.deepEqual(groups.map(({ latest, count }) => [latest.Status, count]), [[403, 9], [500, 3]]);
+  assert.deepEqual(
+    groups.map(({ latest, count }) => [latest.Status, count]),
+    [
+      [403, 9],
+      [500, 3],
+    ],
+  );
 });
 
 test("an explicit deny is not offered for repair", () => {
   const explicit = { ...denied, Rule: "web => db" };
-  assert.deepEqual([kindOf(explicit), isAllowable(explicit), isAllowable({ ...explicit, Audited: true })], ["denied", false, false]);
+  assert.deepEqual(
+    [kindOf(explicit), isAllowable(explicit), isAllowable({ ...explicit, Audited: true })],
+    ["denied", false, false],
+  );
 });

@@ -32,7 +32,8 @@ export function isAllowable(request: RefusedRequest): boolean {
 }
 
 /** "Why?" needs the id of the request, or two services. */
-export const isExplainable = ({ RequestID, Source, Destination }: RefusedRequest) => RequestID !== "" || (isService(Source) && isService(Destination));
+export const isExplainable = ({ RequestID, Source, Destination }: RefusedRequest) =>
+  RequestID !== "" || (isService(Source) && isService(Destination));
 
 /** `GET /items/7`; connections without HTTP have neither method nor path. */
 export const requestName = ({ Method, Path }: RefusedRequest) => `${Method} ${Path}`.trim() || "Connection";
@@ -50,7 +51,8 @@ export function outcomeOf(request: RefusedRequest): string {
 }
 
 /** How long it took; empty: not known. */
-export const tookText = ({ TookMicros }: RefusedRequest) => (TookMicros > 0 ? latency(Math.max(0.1, TookMicros / 1_000)) : "");
+export const tookText = ({ TookMicros }: RefusedRequest) =>
+  TookMicros > 0 ? latency(Math.max(0.1, TookMicros / 1_000)) : "";
 
 /** Why it was refused or failed, in the agent's words. Neither the rule nor the status tells that. */
 export const causeOf = ({ Cause }: RefusedRequest) => (Cause ? sentence(Cause) : "The agent has reported no cause");
@@ -87,4 +89,5 @@ export function groupRequests(requests: readonly RefusedRequest[]): RequestGroup
   return [...groups.values()].sort((a, b) => place(a) - place(b) || b.count - a.count);
 }
 
-export const groupKey = (request: RefusedRequest) => `${request.Source} ${request.Destination} ${request.Reason} ${kindOf(request)} ${request.Status} ${request.Progress ?? ""}`;
+export const groupKey = (request: RefusedRequest) =>
+  `${request.Source} ${request.Destination} ${request.Reason} ${kindOf(request)} ${request.Status} ${request.Progress ?? ""}`;

@@ -12,14 +12,35 @@ function values(traffic: TrafficReport) {
 const idle = { Requests: 0, Failures: 0, Refusals: 0 };
 
 test("charts leave out incomplete steps, and keep failed connections apart from failed requests", () => {
-  const busy = { ...idle, Requests: 60, Failures: 21, FailedConnections: 6, ClientErrors: 30, P50Millis: 1, P95Millis: 2, P99Millis: 3 };
+  const busy = {
+    ...idle,
+    Requests: 60,
+    Failures: 21,
+    FailedConnections: 6,
+    ClientErrors: 30,
+    P50Millis: 1,
+    P95Millis: 2,
+    P99Millis: 3,
+  };
   assert.deepEqual(values({ ...report(call({})), Received: [idle, busy, busy, idle] }), {
-    requests: [0, 4], failed: [null, 25], "4xx": [null, 50], "failed connections": [null, 10], p50: [null, 1], p95: [null, 2], p99: [null, 3],
+    requests: [0, 4],
+    failed: [null, 25],
+    "4xx": [null, 50],
+    "failed connections": [null, 10],
+    p50: [null, 1],
+    p95: [null, 2],
+    p99: [null, 3],
   });
 });
 
 test("TCP and older servers have neither 4xx nor latency", () => {
-  assert.deepEqual(values({ ...report(call({ UsesHTTP: false })), Received: [idle] }), { connections: [0], failed: [null] });
-  assert.deepEqual(values(report(call({ Series: [[15, 15, 0]] }), call({ Source: "c", Series: [[15, 0, 0]] }))), { requests: [2], failed: [50] });
+  assert.deepEqual(values({ ...report(call({ UsesHTTP: false })), Received: [idle] }), {
+    connections: [0],
+    failed: [null],
+  });
+  assert.deepEqual(values(report(call({ Series: [[15, 15, 0]] }), call({ Source: "c", Series: [[15, 0, 0]] }))), {
+    requests: [2],
+    failed: [50],
+  });
   assert.equal(serviceLines(report(call({})), "a"), undefined);
 });

@@ -21,22 +21,52 @@ const REPORT_MILLIS = 5_000;
 export function serviceLines(report: TrafficReport, service: string): ServiceLines | undefined {
   const calls = allCalls(report).filter(({ Destination }) => Destination === service);
   if (calls.length === 0) return undefined;
-  const received = report.Received ?? sumOfSeries(calls.map(({ Series }) => Series)).map(([Requests, Failures, Refusals]): ReceivedStep => ({ Requests, Failures, Refusals }));
-  const steps = received.slice(0, Math.floor((report.UntilMillis - REPORT_MILLIS - report.FromMillis) / (report.StepSeconds * 1_000)));
-  const shares = (part: (step: ReceivedStep) => number) => steps.map((step) => (step.Requests > 0 ? 100 * Math.min(1, part(step) / step.Requests) : null));
+  const received =
+    report.Received ??
+    sumOfSeries(calls.map(({ Series }) => Series)).map(([Requests, Failures, Refusals]): ReceivedStep => ({
+      Requests,
+      Failures,
+      Refusals,
+    }));
+  const steps = received.slice(
+    0,
+    Math.floor((report.UntilMillis - REPORT_MILLIS - report.FromMillis) / (report.StepSeconds * 1_000)),
+  );
+  const shares = (part: (step: ReceivedStep) => number) =>
+    steps.map((step) => (step.Requests > 0 ? 100 * Math.min(1, part(step) / step.Requests) : null));
   const isTcp = calls.every((call) => totalRow(call).isTcp);
   const hasHttp = report.Received !== undefined && !isTcp;
   const refused = calls.filter(({ Refusals }) => Refusals > 0);
 
-  const errors: ChartLine[] = [{ name: "failed", look: "failed", values: shares(({ Failures, FailedConnections = 0 }) => Failures - FailedConnections) }];
+  const errors: ChartLine[] = [
+    {
+      name: "failed",
+      look: "failed",
+      values: shares(({ Failures, FailedConnections = 0 }) => Failures - FailedConnections),
+    },
+  ];
   if (hasHttp) errors.push({ name: "4xx", look: "warning", values: shares(({ ClientErrors = 0 }) => ClientErrors) });
-  if (refused.length > 0) errors.push({ name: refused.every(isIntended) ? "denied" : "refused", look: "upper", values: shares(({ Refusals }) => Refusals) });
-  if (steps.some((step) => step.FailedConnections)) errors.push({ name: "failed connections", look: "lower", values: shares(({ FailedConnections = 0 }) => FailedConnections) });
+  if (refused.length > 0)
+    errors.push({
+      name: refused.every(isIntended) ? "denied" : "refused",
+      look: "upper",
+      values: shares(({ Refusals }) => Refusals),
+    });
+  if (steps.some((step) => step.FailedConnections))
+    errors.push({
+      name: "failed connections",
+      look: "lower",
+      values: shares(({ FailedConnections = 0 }) => FailedConnections),
+    });
   const latency: ChartLine[] = [
     { name: "p50", look: "lower", values: steps.map((step) => step.P50Millis ?? null) },
     { name: "p95", look: "main", values: steps.map((step) => step.P95Millis ?? null) },
     { name: "p99", look: "upper", values: steps.map((step) => step.P99Millis ?? null) },
   ];
-  const rate: ChartLine = { name: isTcp ? "connections" : "requests", look: "main", values: steps.map(({ Requests }) => Requests / report.StepSeconds) };
+  const rate: ChartLine = {
+    name: isTcp ? "connections" : "requests",
+    look: "main",
+    values: steps.map(({ Requests }) => Requests / report.StepSeconds),
+  };
   return { isTcp, rate: [rate], errors, latency: hasHttp ? latency : [] };
 }

@@ -37,12 +37,19 @@ export function statusRuns(check: CheckRecord, history: CheckHistory): StatusRun
   const runs: StatusRun[] = [];
   let record: CheckRecord | null = check;
   let untilMillis = nowMillis;
-  const add = (fromMillis: number) => record && runs.unshift({ status: record.Status, output: record.Output, fromMillis, untilMillis });
+  const add = (fromMillis: number) =>
+    record && runs.unshift({ status: record.Status, output: record.Output, fromMillis, untilMillis });
   for (const change of changes) {
     const [before, after] = [change.Before as CheckRecord | null, change.After as CheckRecord | null];
     const { Node, CheckID } = after ?? before ?? {};
     // Changes of its name or its definition keep the status. The same change may be there twice.
-    if (Node !== check.Node || CheckID !== check.CheckID || before?.Status === after?.Status || change.AtMillis === untilMillis) continue;
+    if (
+      Node !== check.Node ||
+      CheckID !== check.CheckID ||
+      before?.Status === after?.Status ||
+      change.AtMillis === untilMillis
+    )
+      continue;
     add(change.AtMillis);
     untilMillis = change.AtMillis;
     record = before;
@@ -57,7 +64,11 @@ const BADNESS = ["passing", "warning", "critical"];
 
 /** States of several checks as one: the worst at each time from `sinceMillis` on. */
 export function worstRuns(all: readonly (readonly StatusRun[])[], sinceMillis = 0): StatusRun[] {
-  const flat = all.flat().flatMap((run) => (run.untilMillis > sinceMillis ? [{ ...run, fromMillis: Math.max(run.fromMillis, sinceMillis) }] : []));
+  const flat = all
+    .flat()
+    .flatMap((run) =>
+      run.untilMillis > sinceMillis ? [{ ...run, fromMillis: Math.max(run.fromMillis, sinceMillis) }] : [],
+    );
   const times = [...new Set(flat.flatMap((run) => [run.fromMillis, run.untilMillis]))].sort((a, b) => a - b);
   const merged: StatusRun[] = [];
   times.slice(1).forEach((untilMillis, index) => {
@@ -85,10 +96,15 @@ export function useCheckHistory(subject: string): CheckHistory {
   const own = useResource<ChangeReport>(path(subject), topics, { atMostEveryMillis: 3_000 }).data?.Changes;
   const all = useResource<ChangeReport>(path(""), topics, { atMostEveryMillis: 10_000 }).data?.Changes;
   // The navigation reads it in any case; it has the time of the servers.
-  const reportedMillis = useResource<TrafficReport>("/v1/internal/ui/traffic?window=1m", ["traffic"]).data?.UntilMillis ?? Date.now();
+  const reportedMillis =
+    useResource<TrafficReport>("/v1/internal/ui/traffic?window=1m", ["traffic"]).data?.UntilMillis ?? Date.now();
   return useMemo(() => {
     const changes = [...(own ?? []), ...(all ?? [])].sort((a, b) => b.Index - a.Index);
     const oldest = all && all.length >= CHANGES_MAX ? all.at(-1)?.AtMillis : undefined;
-    return { changes, knownSinceMillis: oldest ?? 0, nowMillis: Math.max(reportedMillis, (changes[0]?.AtMillis ?? 0) + 1) };
+    return {
+      changes,
+      knownSinceMillis: oldest ?? 0,
+      nowMillis: Math.max(reportedMillis, (changes[0]?.AtMillis ?? 0) + 1),
+    };
   }, [own, all, reportedMillis]);
 }

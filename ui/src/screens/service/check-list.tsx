@@ -17,7 +17,14 @@ export function CheckThread({ runs, now }: { runs: readonly StatusRun[]; now: nu
   return (
     <svg class="check-thread" height="20" role="img" aria-label={spokenRuns(shown)}>
       {shown.map((run) => (
-        <line key={run.fromMillis} class={run.status} x1={`${place(run.fromMillis)}%`} x2={`${place(run.untilMillis)}%`} y1="10" y2="10" />
+        <line
+          key={run.fromMillis}
+          class={run.status}
+          x1={`${place(run.fromMillis)}%`}
+          x2={`${place(run.untilMillis)}%`}
+          y1="10"
+          y2="10"
+        />
       ))}
     </svg>
   );
@@ -40,12 +47,25 @@ const STATES_MAX = 6;
 
 /** Checks with their output and their latest states: failing ones first, those of the node last. */
 export function CheckList({ checks, history }: { checks: readonly HealthCheck[]; history: CheckHistory }) {
-  const rows = checks.map((check) => ({ check, status: check.Status })).sort((a, b) => byStatus(a, b) || Number(a.check.ServiceID === "") - Number(b.check.ServiceID === "") || a.check.ServiceID.localeCompare(b.check.ServiceID));
-  const shown = useFilter(rows, ({ check }) => `${check.Name} ${check.CheckID} ${check.ServiceName} ${check.Type} ${check.Notes} ${check.Output}`, (row) => row.status);
+  const rows = checks
+    .map((check) => ({ check, status: check.Status }))
+    .sort(
+      (a, b) =>
+        byStatus(a, b) ||
+        Number(a.check.ServiceID === "") - Number(b.check.ServiceID === "") ||
+        a.check.ServiceID.localeCompare(b.check.ServiceID),
+    );
+  const shown = useFilter(
+    rows,
+    ({ check }) => `${check.Name} ${check.CheckID} ${check.ServiceName} ${check.Type} ${check.Notes} ${check.Output}`,
+    (row) => row.status,
+  );
   if (rows.length === 0) return <EmptyMessage title="No checks" text="Without checks, it counts as healthy." />;
   return (
     <>
-      {(rows.length > UNFILTERED_MAX || shown.length < rows.length) && <FilterBar label="Filter by name or output" statuses={statusCounts(rows)} />}
+      {(rows.length > UNFILTERED_MAX || shown.length < rows.length) && (
+        <FilterBar label="Filter by name or output" statuses={statusCounts(rows)} />
+      )}
       <ul class="checks">
         {shown.map(({ check }) => (
           <CheckEntry key={`${check.ServiceID} ${check.CheckID}`} check={check} history={history} />
@@ -60,11 +80,19 @@ function CheckEntry({ check, history }: { check: HealthCheck; history: CheckHist
   const runs = statusRuns(check, history);
   const since = runs.at(-1)?.fromMillis ?? 0;
   const earlier = runs.slice(-STATES_MAX, -1).reverse();
-  const schedule = [check.Type, isSet(check.Interval) && `every ${check.Interval}`, isSet(check.Timeout) && `timeout ${check.Timeout}`].filter(Boolean).join(", ");
+  const schedule = [
+    check.Type,
+    isSet(check.Interval) && `every ${check.Interval}`,
+    isSet(check.Timeout) && `timeout ${check.Timeout}`,
+  ]
+    .filter(Boolean)
+    .join(", ");
   return (
     <li>
       <h2>
-        <StatusMark status={isMaintenance(check) ? "maintenance" : check.Status}>{check.Name || check.CheckID}</StatusMark>
+        <StatusMark status={isMaintenance(check) ? "maintenance" : check.Status}>
+          {check.Name || check.CheckID}
+        </StatusMark>
       </h2>
       <p class="soft">
         {check.Status}
@@ -79,14 +107,19 @@ function CheckEntry({ check, history }: { check: HealthCheck; history: CheckHist
       </p>
       <CheckThread runs={runs} now={history.nowMillis} />
       {check.Notes && <p>{check.Notes}</p>}
-      {check.Output.trim() && <pre tabIndex={0} role="region" aria-label={`Output of ${check.Name} ${check.ServiceID}`}>{check.Output.trim()}</pre>}
+      {check.Output.trim() && (
+        <pre tabIndex={0} role="region" aria-label={`Output of ${check.Name} ${check.ServiceID}`}>
+          {check.Output.trim()}
+        </pre>
+      )}
       {earlier.length > 0 && (
         <details>
           <summary>Earlier states</summary>
           <ol>
             {earlier.map((run) => (
               <li key={run.fromMillis}>
-                <StatusMark status={run.status} /> until <Time at={run.untilMillis} /> <span class="soft">{run.output}</span>
+                <StatusMark status={run.status} /> until <Time at={run.untilMillis} />{" "}
+                <span class="soft">{run.output}</span>
               </li>
             ))}
           </ol>

@@ -4,6 +4,11 @@ import { splitKey } from "../../core/service-name";
 export function dashboardUrl(template: string | undefined, service: string, datacenter: string): string | undefined {
   if (!template || !/^(https?:)?\//.test(template)) return undefined;
   const { name, namespace } = splitKey(service);
-  const values: Record<string, string> = { "Service.Name": name, "Service.Namespace": namespace, "Service.Partition": "default", Datacenter: datacenter };
+  const values: Record<string, string> = {
+    "Service.Name": name,
+    "Service.Namespace": namespace,
+    "Service.Partition": "default",
+    Datacenter: datacenter,
+  };
   return template.replace(/\{\{\s*([\w.]+)\s*\}\}/g, (_, name: string) => encodeURIComponent(values[name] ?? ""));
 }

@@ -4,13 +4,21 @@ import test from "node:test";
 import type { TrafficCall } from "../../data/observations";
 import { decidedCalls, decisionText, type Intention } from "./decisions";
 
-const intention = (SourceName: string, DestinationName: string): Intention => ({ SourceName, DestinationName, Description: "", Action: "allow", Precedence: 9 });
+const intention = (SourceName: string, DestinationName: string): Intention => ({
+  SourceName,
+  DestinationName,
+  Description: "",
+  Action: "allow",
+  Precedence: 9,
+});
 const call = (Source: string, Destination: string) => ({ Source, Destination }) as TrafficCall;
 
 test("the first intention that applies decides, then the default", () => {
   const intentions = [intention("web", "stock"), intention("*", "stock"), intention("api", "*")];
   const calls = [call("web", "stock"), call("Api", "stock"), call("api", "currency"), call("web", "currency")];
-  const decided = decidedCalls(intentions, calls).map(({ calls }) => calls.map(({ Source, Destination }) => `${Source} ${Destination}`));
+  const decided = decidedCalls(intentions, calls).map(({ calls }) =>
+    calls.map(({ Source, Destination }) => `${Source} ${Destination}`),
+  );
   assert.deepEqual(decided, [["web stock"], ["Api stock"], ["api currency"], ["web currency"]]);
 });
 

@@ -5,7 +5,13 @@ import { firstMatch } from "../../data/peer-name";
 
 export interface IntentionPermission {
   Action: string;
-  HTTP?: { PathExact?: string; PathPrefix?: string; PathRegex?: string; Methods?: readonly string[]; Header?: readonly { Name: string }[] };
+  HTTP?: {
+    PathExact?: string;
+    PathPrefix?: string;
+    PathRegex?: string;
+    Methods?: readonly string[];
+    Header?: readonly { Name: string }[];
+  };
 }
 
 /** A row of `/v1/connect/intentions/match`. */

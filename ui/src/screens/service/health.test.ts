@@ -12,5 +12,8 @@ test("the proxy of a pod is reported by the agent of its node", () => {
   const sidecar = instance({ ID: "a-web-sidecar-proxy", Proxy: { DestinationServiceID: "a-web" } });
   const proxy = { Node: "n1", ID: "a-web-sidecar-proxy" } as ObservedProxy;
   const rows = instanceRows([pod], [sidecar], [proxy]);
-  assert.deepEqual(rows.map((row) => [row.pod, row.agentNode, row.proxy]), [["shop/a", "n1", proxy]]);
+  assert.deepEqual(
+    rows.map((row) => [row.pod, row.agentNode, row.proxy]),
+    [["shop/a", "n1", proxy]],
+  );
 });

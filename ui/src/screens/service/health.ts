@@ -59,8 +59,14 @@ export interface InstanceRow {
   proxy: ObservedProxy | undefined;
 }
 
-export function instanceRows(instances: readonly InstanceHealth[], sidecars: readonly InstanceHealth[], proxies: readonly ObservedProxy[]): InstanceRow[] {
-  const bySubject = new Map(sidecars.map((sidecar) => [`${sidecar.Node.Node}/${sidecar.Service.Proxy?.DestinationServiceID ?? ""}`, sidecar]));
+export function instanceRows(
+  instances: readonly InstanceHealth[],
+  sidecars: readonly InstanceHealth[],
+  proxies: readonly ObservedProxy[],
+): InstanceRow[] {
+  const bySubject = new Map(
+    sidecars.map((sidecar) => [`${sidecar.Node.Node}/${sidecar.Service.Proxy?.DestinationServiceID ?? ""}`, sidecar]),
+  );
   const observed = new Map(proxies.map((proxy) => [`${proxy.Node}/${proxy.ID}`, proxy]));
   return instances.map(({ Node, Service, Checks }) => {
     const key = `${Node.Node}/${Service.ID}`;
@@ -100,7 +106,8 @@ export function statusOf(checks: readonly HealthCheck[]): string {
 }
 
 const ORDER = ["critical", "warning", "maintenance", "passing"];
-export const byStatus = (a: { status: string }, b: { status: string }) => ORDER.indexOf(a.status) - ORDER.indexOf(b.status);
+export const byStatus = (a: { status: string }, b: { status: string }) =>
+  ORDER.indexOf(a.status) - ORDER.indexOf(b.status);
 
 /** DNS and the mesh return instances with warnings, too. */
 export const isInService = (row: { status: string }) => row.status === "passing" || row.status === "warning";
@@ -118,7 +125,8 @@ export function proxyState(row: Pick<InstanceRow, "sidecar" | "proxy">): { statu
   const { sidecar, proxy } = row;
   if (!proxy) return sidecar && { status: "unknown", text: "not reported" };
   if (proxy.CarriedBy === "" && proxy.LeafExpiresMillis === 0) return { status: "warning", text: "no certificate" };
-  if (proxy.BehindMillis >= APPLYING_MILLIS) return { status: "warning", text: `${duration(proxy.BehindMillis)} behind` };
+  if (proxy.BehindMillis >= APPLYING_MILLIS)
+    return { status: "warning", text: `${duration(proxy.BehindMillis)} behind` };
   if (proxy.Problems.length > 0) return { status: "warning", text: count(proxy.Problems.length, "problem") };
   return { status: "passing", text: proxy.CarriedBy === "" ? "current" : `run by ${proxy.CarriedBy}` };
 }

@@ -65,7 +65,14 @@ function ServiceScreen({ parameters: { name = "", tab } }: ScreenProps) {
     >
       {shown ? (
         <>
-          <Tabs label={`Parts of ${name}`} tabs={tabs.map(({ title, path, count }) => ({ title, href: link`services/${name}/${path}`, ...(count !== undefined && { count }) }))} />
+          <Tabs
+            label={`Parts of ${name}`}
+            tabs={tabs.map(({ title, path, count }) => ({
+              title,
+              href: link`services/${name}/${path}`,
+              ...(count !== undefined && { count }),
+            }))}
+          />
           {shown.content()}
         </>
       ) : (
@@ -84,19 +91,41 @@ function tabsOf(name: string, instances: Resource<InstanceRow[]>, hasCanary: boo
     title: "Instances",
     count: rows.length,
     content: () => (
-      <LoadedData of={instances} empty={{ title: `No instance of ${name} is registered`, text: "An agent registers the services on its machine.", command: "weft services register service.hcl" }}>
+      <LoadedData
+        of={instances}
+        empty={{
+          title: `No instance of ${name} is registered`,
+          text: "An agent registers the services on its machine.",
+          command: "weft services register service.hcl",
+        }}
+      >
         {(rows) => <InstanceTable of={name} rows={rows} />}
       </LoadedData>
     ),
   };
-  const tagged: ServiceTab[] = tags > 0 ? [{ path: "tags", title: "Tags", count: tags, content: () => <TagTable name={name} rows={rows} /> }] : [];
-  const topology: ServiceTab = { path: "topology", title: "Topology", content: () => <Topology name={name} rows={rows} /> };
-  const gateway: ServiceTab = { path: "gateway", title: "Gateway", content: () => <GatewayDetails name={name} kind={kind} /> };
+  const tagged: ServiceTab[] =
+    tags > 0 ? [{ path: "tags", title: "Tags", count: tags, content: () => <TagTable name={name} rows={rows} /> }] : [];
+  const topology: ServiceTab = {
+    path: "topology",
+    title: "Topology",
+    content: () => <Topology name={name} rows={rows} />,
+  };
+  const gateway: ServiceTab = {
+    path: "gateway",
+    title: "Gateway",
+    content: () => <GatewayDetails name={name} kind={kind} />,
+  };
   if (kind === "api-gateway") return [gateway, topology, list, ...tagged];
   if (kind === "ingress-gateway" || kind === "terminating-gateway") {
     // Consul's names of these pages.
     const [path, title] = kind === "ingress-gateway" ? ["upstreams", "Upstreams"] : ["services", "Linked services"];
-    return [...(kind === "ingress-gateway" ? [gateway] : []), topology, { path, title, content: () => <LinkedServices gateway={name} /> }, list, ...tagged];
+    return [
+      ...(kind === "ingress-gateway" ? [gateway] : []),
+      topology,
+      { path, title, content: () => <LinkedServices gateway={name} /> },
+      list,
+      ...tagged,
+    ];
   }
   const isInMesh = rows.some((row) => row.sidecar ?? row.service.Connect?.Native);
   const rules: ServiceTab[] = [
@@ -110,16 +139,29 @@ function tabsOf(name: string, instances: Resource<InstanceRow[]>, hasCanary: boo
 }
 
 function LinkedServices({ gateway }: { gateway: string }) {
-  const linked = useResource<ServiceSummary[]>(url`/v1/internal/ui/gateway-services-nodes/${gateway}`, ["services", "checks", "config"]);
+  const linked = useResource<ServiceSummary[]>(url`/v1/internal/ui/gateway-services-nodes/${gateway}`, [
+    "services",
+    "checks",
+    "config",
+  ]);
   return (
-    <LoadedData of={linked} empty={{ title: "No service is linked to this gateway", text: "Its config entry names the services.", command: "weft config write gateway.hcl" }}>
+    <LoadedData
+      of={linked}
+      empty={{
+        title: "No service is linked to this gateway",
+        text: "Its config entry names the services.",
+        command: "weft config write gateway.hcl",
+      }}
+    >
       {(rows) => <ServiceTable rows={rows} />}
     </LoadedData>
   );
 }
 
 function useFacts(name: string, rows: readonly InstanceRow[]): ComponentChildren[] {
-  const calls = allCalls(useResource<TrafficReport>("/v1/internal/ui/traffic?window=1m", ["traffic"]).data).filter((call) => call.Destination === name).map(totalRow);
+  const calls = allCalls(useResource<TrafficReport>("/v1/internal/ui/traffic?window=1m", ["traffic"]).data)
+    .filter((call) => call.Destination === name)
+    .map(totalRow);
   const [kind] = rows.map((row) => row.service.Kind);
   const perSecond = calls.reduce((sum, call) => sum + call.perSecond, 0);
   const failed = calls.reduce((sum, call) => sum + call.failed * call.perSecond, 0) / (perSecond || 1);
@@ -135,7 +177,8 @@ function useFacts(name: string, rows: readonly InstanceRow[]): ComponentChildren
     ),
     calls.length > 0 && (
       <>
-        <b>{rate(perSecond)}</b> {calls.every(({ isTcp }) => isTcp) ? "connections" : "requests"}/s from {calls.some(({ source }) => source === CLIENTS) ? displayName(CLIENTS) : count(calls.length, "service")}
+        <b>{rate(perSecond)}</b> {calls.every(({ isTcp }) => isTcp) ? "connections" : "requests"}/s from{" "}
+        {calls.some(({ source }) => source === CLIENTS) ? displayName(CLIENTS) : count(calls.length, "service")}
         {failed >= 0.01 && <b class="bad">, {percent(failed)} fail</b>}
       </>
     ),
@@ -144,7 +187,12 @@ function useFacts(name: string, rows: readonly InstanceRow[]): ComponentChildren
 
 /** Addresses of earlier versions of Consul's UI, and of intentions below a service. */
 function MovedScreen({ parameters: { name = "", node = "", id = "", intention } }: ScreenProps) {
-  const target = intention === undefined ? link`services/${name}/instances/${node}/${id}` : intention === "create" ? link`intentions/create?destination=${name}` : linkToPath(url`intentions/${intention}`);
+  const target =
+    intention === undefined
+      ? link`services/${name}/instances/${node}/${id}`
+      : intention === "create"
+        ? link`intentions/create?destination=${name}`
+        : linkToPath(url`intentions/${intention}`);
   useEffect(() => void navigate(target, { replaces: true }), [target]);
   return <Loading />;
 }

@@ -30,13 +30,21 @@ export function InstanceScreen({ parameters: { name = "", node = "", id = "", ta
   const instances = useInstances(name);
   const row = instances.data?.find((row) => row.node === node && row.service.ID === id);
   return (
-    <Page title={id} parent={{ title: name, href: link`services/${name}/instances` }} facts={row && factsOf(row)} actions={row && <InstanceActions row={row} reload={instances.reload} />}>
+    <Page
+      title={id}
+      parent={{ title: name, href: link`services/${name}/instances` }}
+      facts={row && factsOf(row)}
+      actions={row && <InstanceActions row={row} reload={instances.reload} />}
+    >
       <LoadedData of={instances}>
         {() =>
           row ? (
             <InstanceParts name={name} row={row} tab={tab} />
           ) : (
-            <EmptyMessage title={`${id} is not registered on ${node}`} text="It was removed, or has moved to another node. See the list of instances." />
+            <EmptyMessage
+              title={`${id} is not registered on ${node}`}
+              text="It was removed, or has moved to another node. See the list of instances."
+            />
           )
         }
       </LoadedData>
@@ -91,9 +99,25 @@ function InstanceParts({ name, row, tab }: { name: string; row: InstanceRow; tab
   const upstreams = proxy?.Upstreams ?? [];
   const addresses = addressesOf(row);
   const tabs: InstanceTab[] = [
-    { path: "health-checks", title: "Health checks", count: row.checks.length, content: <CheckList checks={row.checks} history={history} /> },
-    ...(sidecar || upstreams.length > 0 ? [{ path: "upstreams", title: "Upstreams", count: upstreams.length, content: <UpstreamTable row={row} upstreams={upstreams} /> }] : []),
-    ...(exposed.length > 0 || proxy?.Expose?.Checks ? [{ path: "exposed-paths", title: "Exposed paths", count: exposed.length, content: <ExposedPaths row={row} /> }] : []),
+    {
+      path: "health-checks",
+      title: "Health checks",
+      count: row.checks.length,
+      content: <CheckList checks={row.checks} history={history} />,
+    },
+    ...(sidecar || upstreams.length > 0
+      ? [
+          {
+            path: "upstreams",
+            title: "Upstreams",
+            count: upstreams.length,
+            content: <UpstreamTable row={row} upstreams={upstreams} />,
+          },
+        ]
+      : []),
+    ...(exposed.length > 0 || proxy?.Expose?.Checks
+      ? [{ path: "exposed-paths", title: "Exposed paths", count: exposed.length, content: <ExposedPaths row={row} /> }]
+      : []),
     { path: "addresses", title: "Addresses", count: addresses.length, content: <AddressTable addresses={addresses} /> },
     // Both names are in use.
     { path: tab === "tags-and-meta" ? tab : "metadata", title: "Tags and metadata", content: <Metadata row={row} /> },
@@ -106,25 +130,81 @@ function InstanceParts({ name, row, tab }: { name: string; row: InstanceRow; tab
           <StatusMark status="warning">{problem.Detail}</StatusMark>
         </p>
       ))}
-      <Tabs label={`Parts of ${service.ID}`} tabs={tabs.map(({ title, path, count }) => ({ title, href: link`services/${name}/instances/${row.node}/${service.ID}/${path}`, ...(count !== undefined && { count }) }))} />
+      <Tabs
+        label={`Parts of ${service.ID}`}
+        tabs={tabs.map(({ title, path, count }) => ({
+          title,
+          href: link`services/${name}/instances/${row.node}/${service.ID}/${path}`,
+          ...(count !== undefined && { count }),
+        }))}
+      />
       {shown?.content}
     </>
   );
 }
 
-function UpstreamTable({ row: { service, proxy }, upstreams }: { row: InstanceRow; upstreams: readonly ProxyUpstream[] }) {
-  if (upstreams.length === 0) return <EmptyMessage title="No upstreams" text="Upstreams are the services that it calls through its proxy. They are part of its registration." />;
-  const endpointsOf = (upstream: ProxyUpstream) => proxy?.Upstreams.find((other) => other.Name === upstream.DestinationName)?.Endpoints;
+function UpstreamTable({
+  row: { service, proxy },
+  upstreams,
+}: {
+  row: InstanceRow;
+  upstreams: readonly ProxyUpstream[];
+}) {
+  if (upstreams.length === 0)
+    return (
+      <EmptyMessage
+        title="No upstreams"
+        text="Upstreams are the services that it calls through its proxy. They are part of its registration."
+      />
+    );
+  const endpointsOf = (upstream: ProxyUpstream) =>
+    proxy?.Upstreams.find((other) => other.Name === upstream.DestinationName)?.Endpoints;
   return (
     <DataTable
       caption="Upstreams"
       rows={upstreams}
       rowKey={(upstream) => `${upstream.DestinationName} ${upstream.LocalBindPort ?? ""}`}
       columns={[
-        { id: "name", title: "Upstream", width: "24%", compare: (a, b) => a.DestinationName.localeCompare(b.DestinationName), cell: ({ DestinationName, DestinationType }) => (DestinationType === "prepared_query" ? `query ${DestinationName}` : <a href={link`services/${DestinationName}`}>{DestinationName}</a>) },
-        { id: "address", title: "Called at", width: "24%", cell: (upstream) => upstream.LocalBindSocketPath ?? withPort(upstream.LocalBindAddress ?? "127.0.0.1", upstream.LocalBindPort) },
-        { id: "endpoints", title: "Leads to", from: "medium", cell: (upstream) => <Endpoints addresses={endpointsOf(upstream)} /> },
-        { id: "why", title: <span class="hidden">Reasons</span>, width: "70px", cell: ({ DestinationName }) => <button type="button" class="plain" aria-label={`Why? ${service.Service} calls ${DestinationName}`} onClick={() => explainCall({ source: service.Service, destination: DestinationName })}>Why?</button> },
+        {
+          id: "name",
+          title: "Upstream",
+          width: "24%",
+          compare: (a, b) => a.DestinationName.localeCompare(b.DestinationName),
+          cell: ({ DestinationName, DestinationType }) =>
+            DestinationType === "prepared_query" ? (
+              `query ${DestinationName}`
+            ) : (
+              <a href={link`services/${DestinationName}`}>{DestinationName}</a>
+            ),
+        },
+        {
+          id: "address",
+          title: "Called at",
+          width: "24%",
+          cell: (upstream) =>
+            upstream.LocalBindSocketPath ?? withPort(upstream.LocalBindAddress ?? "127.0.0.1", upstream.LocalBindPort),
+        },
+        {
+          id: "endpoints",
+          title: "Leads to",
+          from: "medium",
+          cell: (upstream) => <Endpoints addresses={endpointsOf(upstream)} />,
+        },
+        {
+          id: "why",
+          title: <span class="hidden">Reasons</span>,
+          width: "70px",
+          cell: ({ DestinationName }) => (
+            <button
+              type="button"
+              class="plain"
+              aria-label={`Why? ${service.Service} calls ${DestinationName}`}
+              onClick={() => explainCall({ source: service.Service, destination: DestinationName })}
+            >
+              Why?
+            </button>
+          ),
+        },
       ]}
     />
   );
@@ -133,7 +213,11 @@ function UpstreamTable({ row: { service, proxy }, upstreams }: { row: InstanceRo
 /** Proxies that the upstream has at present. */
 function Endpoints({ addresses }: { addresses: readonly string[] | undefined }) {
   if (!addresses) return <span class="soft">not reported</span>;
-  return addresses.length > 0 ? <span class="soft">{names(addresses, 4)}</span> : <StatusMark status="critical">no healthy instance</StatusMark>;
+  return addresses.length > 0 ? (
+    <span class="soft">{names(addresses, 4)}</span>
+  ) : (
+    <StatusMark status="critical">no healthy instance</StatusMark>
+  );
 }
 
 function ExposedPaths({ row: { sidecar, service, proxy, node } }: { row: InstanceRow }) {
@@ -170,8 +254,22 @@ interface NamedAddress {
 
 /** Its own address, those with tags, and that of its proxy. */
 function addressesOf({ service, address, sidecar, proxy }: InstanceRow): NamedAddress[] {
-  const tagged = Object.entries(service.TaggedAddresses ?? {}).map(([name, { Address, Port }]) => ({ name, address: withPort(Address, Port) }));
-  return [{ name: "service", address }, ...tagged, ...(sidecar ? [{ name: "proxy", address: proxy ? proxy.Listen : withPort(sidecar.Address || address.replace(/:\d+$/, ""), sidecar.Port) }] : [])];
+  const tagged = Object.entries(service.TaggedAddresses ?? {}).map(([name, { Address, Port }]) => ({
+    name,
+    address: withPort(Address, Port),
+  }));
+  return [
+    { name: "service", address },
+    ...tagged,
+    ...(sidecar
+      ? [
+          {
+            name: "proxy",
+            address: proxy ? proxy.Listen : withPort(sidecar.Address || address.replace(/:\d+$/, ""), sidecar.Port),
+          },
+        ]
+      : []),
+  ];
 }
 
 function AddressTable({ addresses }: { addresses: readonly NamedAddress[] }) {
@@ -193,7 +291,9 @@ function Metadata({ row: { service } }: { row: InstanceRow }) {
   return (
     <>
       <Section title="Tags">{Tags.length > 0 ? <p>{Tags.join(", ")}</p> : <p class="soft">No tags.</p>}</Section>
-      <Section title="Metadata">{Object.keys(Meta).length > 0 ? <ValueList values={Meta} /> : <p class="soft">No metadata.</p>}</Section>
+      <Section title="Metadata">
+        {Object.keys(Meta).length > 0 ? <ValueList values={Meta} /> : <p class="soft">No metadata.</p>}
+      </Section>
       {Weights && (
         <Section title="Weight in DNS">
           <ValueList values={{ "While passing": Weights.Passing, "With warnings": Weights.Warning }} />

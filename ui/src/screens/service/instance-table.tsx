@@ -17,8 +17,17 @@ interface InstanceTableProps {
 export function InstanceTable({ of, rows }: InstanceTableProps) {
   const history = useCheckHistory(of);
   const shown = useFilter(rows, textOf, (row) => row.status);
-  const byName = (a: InstanceRow, b: InstanceRow) => a.service.ID.localeCompare(b.service.ID, "en", { numeric: true }) || a.node.localeCompare(b.node, "en", { numeric: true });
-  if (rows.length === 0) return <EmptyMessage title="No instances" text="An agent registers the services on its machine." command="weft services register service.hcl" />;
+  const byName = (a: InstanceRow, b: InstanceRow) =>
+    a.service.ID.localeCompare(b.service.ID, "en", { numeric: true }) ||
+    a.node.localeCompare(b.node, "en", { numeric: true });
+  if (rows.length === 0)
+    return (
+      <EmptyMessage
+        title="No instances"
+        text="An agent registers the services on its machine."
+        command="weft services register service.hcl"
+      />
+    );
   const columns: TableColumn<InstanceRow>[] = [
     {
       id: "name",
@@ -27,19 +36,41 @@ export function InstanceTable({ of, rows }: InstanceTableProps) {
       compare: byName,
       cell: ({ service, node }) => (
         <a href={link`services/${service.Service}/instances/${node}/${service.ID}`}>
-          {service.ID} <span class="soft">{node === of ? service.ID !== service.Service && `of ${service.Service}` : `on ${node}`}</span>
+          {service.ID}{" "}
+          <span class="soft">
+            {node === of ? service.ID !== service.Service && `of ${service.Service}` : `on ${node}`}
+          </span>
         </a>
       ),
     },
-    { id: "status", title: "Checks", width: "30%", compare: (a, b) => byStatus(a, b) || byName(a, b), cell: (row) => <InstanceState row={row} /> },
+    {
+      id: "status",
+      title: "Checks",
+      width: "30%",
+      compare: (a, b) => byStatus(a, b) || byName(a, b),
+      cell: (row) => <InstanceState row={row} />,
+    },
     { id: "when", title: "Last 15 minutes", cell: (row) => <InstanceThread row={row} history={history} /> },
-    { id: "address", title: "Address", width: "150px", from: "wide", cell: (row) => <span class="soft">{row.address}</span> },
+    {
+      id: "address",
+      title: "Address",
+      width: "150px",
+      from: "wide",
+      cell: (row) => <span class="soft">{row.address}</span>,
+    },
     { id: "proxy", title: "Proxy", width: "130px", from: "medium", cell: (row) => <ProxyState row={row} /> },
   ];
   return (
     <>
       <FilterBar label="Filter by name, node, tag or output" statuses={statusCounts(rows)} />
-      <DataTable class="service-instances" caption="Instances" columns={columns} rows={shown} rowKey={(row) => row.key} sort="status:asc" />
+      <DataTable
+        class="service-instances"
+        caption="Instances"
+        columns={columns}
+        rows={shown}
+        rowKey={(row) => row.key}
+        sort="status:asc"
+      />
     </>
   );
 }
@@ -53,7 +84,10 @@ function textOf({ service, node, address, checks }: InstanceRow): string {
 /** The status; if a check fails, with its output. */
 function InstanceState({ row }: { row: InstanceRow }) {
   const failing = row.checks.find(isMaintenance) ?? row.checks.find((check) => check.Status === row.status);
-  const text = row.status === "passing" ? "passing" : `${row.status}: ${[failing?.Output.trim(), failing?.Notes, failing?.Name].find(Boolean) ?? ""}`;
+  const text =
+    row.status === "passing"
+      ? "passing"
+      : `${row.status}: ${[failing?.Output.trim(), failing?.Notes, failing?.Name].find(Boolean) ?? ""}`;
   return (
     <StatusMark status={row.status}>
       <span class="shortened" title={row.status === "passing" ? undefined : text}>

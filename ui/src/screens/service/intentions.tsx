@@ -18,14 +18,33 @@ import { decidedCalls, decisionText, type DecidedCalls, type Intention } from ".
 
 /** Intentions about a service, in the order in which they apply, with the calls of the last 15 minutes. */
 export function ServiceIntentions({ name }: { name: string }) {
-  const seen = useTrafficReport(url`/v1/internal/ui/traffic?window=15m&service=${name}`, ["traffic"], { atMostEveryMillis: 15_000 }).data?.Calls ?? [];
-  const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services"], { atMostEveryMillis: 15_000 }).data ?? [];
+  const seen =
+    useTrafficReport(url`/v1/internal/ui/traffic?window=15m&service=${name}`, ["traffic"], {
+      atMostEveryMillis: 15_000,
+    }).data?.Calls ?? [];
+  const services =
+    useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services"], { atMostEveryMillis: 15_000 }).data ?? [];
   // No intention of this cluster decides about calls to a peer, or about what a mesh gateway forwards.
-  const calls = seen.filter(({ Source, Destination }) => [Source, Destination].every((end) => isService(end) || end === HIDDEN) && !splitPeerName(Destination).peer && !services.some(({ Kind, Name }) => Kind === "mesh-gateway" && Name === Source));
+  const calls = seen.filter(
+    ({ Source, Destination }) =>
+      [Source, Destination].every((end) => isService(end) || end === HIDDEN) &&
+      !splitPeerName(Destination).peer &&
+      !services.some(({ Kind, Name }) => Kind === "mesh-gateway" && Name === Source),
+  );
   return (
     <>
-      <IntentionTable name={name} side="destination" title={`Who may call ${name}`} calls={calls.filter((call) => call.Destination === name)} />
-      <IntentionTable name={name} side="source" title={`What ${name} may call`} calls={calls.filter((call) => call.Source === name)} />
+      <IntentionTable
+        name={name}
+        side="destination"
+        title={`Who may call ${name}`}
+        calls={calls.filter((call) => call.Destination === name)}
+      />
+      <IntentionTable
+        name={name}
+        side="source"
+        title={`What ${name} may call`}
+        calls={calls.filter((call) => call.Source === name)}
+      />
       <p class="buttons">
         <a class="button" href={link`intentions/create?destination=${name}`}>
           New intention…
@@ -46,24 +65,66 @@ interface IntentionTableProps {
 function IntentionTable({ name, side, title, calls }: IntentionTableProps) {
   // Without a namespace, the answer would leave out the sources in other ones.
   const { namespace, name: short } = splitKey(name);
-  const found = useResource<Record<string, Intention[]>>(url`/v1/connect/intentions/match?by=${side}&name=${namespace}/${short}`, ["config"]);
+  const found = useResource<Record<string, Intention[]>>(
+    url`/v1/connect/intentions/match?by=${side}&name=${namespace}/${short}`,
+    ["config"],
+  );
   // No service has this name: what is decided about it is the default.
-  const others = useResource<{ Allowed: boolean }>(url`/v1/connect/intentions/check?source=${namespace}/*&destination=${name}`, ["config"]).data;
+  const others = useResource<{ Allowed: boolean }>(
+    url`/v1/connect/intentions/check?source=${namespace}/*&destination=${name}`,
+    ["config"],
+  ).data;
   // Those about calls to the service itself are in the other table.
-  const intentions = found.data && (Object.values(found.data)[0] ?? []).filter((intention) => side === "destination" || intention.DestinationName !== name);
-  const hasDefault = !intentions?.some((intention) => !intention.SourcePeer && (side === "destination" ? intention.SourceName : intention.DestinationName) === keyIn(namespace, "*"));
-  const rows = intentions && decidedCalls(intentions, calls).filter(({ intention, calls }) => intention ?? (calls.length > 0 || (hasDefault && side === "destination")));
-  const otherOf = (row: Pick<Intention, "SourceName" | "DestinationName">) => (side === "destination" ? row.SourceName : row.DestinationName);
+  const intentions =
+    found.data &&
+    (Object.values(found.data)[0] ?? []).filter(
+      (intention) => side === "destination" || intention.DestinationName !== name,
+    );
+  const hasDefault = !intentions?.some(
+    (intention) =>
+      !intention.SourcePeer &&
+      (side === "destination" ? intention.SourceName : intention.DestinationName) === keyIn(namespace, "*"),
+  );
+  const rows =
+    intentions &&
+    decidedCalls(intentions, calls).filter(
+      ({ intention, calls }) => intention ?? (calls.length > 0 || (hasDefault && side === "destination")),
+    );
+  const otherOf = (row: Pick<Intention, "SourceName" | "DestinationName">) =>
+    side === "destination" ? row.SourceName : row.DestinationName;
   const columns: TableColumn<DecidedCalls>[] = [
-    { id: "name", title, width: "30%", cell: ({ intention }) => (intention ? <IntentionLink intention={intention} other={otherOf(intention)} /> : <span class="soft">all others</span>) },
+    {
+      id: "name",
+      title,
+      width: "30%",
+      cell: ({ intention }) =>
+        intention ? (
+          <IntentionLink intention={intention} other={otherOf(intention)} />
+        ) : (
+          <span class="soft">all others</span>
+        ),
+    },
     {
       id: "decision",
       title: "Decision",
       width: "26%",
-      cell: ({ intention }) => (intention ? decisionText(intention) : <span class="soft">{others && side === "destination" ? `${others.Allowed ? "allowed" : "denied"} by default` : "by default"}</span>),
+      cell: ({ intention }) =>
+        intention ? (
+          decisionText(intention)
+        ) : (
+          <span class="soft">
+            {others && side === "destination" ? `${others.Allowed ? "allowed" : "denied"} by default` : "by default"}
+          </span>
+        ),
     },
     { id: "calls", title: "Last 15 minutes", cell: (row) => <RealCalls row={row} side={side} /> },
-    { id: "precedence", title: "Precedence", from: "wide", isNumber: true, cell: ({ intention }) => intention?.Precedence },
+    {
+      id: "precedence",
+      title: "Precedence",
+      from: "wide",
+      isNumber: true,
+      cell: ({ intention }) => intention?.Precedence,
+    },
   ];
   // The first table has the reason.
   if (found.error && side === "source") return null;
@@ -71,14 +132,29 @@ function IntentionTable({ name, side, title, calls }: IntentionTableProps) {
     <LoadedData of={{ ...found, data: rows }}>
       {(rows) =>
         rows.length > 0 && (
-          <DataTable class="service-intentions" caption={title} columns={columns} rows={rows} rowKey={({ intention }) => (intention ? `${intention.SourceName} ${intention.SourcePeer ?? ""} ${intention.DestinationName}` : "")} sortParameter={side} />
+          <DataTable
+            class="service-intentions"
+            caption={title}
+            columns={columns}
+            rows={rows}
+            rowKey={({ intention }) =>
+              intention ? `${intention.SourceName} ${intention.SourcePeer ?? ""} ${intention.DestinationName}` : ""
+            }
+            sortParameter={side}
+          />
         )
       }
     </LoadedData>
   );
 }
 
-function IntentionLink({ intention: { SourceName, SourcePeer, DestinationName }, other }: { intention: Intention; other: string }) {
+function IntentionLink({
+  intention: { SourceName, SourcePeer, DestinationName },
+  other,
+}: {
+  intention: Intention;
+  other: string;
+}) {
   return (
     <a href={link`intentions/${intentionId({ source: SourceName, destination: DestinationName, peer: SourcePeer })}`}>
       {other === "*" ? "all services" : other}
@@ -91,19 +167,33 @@ function RealCalls({ row: { intention, calls }, side }: { row: DecidedCalls; sid
   const [refused] = calls.filter((call) => call.Refusals > 0);
   if (calls.length === 0) return <span class="soft">no calls</span>;
   const isExact = intention && !isWildcard(intention.SourceName) && !isWildcard(intention.DestinationName);
-  const text = (call: TrafficCall) => `${isExact ? "" : `${side === "destination" ? call.Source : call.Destination} `}${rate(call.PerSecond)}/s`;
+  const text = (call: TrafficCall) =>
+    `${isExact ? "" : `${side === "destination" ? call.Source : call.Destination} `}${rate(call.PerSecond)}/s`;
   return (
     <span class="shortened">
       {names(calls.map(text), 4)}
       {refused && (
         <>
           {", "}
-          <b class={calls.every((call) => call.Refusals === 0 || isIntended(call)) ? "soft" : "bad"}>{count(calls.reduce((sum, call) => sum + call.Refusals, 0), "refusal")}</b>{" "}
-          <button type="button" class="plain" onClick={() => explainCall({ source: refused.Source, destination: refused.Destination })}>
+          <b class={calls.every((call) => call.Refusals === 0 || isIntended(call)) ? "soft" : "bad"}>
+            {count(
+              calls.reduce((sum, call) => sum + call.Refusals, 0),
+              "refusal",
+            )}
+          </b>{" "}
+          <button
+            type="button"
+            class="plain"
+            onClick={() => explainCall({ source: refused.Source, destination: refused.Destination })}
+          >
             Why?
           </button>{" "}
           {(!intention || (intention.Action === "deny" && isWildcard(intention.SourceName))) && (
-            <button type="button" class="plain" onClick={() => allowCall({ source: refused.Source, destination: refused.Destination })}>
+            <button
+              type="button"
+              class="plain"
+              onClick={() => allowCall({ source: refused.Source, destination: refused.Destination })}
+            >
               Allow…
             </button>
           )}

@@ -50,7 +50,11 @@ export function MaintenanceButton(props: MaintenanceProps) {
       </button>
       {isOpen && (
         <Dialog title={title} onClose={() => setOpen(false)}>
-          <p>{isOn ? "It gets requests again as soon as its checks pass." : "DNS and the mesh stop sending requests to it. It keeps running, and open connections stay."}</p>
+          <p>
+            {isOn
+              ? "It gets requests again as soon as its checks pass."
+              : "DNS and the mesh stop sending requests to it. It keeps running, and open connections stay."}
+          </p>
           {isHere ? (
             <form
               onSubmit={(event) => {
@@ -58,7 +62,15 @@ export function MaintenanceButton(props: MaintenanceProps) {
                 void change();
               }}
             >
-              {!isOn && <TextField label="Reason" value={reason} onInput={setReason} hint="Others see it on this page." isFirst />}
+              {!isOn && (
+                <TextField
+                  label="Reason"
+                  value={reason}
+                  onInput={setReason}
+                  hint="Others see it on this page."
+                  isFirst
+                />
+              )}
               {write.error && <ErrorMessage error={write.error} onLook={onDone} />}
               <p class="buttons">
                 <button type="submit" class="button primary" disabled={write.isBusy}>
@@ -71,7 +83,9 @@ export function MaintenanceButton(props: MaintenanceProps) {
             </form>
           ) : (
             <>
-              <p>This page comes from the agent on {settings.node}. Only the agent on {node} can do that. Run there:</p>
+              <p>
+                This page comes from the agent on {settings.node}. Only the agent on {node} can do that. Run there:
+              </p>
               <CodeBlock text={`weft maint ${isOn ? "-disable" : "-enable"}${props.command}`} label="Command" />
             </>
           )}

@@ -5,8 +5,12 @@ import { dashboardUrl } from "./dashboard-url";
 import { shellWord } from "./shell-word";
 
 test("names become part of a dashboard's address, encoded", () => {
-  const template = "https://grafana.example.com/d/x?var-service={{Service.Name}}&dc={{ Datacenter }}&ns={{Service.Namespace}}";
-  assert.equal(dashboardUrl(template, "a&b", "dc1"), "https://grafana.example.com/d/x?var-service=a%26b&dc=dc1&ns=default");
+  const template =
+    "https://grafana.example.com/d/x?var-service={{Service.Name}}&dc={{ Datacenter }}&ns={{Service.Namespace}}";
+  assert.equal(
+    dashboardUrl(template, "a&b", "dc1"),
+    "https://grafana.example.com/d/x?var-service=a%26b&dc=dc1&ns=default",
+  );
   assert.equal(dashboardUrl("javascript:alert('{{Service.Name}}')", "web", "dc1"), undefined);
   assert.equal(dashboardUrl(undefined, "web", "dc1"), undefined);
 });

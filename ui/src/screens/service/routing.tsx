@@ -40,13 +40,32 @@ export function Routing({ name, rows }: { name: string; rows: readonly InstanceR
                 <StatusMark status="warning">{problem.Detail}</StatusMark>
               </p>
             ))}
-            {routes.length === 0 && !areOmitted && <EmptyMessage title="No route" text="All requests to this service fail." />}
+            {routes.length === 0 && !areOmitted && (
+              <EmptyMessage title="No route" text="All requests to this service fail." />
+            )}
             {routes.map((route) => (
-              <Section key={route.Matches} title={route.Matches} aside={<span class="soft">{[Protocol, route.TimeoutMillis > 0 && `timeout ${duration(route.TimeoutMillis)}`].filter(Boolean).join(", ")}</span>}>
+              <Section
+                key={route.Matches}
+                title={route.Matches}
+                aside={
+                  <span class="soft">
+                    {[Protocol, route.TimeoutMillis > 0 && `timeout ${duration(route.TimeoutMillis)}`]
+                      .filter(Boolean)
+                      .join(", ")}
+                  </span>
+                }
+              >
                 <ul class="shares">
                   {route.Shares.map((share, index) => (
                     // Requests are counted by version, not by route.
-                    <Share key={index} service={name} share={share} instances={rows} calls={routes.length === 1 ? calls : []} history={history} />
+                    <Share
+                      key={index}
+                      service={name}
+                      share={share}
+                      instances={rows}
+                      calls={routes.length === 1 ? calls : []}
+                      history={history}
+                    />
                   ))}
                 </ul>
               </Section>
@@ -125,7 +144,16 @@ function ShareThreads({ share, isBad }: { share: number; isBad: boolean }) {
     <svg class="share-threads" height="20" aria-hidden="true">
       {Array.from({ length: threads }, (_, index) => {
         const y = 10 + (index - (threads - 1) / 2) * 3.4;
-        return <line key={index} class={isBad && index === threads - 1 ? "thread broken" : "thread"} x1="0" x2="100%" y1={y} y2={y} />;
+        return (
+          <line
+            key={index}
+            class={isBad && index === threads - 1 ? "thread broken" : "thread"}
+            x1="0"
+            x2="100%"
+            y1={y}
+            y2={y}
+          />
+        );
       })}
     </svg>
   );

@@ -21,20 +21,47 @@ interface ServiceCallsProps {
 }
 
 /** Calls of one direction: figures, "Why?", and the last 15 minutes as threads. */
-export function ServiceCalls({ isFirst, title, rows, traffic: { rows: all, series, window, choose }, otherOf }: ServiceCallsProps) {
+export function ServiceCalls({
+  isFirst,
+  title,
+  rows,
+  traffic: { rows: all, series, window, choose },
+  otherOf,
+}: ServiceCallsProps) {
   const busiest = Math.max(1, ...rows.map((row) => row.perSecond * 15));
   const columns: TableColumn<CallRow>[] = [
-    { id: "call", title, cell: (row) => <OtherService name={otherOf(row)} version={row.subset} />, compare: (a, b) => otherOf(a).localeCompare(otherOf(b)) },
+    {
+      id: "call",
+      title,
+      cell: (row) => <OtherService name={otherOf(row)} version={row.subset} />,
+      compare: (a, b) => otherOf(a).localeCompare(otherOf(b)),
+    },
     callColumns.rate,
     callColumns.failed,
     callColumns.statuses,
     callColumns.p95,
-    { id: "why", title: <span class="hidden">Reasons</span>, width: all.some((row) => row.isAllowable) ? "140px" : "72px", cell: (row) => <CallActions row={row} /> },
-    { id: "when", title: isFirst ? <TimeMarks window={window} /> : "Last 15 minutes", cell: (row) => <Threads window={window} series={series.get(row.key) ?? []} busiest={busiest} onChoose={choose} /> },
+    {
+      id: "why",
+      title: <span class="hidden">Reasons</span>,
+      width: all.some((row) => row.isAllowable) ? "140px" : "72px",
+      cell: (row) => <CallActions row={row} />,
+    },
+    {
+      id: "when",
+      title: isFirst ? <TimeMarks window={window} /> : "Last 15 minutes",
+      cell: (row) => <Threads window={window} series={series.get(row.key) ?? []} busiest={busiest} onChoose={choose} />,
+    },
   ];
   return (
     <div class="calls service-calls">
-      <DataTable caption={title} sortParameter={title === "Calls" ? "calls" : "callers"} columns={columns} rows={rows} rowKey={(row) => row.key} onPoint={(row) => (pointedCall.value = row?.key)} />
+      <DataTable
+        caption={title}
+        sortParameter={title === "Calls" ? "calls" : "callers"}
+        columns={columns}
+        rows={rows}
+        rowKey={(row) => row.key}
+        onPoint={(row) => (pointedCall.value = row?.key)}
+      />
     </div>
   );
 }

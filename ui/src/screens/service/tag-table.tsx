@@ -14,9 +14,33 @@ export function TagTable({ name, rows }: { name: string; rows: readonly Instance
       rowKey={(tag) => tag}
       sort="tag:asc"
       columns={[
-        { id: "tag", title: "Tag", width: "30%", compare: (a, b) => a.localeCompare(b), cell: (tag) => <a href={link`services/${name}/instances?filter=${tag}`}>{tag}</a> },
-        { id: "count", title: "Instances", isNumber: true, compare: (a, b) => having(a).length - having(b).length, cell: (tag) => having(tag).length },
-        { id: "instances", title: "Names", from: "medium", cell: (tag) => <span class="soft">{names(having(tag).map((row) => row.service.ID), 4)}</span> },
+        {
+          id: "tag",
+          title: "Tag",
+          width: "30%",
+          compare: (a, b) => a.localeCompare(b),
+          cell: (tag) => <a href={link`services/${name}/instances?filter=${tag}`}>{tag}</a>,
+        },
+        {
+          id: "count",
+          title: "Instances",
+          isNumber: true,
+          compare: (a, b) => having(a).length - having(b).length,
+          cell: (tag) => having(tag).length,
+        },
+        {
+          id: "instances",
+          title: "Names",
+          from: "medium",
+          cell: (tag) => (
+            <span class="soft">
+              {names(
+                having(tag).map((row) => row.service.ID),
+                4,
+              )}
+            </span>
+          ),
+        },
       ]}
     />
   );

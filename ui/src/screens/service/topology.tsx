@@ -23,8 +23,12 @@ export function Topology({ name, rows: instances }: { name: string; rows: readon
   const proxies = useResource<ProxyReport>("/v1/internal/ui/proxies", ["proxies"]).data?.Proxies;
   const all = useMemo(() => {
     const seen = new Set(rows.map((row) => `${row.source} ${row.destination}`));
-    const configured = (proxies ?? []).flatMap((proxy) => proxy.Upstreams.map((upstream) => emptyRow(proxy.Service, upstream.Name)));
-    const idle = configured.filter((call) => (call.source === name || call.destination === name) && !seen.has(call.key));
+    const configured = (proxies ?? []).flatMap((proxy) =>
+      proxy.Upstreams.map((upstream) => emptyRow(proxy.Service, upstream.Name)),
+    );
+    const idle = configured.filter(
+      (call) => (call.source === name || call.destination === name) && !seen.has(call.key),
+    );
     return [...rows, ...new Map(idle.map((call) => [call.key, call])).values()];
   }, [rows, proxies, name]);
   const callers = all.filter((row) => row.destination === name);
@@ -36,14 +40,28 @@ export function Topology({ name, rows: instances }: { name: string; rows: readon
           <EmptyList
             info={minute.info}
             title={`${name} has no traffic`}
-            text={instances.some((row) => row.sidecar) ? "Its proxy is ready. Name it as an upstream of another service, and call it there." : "Calls are visible for services with a proxy."}
+            text={
+              instances.some((row) => row.sidecar)
+                ? "Its proxy is ready. Name it as an upstream of another service, and call it there."
+                : "Calls are visible for services with a proxy."
+            }
           />
         ) : (
           <>
             <ServiceCharts name={name} traffic={traffic} />
             {rows.length > 0 && <ServiceGraph traffic={traffic} />}
-            {callers.length > 0 && <ServiceCalls isFirst title="Called by" rows={callers} traffic={traffic} otherOf={(row) => row.source} />}
-            {called.length > 0 && <ServiceCalls isFirst={callers.length === 0} title="Calls" rows={called} traffic={traffic} otherOf={(row) => row.destination} />}
+            {callers.length > 0 && (
+              <ServiceCalls isFirst title="Called by" rows={callers} traffic={traffic} otherOf={(row) => row.source} />
+            )}
+            {called.length > 0 && (
+              <ServiceCalls
+                isFirst={callers.length === 0}
+                title="Calls"
+                rows={called}
+                traffic={traffic}
+                otherOf={(row) => row.destination}
+              />
+            )}
             <div class="calls-foot">
               {window.at === undefined ? (
                 <span class="soft">Select a time to see earlier traffic</span>
@@ -62,9 +80,14 @@ export function Topology({ name, rows: instances }: { name: string; rows: readon
 }
 
 function ServiceGraph({ traffic: { rows, window } }: { traffic: ObservedTraffic }) {
-  const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks", "config"], { atMostEveryMillis: 3_000 }).data;
+  const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks", "config"], {
+    atMostEveryMillis: 3_000,
+  }).data;
   // The same element is not drawn again.
-  const graph = useMemo(() => services && <TrafficGraph rows={rows} services={services} fold={FOLD} />, [rows, services]);
+  const graph = useMemo(
+    () => services && <TrafficGraph rows={rows} services={services} fold={FOLD} />,
+    [rows, services],
+  );
   return (
     <section class="map service-map" aria-label="Graph of the calls">
       <div class="section-head">

@@ -22,7 +22,9 @@ export function FilterSelect({ parameter, all, counts, total }: FilterSelectProp
     <select aria-label={all} value={value} onInput={(event) => setValue(event.currentTarget.value)}>
       <option value="">{all}</option>
       {/* Bookmarks may have several values, or one that no row has now. */}
-      {value !== "" && !counts[value] && <option value={value}>{value.replaceAll("-", " ").replaceAll(",", ", ")}</option>}
+      {value !== "" && !counts[value] && (
+        <option value={value}>{value.replaceAll("-", " ").replaceAll(",", ", ")}</option>
+      )}
       {shown.map(([name, count]) => (
         <option key={name} value={name}>
           {name.replaceAll("-", " ")} ({count})

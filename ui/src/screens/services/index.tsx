@@ -9,13 +9,25 @@ import type { ScreenDefinition } from "../screen";
 import { ServiceTable } from "./service-table";
 
 function ServicesScreen() {
-  const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks", "config"], { atMostEveryMillis: 3_000 });
+  const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks", "config"], {
+    atMostEveryMillis: 3_000,
+  });
   // A sidecar proxy belongs to its service; the page of that one shows it.
   const rows = useMemo(() => services.data?.filter((service) => service.Kind !== "connect-proxy"), [services.data]);
   const troubled = rows?.filter((service) => serviceStatus(service) !== "passing").length ?? 0;
   return (
-    <Page title="Services" facts={rows && [count(rows.length, "service"), troubled > 0 && `${troubled} with failing checks`]}>
-      <LoadedData of={{ ...services, data: rows }} empty={{ title: "No services yet", text: "A service appears here once an agent has registered it.", command: "weft services register web.json" }}>
+    <Page
+      title="Services"
+      facts={rows && [count(rows.length, "service"), troubled > 0 && `${troubled} with failing checks`]}
+    >
+      <LoadedData
+        of={{ ...services, data: rows }}
+        empty={{
+          title: "No services yet",
+          text: "A service appears here once an agent has registered it.",
+          command: "weft services register web.json",
+        }}
+      >
         {(rows) => <ServiceTable rows={rows} />}
       </LoadedData>
     </Page>

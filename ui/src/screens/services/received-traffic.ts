@@ -10,7 +10,8 @@ export interface ReceivedTraffic {
   series: readonly StepCounts[];
 }
 
-const trouble = (row: CallRow) => (isRefused(row) ? 1 + row.refused : isFailing(row) ? row.failed : isMostly4xx(row) ? row.clientErrors / 100 : 0);
+const trouble = (row: CallRow) =>
+  isRefused(row) ? 1 + row.refused : isFailing(row) ? row.failed : isMostly4xx(row) ? row.clientErrors / 100 : 0;
 
 /** Among calls without trouble, a running one says more about the service than a stopped or denied one. */
 const rank = (row: CallRow) => trouble(row) || (row.stopped ? -3 : isDenied(row) ? -2 : row.clientErrors - 1);
@@ -18,7 +19,10 @@ const rank = (row: CallRow) => trouble(row) || (row.stopped ? -3 : isDenied(row)
 /** How bad the worst call is; 0: all is well. */
 export const troubleOf = (traffic: ReceivedTraffic | undefined) => (traffic ? trouble(traffic.worst) : 0);
 
-export function receivedTraffic(rows: readonly CallRow[], series: ReadonlyMap<string, readonly StepCounts[]>): Map<string, ReceivedTraffic> {
+export function receivedTraffic(
+  rows: readonly CallRow[],
+  series: ReadonlyMap<string, readonly StepCounts[]>,
+): Map<string, ReceivedTraffic> {
   const received = new Map<string, ReceivedTraffic>();
   for (const row of rows) {
     const own = series.get(row.key) ?? [];

@@ -32,7 +32,13 @@ const KINDS: Record<string, (service: ListedService) => boolean> = {
 /** How the mesh reaches a service; empty: it does not. */
 function meshMark(service: ListedService): string {
   if (service.Kind) return kindTitle(service.Kind);
-  return service.ConnectedWithProxy ? "proxy" : service.ConnectNative ? "native" : service.ConnectedWithGateway ? "through a gateway" : "";
+  return service.ConnectedWithProxy
+    ? "proxy"
+    : service.ConnectNative
+      ? "native"
+      : service.ConnectedWithGateway
+        ? "through a gateway"
+        : "";
 }
 
 /** Services with their checks and the requests that they receive, trouble first. */
@@ -41,31 +47,110 @@ export function ServiceTable({ rows }: { rows: readonly ListedService[] }) {
   const received = useMemo(() => receivedTraffic(calls, series), [calls, series]);
   const busiest = Math.max(1, ...[...received.values()].map((traffic) => traffic.perSecond * 15));
   const [kinds, sources] = [useChosen("kind"), useChosen("source")];
-  const chosen = rows.filter((service) => (kinds.length === 0 || kinds.some((kind) => KINDS[kind]?.(service))) && (sources.length === 0 || sources.some((source) => service.ExternalSources.includes(source))));
-  const shown = useFilter(chosen, (service) => `${service.Name} ${service.Tags.join(" ")} ${service.Nodes.join(" ")}`, serviceStatus);
+  const chosen = rows.filter(
+    (service) =>
+      (kinds.length === 0 || kinds.some((kind) => KINDS[kind]?.(service))) &&
+      (sources.length === 0 || sources.some((source) => service.ExternalSources.includes(source))),
+  );
+  const shown = useFilter(
+    chosen,
+    (service) => `${service.Name} ${service.Tags.join(" ")} ${service.Nodes.join(" ")}`,
+    serviceStatus,
+  );
   const of = (service: ListedService) => received.get(service.Name);
   const byName = (a: ListedService, b: ListedService) => a.Name.localeCompare(b.Name);
   // Failing calls are trouble, too, even while all checks pass.
-  const severity = (service: ListedService) => (serviceStatus(service) === "passing" && troubleOf(of(service)) > 0 ? 0.5 : severityOf(serviceStatus(service)));
+  const severity = (service: ListedService) =>
+    serviceStatus(service) === "passing" && troubleOf(of(service)) > 0 ? 0.5 : severityOf(serviceStatus(service));
   const bySeverity = (a: ListedService, b: ListedService) => severity(a) - severity(b) || byName(a, b);
   const columns: TableColumn<ListedService>[] = [
-    { id: "name", title: "Service", width: "23%", compare: byName, cell: (service) => <ServiceName service={service} /> },
-    { id: "status", title: "Checks", width: "132px", compare: bySeverity, cell: (service) => <ServiceChecks service={service} /> },
-    { id: "mesh", title: "Mesh", width: "158px", from: "wide", compare: (a, b) => meshMark(a).localeCompare(meshMark(b)), cell: (service) => <span class="soft">{meshMark(service) || "–"}</span> },
-    { id: "instances", title: "Instances", width: "84px", isNumber: true, from: "medium", compare: (a, b) => a.InstanceCount - b.InstanceCount, cell: (service) => service.InstanceCount },
-    { id: "rate", title: "Requests/s", width: "92px", isNumber: true, from: "medium", compare: (a, b) => (of(a)?.perSecond ?? 0) - (of(b)?.perSecond ?? 0), cell: (service) => rateText(of(service)) },
-    { id: "failed", title: "Errors", width: "130px", isNumber: true, compare: (a, b) => troubleOf(of(a)) - troubleOf(of(b)), cell: (service) => <WorstCall traffic={of(service)} /> },
-    { id: "when", title: "Last 15 minutes", from: "wide", cell: (service) => <Threads window={window} series={of(service)?.series ?? []} busiest={busiest} /> },
+    {
+      id: "name",
+      title: "Service",
+      width: "23%",
+      compare: byName,
+      cell: (service) => <ServiceName service={service} />,
+    },
+    {
+      id: "status",
+      title: "Checks",
+      width: "132px",
+      compare: bySeverity,
+      cell: (service) => <ServiceChecks service={service} />,
+    },
+    {
+      id: "mesh",
+      title: "Mesh",
+      width: "158px",
+      from: "wide",
+      compare: (a, b) => meshMark(a).localeCompare(meshMark(b)),
+      cell: (service) => <span class="soft">{meshMark(service) || "–"}</span>,
+    },
+    {
+      id: "instances",
+      title: "Instances",
+      width: "84px",
+      isNumber: true,
+      from: "medium",
+      compare: (a, b) => a.InstanceCount - b.InstanceCount,
+      cell: (service) => service.InstanceCount,
+    },
+    {
+      id: "rate",
+      title: "Requests/s",
+      width: "92px",
+      isNumber: true,
+      from: "medium",
+      compare: (a, b) => (of(a)?.perSecond ?? 0) - (of(b)?.perSecond ?? 0),
+      cell: (service) => rateText(of(service)),
+    },
+    {
+      id: "failed",
+      title: "Errors",
+      width: "130px",
+      isNumber: true,
+      compare: (a, b) => troubleOf(of(a)) - troubleOf(of(b)),
+      cell: (service) => <WorstCall traffic={of(service)} />,
+    },
+    {
+      id: "when",
+      title: "Last 15 minutes",
+      from: "wide",
+      cell: (service) => <Threads window={window} series={of(service)?.series ?? []} busiest={busiest} />,
+    },
   ];
   const status = (name: string) => chosen.filter((service) => serviceStatus(service) === name).length;
-  const number = (names: readonly string[], is: (service: ListedService, name: string) => boolean) => Object.fromEntries(names.map((name) => [name, rows.filter((service) => is(service, name)).length]));
+  const number = (names: readonly string[], is: (service: ListedService, name: string) => boolean) =>
+    Object.fromEntries(names.map((name) => [name, rows.filter((service) => is(service, name)).length]));
   return (
     <>
-      <FilterBar label="Filter by name, tag or node" statuses={{ critical: status("critical"), warning: status("warning"), passing: status("passing") }}>
-        <FilterSelect parameter="kind" all="All kinds" total={rows.length} counts={number(Object.keys(KINDS), (service, kind) => KINDS[kind]?.(service) ?? false)} />
-        <FilterSelect parameter="source" all="All sources" total={rows.length} counts={number([...new Set(rows.flatMap((service) => service.ExternalSources))], (service, source) => service.ExternalSources.includes(source))} />
+      <FilterBar
+        label="Filter by name, tag or node"
+        statuses={{ critical: status("critical"), warning: status("warning"), passing: status("passing") }}
+      >
+        <FilterSelect
+          parameter="kind"
+          all="All kinds"
+          total={rows.length}
+          counts={number(Object.keys(KINDS), (service, kind) => KINDS[kind]?.(service) ?? false)}
+        />
+        <FilterSelect
+          parameter="source"
+          all="All sources"
+          total={rows.length}
+          counts={number([...new Set(rows.flatMap((service) => service.ExternalSources))], (service, source) =>
+            service.ExternalSources.includes(source),
+          )}
+        />
       </FilterBar>
-      <DataTable class="services" caption="Services" columns={columns} rows={shown} rowKey={(service) => `${service.Name} ${service.Kind ?? ""}`} sort="status:asc" />
+      <DataTable
+        class="services"
+        caption="Services"
+        columns={columns}
+        rows={shown}
+        rowKey={(service) => `${service.Name} ${service.Kind ?? ""}`}
+        sort="status:asc"
+      />
     </>
   );
 }
@@ -81,7 +166,11 @@ function ServiceName({ service }: { service: ListedService }) {
 
 function ServiceChecks({ service }: { service: ListedService }) {
   const status = serviceStatus(service);
-  const text = { critical: `${service.ChecksCritical} critical`, warning: `${service.ChecksWarning} warning`, passing: "passing" }[status];
+  const text = {
+    critical: `${service.ChecksCritical} critical`,
+    warning: `${service.ChecksWarning} warning`,
+    passing: "passing",
+  }[status];
   return <StatusMark status={status}>{text}</StatusMark>;
 }
 

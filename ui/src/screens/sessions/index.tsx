@@ -28,21 +28,41 @@ interface SessionRow {
 function SessionsScreen({ parameters: { id = "" } }: ScreenProps) {
   const sessions = useResource<LockSession[]>("/v1/session/list", ["sessions"], { atMostEveryMillis: 1_000 });
   const { at } = useResource("/v1/kv/?keys&separator=/", ["kv"], { atMostEveryMillis: 5_000 });
-  const records = useSmallAnswer<{ Key: string; Session?: string }[]>(sessions.data?.length ? "/v1/kv/?recurse" : undefined, at + sessions.at);
+  const records = useSmallAnswer<{ Key: string; Session?: string }[]>(
+    sessions.data?.length ? "/v1/kv/?recurse" : undefined,
+    at + sessions.at,
+  );
   const changes = useResource<ChangeReport>("/v1/internal/ui/changes?limit=500");
   const rows = useMemo(() => {
     const held = new Map<string, string[]>();
-    for (const { Key, Session } of records.data ?? []) if (Session) held.set(Session, [...(held.get(Session) ?? []), Key]);
-    return sessions.data?.map((session): SessionRow => ({ session, keys: records.data && (held.get(session.ID) ?? []), since: sinceText(session.CreateIndex, changes.data?.Changes ?? []) }));
+    for (const { Key, Session } of records.data ?? [])
+      if (Session) held.set(Session, [...(held.get(Session) ?? []), Key]);
+    return sessions.data?.map((session): SessionRow => ({
+      session,
+      keys: records.data && (held.get(session.ID) ?? []),
+      since: sinceText(session.CreateIndex, changes.data?.Changes ?? []),
+    }));
   }, [sessions.data, records.data, changes.data]);
   const chosen = rows?.find(({ session }) => session.ID === id);
-  const facts = id ? [] : [rows && count(rows.length, "session"), records.isTooLong && "too many keys to show which ones they hold"];
+  const facts = id
+    ? []
+    : [rows && count(rows.length, "session"), records.isTooLong && "too many keys to show which ones they hold"];
   const missing = useMissingRight("session:read");
   // Without a token, the API does not report that it leaves out rows.
   const isDenied = missing && rows?.length === 0 && !sessions.info?.isFiltered;
-  const empty = id ? { title: "This session has ended", text: "Its locks are free, unless another session has taken them." } : { title: "No sessions", text: "Programs that hold locks have sessions.", command: "weft lock app/leader ./program" };
+  const empty = id
+    ? { title: "This session has ended", text: "Its locks are free, unless another session has taken them." }
+    : {
+        title: "No sessions",
+        text: "Programs that hold locks have sessions.",
+        command: "weft lock app/leader ./program",
+      };
   return (
-    <Page title={chosen ? sessionName(chosen.session) : id.slice(0, 8) || "Sessions"} facts={facts} {...(id && { parent: { title: "Sessions", href: link`sessions` } })}>
+    <Page
+      title={chosen ? sessionName(chosen.session) : id.slice(0, 8) || "Sessions"}
+      facts={facts}
+      {...(id && { parent: { title: "Sessions", href: link`sessions` } })}
+    >
       {isDenied ? (
         <ErrorMessage error={{ kind: "denied", status: 403, reason: "", text: "", missing }} />
       ) : (
@@ -55,19 +75,60 @@ function SessionsScreen({ parameters: { id = "" } }: ScreenProps) {
 }
 
 function SessionTable({ rows }: { rows: readonly SessionRow[] }) {
-  const shown = useFilter(rows, ({ session, keys }) => `${session.Name} ${session.ID} ${session.Node} ${keys?.join(" ") ?? ""}`);
-  const by = (text: (row: SessionRow) => string) => (a: SessionRow, b: SessionRow) => text(a).localeCompare(text(b), "en", { numeric: true });
+  const shown = useFilter(
+    rows,
+    ({ session, keys }) => `${session.Name} ${session.ID} ${session.Node} ${keys?.join(" ") ?? ""}`,
+  );
+  const by = (text: (row: SessionRow) => string) => (a: SessionRow, b: SessionRow) =>
+    text(a).localeCompare(text(b), "en", { numeric: true });
   const columns: TableColumn<SessionRow>[] = [
-    { id: "name", title: "Session", width: "18%", compare: by((row) => sessionName(row.session)), cell: ({ session }) => <a href={link`sessions/${session.ID}`}>{sessionName(session)}</a> },
-    { id: "keys", title: "Holds", compare: by((row) => row.keys?.join() ?? ""), cell: ({ keys }) => <HeldKeys keys={keys} /> },
-    { id: "node", title: "Node", width: "14%", from: "medium", compare: by((row) => row.session.Node), cell: ({ session }) => session.Node },
-    { id: "since", title: "Since", width: "12%", from: "medium", compare: (a, b) => a.session.CreateIndex - b.session.CreateIndex, cell: (row) => row.since || "–" },
-    { id: "ends", title: "Ends", width: "30%", from: "wide", cell: ({ session }) => <span class="soft">{endsText(session)}</span> },
+    {
+      id: "name",
+      title: "Session",
+      width: "18%",
+      compare: by((row) => sessionName(row.session)),
+      cell: ({ session }) => <a href={link`sessions/${session.ID}`}>{sessionName(session)}</a>,
+    },
+    {
+      id: "keys",
+      title: "Holds",
+      compare: by((row) => row.keys?.join() ?? ""),
+      cell: ({ keys }) => <HeldKeys keys={keys} />,
+    },
+    {
+      id: "node",
+      title: "Node",
+      width: "14%",
+      from: "medium",
+      compare: by((row) => row.session.Node),
+      cell: ({ session }) => session.Node,
+    },
+    {
+      id: "since",
+      title: "Since",
+      width: "12%",
+      from: "medium",
+      compare: (a, b) => a.session.CreateIndex - b.session.CreateIndex,
+      cell: (row) => row.since || "–",
+    },
+    {
+      id: "ends",
+      title: "Ends",
+      width: "30%",
+      from: "wide",
+      cell: ({ session }) => <span class="soft">{endsText(session)}</span>,
+    },
   ];
   return (
     <>
       <FilterBar label="Filter by name, node or key" />
-      <DataTable caption="Sessions" columns={columns} rows={shown} rowKey={({ session }) => session.ID} sort="name:asc" />
+      <DataTable
+        caption="Sessions"
+        columns={columns}
+        rows={shown}
+        rowKey={({ session }) => session.ID}
+        sort="name:asc"
+      />
     </>
   );
 }
@@ -94,7 +155,8 @@ function SessionPage({ row: { session, keys, since } }: { row: SessionRow }) {
   const missing = useMissingRight("session:write", session.Node);
   const end = async () => {
     const text = `${keys?.length ? `It holds ${names(keys)}. ` : ""}When it has ended, ${afterText(session)}. Its program keeps running, and may create another one.`;
-    if (!(await ask({ title: `End the session ${sessionName(session)}?`, text, yes: "End", isDangerous: true }))) return;
+    if (!(await ask({ title: `End the session ${sessionName(session)}?`, text, yes: "End", isDangerous: true })))
+      return;
     const result = await write.run("PUT", url`/v1/session/destroy/${session.ID}`);
     if (result.ok) notify(`Ended ${sessionName(session)}`);
   };

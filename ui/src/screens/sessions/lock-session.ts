@@ -50,7 +50,8 @@ const EXACT_MILLIS = 90_000;
  * When a record was created. The API has only its index, which lies between those of changes with a time. Empty: not known.
  */
 export function sinceText(index: number, changes: readonly TimedChange[]): string {
-  const times = (isWanted: (change: TimedChange) => boolean) => changes.filter(isWanted).map((change) => change.AtMillis);
+  const times = (isWanted: (change: TimedChange) => boolean) =>
+    changes.filter(isWanted).map((change) => change.AtMillis);
   const from = Math.max(...times((change) => change.Index <= index));
   const until = Math.min(...times((change) => change.Index >= index));
   if (until - from <= EXACT_MILLIS) return moment(from);

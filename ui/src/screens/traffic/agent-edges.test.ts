@@ -5,7 +5,20 @@ import { callRows } from "../../data/calls";
 import { reportOfAgent, type AgentEdges } from "./agent-edges";
 
 const edge = (Direction: "inbound" | "outbound", Source: string, Destination: string, more: object) => ({
-  Direction, Source, Destination, Requests: 60, Failures: 0, P50Millis: 1, P95Millis: 2, P99Millis: null, Retries: 0, ConnectionsOpened: 0, RequestBytesPerSecond: 1, ResponseBytesPerSecond: 2, Reasons: {}, ...more,
+  Direction,
+  Source,
+  Destination,
+  Requests: 60,
+  Failures: 0,
+  P50Millis: 1,
+  P95Millis: 2,
+  P99Millis: null,
+  Retries: 0,
+  ConnectionsOpened: 0,
+  RequestBytesPerSecond: 1,
+  ResponseBytesPerSecond: 2,
+  Reasons: {},
+  ...more,
 });
 const edges = (...Edges: AgentEdges["Edges"]): AgentEdges => ({ WindowSeconds: 60, Edges });
 
@@ -16,15 +29,22 @@ test("a call between two services of the agent is one row, with the caller's lat
   assert.equal(others.length, 0);
   assert.equal(row?.p95, 9);
   assert.equal(row.refused, 0.5);
-  assert.deepEqual(reportOfAgent(edges(outbound, inbound), 0).Calls[0]!.Reasons, { "intention.deny": 30, "proxy.closed": 2 });
+  assert.deepEqual(reportOfAgent(edges(outbound, inbound), 0).Calls[0]!.Reasons, {
+    "intention.deny": 30,
+    "proxy.closed": 2,
+  });
 });
 
 test("of a service without HTTP, connections are counted", () => {
-  const [row] = callRows(reportOfAgent(edges(edge("outbound", "web", "db", { Requests: 0, ConnectionsOpened: 30 })), 0));
+  const [row] = callRows(
+    reportOfAgent(edges(edge("outbound", "web", "db", { Requests: 0, ConnectionsOpened: 30 })), 0),
+  );
   assert.equal(row?.perSecond, 0.5);
 });
 
 test("audited requests are not refused", () => {
-  const [row] = callRows(reportOfAgent(edges(edge("inbound", "web", "db", { Reasons: { "intention.audited": 9 } })), 0));
+  const [row] = callRows(
+    reportOfAgent(edges(edge("inbound", "web", "db", { Reasons: { "intention.audited": 9 } })), 0),
+  );
   assert.equal(row?.refused, 0);
 });

@@ -32,7 +32,10 @@ export function reportOfAgent({ WindowSeconds, Edges }: AgentEdges, now: number)
   const calls = new Map<string, TrafficCall>();
   for (const edge of [...Edges].sort((a, b) => a.Direction.localeCompare(b.Direction))) {
     const key = `${edge.Source} ${edge.Destination}`;
-    const refusals = Object.entries(edge.Reasons).reduce((sum, [reason, count]) => sum + (isRefusal(reason) ? count : 0), 0);
+    const refusals = Object.entries(edge.Reasons).reduce(
+      (sum, [reason, count]) => sum + (isRefusal(reason) ? count : 0),
+      0,
+    );
     const known = calls.get(key);
     const requests = edge.Requests || Math.max(edge.ConnectionsOpened, refusals);
     calls.set(key, {
@@ -54,5 +57,11 @@ export function reportOfAgent({ WindowSeconds, Edges }: AgentEdges, now: number)
       Subsets: [],
     });
   }
-  return { FromMillis: now - WindowSeconds * 1_000, UntilMillis: now, StepSeconds: WindowSeconds, Steps: 1, Calls: [...calls.values()] };
+  return {
+    FromMillis: now - WindowSeconds * 1_000,
+    UntilMillis: now,
+    StepSeconds: WindowSeconds,
+    Steps: 1,
+    Calls: [...calls.values()],
+  };
 }

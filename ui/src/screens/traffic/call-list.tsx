@@ -20,12 +20,23 @@ interface CallListProps {
 export function CallList({ rows, series, window, chosen, onChoose }: CallListProps) {
   const busiest = Math.max(1, ...[...series.values()].map(requestsPerStep));
   const columns: TableColumn<CallRow>[] = [
-    { id: "call", title: "Calls", cell: (row) => <CallName row={row} href={callHref(row)} stays />, compare: (a, b) => a.key.localeCompare(b.key) },
+    {
+      id: "call",
+      title: "Calls",
+      cell: (row) => <CallName row={row} href={callHref(row)} stays />,
+      compare: (a, b) => a.key.localeCompare(b.key),
+    },
     callColumns.rate,
     callColumns.failed,
     callColumns.statuses,
     callColumns.p95,
-    { id: "when", title: <span class="hidden">Last 15 minutes</span>, cell: (row) => <Threads window={window} series={series.get(row.key) ?? []} busiest={busiest} onChoose={onChoose} /> },
+    {
+      id: "when",
+      title: <span class="hidden">Last 15 minutes</span>,
+      cell: (row) => (
+        <Threads window={window} series={series.get(row.key) ?? []} busiest={busiest} onChoose={onChoose} />
+      ),
+    },
   ];
   return (
     <DataTable

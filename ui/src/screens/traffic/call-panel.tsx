@@ -97,12 +97,21 @@ function CallDetails({ source, destination, call, rows }: CallPanelProps) {
   const subject = destination === NOT_FORWARDED ? source : destination;
   return (
     <div class="call-details">
-      {[source, destination].includes(HIDDEN) ? <p class="soft">These are all calls with services that your token may not read.</p> : <RelatedFindings matches={(finding) => concernsCall(finding, source, subject)} />}
+      {[source, destination].includes(HIDDEN) ? (
+        <p class="soft">These are all calls with services that your token may not read.</p>
+      ) : (
+        <RelatedFindings matches={(finding) => concernsCall(finding, source, subject)} />
+      )}
       {source === CLIENTS && <p class="soft none">All requests and connections that this gateway receives.</p>}
-      {destination === NOT_FORWARDED && <p class="soft none">Requests that the proxy sent to no service, such as redirects and requests that match no route.</p>}
+      {destination === NOT_FORWARDED && (
+        <p class="soft none">
+          Requests that the proxy sent to no service, such as redirects and requests that match no route.
+        </p>
+      )}
       {row && isDenied(row) && (
         <p class="none">
-          Denied by an intention, as configured. {isService(destination) && <a href={link`services/${destination}/intentions`}>Show the intentions</a>}
+          Denied by an intention, as configured.{" "}
+          {isService(destination) && <a href={link`services/${destination}/intentions`}>Show the intentions</a>}
         </p>
       )}
       <p class="buttons">
@@ -122,7 +131,15 @@ function CallDetails({ source, destination, call, rows }: CallPanelProps) {
           </a>
         ))}
       </p>
-      {call ? <CallFigures call={call} rows={rows} /> : <p class="soft none">{row?.stopped ? `No ${row.isTcp ? "new connections" : "requests"} since ${clock(row.stopped.atMillis)}.` : "No calls in this minute."}</p>}
+      {call ? (
+        <CallFigures call={call} rows={rows} />
+      ) : (
+        <p class="soft none">
+          {row?.stopped
+            ? `No ${row.isTcp ? "new connections" : "requests"} since ${clock(row.stopped.atMillis)}.`
+            : "No calls in this minute."}
+        </p>
+      )}
       {isService(destination) && source !== CLIENTS && <CalledRoute service={destination} />}
       {isNamed && (
         <>
@@ -148,7 +165,9 @@ function CallFigures({ call, rows }: { call: TrafficCall; rows: readonly CallRow
         ...(isDenied(total) ? { Denied: share(total.refused, "") } : { Refused: share(total.refused, "bad") }),
         "Failed connections": call.FailedConnections ? `${call.FailedConnections}, before any request` : "",
         "Status codes": Object.keys(total.statuses).length > 0 ? <StatusCodes row={total} /> : "",
-        Latency: hasLatency ? `p50 ${latency(call.P50Millis)}, p95 ${latency(call.P95Millis)}, p99 ${latency(call.P99Millis)}` : "",
+        Latency: hasLatency
+          ? `p50 ${latency(call.P50Millis)}, p95 ${latency(call.P95Millis)}, p99 ${latency(call.P99Millis)}`
+          : "",
         Retries: call.Retries > 0 ? call.Retries : "",
         Data: call.BytesPerSecond > 0 ? `${bytes(call.BytesPerSecond)}/s` : "",
         Versions: rows.length > 1 ? rows.map((row) => <VersionFigures key={row.key} row={row} />) : "",
@@ -156,7 +175,12 @@ function CallFigures({ call, rows }: { call: TrafficCall; rows: readonly CallRow
           reasons.length > 0
             ? reasons.map(([reason, times]) => (
                 <div key={reason}>
-                  <a href={link`refusals?service=${isService(call.Destination) ? call.Destination : call.Source}&reason=${reason}`}>{reason}</a> {times}
+                  <a
+                    href={link`refusals?service=${isService(call.Destination) ? call.Destination : call.Source}&reason=${reason}`}
+                  >
+                    {reason}
+                  </a>{" "}
+                  {times}
                 </div>
               ))
             : "",
@@ -168,7 +192,8 @@ function CallFigures({ call, rows }: { call: TrafficCall; rows: readonly CallRow
 function VersionFigures({ row }: { row: CallRow }) {
   return (
     <div>
-      {row.subset || "others"} {rate(row.perSecond)}/s{row.failed > 0 && <span class={isFailing(row) ? "bad" : ""}>, {percent(row.failed)} failed</span>}
+      {row.subset || "others"} {rate(row.perSecond)}/s
+      {row.failed > 0 && <span class={isFailing(row) ? "bad" : ""}>, {percent(row.failed)} failed</span>}
     </div>
   );
 }
@@ -189,7 +214,9 @@ interface ServiceChain {
 
 /** Where requests for the service go. */
 function CalledRoute({ service }: { service: string }) {
-  const chain = useResource<ServiceChain>(url`/v1/internal/ui/chain/${service}`, ["config", "services", "checks"], { atMostEveryMillis: 5_000 });
+  const chain = useResource<ServiceChain>(url`/v1/internal/ui/chain/${service}`, ["config", "services", "checks"], {
+    atMostEveryMillis: 5_000,
+  });
   return (
     <>
       <h3>

@@ -30,7 +30,8 @@ const NO_CALLS = {
 
 const STATUSES = ["refused", "failing", "4xx", "stopped", "idle", "denied", "healthy"];
 
-const servicesOf = (rows: readonly CallRow[]) => new Set(rows.flatMap((row) => [row.source, row.destination]).filter(isService)).size;
+const servicesOf = (rows: readonly CallRow[]) =>
+  new Set(rows.flatMap((row) => [row.source, row.destination]).filter(isService)).size;
 
 /** The last step has only begun, but has the same width as the others. */
 function inWholeSteps(window: TimeWindow, stepMillis: number): TimeWindow {
@@ -46,10 +47,16 @@ function TrafficScreen() {
   const [source] = useParameter("source");
   const [destination] = useParameter("destination");
   const hasCall = source !== "" && destination !== "";
-  const statuses = Object.fromEntries(STATUSES.map((status) => [status, rows.filter((row) => statusOf(row) === status).length]));
+  const statuses = Object.fromEntries(
+    STATUSES.map((status) => [status, rows.filter((row) => statusOf(row) === status).length]),
+  );
   // The calls of a gateway include the requests of its clients.
   const perSecond = rows.filter((row) => row.source !== CLIENTS).reduce((sum, row) => sum + row.perSecond, 0);
-  const facts = rows.length > 0 && [count(servicesOf(rows), "service"), count(rows.length, "call"), `${rate(perSecond)} requests/s`];
+  const facts = rows.length > 0 && [
+    count(servicesOf(rows), "service"),
+    count(rows.length, "call"),
+    `${rate(perSecond)} requests/s`,
+  ];
   return (
     <Page title="Traffic" facts={facts || undefined}>
       {isOwn && (
@@ -66,8 +73,22 @@ function TrafficScreen() {
               <div class="traffic-main calls">
                 <FilterBar label="Filter by service" statuses={statuses} />
                 <GraphSection rows={shown} window={window} chosen={hasCall ? `${source} ${destination}` : ""} />
-                {!isOwn && <TimeAxis rows={shown} isFiltered={shown.length < rows.length} series={series} window={window} onChoose={choose} />}
-                <CallList rows={shown} series={series} window={window} chosen={`${source} ${destination}`} onChoose={choose} />
+                {!isOwn && (
+                  <TimeAxis
+                    rows={shown}
+                    isFiltered={shown.length < rows.length}
+                    series={series}
+                    window={window}
+                    onChoose={choose}
+                  />
+                )}
+                <CallList
+                  rows={shown}
+                  series={series}
+                  window={window}
+                  chosen={`${source} ${destination}`}
+                  onChoose={choose}
+                />
               </div>
             )}
             {hasCall && (
@@ -85,8 +106,18 @@ function TrafficScreen() {
   );
 }
 
-function GraphSection({ rows, window: { at, fromMillis }, chosen }: { rows: readonly CallRow[]; window: TimeWindow; chosen: string }) {
-  const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks"], { atMostEveryMillis: 3_000 });
+function GraphSection({
+  rows,
+  window: { at, fromMillis },
+  chosen,
+}: {
+  rows: readonly CallRow[];
+  window: TimeWindow;
+  chosen: string;
+}) {
+  const services = useResource<ServiceSummary[]>("/v1/internal/ui/services", ["services", "checks"], {
+    atMostEveryMillis: 3_000,
+  });
   const [open, setOpen] = useParameter("open");
   const groups = open.split(",").filter(Boolean);
   const fold = useMemo(() => ({ open: new Set(groups) }), [open]);
@@ -99,7 +130,13 @@ function GraphSection({ rows, window: { at, fromMillis }, chosen }: { rows: read
           <span>
             Opened:{" "}
             {groups.map((group) => (
-              <button key={group} type="button" class="plain" aria-label={`Fold ${group}`} onClick={() => setOpen(groups.filter((other) => other !== group).join(","))}>
+              <button
+                key={group}
+                type="button"
+                class="plain"
+                aria-label={`Fold ${group}`}
+                onClick={() => setOpen(groups.filter((other) => other !== group).join(","))}
+              >
                 {group} ✕
               </button>
             ))}
@@ -107,8 +144,25 @@ function GraphSection({ rows, window: { at, fromMillis }, chosen }: { rows: read
         )}
         <GraphKey />
       </div>
-      {rows.length === 0 && <p class="soft">{at && at < fromMillis ? "Calls are kept for 15 minutes. Select a later time." : "No matching calls in this minute."}</p>}
-      {isLoading && !data ? <Loading /> : <TrafficGraph rows={rows} services={data ?? []} fold={fold} chosen={chosen} callHref={callHref} onOpenGroup={(group) => setOpen([...groups, group].join(","))} />}
+      {rows.length === 0 && (
+        <p class="soft">
+          {at && at < fromMillis
+            ? "Calls are kept for 15 minutes. Select a later time."
+            : "No matching calls in this minute."}
+        </p>
+      )}
+      {isLoading && !data ? (
+        <Loading />
+      ) : (
+        <TrafficGraph
+          rows={rows}
+          services={data ?? []}
+          fold={fold}
+          chosen={chosen}
+          callHref={callHref}
+          onOpenGroup={(group) => setOpen([...groups, group].join(","))}
+        />
+      )}
     </section>
   );
 }

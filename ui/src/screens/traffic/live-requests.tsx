@@ -31,7 +31,10 @@ export function LiveRequests({ source, destination }: { source: string; destinat
   const [isRunning, setRunning] = useState(false);
   const [onlyFailures, setOnlyFailures] = useState(false);
   const [chosen, setChosen] = useState<RefusedRequest>();
-  const { rows, error } = useTap(isRunning, withQuery(`/v1/internal/ui/tap`, { source, destination, failures: onlyFailures ? "true" : "" }));
+  const { rows, error } = useTap(
+    isRunning,
+    withQuery(`/v1/internal/ui/tap`, { source, destination, failures: onlyFailures ? "true" : "" }),
+  );
   // Paths may contain secrets, so reading is not enough. One end suffices.
   const missing = useMissingRight("service:write", destination);
   const missingSource = useMissingRight("service:write", source);
@@ -46,8 +49,21 @@ export function LiveRequests({ source, destination }: { source: string; destinat
         </button>
       ),
     },
-    { id: "status", title: "Status", width: "58px", isNumber: true, cell: ({ request }) => <span class={isTrouble(request) ? "bad" : ""}>{request.Status || "–"}</span> },
-    { id: "took", title: "Took", width: "72px", isNumber: true, from: "medium", cell: ({ request }) => tookText(request) },
+    {
+      id: "status",
+      title: "Status",
+      width: "58px",
+      isNumber: true,
+      cell: ({ request }) => <span class={isTrouble(request) ? "bad" : ""}>{request.Status || "–"}</span>,
+    },
+    {
+      id: "took",
+      title: "Took",
+      width: "72px",
+      isNumber: true,
+      from: "medium",
+      cell: ({ request }) => tookText(request),
+    },
     { id: "time", title: "Time", width: "76px", isNumber: true, cell: ({ request }) => clock(request.AtMillis, true) },
   ];
   return (
@@ -63,7 +79,14 @@ export function LiveRequests({ source, destination }: { source: string; destinat
       </p>
       {error && <ErrorMessage error={error} onRetry={() => setRunning(true)} />}
       {rows.length > 0 ? (
-        <DataTable caption="Latest requests" class="requests" columns={columns} rows={rows} rowKey={({ key }) => String(key)} sortParameter="requests" />
+        <DataTable
+          caption="Latest requests"
+          class="requests"
+          columns={columns}
+          rows={rows}
+          rowKey={({ key }) => String(key)}
+          sortParameter="requests"
+        />
       ) : (
         isRunning && !error && <p class="soft">Waiting for requests…</p>
       )}

@@ -47,5 +47,9 @@ const NORMAL_SHARE = 0.05;
 
 function sumOfSteps(all: readonly (readonly StepCounts[])[]): StepCounts[] {
   const worth = (count: number, requests: number) => (count >= requests * NORMAL_SHARE ? count : 0);
-  return sumOfSeries(all).map(([requests, failures, refusals]) => [requests, worth(failures, requests), worth(refusals, requests)]);
+  return sumOfSeries(all).map(([requests, failures, refusals]) => [
+    requests,
+    worth(failures, requests),
+    worth(refusals, requests),
+  ]);
 }

@@ -21,7 +21,15 @@ interface ShownCalls {
 /** The value of `?status=` that selects a call. */
 export function statusOf(row: CallRow): string {
   if (row.stopped) return stoppedWord(row);
-  return isRefused(row) ? "refused" : isFailing(row) ? "failing" : isMostly4xx(row) ? "4xx" : isDenied(row) ? "denied" : "healthy";
+  return isRefused(row)
+    ? "refused"
+    : isFailing(row)
+      ? "failing"
+      : isMostly4xx(row)
+        ? "4xx"
+        : isDenied(row)
+          ? "denied"
+          : "healthy";
 }
 
 /** The calls that the page shows: those of the cluster, or of this agent while no server answers. */
