@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use weft_base::RequestPace;
 use weft_catalog::config_entry::routing::HttpMatch;
 use weft_catalog::request_conditions::{RequestAttributes, RouteMatcher};
 
@@ -80,37 +81,6 @@ impl RequestRateLimit {
             Duration::from_secs(1),
             self.plan.burst,
         )
-    }
-}
-
-/// The time between two requests, and how early one may come, in nanoseconds.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct RequestPace {
-    step: u64,
-    slack: u64,
-}
-
-impl RequestPace {
-    /// The theoretical arrival time without the last request.
-    pub(super) const fn previous_due(self, due: u64) -> u64 {
-        due.saturating_sub(self.step)
-    }
-
-    pub(super) fn new(requests: u32, period: Duration, burst: u32) -> Self {
-        let step =
-            u64::try_from(period.as_nanos()).unwrap_or(u64::MAX) / u64::from(requests.max(1));
-        Self {
-            step,
-            slack: step.saturating_mul(u64::from(burst.max(1) - 1)),
-        }
-    }
-
-    /// The theoretical arrival time after a request, or the time by which that request is too early.
-    pub(super) fn next_due(self, due: u64, now: u64) -> Result<u64, Duration> {
-        match due.saturating_sub(now.saturating_add(self.slack)) {
-            0 => Ok(due.max(now).saturating_add(self.step)),
-            early => Err(Duration::from_nanos(early)),
-        }
     }
 }
 

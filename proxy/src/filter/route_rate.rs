@@ -10,9 +10,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use serde_json::Value;
 use sha2::{Digest as _, Sha256};
+use weft_base::RequestPace;
 use weft_catalog::config_entry::filters::RateLimitFilter;
-
-use super::rate::RequestPace;
 
 /// Maximum number of clients that one limit tells apart. Further ones share one allowance.
 const CLIENTS_MAX: usize = 100_000;

@@ -7,16 +7,18 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use weft_base::{RateBucket, RequestPace};
 use weft_cluster::{CapacityLimit, LimitUsage};
 
 /// Period over which the use of the rate is reported. A shorter burst only waits a little.
 const USAGE_SECONDS: u64 = 60;
+/// Maximum retry delay that is sent to a rate-limited caller.
+const RETRY_DELAY_MAX: Duration = Duration::from_mins(1);
 
 /// Token bucket of the signatures per second.
 #[derive(Debug, Default)]
 struct SigningTokenBucket {
-    tokens: f64,
-    at: Option<Duration>,
+    limit: RateBucket,
     /// The rate at the last request.
     per_second: f64,
     /// Recent signatures, by second of the monotonic clock.
@@ -92,21 +94,14 @@ impl SigningTokenBucket {
     }
 
     fn take(&mut self, per_second: f64, now: Duration) -> Result<(), Duration> {
-        let burst = per_second.max(1.0);
-        let since = self.at.map_or(Duration::MAX, |at| now.saturating_sub(at));
-        self.tokens = if since == Duration::MAX {
-            burst
-        } else {
-            (self.tokens + since.as_secs_f64() * per_second).min(burst)
-        };
-        self.at = Some(now);
-        self.per_second = per_second;
-        if self.tokens < 1.0 {
-            return Err(Duration::from_secs_f64(
-                ((1.0 - self.tokens) / per_second).min(60.0),
-            ));
+        // A backlog that built up under a lower rate must not delay requests after an operator has raised the rate.
+        if per_second != self.per_second {
+            self.limit = RateBucket::default();
+            self.per_second = per_second;
         }
-        self.tokens -= 1.0;
+        self.limit
+            .take(RequestPace::per_second(per_second, per_second), now)
+            .map_err(|delay| delay.min(RETRY_DELAY_MAX))?;
         self.forget_old(now);
         *self.taken.entry(now.as_secs()).or_default() += 1;
         Ok(())
@@ -132,5 +127,21 @@ mod tests {
         assert_eq!(ask(0.0, 1, 0), Err(SigningLimitReached::Concurrent));
         drop(first);
         assert_eq!(ask(0.0, 1, 0), Ok(()));
+    }
+
+    #[test]
+    fn raised_rate_takes_effect_immediately() {
+        let limit = SigningLimit::default();
+        let acquire = |per_second, at| {
+            limit
+                .acquire(per_second, 0, Duration::from_secs(at))
+                .map(drop)
+        };
+        assert_eq!(acquire(0.001, 0), Ok(()));
+        assert_eq!(
+            acquire(0.001, 1),
+            Err(SigningLimitReached::Rate(RETRY_DELAY_MAX))
+        );
+        assert_eq!(acquire(50.0, 2), Ok(()));
     }
 }

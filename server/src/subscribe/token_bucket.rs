@@ -1,48 +1,35 @@
-//! Token bucket for the rate of new view streams.
-//!
-//! Owns: the number of available tokens. Never: reads a clock.
+//! Rate limit for opening view streams.
 
 use std::time::Duration;
 
-/// Allows `per_second` events on average and `burst` at once.
+use weft_base::{RateBucket, RequestPace};
+
+const RETRY_DELAY_MIN: Duration = Duration::from_millis(100);
+
+/// Allows `per_second` new streams on average, and `burst` streams at once.
 #[derive(Debug)]
 pub(super) struct StreamTokenBucket {
-    per_second: u64,
-    burst: u64,
-    /// In thousandths of a token.
-    tokens: u64,
-    filled: Duration,
+    bucket: RateBucket,
+    pace: RequestPace,
+    /// Time to refill a whole burst. Clients that retried after a single token would all compete for that token.
+    retry_delay: Duration,
 }
 
 impl StreamTokenBucket {
     pub(super) fn new(per_second: u32, burst: u32) -> Self {
-        let per_second = u64::from(per_second.max(1));
-        let burst = u64::from(burst.max(1));
+        let refill_millis = u64::from(burst.max(1)) * 1_000 / u64::from(per_second.max(1));
         Self {
-            per_second,
-            burst,
-            tokens: burst * 1_000,
-            filled: Duration::ZERO,
+            bucket: RateBucket::default(),
+            pace: RequestPace::new(per_second, Duration::from_secs(1), burst),
+            retry_delay: Duration::from_millis(refill_millis).max(RETRY_DELAY_MIN),
         }
     }
 
-    /// Takes a token. Otherwise returns the time after which to retry; clients add jitter to it.
+    /// Takes a token, or returns the delay after which the client should retry. Clients add jitter to the delay.
     pub(super) fn take(&mut self, now: Duration) -> Result<(), Duration> {
-        let since = now.saturating_sub(self.filled);
-        let millis = u64::try_from(since.as_millis()).unwrap_or(u64::MAX);
-        if millis > 0 {
-            let more = millis.saturating_mul(self.per_second);
-            self.tokens = self.tokens.saturating_add(more).min(self.burst * 1_000);
-            self.filled = now;
-        }
-        if self.tokens >= 1_000 {
-            self.tokens -= 1_000;
-            return Ok(());
-        }
-        // The time in which a whole burst of tokens becomes available again.
-        Err(Duration::from_millis(
-            (self.burst * 1_000 / self.per_second).max(100),
-        ))
+        self.bucket
+            .take(self.pace, now)
+            .map_err(|_| self.retry_delay)
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use http::{Method, StatusCode};
 use parking_lot::Mutex;
+use weft_base::{RateBucket, RequestPace};
 use weft_config::runtime::LimitMode;
 
 use crate::request::error::ApiError;
@@ -20,7 +21,7 @@ const BURST_SECONDS: f64 = 10.0;
 /// Maximum number of client addresses that are tracked. Beyond it, new ones share one bucket.
 const SOURCES_MAX: usize = 16_384;
 /// Minimum time between two searches for idle sources. Each search blocks all requests.
-const SWEEP_SECONDS: f64 = 1.0;
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// IPv6 addresses in the same network of this size count as one source: a subscriber usually has a whole one.
 const V6_NETWORK_BITS: u32 = 64;
 
@@ -74,26 +75,12 @@ pub(crate) struct ExceededLimit {
     kind: RequestKind,
 }
 
-/// A bucket of the generic cell rate algorithm: the time when it will be empty, in seconds of the monotonic clock.
-#[derive(Clone, Copy, Debug, Default, PartialEq)]
-struct RateBucket {
-    empty_at: f64,
-}
-
-impl RateBucket {
-    fn admit(&mut self, now: f64, rate: f64, burst: f64) -> bool {
-        if rate <= 0.0 {
-            return false;
-        }
-        let each = 1.0 / rate;
-        let empty_at = self.empty_at.max(now) + each;
-        // A rounding error must not refuse the last request of a burst.
-        let admitted = empty_at - now <= burst.max(1.0) * each + each * 1e-6;
-        if admitted {
-            self.empty_at = empty_at;
-        }
-        admitted
-    }
+/// Counts a request in `bucket`, and returns `true` if the request is within the limit. A rate of 0 rejects every request.
+fn admit(bucket: &mut RateBucket, now: Duration, rate: f64, burst: f64) -> bool {
+    rate > 0.0
+        && bucket
+            .take(RequestPace::per_second(rate, burst), now)
+            .is_ok()
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -110,8 +97,8 @@ impl RateBuckets {
         }
     }
 
-    fn is_empty(&self, now: f64) -> bool {
-        self.read.empty_at <= now && self.write.empty_at <= now
+    fn is_idle(&self, now: Duration) -> bool {
+        self.read.is_idle(now) && self.write.is_idle(now)
     }
 }
 
@@ -133,8 +120,8 @@ struct RateLimiterState {
     sources: HashMap<IpAddr, RateBuckets>,
     /// Shared by new sources while too many are tracked.
     others: RateBuckets,
-    /// Time of the last search for idle sources, in seconds of the monotonic clock.
-    swept_at: f64,
+    /// Time of the last search for idle sources, on the monotonic clock.
+    swept_at: Duration,
 }
 
 /// The configured limits, and how far they are used.
@@ -177,12 +164,8 @@ impl RateLimiter {
         let mut state = self.state.lock();
         let limit = state.limits.source;
         let rate = limit.of(kind)?;
-        let now = now.as_secs_f64();
-        let admitted =
-            state
-                .source(network(client), now)
-                .bucket(kind)
-                .admit(now, rate, rate * BURST_SECONDS);
+        let bucket = state.source(network(client), now).bucket(kind);
+        let admitted = admit(bucket, now, rate, rate * BURST_SECONDS);
         let knob = match kind {
             RequestKind::Read => "limits.source_limits.read_rate",
             RequestKind::Write => "limits.source_limits.write_rate",
@@ -209,9 +192,8 @@ impl RateLimiter {
         let mut state = self.state.lock();
         let limit = state.limits.server;
         let rate = limit.of(kind)?;
-        let now = now.as_secs_f64();
         let bucket = state.server.bucket(kind);
-        let admitted = bucket.admit(now, rate, rate * BURST_SECONDS);
+        let admitted = admit(bucket, now, rate, rate * BURST_SECONDS);
         let knob = match kind {
             RequestKind::Read => "limits.request_limits.read_rate",
             RequestKind::Write => "limits.request_limits.write_rate",
@@ -232,7 +214,7 @@ impl RateLimiter {
         }
         let mut state = self.state.lock();
         let (rate, burst) = state.limits.rpc?;
-        let admitted = state.rpc.admit(now.as_secs_f64(), rate, f64::from(burst));
+        let admitted = admit(&mut state.rpc, now, rate, f64::from(burst));
         (!admitted).then_some(ExceededLimit {
             knob: "limits.rpc_rate",
             rate,
@@ -244,11 +226,11 @@ impl RateLimiter {
 }
 
 impl RateLimiterState {
-    fn source(&mut self, client: IpAddr, now: f64) -> &mut RateBuckets {
+    fn source(&mut self, client: IpAddr, now: Duration) -> &mut RateBuckets {
         if self.sources.len() >= SOURCES_MAX && !self.sources.contains_key(&client) {
-            if now >= self.swept_at + SWEEP_SECONDS {
+            if now >= self.swept_at + SWEEP_INTERVAL {
                 self.swept_at = now;
-                self.sources.retain(|_, pair| !pair.is_empty(now));
+                self.sources.retain(|_, pair| !pair.is_idle(now));
             }
             if self.sources.len() >= SOURCES_MAX {
                 return &mut self.others;
