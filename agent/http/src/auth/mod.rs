@@ -2,6 +2,7 @@
 
 pub(crate) mod audit;
 pub(crate) mod authorization;
+pub(crate) mod change_visibility;
 pub(crate) mod decision_path;
 pub(crate) mod denial;
 pub(crate) mod permission_check;

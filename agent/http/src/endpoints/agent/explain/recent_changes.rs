@@ -3,12 +3,12 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use weft_catalog::acl::{AclAccess, AclResource};
-use weft_catalog::config_entry::Kind;
+use weft_catalog::acl::AclAccess;
 use weft_cluster::{CatalogChange, ChangeQuery, ChangedKind};
-use weft_proto::service_name::ServiceName;
 
+use crate::auth::change_visibility::is_change_readable;
 use crate::request::call::ApiCall;
+use crate::request::namespace::may_see_namespace;
 
 /// Maximum number of changes for each service and kind.
 const CHANGES_MAX: usize = 64;
@@ -29,7 +29,7 @@ pub(super) fn visible_changes(call: &ApiCall, services: &[&str]) -> Vec<Arc<Cata
             limit: CHANGES_MAX,
         };
         for change in observer.changes(&query).changes {
-            if may_see(call, &change) && !changes.contains(&change) {
+            if is_shown(call, &change) && !changes.contains(&change) {
                 changes.push(change);
             }
         }
@@ -38,25 +38,19 @@ pub(super) fn visible_changes(call: &ApiCall, services: &[&str]) -> Vec<Arc<Cata
     changes
 }
 
-fn may_see(call: &ApiCall, change: &CatalogChange) -> bool {
+/// Returns `true` if explanations use this kind of change, and the caller has permission to read the change.
+fn is_shown(call: &ApiCall, change: &CatalogChange) -> bool {
     let token = call.guard.authorizer();
-    let reads = |resource, name: &str| {
-        token
-            .allows(resource, name.as_bytes(), AclAccess::Read)
-            .allowed
-    };
-    match change.kind {
-        ChangedKind::Service | ChangedKind::Check => {
-            reads(AclResource::Node, &change.node)
-                && (change.is_node_check || reads(AclResource::Service, &change.name))
-        }
-        ChangedKind::ConfigEntry => change.name.split_once('/').is_some_and(|(kind, name)| {
-            (ServiceName::parse(name).is_in_default() || reads(AclResource::Service, name))
-                && Kind::parse(kind).is_ok_and(|kind| {
-                    kind.read_resource()
-                        .is_none_or(|resource| reads(resource, name))
-                })
-        }),
-        _ => false,
-    }
+    matches!(
+        change.kind,
+        ChangedKind::Service | ChangedKind::Check | ChangedKind::ConfigEntry
+    ) && is_change_readable(
+        change,
+        |resource, name| {
+            token
+                .allows(resource, name.as_bytes(), AclAccess::Read)
+                .allowed
+        },
+        |service| may_see_namespace(call, service),
+    )
 }

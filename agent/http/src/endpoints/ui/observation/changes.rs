@@ -5,15 +5,15 @@
 
 use std::sync::Arc;
 
-use weft_catalog::acl::{AclAccess, AclResource};
+use weft_catalog::acl::AclAccess;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::{ReadTrace, StateReader};
 use weft_cluster::{CatalogChange, ChangeQuery, ChangedKind};
-use weft_identity::ca::SpiffeId;
 use weft_proto::json::JsonWriter;
 use weft_proto::service_name::{ServiceName, WILDCARD, is_default};
 
 use super::{invalid, number, observer};
+use crate::auth::change_visibility::{is_change_readable, service_of};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::namespace::may_see_namespace;
@@ -45,7 +45,7 @@ pub(crate) async fn list(call: ApiCall) -> Result<ApiReply, ApiError> {
         })
     });
     let changes = listed.filter(|change| {
-        let is_visible = may_see(&call, change);
+        let is_visible = may_see_change(&call, change);
         if !is_visible {
             call.guard.count_hidden();
         }
@@ -81,9 +81,20 @@ pub(super) fn visible_since(
     changes.retain(|change| {
         change.at_millis >= millis
             && service_of(change).is_none_or(|name| may_see_namespace(call, name))
-            && may_see(call, change)
+            && may_see_change(call, change)
     });
     Ok(changes)
+}
+
+fn may_see_change(call: &ApiCall, change: &CatalogChange) -> bool {
+    is_change_readable(
+        change,
+        |resource, name| {
+            call.guard
+                .allows(resource, name.as_bytes(), AclAccess::Read)
+        },
+        |service| may_see_namespace(call, service),
+    )
 }
 
 /// The parameter `name`, with the request's namespace before the name of a service or after the kind of an entry.
@@ -98,20 +109,6 @@ fn selected_name(call: &ApiCall) -> String {
         }
         _ => call.service_key(text),
     }
-}
-
-/// The name of the changed service or config entry; `None` for what concerns all namespaces.
-fn service_of(change: &CatalogChange) -> Option<ServiceName<'_>> {
-    let name = match change.kind {
-        ChangedKind::ConfigEntry => {
-            let (kind, name) = change.name.split_once('/')?;
-            Kind::parse(kind).ok()?.has_namespaces().then_some(name)?
-        }
-        ChangedKind::Service => &change.name,
-        ChangedKind::Check if !change.is_node_check => &change.name,
-        _ => return None,
-    };
-    Some(ServiceName::parse(name))
 }
 
 /// The name of the record, with the key in place of the qualified name.
@@ -132,45 +129,6 @@ fn kind(call: &ApiCall) -> Result<Option<ChangedKind>, ApiError> {
         None => {
             let known = ChangedKind::ALL.map(ChangedKind::as_str).join(", ");
             Err(invalid(format!("kind {text:?} is not one of: {known}")))
-        }
-    }
-}
-
-/// Whether the caller may read the changed record.
-fn may_see(call: &ApiCall, change: &CatalogChange) -> bool {
-    let may_read = |resource, name: &str| {
-        let guard = &call.guard;
-        guard.allows(resource, name.as_bytes(), AclAccess::Read)
-    };
-    let name = change.name.as_str();
-    let node = change.node.as_str();
-    match change.kind {
-        ChangedKind::ConfigEntry => {
-            let (kind, name) = name.split_once('/').unwrap_or((name, ""));
-            let kind = Kind::parse(kind).ok();
-            let resource = kind.map(Kind::read_resource);
-            // Rules for the mesh name no namespace.
-            let is_hidden = service_of(change).is_some_and(|own| !own.is_in_default())
-                && !may_read(AclResource::Service, name);
-            !is_hidden
-                && resource.is_some_and(|resource| resource.is_none_or(|one| may_read(one, name)))
-        }
-        ChangedKind::Service => {
-            may_read(AclResource::Service, name) && may_read(AclResource::Node, node)
-        }
-        ChangedKind::Check => {
-            may_read(AclResource::Node, node)
-                && (change.is_node_check || may_read(AclResource::Service, name))
-        }
-        ChangedKind::Node => may_read(AclResource::Node, name),
-        // As for `/v1/status/leader`, no permission is needed.
-        ChangedKind::Leader => true,
-        ChangedKind::Acl => may_read(AclResource::Acl, ""),
-        ChangedKind::Ca => {
-            let cut_off = SpiffeId::parse(name).ok();
-            let service = cut_off.as_ref().and_then(SpiffeId::service_name);
-            may_read(AclResource::Operator, "")
-                && service.is_none_or(|key| may_see_namespace(call, ServiceName::parse(key)))
         }
     }
 }
