@@ -13,6 +13,7 @@ use crate::http::BenchConnection;
 use crate::peer::ReadMode;
 use crate::procfs;
 use crate::rows::{RowSink, fill, value};
+use crate::scale::millis;
 use crate::stopwatch::BenchStopwatch;
 
 const POLL: Duration = Duration::from_millis(3);
@@ -253,10 +254,6 @@ async fn lost(cluster: &BenchCluster, accepted: &[u64]) -> Result<usize> {
         }
     }
     Ok(lost)
-}
-
-fn millis(time: Duration) -> f64 {
-    time.as_secs_f64() * 1e3
 }
 
 #[cfg(test)]

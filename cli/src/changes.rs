@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use weft_api::changes::{RecentChangeEntry, RecentChangesResponse};
+use weft_base::saturating_millis;
 use weft_proto::clock::{Clock as _, SystemClock, rfc3339};
 use weft_proto::duration;
 use weft_proto::ids::UnixMillis;
@@ -73,7 +74,7 @@ async fn changes(client: AgentHttpClient, args: &ChangesArgs) -> CliResult {
         None => (None, 0),
         Some(ChangesStart::Index(index)) => (Some(index), 0),
         Some(ChangesStart::Age(age)) => {
-            let age = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+            let age = saturating_millis(age);
             (None, SystemClock::new().wall().get().saturating_sub(age))
         }
     };

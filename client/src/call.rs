@@ -16,6 +16,7 @@ use hyper::body::Incoming;
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::sync::OwnedSemaphorePermit;
 use tonic::body::Body;
+use weft_base::saturating_millis;
 
 use crate::connection::{SendFailure, ServerConnection};
 use crate::error::ServerCallError;
@@ -328,7 +329,7 @@ impl ServerClient {
             1 => self.inner.config.hold_timeout,
             _ => HOLD_PER_SERVER,
         };
-        let millis = u64::try_from(hold.as_millis()).unwrap_or(u64::MAX);
+        let millis = saturating_millis(hold);
         head.headers.insert(HOLD_HEADER, millis.into());
         Ok((address, servers))
     }

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use prost::Message as _;
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Code, Status};
+use weft_base::saturating_millis;
 use weft_proto::v1;
 use weft_proto::v1::agents_client::AgentsClient;
 use weft_proto::v1::stamped::Command;
@@ -56,7 +57,7 @@ impl ServerClient {
         let request = v1::NodeRowsRequest {
             node: node.to_owned(),
             after_index,
-            wait_millis: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX),
+            wait_millis: saturating_millis(wait),
             token: self.agent_token().to_string(),
         };
         let reply = self.agents(limit).node_rows(request).await;

@@ -286,7 +286,7 @@ pub fn address_template(bytes: &[u8]) {
     if !text.contains("{{") {
         assert_eq!(expanded, text.trim());
     }
-    if let Some((address, bits)) = address_template::parse_network(&expanded) {
-        assert!(address_template::contains((address, bits), address));
+    if let Some(network) = address_template::parse_network(&expanded) {
+        assert!(network.contains(&network.addr()));
     }
 }

@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::time::Duration;
 
 use rand::{Rng, RngExt as _};
+use weft_base::saturating_millis;
 
 pub use self::gateway_hop::{EndpointKey, GatewayHop};
 use crate::rendezvous;
@@ -204,7 +205,7 @@ impl EndpointState {
     /// Whether the endpoint is ejected.
     #[must_use]
     pub fn is_ejected(&self, now: Duration) -> bool {
-        self.out_until_millis.load(Relaxed) > millis(now)
+        self.out_until_millis.load(Relaxed) > saturating_millis(now)
     }
 
     /// Records a successful response: earlier failures are no longer consecutive.
@@ -240,13 +241,13 @@ impl EndpointState {
         let old = self.latency_micros(now);
         let new = old + (took - old) * LATENCY_SAMPLE_WEIGHT;
         self.latency.store(new.to_bits(), Relaxed);
-        self.measured_millis.store(millis(now), Relaxed);
+        self.measured_millis.store(saturating_millis(now), Relaxed);
     }
 
     /// The average latency. It fades without new measurements, so that an endpoint that was slow gets another chance.
     fn latency_micros(&self, now: Duration) -> f64 {
         let latency = f64::from_bits(self.latency.load(Relaxed));
-        match millis(now).saturating_sub(self.measured_millis.load(Relaxed)) {
+        match saturating_millis(now).saturating_sub(self.measured_millis.load(Relaxed)) {
             0 => latency,
             age => latency * (-(age as f64) / LATENCY_DECAY.as_millis() as f64).exp(),
         }
@@ -493,11 +494,12 @@ impl EndpointBalancer {
     fn compare(&self, now: Duration) -> bool {
         let last = self.compared_millis.load(Relaxed);
         let interval = self.outlier.interval;
-        let is_time = !interval.is_zero() && millis(now) >= last + millis(interval);
+        let is_time =
+            !interval.is_zero() && saturating_millis(now) >= last + saturating_millis(interval);
         let is_ours = is_time
             && self
                 .compared_millis
-                .compare_exchange(last, millis(now), Relaxed, Relaxed)
+                .compare_exchange(last, saturating_millis(now), Relaxed, Relaxed)
                 .is_ok();
         if !is_ours {
             return false;
@@ -536,7 +538,7 @@ impl EndpointBalancer {
         }
         // Time without failures since the last ejection reduces the next one.
         let ended = state.out_until_millis.load(Relaxed);
-        let well = millis(now).saturating_sub(ended);
+        let well = saturating_millis(now).saturating_sub(ended);
         // An endpoint that was never reached may start soon: services are registered before their proxies listen.
         let base = if state.is_known() {
             self.outlier.base_ejection
@@ -544,12 +546,14 @@ impl EndpointBalancer {
             self.outlier.base_ejection.min(UNKNOWN_EJECTION)
         };
         let base = base.max(Duration::from_millis(1));
-        let forgiven = u32::try_from(well / millis(base).max(1)).unwrap_or(u32::MAX);
+        let forgiven = u32::try_from(well / saturating_millis(base).max(1)).unwrap_or(u32::MAX);
         let times = state.ejections.load(Relaxed).saturating_sub(forgiven) + 1;
         state.ejections.store(times, Relaxed);
         let longest = self.outlier.max_ejection.max(base);
         let pause = base.saturating_mul(times).min(longest);
-        state.out_until_millis.store(millis(now + pause), Relaxed);
+        state
+            .out_until_millis
+            .store(saturating_millis(now + pause), Relaxed);
         state.reset_failures();
         true
     }
@@ -582,7 +586,7 @@ impl EndpointBalancer {
         if known != 0 {
             return known;
         }
-        let now = millis(now).max(1);
+        let now = saturating_millis(now).max(1);
         let seen = self.endpoints.iter().map(|endpoint| {
             let seen = &endpoint.state.seen_millis;
             match seen.compare_exchange(0, now, Relaxed, Relaxed) {
@@ -598,7 +602,7 @@ impl EndpointBalancer {
 
     /// Part of its weight that an endpoint has at present.
     fn warmth(&self, seen_millis: u64, now: Duration) -> f64 {
-        let age = millis(now).saturating_sub(seen_millis) as f64;
+        let age = saturating_millis(now).saturating_sub(seen_millis) as f64;
         (age / self.slow_start.as_millis().max(1) as f64).clamp(WARMTH_MIN, 1.0)
     }
 
@@ -638,10 +642,6 @@ fn stride(sum: u64) -> u64 {
 
 fn gcd(a: u64, b: u64) -> u64 {
     if b == 0 { a } else { gcd(b, a % b) }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

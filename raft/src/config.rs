@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use weft_base::saturating_millis;
+
 use crate::peer::RaftId;
 
 /// Settings of one node. [`RaftNodeConfig::new`] fills in the defaults.
@@ -90,14 +92,13 @@ impl RaftNodeConfig {
     /// Errors: [`ConfigError`] names the first invalid setting.
     pub(crate) fn to_openraft(&self) -> Result<openraft::Config, ConfigError> {
         self.check()?;
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         openraft::Config {
             cluster_name: self.cluster.clone(),
             // heartbeats.rs sends them.
             enable_heartbeat: false,
-            heartbeat_interval: millis(self.reply_timeout()),
-            election_timeout_min: millis(self.election_min * self.multiplier),
-            election_timeout_max: millis(self.election_max_scaled()),
+            heartbeat_interval: saturating_millis(self.reply_timeout()),
+            election_timeout_min: saturating_millis(self.election_min * self.multiplier),
+            election_timeout_max: saturating_millis(self.election_max_scaled()),
             enable_pre_vote: Some(true),
             // A restarted leader must be elected again: its saved committed index may be lower than what it
             // acknowledged before, and only the first entry of a new term resolves that.

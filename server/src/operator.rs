@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use weft_base::saturating_millis;
 use weft_proto::v1;
 use weft_proto::v1::operate_request::Op;
 use weft_raft::{ChangeError, RaftRole};
@@ -151,9 +152,7 @@ impl RaftOperator {
             leader: leader == Some(m.peer.id),
             voter: m.voter && !m.incoming,
             last_index: m.matched.unwrap_or(0),
-            last_contact_millis: m
-                .last_contact
-                .map_or(0, |c| u64::try_from(c.as_millis()).unwrap_or(u64::MAX)),
+            last_contact_millis: m.last_contact.map_or(0, saturating_millis),
         });
         v1::RaftPeers {
             index: status.membership_index,

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::StreamExt;
+use weft_base::saturating_millis;
 use weft_catalog::CLUSTER_VERSION_MAX;
 use weft_cluster::UpgradeStatus;
 use weft_proto::ids::UnixMillis;
@@ -173,7 +174,7 @@ fn status_of(cluster_version: u32, members: &MemberVersions, wait: Duration) -> 
     let waiting_for: Vec<_> = obstacles.collect();
     let times = hellos.map(|hello| hello.upgraded_millis);
     let is_complete = waiting_for.is_empty() && times.clone().all(|time| time > 0);
-    let wait = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
+    let wait = saturating_millis(wait);
     UpgradeStatus {
         cluster_version,
         target_version,

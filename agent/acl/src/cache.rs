@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::RwLock;
+use weft_base::saturating_millis;
 use weft_catalog::acl::TokenAuthorizer;
 
 /// Maximum number of tokens in the cache, including unknown ones.
@@ -40,7 +41,9 @@ impl CachedToken {
         acl_index: Option<u64>,
         resolved_at: Duration,
     ) -> Self {
-        let last_used_millis = authorizer.as_ref().map_or(0, |_| millis(resolved_at));
+        let last_used_millis = authorizer
+            .as_ref()
+            .map_or(0, |_| saturating_millis(resolved_at));
         Self {
             authorizer,
             acl_index,
@@ -60,7 +63,7 @@ impl CachedToken {
 
     /// Whether the caller should start a refresh now. Returns true at most once per interval.
     pub(crate) fn begin_refresh(&self, now: Duration) -> bool {
-        let now = millis(now);
+        let now = saturating_millis(now);
         let is_due = now >= self.next_refresh_millis.load(Ordering::Relaxed);
         if is_due {
             let next = now.saturating_add(REFRESH_INTERVAL_MILLIS);
@@ -84,7 +87,9 @@ impl AuthorizerCache {
     pub(crate) fn get(&self, key: &TokenKey, now: Duration) -> Option<Arc<CachedToken>> {
         let token = self.tokens.read().get(key).cloned()?;
         if token.authorizer.is_some() {
-            token.last_used_millis.store(millis(now), Ordering::Relaxed);
+            token
+                .last_used_millis
+                .store(saturating_millis(now), Ordering::Relaxed);
         }
         Some(token)
     }
@@ -118,10 +123,6 @@ fn evict_least_recently_used(tokens: &mut HashMap<TokenKey, Arc<CachedToken>>) {
     let (_, newest_evicted, _) = uses.select_nth_unstable(EVICTED_TOGETHER - 1);
     let newest_evicted = *newest_evicted;
     tokens.retain(|_, token| token.last_used() > newest_evicted);
-}
-
-pub(crate) fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

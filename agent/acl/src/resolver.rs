@@ -15,6 +15,7 @@ use futures::future::Shared;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use weft_base::saturating_millis;
 use weft_catalog::acl::PolicyPool;
 use weft_catalog::acl::{ANONYMOUS_ACCESSOR, AclDefaults, Authorizer, TokenAuthorizer};
 use weft_cluster::{ReadError, TokenDirectory};
@@ -22,7 +23,7 @@ use weft_config::runtime::AclDownPolicy;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
-use super::cache::{AuthorizerCache, CachedToken, TokenKey, millis};
+use super::cache::{AuthorizerCache, CachedToken, TokenKey};
 use super::metrics::AclMetrics;
 use super::token_error::TokenError;
 
@@ -150,8 +151,10 @@ impl TokenResolver {
                 Ok(result) => result,
                 Err(_) => {
                     // The fetch goes on, and corrects this if it succeeds.
-                    self.failed_at_millis
-                        .store(millis(self.clock.monotonic()).max(1), Ordering::Relaxed);
+                    self.failed_at_millis.store(
+                        saturating_millis(self.clock.monotonic()).max(1),
+                        Ordering::Relaxed,
+                    );
                     return self.permissions(token);
                 }
             },
@@ -300,7 +303,7 @@ impl TokenResolver {
     }
 
     fn record_reachability(&self, failure: Option<&ReadError>, now: Duration) {
-        let failed_at = failure.map_or(0, |_| millis(now).max(1));
+        let failed_at = failure.map_or(0, |_| saturating_millis(now).max(1));
         self.failed_at_millis.store(failed_at, Ordering::Relaxed);
         let was_reachable = self.is_reachable.swap(failure.is_none(), Ordering::Relaxed);
         match failure {

@@ -12,6 +12,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use weft_identity::Secret;
 
 use super::problem::AgentConfigProblem;
@@ -331,7 +332,7 @@ pub struct RuntimeGossipConfig {
     /// Whether network coordinates are measured; false with `disable_coordinates`.
     pub coordinates: bool,
     /// Networks from which gossip is accepted; empty: all.
-    pub allowed_networks: Vec<(IpAddr, u8)>,
+    pub allowed_networks: Vec<IpNet>,
 }
 
 /// TLS files and rules of one protocol.
@@ -515,7 +516,7 @@ pub struct RuntimeHttpConfig {
     /// Headers added to every response.
     pub response_headers: BTreeMap<String, String>,
     /// Networks from which writes are allowed, as address and prefix length; empty: all.
-    pub allow_write_from: Vec<(IpAddr, u8)>,
+    pub allow_write_from: Vec<IpNet>,
     /// Names under which browsers may reach the API on loopback, in lower case and without the final dot.
     pub allowed_hosts: Vec<String>,
     /// Whether `?cached` reads are answered from the agent's cache. Default: true.

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use serde_json::Value;
-use weft_base::ShellCommand;
+use weft_base::{ShellCommand, counted};
 
 use self::limits::USED_MAX_PERCENT;
 use super::diagnostic_check::DiagnosticCheck;
@@ -15,7 +15,7 @@ use super::facts::{
     AgentCheck, CHECKS as CHECKS_PATH, CheckFacts, HOST, MEMBERS, SELF, SERVICES, is_denied,
 };
 use super::servers::program_version;
-use super::text::{counted, field_text, listed};
+use super::text::{field_text, listed};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 use crate::facts::{LATER_CHECKS, LATER_HISTORY, OWN_FINDINGS, UNRESOLVED};
 use crate::metrics::history::AgentHistory;

@@ -10,6 +10,7 @@ use futures::StreamExt as _;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use serde_json::Value;
+use weft_base::saturating_millis;
 use weft_proto::clock::{Clock, rfc3339};
 use weft_proto::ids::UnixMillis;
 use weft_proto::service_name::{ServiceName, WILDCARD};
@@ -338,13 +339,13 @@ impl CheckFacts {
 
     /// The time after this duration, in the same format.
     pub(crate) fn time_after(&self, duration: Duration) -> String {
-        let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let millis = saturating_millis(duration);
         rfc3339(UnixMillis(self.now.get().saturating_add(millis)))
     }
 
     /// Unix time in milliseconds, this duration ago.
     pub(crate) fn millis_before(&self, duration: Duration) -> u64 {
-        let millis = u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
+        let millis = saturating_millis(duration);
         self.now.get().saturating_sub(millis)
     }
 }

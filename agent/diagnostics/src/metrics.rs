@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use serde::Deserialize as _;
 use serde_json::Value;
+use weft_base::counted;
 
 use self::history::{AgentHistory, RecentCounter, intervals, retention};
 use super::facts::{CheckFacts, HISTORY, METRICS};
-use super::text::counted;
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 
 /// Number of intervals with events from which they have lasted longer than a restart or an election.

@@ -5,12 +5,12 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use serde_json::{Map, Value};
-use weft_base::ShellCommand;
+use weft_base::{ShellCommand, counted};
 
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CONFIRMED_READ, CheckFacts, LEADER, MEMBERS, SELF, SERVERS};
 use super::local_test::LocalTest;
-use super::text::{counted, field_text, rounded_duration, rounded_size};
+use super::text::{field_text, rounded_duration, rounded_size};
 use super::verdict::{CheckResult, CheckVerdict, pass_if_empty};
 use crate::gossip::time_in;
 use crate::verdict::{CheckProblem, pass_without};

@@ -25,14 +25,6 @@ pub(crate) fn rounded_duration(time: Duration) -> String {
     }
 }
 
-/// A number with its noun: `1 request`, `2 requests`.
-pub(crate) fn counted(count: impl Display, noun: &str) -> String {
-    match count.to_string().as_str() {
-        "1" => format!("1 {noun}"),
-        count => format!("{count} {noun}s"),
-    }
-}
-
 /// The first names of a list: `a, b, c and 2 more`.
 pub(crate) fn listed(names: impl IntoIterator<Item = impl Display>) -> String {
     let mut names = names.into_iter().map(|name| name.to_string());
@@ -58,10 +50,6 @@ mod tests {
 
     #[test]
     fn numbers_get_a_fitting_noun_or_unit() {
-        assert_eq!(
-            [1.0, 2.0].map(|count| counted(count, "file")),
-            ["1 file", "2 files"]
-        );
         assert_eq!(
             [4e3, 3e7, 2e9].map(rounded_size),
             ["4 KiB", "29 MiB", "1.9 GiB"]

@@ -5,14 +5,13 @@ pub(crate) mod anomalies;
 pub(crate) mod gone_services;
 mod recent_call;
 
-use weft_base::ShellCommand;
+use weft_base::{ShellCommand, counted};
 use weft_proto::traffic_names::{OUTSIDE, UNKNOWN_DESTINATION, is_service};
 
 use self::anomalies::ReportedAnomaly;
 use self::recent_call::{FailedRequest, RecentCall};
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts};
-use super::text::counted;
 use super::verdict::{CheckProblem, CheckResult, CheckVerdict, fail_if_marked, pass_without};
 
 /// Share of failed requests from which a call is reported, in percent.

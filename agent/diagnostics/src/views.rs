@@ -1,8 +1,10 @@
 //! Checks of the cached catalog views, from which client agents answer DNS and cached reads.
 
+use weft_base::counted;
+
 use super::diagnostic_check::DiagnosticCheck;
 use super::facts::{AgentCheck, CheckFacts, VIEWS};
-use super::text::{counted, field_text, listed};
+use super::text::{field_text, listed};
 use super::verdict::{CheckProblem, CheckResult, CheckVerdict, pass_if_empty};
 
 pub(crate) const CHECKS: &[AgentCheck] = &[

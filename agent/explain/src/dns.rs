@@ -3,11 +3,10 @@
 //! Owns: the causes of empty responses, with the reason ids of the DNS server, and the name that was probably meant.
 //! Never: sends a query; an agent does, for [`crate::dns_probe`].
 
-use weft_base::ShellCommand;
+use weft_base::{ShellCommand, counted};
 use weft_catalog::{InstanceHealth, ReadTrace, prepared_query};
 use weft_dns::{MeshLookup, QueriedName};
 
-use crate::counted_noun::counted;
 use crate::explanation::{ExplainStep, Explanation, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::instance_fault;

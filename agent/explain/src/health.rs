@@ -3,11 +3,10 @@
 //! Owns: the description of each instance with its checks.
 //! Never: decides which check explains the others; [`crate::instance_fault`] does.
 
-use weft_base::ShellCommand;
+use weft_base::{ShellCommand, counted};
 use weft_catalog::InstanceHealth;
 use weft_proto::v1;
 
-use crate::counted_noun::counted;
 use crate::explanation::{ExplainStep, Explanation};
 use crate::facts::ClusterFacts;
 use crate::history;

@@ -7,7 +7,6 @@
 mod anomalies;
 mod call;
 mod called_port;
-mod counted_noun;
 mod dns;
 mod dns_probe;
 mod explanation;

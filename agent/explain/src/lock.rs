@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use weft_base::ShellCommand;
+use weft_base::{ShellCommand, saturating_millis};
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 use weft_proto::{duration, v1};
@@ -262,7 +262,7 @@ impl<'a> LockCase<'a> {
         let Some(left) = self.delay_left() else {
             return DELAY.ok("no lock-delay is in effect");
         };
-        let millis = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+        let millis = saturating_millis(left);
         let until = UnixMillis(self.facts.cluster.now.get().saturating_add(millis));
         let text = format!(
             "{} cannot be locked for another {}, until {}: the session of its last holder has ended, and its lock-delay is still in effect",

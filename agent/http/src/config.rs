@@ -4,12 +4,13 @@
 //! Never: reads a file or a flag; the binary fills these in.
 
 use std::collections::BTreeMap;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use http::header::{HeaderName, HeaderValue};
+use ipnet::IpNet;
 use weft_acl::AccessControl;
 use weft_base::platform;
 use weft_catalog::intention::DefaultPolicy;
@@ -134,7 +135,7 @@ pub struct HttpApiConfig {
     pub block_endpoints: Vec<String>,
     /// `http_config.allow_write_http_from`: networks whose clients may write; empty: all. Clients of unix sockets
     /// always may.
-    pub allow_write_from: Vec<(IpAddr, u8)>,
+    pub allow_write_from: Vec<IpNet>,
     /// `http_config.allowed_hosts`: names under which a reverse proxy publishes this API. Requests may have them in
     /// `Host`, and web pages from there may use the API.
     pub allowed_hosts: Vec<String>,

@@ -95,10 +95,7 @@ fn complete(
 ) -> anyhow::Result<GossipDriverConfig> {
     gossip.core.reconnect_timeout = settings.reconnect_timeout;
     gossip.core.coordinates = settings.coordinates;
-    let networks = settings.allowed_networks.iter();
-    gossip.core.allowed_networks = networks
-        .map(|(address, prefix)| weft_gossip::IpNet::new(*address, *prefix))
-        .collect::<Result<_, _>>()?;
+    gossip.core.allowed_networks = settings.allowed_networks.iter().copied().collect();
     gossip.verify_incoming = settings.verify_incoming;
     gossip.verify_outgoing = settings.verify_outgoing;
     let dir = config.data_dir.as_ref().map(|dir| dir.join("serf"));

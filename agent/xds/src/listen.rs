@@ -5,7 +5,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -192,31 +192,10 @@ impl GrpcListener {
                 Self::Tcp(TcpListener::bind(address).await?, Some(tls.clone()))
             }
             GrpcAddress::Unix(path, mode) => {
-                let listener = bind_unix(path).await?;
-                if let Some(mode) = mode {
-                    platform::set_mode(path, *mode)?;
-                }
+                let listener = platform::bind_unix_listener(path, *mode).await?;
                 Self::Unix(listener)
             }
         })
-    }
-}
-
-/// Replaces a socket file that an earlier agent has left, but not one that accepts connections.
-async fn bind_unix(path: &Path) -> io::Result<UnixListener> {
-    match UnixListener::bind(path) {
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            let connected = tokio::net::UnixStream::connect(path).await;
-            let is_socket = platform::is_socket(&std::fs::symlink_metadata(path)?);
-            if !is_socket
-                || !connected.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
-            {
-                return Err(error);
-            }
-            std::fs::remove_file(path)?;
-            UnixListener::bind(path)
-        }
-        other => other,
     }
 }
 

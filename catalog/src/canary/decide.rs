@@ -6,6 +6,7 @@
 
 use std::time::Duration;
 
+use weft_base::saturating_millis;
 use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 
@@ -179,7 +180,7 @@ pub fn next_action(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>)
     }
     let is_enough = counts.target.requests >= i64::from(canary.min_requests);
     let every = u64::try_from(canary.every.nanos).unwrap_or_default();
-    let until = canary.in_force_since().get() + millis(Duration::from_nanos(every));
+    let until = canary.in_force_since().get() + saturating_millis(Duration::from_nanos(every));
     let is_over = facts.now.get() >= until;
     if is_over && is_enough && canary.canary_state() == Some(CanaryState::Running) {
         return save(advanced(service, canary, counts, facts.now));
@@ -200,10 +201,6 @@ pub fn next_action(service: &str, canary: &CanaryEntry, facts: &CanaryFacts<'_>)
 
 fn save(entry: CanaryEntry) -> CanaryAction {
     CanaryAction::Save(Box::new(entry))
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Brings the splitter to the share of the entry.

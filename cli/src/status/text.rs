@@ -1,5 +1,6 @@
 //! The text of `weft status`.
 
+use weft_base::counted;
 use weft_base::terminal::printable_line;
 
 use super::servers::QuorumStatus;
@@ -226,10 +227,6 @@ fn finding_lines(findings: &[OpenFinding], is_wide: bool) -> Vec<String> {
         lines.push("`weft check` shows all findings with their remedies.".to_owned());
     }
     lines
-}
-
-fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]

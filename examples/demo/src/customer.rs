@@ -21,8 +21,8 @@ pub(crate) async fn order_forever(web: &str) -> Result<()> {
             .await
             .is_ok_and(|answer| answer.status == 200);
         is_open |= is_well;
-        orders = orders + 1;
-        failed = failed + u32::from(!is_well);
+        orders += 1;
+        failed += u32::from(!is_well);
         if orders == ORDERS_PER_SUMMARY {
             println!("{orders} orders in the last minute, {failed} failed");
             orders = 0;

@@ -8,6 +8,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_base::saturating_millis;
 use weft_proto::clock::Clock;
 
 use super::duplicate_id;
@@ -59,7 +60,7 @@ pub(super) async fn measure(
     let theirs = duplicate_id::clock_at(peer, framer).await?;
     // The wall clock may be set meanwhile, so the round trip is measured with the monotonic one.
     let took = clock.monotonic().saturating_sub(begun);
-    let took = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+    let took = saturating_millis(took);
     Some(ClockSkew::between(
         before,
         theirs,
@@ -116,7 +117,7 @@ impl ClockSkewTable {
     /// The largest certain difference, in milliseconds.
     pub(super) fn worst_millis(&self) -> u64 {
         let worst = self.by_id.values().map(ClockSkew::least).max();
-        u64::try_from(worst.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+        saturating_millis(worst.unwrap_or_default())
     }
 }
 

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
+use weft_base::saturating_millis;
 use weft_proto::ids::UnixMillis;
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
@@ -160,9 +161,7 @@ pub fn cut_off_time(issuer: &str, now: UnixMillis) -> Result<UnixMillis, Duratio
     }
     // One second more, because certificates have no finer resolution.
     let time = now.max(end + AFTER_ISSUER + Duration::from_secs(1));
-    Ok(UnixMillis(
-        u64::try_from(time.as_millis()).unwrap_or(u64::MAX),
-    ))
+    Ok(UnixMillis(saturating_millis(time)))
 }
 
 /// The start of a certificate's validity, in Unix time.

@@ -11,7 +11,7 @@ use http::header::LOCATION;
 use http::{Method, Request, Response, StatusCode};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
-use weft_base::Backoff;
+use weft_base::{Backoff, saturating_millis};
 use weft_identity::Secret;
 use weft_proto::clock::Clock;
 use weft_proto::duration;
@@ -140,7 +140,7 @@ impl VaultClient {
             }
             VaultCredentials::Login(_) => {}
             _ => {
-                let left = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
+                let left = saturating_millis(left);
                 let end = UnixMillis(self.clock.wall().get().saturating_add(left));
                 validity.ends_at = is_ending.then_some(end);
             }

@@ -9,7 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use super::{Endpoint, EndpointState, millis};
+use weft_base::saturating_millis;
+
+use super::{Endpoint, EndpointState};
 
 /// Time for which a gateway is not used after a failure; longer each time that this is repeated.
 const GATEWAY_PAUSE: Duration = Duration::from_secs(5);
@@ -79,7 +81,9 @@ fn pause(state: &EndpointState, now: Duration) {
     }
     let times = state.ejections.fetch_add(1, Relaxed) + 1;
     let until = now + GATEWAY_PAUSE * times.min(GATEWAY_PAUSES_MAX);
-    state.out_until_millis.store(millis(until), Relaxed);
+    state
+        .out_until_millis
+        .store(saturating_millis(until), Relaxed);
 }
 
 impl Endpoint {

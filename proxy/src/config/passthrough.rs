@@ -9,6 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use weft_base::saturating_millis;
+
 use crate::balance::{BalancingPolicy, Endpoint, EndpointBalancer, OutlierDetection};
 use crate::config::{ConcurrencyLimit, ExternalService};
 use crate::observe::access_log::line_queue::LineQueue;
@@ -160,7 +162,7 @@ impl PassthroughRoute {
         let last = self.reported_millis.load(Relaxed);
         let is_due = last == 0 || now >= Duration::from_millis(last) + REPORT_INTERVAL;
         if is_due {
-            let now = u64::try_from(now.as_millis()).unwrap_or(u64::MAX);
+            let now = saturating_millis(now);
             self.reported_millis.store(now.max(1), Relaxed);
         }
         is_due

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use weft_base::saturating_millis;
 pub use weft_proto::duration_histogram::REQUEST_BOUNDS_MICROS;
 
 use crate::control;
@@ -319,7 +320,7 @@ impl ProxyMetrics {
         let counts = self.of(pair);
         counts.closed += 1;
 
-        let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+        let millis = saturating_millis(took);
         let bucket = DURATION_BOUNDS_MILLIS.partition_point(|bound| *bound < millis);
         counts.durations[bucket] += 1;
         counts.duration_sum = counts.duration_sum.saturating_add(millis);

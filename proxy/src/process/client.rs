@@ -12,6 +12,7 @@ use tokio::net::UnixStream;
 use tokio::net::unix::OwnedWriteHalf;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::timeout;
+use weft_base::saturating_millis;
 
 use super::endpoint_changes::LongEndpointLists;
 use super::frames::{ControlFrames, invalid, send};
@@ -222,7 +223,7 @@ impl ProxyProcessClient {
 
     async fn drain_some(&mut self, within: Duration, oldest: bool) -> io::Result<()> {
         let drain = DrainRequest {
-            within_millis: u64::try_from(within.as_millis()).unwrap_or(u64::MAX),
+            within_millis: saturating_millis(within),
             oldest,
         };
         match self.ask(ControlRequestKind::Drain(drain), ANSWER).await? {

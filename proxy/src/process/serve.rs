@@ -14,6 +14,7 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::time::timeout;
 use weft_base::platform::{self, Signal, SignalListener, UnixListener as StdListener};
+use weft_base::saturating_millis;
 use weft_proto::clock::Clock;
 
 use super::client::InheritedState;
@@ -368,7 +369,7 @@ impl ProxyServer {
             version: self.version.clone(),
             build: self.build.clone(),
             pid: std::process::id(),
-            up_millis: u64::try_from(up.as_millis()).unwrap_or(u64::MAX),
+            up_millis: saturating_millis(up),
             applied: self.last_request(),
         }
     }

@@ -25,6 +25,7 @@ use openraft::raft::{
 use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
+use weft_base::saturating_millis;
 
 use super::append::AppendSession;
 use super::conn::{HelloParameters, RaftConnection};
@@ -111,7 +112,7 @@ impl PeerTransport {
     /// Sends commit indexes to the followers immediately for the next 20 ms; see [`crate::RaftNode::expedite_commits`].
     pub(crate) fn expedite_commits(&self) {
         let until = self.started.elapsed() + EXPEDITE_PERIOD;
-        let until = u64::try_from(until.as_millis()).unwrap_or(u64::MAX);
+        let until = saturating_millis(until);
         self.expedite_until.fetch_max(until, Ordering::Relaxed);
     }
 

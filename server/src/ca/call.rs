@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_base::saturating_millis;
 use weft_catalog::ReadTrace;
 use weft_catalog::protection::ENFORCES_ALL_VERSION;
 use weft_cluster::member_tags;
@@ -27,7 +28,7 @@ use super::host_names;
 use super::provider::{OpenedRoot, RootSecret, requested_key};
 use super::signing_limit::SigningLimitReached;
 use super::{
-    CaError, CertificateAuthority, active_root, domain_of, invalid_request, keep_roots, millis,
+    CaError, CertificateAuthority, active_root, domain_of, invalid_request, keep_roots,
     replace_row, temporary_error,
 };
 use crate::error::ServerError;
@@ -382,7 +383,9 @@ impl CertificateAuthority {
             None => row.clone(),
         };
         if let Some(root) = wanted.roots.iter_mut().find(|root| root.active) {
-            root.leaf_ttl_max_millis = root.leaf_ttl_max_millis.max(millis(config.leaf_ttl));
+            root.leaf_ttl_max_millis = root
+                .leaf_ttl_max_millis
+                .max(saturating_millis(config.leaf_ttl));
         }
         config.provider().clone_into(&mut wanted.provider);
         wanted.config_json.clone_from(&config.public_json);
@@ -636,7 +639,7 @@ fn refusal(why: &CaError) -> v1::CaRefusal {
         reason: why.reason.to_owned(),
         message: why.text.clone(),
         not_leader: false,
-        retry_after_millis: u64::try_from(why.retry_after.as_millis()).unwrap_or(u64::MAX),
+        retry_after_millis: saturating_millis(why.retry_after),
         invalid: why.invalid,
     }
 }

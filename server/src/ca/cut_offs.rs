@@ -3,6 +3,7 @@
 //! An operator can cut off one service. The cut-offs for a revoked machine are derived from the record of its revocation, so
 //! they return after an interrupted request, a restore, or an update from the primary datacenter (ADR 70).
 
+use weft_base::saturating_millis;
 use weft_catalog::revocation::CREDENTIALS_MIN_VERSION;
 use weft_catalog::{MESH_CUT_OFFS_MAX, ReadTrace};
 use weft_identity::ca::{SpiffeId, cut_off_time};
@@ -13,7 +14,7 @@ use super::call::ca_not_ready;
 use super::config::{CaConfig, VAULT};
 use super::{
     CLOCK_SKEW_MAX, CaError, CertificateAuthority, active_root, cut_off_lifetime, domain_of,
-    invalid_request, millis, replace_row, temporary_error,
+    invalid_request, replace_row, temporary_error,
 };
 
 impl CertificateAuthority {
@@ -33,7 +34,11 @@ impl CertificateAuthority {
         let time_millis = match request.time_millis {
             0 => self.cut_off_now(&row)?.get(),
             // A time in the future would refuse the service's new certificates, too.
-            given => given.min(self.now().get().saturating_add(millis(CLOCK_SKEW_MAX))),
+            given => given.min(
+                self.now()
+                    .get()
+                    .saturating_add(saturating_millis(CLOCK_SKEW_MAX)),
+            ),
         };
         let mut wanted = row.clone();
         raise_cut_off(&mut wanted, &id, time_millis);

@@ -2,13 +2,14 @@
 //!
 //! Owns: when the CA may be replaced. Never: reads Consul's data; `weft migrate import` does.
 
+use weft_base::saturating_millis;
 use weft_catalog::ReadTrace;
 use weft_identity::ca::{TrustDomain, root_facts};
 use weft_proto::v1;
 
 use super::call::ca_not_ready;
 use super::config::{BUILT_IN, CaConfig};
-use super::{CaError, CertificateAuthority, invalid_request, millis};
+use super::{CaError, CertificateAuthority, invalid_request};
 
 impl CertificateAuthority {
     pub(super) async fn import(&self, import: &v1::CaImport) -> Result<v1::CaDone, CaError> {
@@ -59,7 +60,7 @@ impl CertificateAuthority {
                     id: facts.id,
                     certificate,
                     rotated_out_at_millis: now.max(1),
-                    leaf_ttl_max_millis: millis(config.leaf_ttl),
+                    leaf_ttl_max_millis: saturating_millis(config.leaf_ttl),
                     ..v1::MeshRoot::default()
                 });
             }

@@ -51,6 +51,7 @@ use provider::OpenedRoot;
 pub use secondary::IntermediateRequest;
 use signing_limit::SigningLimit;
 use vault::VaultMounts;
+use weft_base::saturating_millis;
 
 /// Pause between two checks of the CA.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -468,7 +469,7 @@ fn corrected_row(
 /// used then.
 fn leaf_lifetime(root: &v1::MeshRoot, ttl: Duration) -> u64 {
     match root.leaf_ttl_max_millis {
-        0 => millis(ttl),
+        0 => saturating_millis(ttl),
         lifetime => lifetime,
     }
 }
@@ -502,7 +503,7 @@ fn cut_off_lifetime(row: &v1::MeshCa, ttl: Duration) -> u64 {
     lifetimes
         .max()
         .unwrap_or_default()
-        .saturating_add(millis(CLOCK_SKEW_MAX))
+        .saturating_add(saturating_millis(CLOCK_SKEW_MAX))
 }
 
 /// Keeps the newest `count` roots, and only the cross-signed certificates that lead to them.
@@ -512,10 +513,6 @@ fn keep_roots(row: &mut v1::MeshCa, count: usize) {
     for root in &mut row.roots {
         root.cross_signed.truncate(older);
     }
-}
-
-fn millis(span: Duration) -> u64 {
-    u64::try_from(span.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn active_root(row: &v1::MeshCa) -> Option<&v1::MeshRoot> {

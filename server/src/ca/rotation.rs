@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_base::saturating_millis;
 use weft_catalog::{CA_PROVIDERS_MIN_VERSION, FINALIZE_HINT, is_own_root};
 use weft_identity::Secret;
 use weft_identity::ca::{
@@ -20,7 +21,7 @@ use super::config::CaConfig;
 use super::provider::RootSecret;
 use super::vault::{ISSUER_MARGIN, VaultMounts};
 use super::{
-    CaError, CertificateAuthority, active_root, domain_of, invalid_request, millis, replace_row,
+    CaError, CertificateAuthority, active_root, domain_of, invalid_request, replace_row,
     seal_for_all, seconds_left, temporary_error,
 };
 
@@ -152,7 +153,7 @@ impl CertificateAuthority {
             certificate,
             active: true,
             cross_signed,
-            leaf_ttl_max_millis: millis(config.leaf_ttl),
+            leaf_ttl_max_millis: saturating_millis(config.leaf_ttl),
             given: config.root_key.is_some() || config.vault.is_some(),
             ..v1::MeshRoot::default()
         };

@@ -20,7 +20,8 @@ pub(super) struct Ahead {
 
 impl Ahead {
     pub(super) fn advance(&self, by: Duration) {
-        self.millis.fetch_add(millis(by), Ordering::Relaxed);
+        self.millis
+            .fetch_add(weft_base::saturating_millis(by), Ordering::Relaxed);
     }
 }
 

@@ -25,6 +25,7 @@ use tokio::sync::{mpsc, watch};
 use tokio_stream::StreamExt as _;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
+use weft_base::saturating_millis;
 use weft_catalog::prepared_query::TemplateRegexCache;
 use weft_catalog::view::ViewTopic;
 use weft_proto::clock::Clock;
@@ -186,7 +187,7 @@ impl SubscribeRefusal {
             id: self.id,
             reason: self.reason.to_owned(),
             message: self.message,
-            retry_after_millis: u64::try_from(self.retry_after.as_millis()).unwrap_or(u64::MAX),
+            retry_after_millis: saturating_millis(self.retry_after),
         };
         v1::SubscribeReply {
             reply: Some(v1::subscribe_reply::Reply::Refused(refused)),

@@ -14,6 +14,7 @@ use futures::future::BoxFuture;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use tokio::sync::mpsc;
 use tonic::Streaming;
+use weft_base::saturating_millis;
 use weft_catalog::acl::AclAccess;
 use weft_catalog::view::ViewTopic;
 use weft_cluster::ObservationDemands;
@@ -588,7 +589,7 @@ impl SubscriberStream {
         v1::Bookmark {
             index,
             known_leader: meta.known_leader,
-            last_contact_millis: u64::try_from(meta.last_contact.as_millis()).unwrap_or(u64::MAX),
+            last_contact_millis: saturating_millis(meta.last_contact),
             demand: self.permit.shared.observations.demand.current(),
             ..v1::Bookmark::default()
         }

@@ -4,9 +4,10 @@ use std::cmp::Ordering;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use regex::Regex;
 
-use super::networks::{contains, forwardable, in_rfc, parse_network};
+use super::networks::{forwardable, in_rfc, parse_network};
 use super::{InterfaceAddress, TemplateValue, attributes};
 
 const FILTERS: [&str; 10] = [
@@ -192,18 +193,14 @@ fn matcher(selector: &str, value: &str) -> Result<InterfaceFilter, String> {
             })
         }
         "network" => {
-            let host = |text: &str| {
-                text.parse()
-                    .ok()
-                    .map(|ip: IpAddr| (ip, if ip.is_ipv4() { 32 } else { 128 }))
-            };
+            let host = |text: &str| text.parse::<IpAddr>().ok().map(IpNet::from);
             let networks: Option<Vec<_>> = alternatives
                 .iter()
                 .map(|one| parse_network(one).or_else(|| host(one)))
                 .collect();
             let networks =
                 networks.ok_or_else(|| format!("{value:?} is not a network such as 10.0.0.0/8"))?;
-            Box::new(move |i| Ok(networks.iter().any(|net| contains(*net, i.address))))
+            Box::new(move |i| Ok(networks.iter().any(|net| net.contains(&i.address))))
         }
         "rfc" | "rfcs" => {
             let numbers = numbers("the number of an RFC")?;

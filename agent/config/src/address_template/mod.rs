@@ -12,7 +12,7 @@ mod syntax;
 #[cfg(test)]
 mod tests;
 
-pub use networks::{contains, parse_network};
+pub use networks::parse_network;
 use syntax::{BlockKeyword, TemplateNode, TemplateOperand, TemplatePipeline};
 
 pub use weft_base::platform::InterfaceAddress;

@@ -2,33 +2,14 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-/// Parses a network such as `10.0.0.0/8` into its address and prefix length.
-#[must_use]
-pub fn parse_network(text: &str) -> Option<(IpAddr, u8)> {
-    let (address, bits) = text.trim().split_once('/')?;
-    let address: IpAddr = address.parse().ok()?;
-    let bits: u8 = bits.parse().ok()?;
-    (bits <= if address.is_ipv4() { 32 } else { 128 }).then_some((address, bits))
-}
+use ipnet::IpNet;
 
-/// Whether `address` is in the network; always false if the two are of different IP versions.
+/// Parses a network such as `10.0.0.0/8`.
 #[must_use]
-pub fn contains((network, bits): (IpAddr, u8), address: IpAddr) -> bool {
-    match (network, address) {
-        (IpAddr::V4(n), IpAddr::V4(a)) => {
-            (u32::from(n) ^ u32::from(a))
-                .checked_shr(32 - u32::from(bits))
-                .unwrap_or(0)
-                == 0
-        }
-        (IpAddr::V6(n), IpAddr::V6(a)) => {
-            (u128::from(n) ^ u128::from(a))
-                .checked_shr(128 - u32::from(bits))
-                .unwrap_or(0)
-                == 0
-        }
-        _ => false,
-    }
+pub fn parse_network(text: &str) -> Option<IpNet> {
+    // `IpNet::from_str` accepts addresses with leading zeros, which other programs read as octal numbers.
+    let (address, bits) = text.trim().split_once('/')?;
+    IpNet::new(address.parse().ok()?, bits.parse().ok()?).ok()
 }
 
 pub(super) fn link_local(address: IpAddr) -> bool {
@@ -47,17 +28,17 @@ pub(super) fn forwardable(address: IpAddr) -> bool {
         || reserved)
 }
 
-const fn v4(a: u8, b: u8, c: u8, bits: u8) -> (IpAddr, u8) {
-    (IpAddr::V4(Ipv4Addr::new(a, b, c, 0)), bits)
+const fn v4(a: u8, b: u8, c: u8, bits: u8) -> IpNet {
+    IpNet::new_assert(IpAddr::V4(Ipv4Addr::new(a, b, c, 0)), bits)
 }
 
-const fn v6(a: u16, b: u16, bits: u8) -> (IpAddr, u8) {
-    (IpAddr::V6(Ipv6Addr::new(a, b, 0, 0, 0, 0, 0, 0)), bits)
+const fn v6(a: u16, b: u16, bits: u8) -> IpNet {
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::new(a, b, 0, 0, 0, 0, 0, 0)), bits)
 }
 
-const PRIVATE: [(IpAddr, u8); 3] = [v4(10, 0, 0, 8), v4(172, 16, 0, 12), v4(192, 168, 0, 16)];
+const PRIVATE: [IpNet; 3] = [v4(10, 0, 0, 8), v4(172, 16, 0, 12), v4(192, 168, 0, 16)];
 /// Special-purpose address blocks of IANA (RFC 6890), besides [`PRIVATE`], that do not count as public.
-const SPECIAL: [(IpAddr, u8); 16] = [
+const SPECIAL: [IpNet; 16] = [
     v4(0, 0, 0, 8),
     v4(100, 64, 0, 10),
     v4(127, 0, 0, 8),
@@ -73,18 +54,18 @@ const SPECIAL: [(IpAddr, u8); 16] = [
     v6(0x2001, 0xdb8, 32),
     v6(0xfc00, 0, 7),
     v6(0xfe80, 0, 10),
-    (IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
+    IpNet::new_assert(IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
 ];
 
 pub(super) fn in_rfc(address: IpAddr, rfc: u32) -> bool {
-    let any = |list: &[(IpAddr, u8)]| list.iter().any(|net| contains(*net, address));
+    let any = |list: &[IpNet]| list.iter().any(|net| net.contains(&address));
     match rfc {
         1918 => any(&PRIVATE),
         4193 => any(&[v6(0xfc00, 0, 7)]),
         4291 => any(&[
             v6(0xfe80, 0, 10),
             v6(0xff00, 0, 8),
-            (IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
+            IpNet::new_assert(IpAddr::V6(Ipv6Addr::LOCALHOST), 128),
         ]),
         3927 => any(&[v4(169, 254, 0, 16)]),
         1112 => any(&[v4(224, 0, 0, 4)]),

@@ -1,8 +1,8 @@
 //! Gives each key of the merged files to the part of the builder that checks it.
 
-use std::net::IpAddr;
 use std::path::Path;
 
+use ipnet::IpNet;
 use weft_catalog::intention::DefaultPolicy;
 
 use super::network::DefaultBind;
@@ -164,11 +164,7 @@ fn gossip_pools(
     (gossip, gossip_wan)
 }
 
-fn networks(
-    values: &mut ConfigBuilder<'_>,
-    key: &str,
-    given: Option<Vec<String>>,
-) -> Vec<(IpAddr, u8)> {
+fn networks(values: &mut ConfigBuilder<'_>, key: &str, given: Option<Vec<String>>) -> Vec<IpNet> {
     let parsed = given.into_iter().flatten().filter_map(|text| {
         let network = parse_network(&text);
         if network.is_none() {

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use weft_base::counted;
 use weft_proto::service_name::ServiceName;
 
 use crate::facts::{CHECK_CHANGES, CheckFacts, SERVICE_CHANGES};
 use crate::metrics::history::START_PERIOD;
-use crate::text::counted;
 use crate::verdict::CheckVerdict;
 
 /// Period in which the failures of a check are counted.

@@ -1,13 +1,13 @@
 //! Whether requests reach the application, and what it answers, as far as no failure was observed.
 
 use serde_json::{Map, Value};
+use weft_base::counted;
 use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_catalog::mesh::registration::LocalSocket;
 use weft_config::definition::CONTAINER_META;
 
 use super::CallCase;
-use crate::counted_noun::counted;
 use crate::explanation::ExplainStep;
 use crate::remedy::change_entry;
 use crate::remedy::nomad_allocation;

@@ -3,7 +3,7 @@
 //! Owns: what the local cluster knows about it: the peering, what is imported, and what the proxies of the caller observe.
 //! Never: knows the intentions of the other cluster; if they deny the call, it says where they are.
 
-use weft_base::ShellCommand;
+use weft_base::{ShellCommand, counted};
 use weft_catalog::ReadTrace;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::mesh::registration::RegisteredUpstream;
@@ -14,7 +14,6 @@ use super::CallFacts;
 use super::gateway::PROCESS;
 use super::probe;
 use super::proxies::reported_skew;
-use crate::counted_noun::counted;
 use crate::explanation::{ExplainStep, Explanation, StepVerdict};
 use crate::observed::{CalledPair, ObservedFailure, ObservedTraffic};
 use crate::presence::{RegisteredProxy, ServicePresence};

@@ -3,7 +3,8 @@
 //! Owns: when the probe explains the failures of real calls, and when the two disagree.
 //! Never: explains a reason that proxies record, too; the caller's `explain` function does.
 
-use crate::counted_noun::counted;
+use weft_base::counted;
+
 use crate::explanation::{ExplainStep, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::observed::{ObservedFailure, ObservedTraffic};

@@ -1,13 +1,12 @@
 //! Whether both services are registered, each with a proxy.
 
-use weft_base::ShellCommand;
+use weft_base::{ShellCommand, counted};
 use weft_catalog::ReadTrace;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::mesh::CONNECT_PROXY;
 use weft_catalog::mesh::registration::ProxyRegistration;
 
 use super::{CallCase, terminating};
-use crate::counted_noun::counted;
 use crate::explanation::{ExplainStep, StepVerdict};
 use crate::facts::ClusterFacts;
 use crate::history;

@@ -2,14 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use weft_base::ShellCommand;
+use weft_base::{ShellCommand, counted};
 use weft_catalog::config_entry::form::same_name;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 use weft_mesh::{CHAIN_NOT_DESCRIBED, CHAIN_TOO_LARGE, ChainShare, ChainTarget};
 
 use super::chain_repair::{DeadTarget, repair, without_redirect};
 use super::{CallCase, terminating};
-use crate::counted_noun::counted;
 use crate::explanation::ExplainStep;
 use crate::instance_fault::{self, InstanceFault};
 use crate::presence::ServicePresence;

@@ -2,11 +2,10 @@
 //!
 //! Owns: the steps that differ for such a service, because it has no proxies.
 
-use weft_base::ShellCommand;
+use weft_base::{ShellCommand, counted};
 use weft_catalog::InstanceHealth;
 
 use super::CallCase;
-use crate::counted_noun::counted;
 use crate::explanation::ExplainStep;
 use crate::observed::ObservedFailure;
 use crate::remedy::on_node;

@@ -266,7 +266,7 @@ fn virtual_address(case: &CallCase<'_>) -> ExplainStep {
                 "{} has the name {destination} in the mesh. It also routes to {} outside the \
                  mesh, where no TLS and no intentions apply",
                 port.label,
-                crate::counted_noun::counted(port.outside_pods, "endpoint")
+                weft_base::counted(port.outside_pods, "endpoint")
             ));
         }
         return UPSTREAM.ok(match port.guards.as_slice() {

@@ -10,6 +10,7 @@ use std::time::Duration;
 use http::StatusCode;
 use parking_lot::Mutex;
 use serde_json::Value;
+use weft_base::saturating_millis;
 use weft_catalog::peering::exported_services;
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_cluster::{
@@ -22,7 +23,7 @@ use weft_proto::json::{JsonObject, JsonWriter};
 use weft_proto::v1::{Peering, PeeringStage};
 
 use super::peered_services::imported_services;
-use crate::request::blocking::{ReadFeatures, ReadResult, millis, read};
+use crate::request::blocking::{ReadFeatures, ReadResult, read};
 use crate::request::body::schemas;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
@@ -238,7 +239,7 @@ impl PeeringContent {
                 json.key("ExportedServices").strings(&self.exported);
                 let mut time = |name: &'static str, age: Option<Duration>| match age {
                     Some(age) => {
-                        let at = now.get().saturating_sub(millis(age));
+                        let at = now.get().saturating_sub(saturating_millis(age));
                         json.key(name).string(&rfc3339(UnixMillis(at)));
                     }
                     None => json.key(name).null(),

@@ -11,10 +11,11 @@ use http::StatusCode;
 use http::header::{HeaderName, HeaderValue};
 use rand::RngExt as _;
 use tokio::sync::mpsc;
+use weft_base::saturating_millis;
 use weft_cluster::{ReadConsistency, SnapshotSource, SnapshotStream};
 use weft_local::events::{encode, restore_notice};
 
-use crate::request::blocking::{KNOWN_LEADER, LAST_CONTACT, millis};
+use crate::request::blocking::{KNOWN_LEADER, LAST_CONTACT};
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::reply::ApiReply;
@@ -43,7 +44,10 @@ pub(crate) async fn save(call: ApiCall) -> Result<ApiReply, ApiError> {
             HeaderValue::from(index.max(1)),
         )
         .with(KNOWN_LEADER, known)
-        .with(LAST_CONTACT, HeaderValue::from(millis(last_contact))))
+        .with(
+            LAST_CONTACT,
+            HeaderValue::from(saturating_millis(last_contact)),
+        ))
 }
 
 /// Forwards the pieces while the client reads them. A snapshot keeps a whole state in memory, which must be released if

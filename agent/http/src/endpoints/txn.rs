@@ -7,6 +7,7 @@
 
 use http::StatusCode;
 use http::header::HeaderValue;
+use weft_base::saturating_millis;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::{ReadTrace, StateReader, TXN_OPS_MAX, mesh};
 use weft_config::definition::ServiceDefinition;
@@ -14,7 +15,7 @@ use weft_config::definition::service_parse::check_meta;
 use weft_proto::json::{DecodeError, JsonWriter, decode, txn};
 use weft_proto::v1::{self, KvVerb, stamped::Command, txn_op::Op, txn_result};
 
-use crate::request::blocking::{KNOWN_LEADER, LAST_CONTACT, millis};
+use crate::request::blocking::{KNOWN_LEADER, LAST_CONTACT};
 use crate::request::body::{mesh_fields, schemas};
 use crate::request::call::ApiCall;
 use crate::request::error::{ApiError, WEFT_REASON};
@@ -227,7 +228,10 @@ async fn read_only(call: &ApiCall, ops: &[v1::TxnOp]) -> Result<ApiReply, ApiErr
     }
     Ok(reply
         .with(KNOWN_LEADER, HeaderValue::from_static(known))
-        .with(LAST_CONTACT, HeaderValue::from(millis(meta.last_contact))))
+        .with(
+            LAST_CONTACT,
+            HeaderValue::from(saturating_millis(meta.last_contact)),
+        ))
 }
 
 /// Converts an outcome to a response, without the rows that the caller may not read.

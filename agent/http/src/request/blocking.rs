@@ -14,6 +14,7 @@ use bytes::Bytes;
 use http::header::{AGE, HeaderName, HeaderValue};
 use rand::RngExt as _;
 use tokio::time::Sleep;
+use weft_base::saturating_millis;
 use weft_catalog::{CatalogState, ReadTrace, StateReader, TopicSet, TopicWatch, WatchHub};
 use weft_cluster::{ReadConsistency, StateFreshness};
 
@@ -389,7 +390,7 @@ impl ReadFreshness {
             "false"
         };
         headers.insert(KNOWN_LEADER, HeaderValue::from_static(known));
-        let last_contact = match millis(self.meta.last_contact) {
+        let last_contact = match saturating_millis(self.meta.last_contact) {
             // Always at a leader; saves an allocation.
             0 => HeaderValue::from_static("0"),
             millis => HeaderValue::from(millis),
@@ -413,10 +414,6 @@ impl ReadFreshness {
         }
         reply
     }
-}
-
-pub(crate) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// State of a blocking query while it waits.
@@ -570,7 +567,10 @@ impl HttpApi {
             requested
         }
         .min(max);
-        let jitter = self.rng.lock().random_range(0..=millis(wait) / 16);
+        let jitter = self
+            .rng
+            .lock()
+            .random_range(0..=saturating_millis(wait) / 16);
         (wait + Duration::from_millis(jitter)).min(max)
     }
 }

@@ -6,6 +6,8 @@
 
 use std::borrow::Cow;
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+
 /// Maximum number of parameters of a request; users need only a fraction of it.
 pub(crate) const PARAMETERS_MAX: usize = 512;
 
@@ -101,17 +103,13 @@ fn unescape(text: &str) -> Option<String> {
 /// Escapes all characters except RFC 3986's unreserved ones, and slashes if `path` is set.
 #[must_use]
 pub fn percent_encode(text: &str, path: bool) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'A'..=b'Z' | b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => {
-                out.push(char::from(byte))
-            }
-            b'/' if path => out.push('/'),
-            _ => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+        .remove(b'-')
+        .remove(b'.')
+        .remove(b'_')
+        .remove(b'~');
+    const ESCAPED_IN_PATH: &AsciiSet = &ESCAPED.remove(b'/');
+    utf8_percent_encode(text, if path { ESCAPED_IN_PATH } else { ESCAPED }).to_string()
 }
 
 /// Decodes `%xx` once. Returns `None` if an escape is broken.

@@ -9,7 +9,6 @@ use std::net::IpAddr;
 use http::header::ORIGIN;
 use http::request::Parts;
 use http::{Method, StatusCode};
-use weft_config::address_template::contains;
 
 use super::error::ApiError;
 use super::namespace::RequestedNamespace;
@@ -68,7 +67,7 @@ impl HttpApi {
         };
         // An IPv4 client of an IPv6 listener has an address of the form `::ffff:a.b.c.d`.
         let client = client.to_canonical();
-        if networks.iter().any(|network| contains(*network, client)) {
+        if networks.iter().any(|network| network.contains(&client)) {
             return Ok(());
         }
         let text = "Access is restricted";

@@ -86,7 +86,7 @@ async fn only_the_named_networks_may_write() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("http.sock");
     let world = World::with(|config| {
-        config.allow_write_from = vec![([10, 0, 0, 0].into(), 8)];
+        config.allow_write_from = vec!["10.0.0.0/8".parse().unwrap()];
         config.addresses.push(ListenAddress::Unix {
             path: path.clone(),
             mode: None,
@@ -120,7 +120,7 @@ async fn only_the_named_networks_may_write() {
     assert_eq!(world.get("/v1/kv/a").await.status, 200);
     world.stop().await;
     let open = World::with(|config| {
-        config.allow_write_from = vec![([127, 0, 0, 0].into(), 8)];
+        config.allow_write_from = vec!["127.0.0.0/8".parse().unwrap()];
     })
     .await;
     assert_eq!(open.ask("PUT /v1/kv/a", "x").await.text(), "true");

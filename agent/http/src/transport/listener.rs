@@ -4,7 +4,6 @@
 //! Never: limits or serves a connection; [`super::serve`] does.
 
 use std::net::SocketAddr;
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -50,7 +49,9 @@ impl HttpListener {
                 socket.set_nonblocking(true)?;
                 Self::Unix(UnixListener::from_std(socket)?)
             }
-            ListenAddress::Unix { path, mode } => Self::Unix(bind_unix(path, *mode).await?),
+            ListenAddress::Unix { path, mode } => {
+                Self::Unix(platform::bind_unix_listener(path, *mode).await?)
+            }
         })
     }
 
@@ -98,29 +99,6 @@ fn bind_tcp(address: SocketAddr) -> std::io::Result<TcpListener> {
     tune(&SockRef::from(&socket))?;
     socket.bind(address)?;
     socket.listen(BACKLOG)
-}
-
-/// Binds a unix socket. An existing socket file is replaced only if it refuses connections.
-async fn bind_unix(path: &Path, mode: Option<u32>) -> std::io::Result<UnixListener> {
-    let listener = match UnixListener::bind(path) {
-        Err(error) if error.kind() == std::io::ErrorKind::AddrInUse => {
-            let answered = tokio::net::UnixStream::connect(path).await;
-            let is_socket = platform::is_socket(&std::fs::symlink_metadata(path)?);
-            if !is_socket
-                || !answered
-                    .is_err_and(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
-            {
-                return Err(error);
-            }
-            std::fs::remove_file(path)?;
-            UnixListener::bind(path)?
-        }
-        other => other?,
-    };
-    if let Some(mode) = mode {
-        platform::set_mode(path, mode)?;
-    }
-    Ok(listener)
 }
 
 /// Sets the options of TCP connections on their listener, from which they inherit them.

@@ -6,6 +6,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::{HeaderValue, Uri};
+use percent_encoding::percent_decode_str;
 
 /// Replaces the password in a URL, because check output is visible in the catalog.
 pub(super) fn without_password(url: &str) -> String {
@@ -83,27 +84,13 @@ fn escaped(text: &str) -> String {
 pub(super) fn credentials(uri: &Uri) -> Option<HeaderValue> {
     let (credentials, _) = uri.authority()?.as_str().rsplit_once('@')?;
     let (user, password) = credentials.split_once(':').unwrap_or((credentials, ""));
-    let pair = [&unescaped(user)[..], b":", &unescaped(password)].concat();
+    let pair: Vec<u8> = percent_decode_str(user)
+        .chain([b':'])
+        .chain(percent_decode_str(password))
+        .collect();
     let mut value = HeaderValue::from_str(&format!("Basic {}", STANDARD.encode(pair))).ok()?;
     value.set_sensitive(true);
     Some(value)
-}
-
-fn unescaped(text: &str) -> Vec<u8> {
-    let mut rest = text.as_bytes();
-    let mut bytes = Vec::with_capacity(rest.len());
-    while let [first, after @ ..] = rest {
-        let mut octet = [0];
-        let escaped = rest.get(1..3).filter(|_| *first == b'%');
-        if escaped.is_some_and(|digits| hex::decode_to_slice(digits, &mut octet).is_ok()) {
-            bytes.push(octet[0]);
-            rest = &rest[3..];
-        } else {
-            bytes.push(*first);
-            rest = after;
-        }
-    }
-    bytes
 }
 
 #[cfg(test)]

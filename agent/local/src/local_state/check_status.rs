@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
+use weft_base::saturating_millis;
 use weft_config::definition::{AliasCheck, CheckDefinition, CheckStatus};
 use weft_proto::ids::UnixMillis;
 
@@ -131,7 +132,12 @@ impl LocalStateInner {
         let before = table.checks.get(id).map(|entry| entry.status);
         let ttl = table.report_ttl(id, status, output.clone(), now, due)?;
         log_status_change(&table, id, before);
-        let expires = UnixMillis(self.clock.wall().get().saturating_add(millis(ttl)));
+        let expires = UnixMillis(
+            self.clock
+                .wall()
+                .get()
+                .saturating_add(saturating_millis(ttl)),
+        );
         let saved = self.save(SavedObjectKind::State, id, || {
             state_object(id, status, &output, expires)
         });
@@ -246,8 +252,4 @@ fn log_status_change(table: &LocalTable, id: &str, before: Option<CheckStatus>) 
         let service = &entry.definition.service_id;
         tracing::info!(check.id = %id, service.id = %service, check.before = %before, check.status = %after, "check changed status");
     }
-}
-
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use serde_json::json;
+use weft_base::saturating_millis;
 use weft_catalog::config_entry::Kind;
 use weft_catalog::config_entry::routing::{HeaderMatch, HttpMatch, QueryMatch};
 use weft_catalog::mesh::CONNECT_PROXY;
@@ -189,7 +190,7 @@ pub fn summarize_chain(reader: StateReader<'_>, service: &str, datacenter: &str)
             shares: splits
                 .map(|split| share(split.weight, split.branch))
                 .collect(),
-            timeout_millis: u64::try_from(route.timeout.as_millis()).unwrap_or(u64::MAX),
+            timeout_millis: saturating_millis(route.timeout),
         }
     });
     let mut routes: Vec<ChainRoute> = routes.collect();

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use weft_base::saturating_millis;
 use weft_proto::clock::Clock;
 
 use super::leaf::{BACKOFF_MAX, LEAVES_MAX, LeafError};
@@ -74,6 +75,6 @@ impl LeafRefusals {
 }
 
 fn offset_millis(clock: &dyn Clock) -> u64 {
-    let monotonic = u64::try_from(clock.monotonic().as_millis()).unwrap_or(u64::MAX);
+    let monotonic = saturating_millis(clock.monotonic());
     clock.wall().get().saturating_sub(monotonic)
 }

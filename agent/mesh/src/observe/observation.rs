@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
+use weft_base::saturating_millis;
 use weft_catalog::mesh::is_of_nomad;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
@@ -125,7 +126,7 @@ impl NodeMesh {
         let now = clock.monotonic();
         let server_now = server.at(now);
         let runtime = self.runtime_info(now);
-        let uptime = u64::try_from(runtime.uptime.as_millis()).unwrap_or(u64::MAX);
+        let uptime = saturating_millis(runtime.uptime);
         let started = server_now.saturating_sub(uptime);
         let observed = &self.state.observed;
         let mesh_started = self.state.control.started_at.get().copied();

@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use weft_base::saturating_millis;
+
 /// Difference from which a clock is corrected. Traffic that was reported by the old one has to be reported again.
 const CORRECTION_MIN_MILLIS: u64 = 2_000;
 
@@ -19,14 +21,14 @@ impl ServerClock {
     #[must_use]
     pub fn new(server_time_millis: u64, now: Duration) -> Self {
         Self {
-            origin_millis: server_time_millis.saturating_sub(millis(now)),
+            origin_millis: server_time_millis.saturating_sub(saturating_millis(now)),
         }
     }
 
     /// Unix time in milliseconds at `time` of the agent's monotonic clock.
     #[must_use]
     pub fn at(self, time: Duration) -> u64 {
-        self.origin_millis.saturating_add(millis(time))
+        self.origin_millis.saturating_add(saturating_millis(time))
     }
 
     /// Whether this clock is slow by seconds, as `other` shows. A clock that is ahead of `other` may be right: the other
@@ -35,10 +37,6 @@ impl ServerClock {
     pub const fn is_behind(self, other: Self) -> bool {
         other.origin_millis.saturating_sub(self.origin_millis) >= CORRECTION_MIN_MILLIS
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -12,7 +12,7 @@ use socket2::SockRef;
 use tokio::io::Interest;
 pub use tokio::io::unix::AsyncFd;
 
-use super::is_socket;
+use super::{is_socket, set_mode};
 
 /// Registers a descriptor with the runtime's poller.
 #[expect(
@@ -46,4 +46,30 @@ pub fn remove_socket(path: &Path) -> io::Result<()> {
         ));
     }
     std::fs::remove_file(path)
+}
+
+/// Binds a unix socket, and sets its file mode if `mode` is given.
+///
+/// A socket file left behind by an earlier process is replaced. Other files, and sockets that accept connections, are kept.
+pub async fn bind_unix_listener(
+    path: &Path,
+    mode: Option<u32>,
+) -> io::Result<tokio::net::UnixListener> {
+    let listener = match tokio::net::UnixListener::bind(path) {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
+            let connection = tokio::net::UnixStream::connect(path).await;
+            let is_stale = is_socket(&std::fs::symlink_metadata(path)?)
+                && connection.is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
+            if !is_stale {
+                return Err(error);
+            }
+            std::fs::remove_file(path)?;
+            tokio::net::UnixListener::bind(path)?
+        }
+        other => other?,
+    };
+    if let Some(mode) = mode {
+        set_mode(path, mode)?;
+    }
+    Ok(listener)
 }

@@ -12,6 +12,7 @@ use http::{Method, StatusCode};
 use prost::Message as _;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use weft_base::saturating_millis;
 use weft_config::stderr::note;
 use weft_proto::clock::{Clock as _, SystemClock};
 use weft_proto::migration::{AGENT_CHECK, MIRRORED_AGENT_CHECK};
@@ -288,17 +289,16 @@ async fn check_names(consul: &AgentHttpClient, listing: &KeyListing) -> CliResul
 }
 
 fn sessions_and_locks(sessions: &[ListedSession], listing: &KeyListing) -> v1::MigrationHandover {
-    let millis = |span: Duration| u64::try_from(span.as_millis()).unwrap_or(u64::MAX);
     let for_weft = |session: &ListedSession| {
         let checks = session.checks.iter().chain(&session.node_checks);
         v1::Session {
             id: session.id.clone(),
             name: session.name.clone(),
             node: session.node.clone(),
-            lock_delay_millis: millis(session.lock_delay()),
+            lock_delay_millis: saturating_millis(session.lock_delay()),
             behavior: session.behavior.clone(),
             ttl: session.ttl.clone(),
-            ttl_millis: weft_proto::duration::parse(&session.ttl).map_or(0, millis),
+            ttl_millis: weft_proto::duration::parse(&session.ttl).map_or(0, saturating_millis),
             node_checks: checks
                 .map(|id| {
                     if id == MIRRORED_AGENT_CHECK {
@@ -327,7 +327,7 @@ fn sessions_and_locks(sessions: &[ListedSession], listing: &KeyListing) -> v1::M
                 ..v1::KvEntry::default()
             })
             .collect(),
-        lock_delay_millis: millis(
+        lock_delay_millis: saturating_millis(
             sessions
                 .iter()
                 .map(ListedSession::lock_delay)

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use serde_json::Value as Json;
+use weft_base::saturating_millis;
 
 use super::logged_value::{HIDDEN, LoggedAddress, LoggedValue, ValuePlace};
 use super::repeated_text::{RepeatedTexts, TextBlocks};
@@ -424,9 +425,7 @@ impl LogOperator {
         let address = |address: Option<&'a dyn LoggedAddress>| {
             address.map_or(LoggedValue::None, LoggedValue::Address)
         };
-        let millis = |time: Duration| {
-            LoggedValue::Number(u64::try_from(time.as_millis()).unwrap_or(u64::MAX))
-        };
+        let millis = |time: Duration| LoggedValue::Number(saturating_millis(time));
         let has_answer = record.status != 0;
         match self {
             Self::Start => LoggedValue::Time(record.began),

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use weft_base::saturating_millis;
 use weft_catalog::intention::IntentionDecision;
 use weft_proto::ids::UnixMillis;
 
@@ -353,7 +354,7 @@ impl ShardRecorder {
     }
 
     fn before(&self, took: Duration) -> UnixMillis {
-        let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+        let millis = saturating_millis(took);
         UnixMillis(self.context.clock.wall().get().saturating_sub(millis))
     }
 }

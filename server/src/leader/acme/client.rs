@@ -10,12 +10,13 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use http::header::{DATE, RETRY_AFTER};
+use http::header::RETRY_AFTER;
 use http::uri::Scheme;
 use http::{HeaderMap, Request, Response, StatusCode};
 use http_body_util::BodyExt as _;
 use instant_acme::{BodyWrapper, BytesResponse, Error, HttpClient};
 use parking_lot::Mutex;
+use weft_outbound::retry_after;
 use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 
@@ -146,17 +147,7 @@ impl HttpClient for DirectoryClient {
 
 /// `Retry-After` as seconds or as a date (RFC 9110 §10.2.3), limited to [`RETRY_AFTER_MAX`].
 fn parse_retry_after(headers: &HeaderMap, now: UnixMillis) -> Option<Duration> {
-    let text = headers.get(RETRY_AFTER)?.to_str().ok()?.trim();
-    let pause = if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
-        text.parse().map_or(Duration::MAX, Duration::from_secs)
-    } else {
-        // A date is compared with the authority's own clock, if the response has it.
-        let sent = headers.get(DATE).and_then(|date| date.to_str().ok());
-        let sent = sent.and_then(|date| httpdate::parse_http_date(date).ok());
-        let sent = sent.unwrap_or(UNIX_EPOCH + Duration::from_millis(now.get()));
-        let until = httpdate::parse_http_date(text).ok()?;
-        until.duration_since(sent).unwrap_or_default()
-    };
+    let pause = retry_after(headers, UNIX_EPOCH + Duration::from_millis(now.get()))?;
     Some(pause.min(RETRY_AFTER_MAX))
 }
 
@@ -164,6 +155,7 @@ fn parse_retry_after(headers: &HeaderMap, now: UnixMillis) -> Option<Duration> {
 mod tests {
     use std::sync::atomic::{AtomicUsize, Ordering};
 
+    use http::header::DATE;
     use weft_proto::clock::SystemClock;
 
     use super::*;

@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use weft_base::saturating_millis;
 use weft_catalog::config_entry::ParsedConfigEntry;
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
@@ -110,7 +111,7 @@ impl<'a> CertificateRecord<'a> {
 
     fn after_pause(&self, failures: u32, requested: Option<Duration>) -> u64 {
         let pause = schedule::pause(failures).max(requested.unwrap_or_default());
-        let pause = u64::try_from(pause.as_millis()).unwrap_or(u64::MAX);
+        let pause = saturating_millis(pause);
         self.now().saturating_add(pause)
     }
 }

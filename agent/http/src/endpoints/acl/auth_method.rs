@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
+use weft_base::saturating_millis;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_proto::duration;
@@ -44,7 +45,7 @@ impl RequestedMethod {
             r#type: object.text("Type")?,
             display_name: object.text("DisplayName")?,
             description: object.text("Description")?,
-            max_token_ttl_millis: u64::try_from(max_token_ttl.as_millis()).unwrap_or(u64::MAX),
+            max_token_ttl_millis: saturating_millis(max_token_ttl),
             token_locality: object.text("TokenLocality")?,
             token_name_format: object.text("TokenNameFormat")?,
             ..v1::AclAuthMethod::default()

@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use weft_base::Backoff;
+use weft_base::{Backoff, saturating_millis};
 use weft_catalog::config_entry::Kind;
 use weft_catalog::mesh::is_wildcard;
 use weft_catalog::{ReadTrace, StateReader};
@@ -19,7 +19,6 @@ use crate::endpoints::ui::service_links::{
     LinkedProxy, registered_proxies, services_leading_to_any,
 };
 use crate::overload::waiting::BlockingQueryPermit;
-use crate::request::blocking::millis;
 use crate::request::call::ApiCall;
 use crate::request::error::ApiError;
 use crate::request::query::QueryString;
@@ -333,7 +332,7 @@ impl ProxyProgress {
         json.object(|json| {
             json.key("Result").raw(&result);
             json.key("Index").number(index);
-            json.key("AfterMillis").number(millis(waited));
+            json.key("AfterMillis").number(saturating_millis(waited));
             json.key("Proxies").object(|json| {
                 let current = self.concerned - self.behind.len();
                 json.key("Concerned").number(self.concerned as u64);

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use http::StatusCode;
+use weft_base::saturating_millis;
 use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::machine::{MACHINE_SERVICES_MAX, name_count};
 use weft_catalog::required_cluster_version;
@@ -58,7 +59,7 @@ pub(crate) async fn create(mut call: ApiCall) -> Result<ApiReply, ApiError> {
     authorize_services(&call, &allowed.services, &allowed.gateways)?;
     authorize_namespaces(&call, &allowed.read_namespaces).await?;
     let ttl = body.duration("TTL")?.unwrap_or(ttl_default);
-    let ttl_millis = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+    let ttl_millis = saturating_millis(ttl);
     if !(1_000..=ttl_millis_max).contains(&ttl_millis) {
         return Err(ApiError::bad_request(
             "join_token.ttl",

@@ -111,10 +111,7 @@ fn entry() -> impl Strategy<Value = Value> {
             json!({"Kind": "service-splitter", "Name": name,
                 "Splits": [{"Weight": weight, "Service": to}, {"Weight": 100 - weight, "Service": other}]})
         }),
-        4 => (service(), service(), prop::bool::ANY).prop_map(|(name, to, redirects)| match redirects {
-            true => json!({"Kind": "service-resolver", "Name": name, "Redirect": {"Service": to}}),
-            false => json!({"Kind": "service-resolver", "Name": name, "Failover": {"*": {"Service": to}}}),
-        }),
+        4 => (service(), service(), prop::bool::ANY).prop_map(|(name, to, redirects)| if redirects { json!({"Kind": "service-resolver", "Name": name, "Redirect": {"Service": to}}) } else { json!({"Kind": "service-resolver", "Name": name, "Failover": {"*": {"Service": to}}}) }),
         6 => (service_or_any(), service_or_any(), prop::bool::ANY, mode()).prop_map(|(name, from, allows, mode)| {
             let action = if allows { "allow" } else { "deny" };
             json!({"Kind": "service-intentions", "Name": name, "Meta": {"weft-mode": mode},

@@ -5,12 +5,12 @@
 
 use std::sync::Arc;
 
-use weft_catalog::acl::AclAccess;
+use weft_catalog::acl::{AclAccess, AclResource};
 use weft_catalog::config_entry::Kind;
 use weft_catalog::{ReadTrace, StateReader};
 use weft_cluster::{CatalogChange, ChangeQuery, ChangedKind};
 use weft_proto::json::JsonWriter;
-use weft_proto::service_name::{ServiceName, WILDCARD, is_default};
+use weft_proto::service_name::{WILDCARD, is_default};
 
 use super::{invalid, number, observer};
 use crate::auth::change_visibility::{is_change_readable, service_of};
