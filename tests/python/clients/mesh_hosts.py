@@ -7,7 +7,7 @@ import pathlib
 import sys
 import tempfile
 
-from ..harness import Agent, Api, Cluster, Program, Report, last_result, print_logs
+from ..harness import Agent, Api, Cluster, Program, Report, print_logs
 from ..harness.http import REQUEST_SECONDS_MAX
 from .backend import Backend
 
@@ -136,7 +136,7 @@ class Part:
         return self.stack.enter_context(Program(arguments, self.folder / f"{name}.log"))
 
     def soon(self, name, what, wanted):
-        self.report.check(name, last_result(what, wanted), wanted)
+        self.report.soon(name, what, wanted)
 
     def allowed_and_denied(self, agent, source, destination, call, answer, refusal=CLOSED):
         """An intention decides; what it allows works again when it is back."""

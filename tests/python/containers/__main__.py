@@ -23,6 +23,7 @@ from ..harness import (
     print_logs,
     until,
 )
+from ..harness.report import TextChecks
 from .figures import measure
 from .host import SERVER, DockerHost, packets
 
@@ -81,15 +82,9 @@ print(port.recv(99))
 """
 
 
-class Checks:
+class Checks(TextChecks):
     def __init__(self, host, report):
         self.host, self.report = host, report
-
-    def now(self, name, got, text):
-        self.report.check(name, text if text in str(got) else got, text)
-
-    def soon(self, name, probe, text):
-        self.now(name, last_result(probe, lambda got: text in str(got)), text)
 
     def calls(self):
         host = self.host

@@ -9,20 +9,11 @@ import subprocess
 import sys
 
 from ..harness import Program, until
+from ..harness.lan import NetworkNamespace, shell
 
 CLONE_NEWNET = 0x40000000
-BRIDGE = "lan"
 APPLICATION_PORT = 9000
 COMMAND_SECONDS_MAX = 60
-
-
-def shell(script, *prefix):
-    subprocess.run([*prefix, "sh", "-ec", script], check=True)
-
-
-def create_network(address):
-    """The network between the machines, in which the test itself has this address."""
-    shell(f"ip link add name {BRIDGE} type bridge; ip address add {address}/24 dev {BRIDGE}; ip link set {BRIDGE} up")
 
 
 def application(port, status=200, delay=0, body="yes"):
@@ -44,15 +35,9 @@ class Machine:
             "FAKETIME_DONT_FAKE_MONOTONIC": "1",
             "NO_FAKE_STAT": "1",
         }
-        holder = subprocess.Popen(["unshare", "--net", "sleep", "infinity"])
-        self.network = f"/proc/{holder.pid}/ns/net"
-        until(lambda: os.readlink(self.network) != os.readlink("/proc/self/ns/net"))
-        agent.prefix = ["nsenter", f"--net={self.network}"]
-        link = f"link{holder.pid}"
-        shell(
-            f"ip link add name {link} type veth peer name eth0 netns {holder.pid}; ip link set {link} master {BRIDGE} up"
-        )
-        shell(f"ip link set lo up; ip address add {self.address}/24 dev eth0; ip link set eth0 up", *agent.prefix)
+        namespace = NetworkNamespace(self.address)
+        self.network = namespace.path
+        agent.prefix = namespace.prefix
 
     def enter(self):
         """Moves the calling thread into the machine's network."""

@@ -20,9 +20,10 @@ from ..harness import (
     print_logs,
     until,
 )
+from ..harness.lan import create_lan
 from ..traffic.tools import peer
 from . import clients
-from .machine import APPLICATION_PORT, Machine, application, create_network
+from .machine import APPLICATION_PORT, Machine, application
 
 NETWORK = "10.53.0"
 HOST_NAME = "shop.example"
@@ -173,7 +174,7 @@ class Site:
     """`machines` by place and `clients` by path. It all ends with the namespaces of the test."""
 
     def __init__(self, folder):
-        create_network(f"{NETWORK}.254")
+        create_lan(f"{NETWORK}.254")
         places = {"s1": 1, "caller": 2, "callee": 3, "gateway": 4}
         # As in the packages, proxies and services outlast a restart of the agent.
         settings = {"proxy": {"in_process": False}, "leave_on_terminate": False}

@@ -3,6 +3,7 @@
 import time
 
 from ..harness import last_result
+from ..harness.report import TextChecks
 from .cluster import (
     APPLICATION,
     NODES,
@@ -43,15 +44,9 @@ def gateway_definition(kind, group):
     )
 
 
-class Journey:
+class Journey(TextChecks):
     def __init__(self, cluster, report):
         self.cluster, self.report = cluster, report
-
-    def now(self, name, got, text):
-        self.report.check(name, text if text in str(got) else got, text)
-
-    def soon(self, name, probe, text, seconds=None):
-        self.now(name, last_result(probe, lambda got: text in str(got), *filter(None, [seconds])), text)
 
     def install(self):
         cluster = self.cluster

@@ -5,17 +5,14 @@ import os
 import re
 import subprocess
 
-from ..harness import Api, Program, last_result, until
+from ..harness import Api, Program, until
+from ..harness.lan import NetworkNamespace, create_lan
 from ..harness.services import merged
 
 ROOT = "7d3b1c52-0a9e-4f61-8b27-5c6d4e3f2a10"
 ENVIRONMENT = {"PATH": os.environ["PATH"], "CONSUL_HTTP_TOKEN": ROOT}
 # The address of the test itself.
 GATEWAY = "10.77.0.1"
-
-
-def shell(text):
-    subprocess.run(["sh", "-ec", text], check=True)
 
 
 class Machine:
@@ -25,13 +22,7 @@ class Machine:
         self.folder.mkdir()
         self.api = Api(address, ROOT)
         self.agent = None
-        holder = subprocess.Popen(["unshare", "--net", "sh", "-c", "echo; exec sleep infinity"], stdout=subprocess.PIPE)
-        holder.stdout.readline()
-        self.enter = ["nsenter", f"--net=/proc/{holder.pid}/ns/net"]
-        shell(f"ip link add {name} type veth peer name eth0 netns {holder.pid}; ip link set {name} master lan up")
-        self.run(
-            "sh", "-ec", f"ip link set lo up; ip address add {address}/24 dev eth0; ip link set eth0 up"
-        ).check_returncode()
+        self.enter = NetworkNamespace(address).prefix
 
     def run(self, *command):
         return subprocess.run(
@@ -71,10 +62,9 @@ class Site:
 
     def __init__(self, folder, weft, consul, checker, report):
         self.folder, self.weft, self.consul, self.checker, self.check = folder, weft, consul, checker, report.check
+        self.soon = report.soon
         self.count = 0
-        shell(
-            f"ip link add lan address 02:00:00:00:00:01 type bridge; ip address add {GATEWAY}/24 dev lan; ip link set lan up"
-        )
+        create_lan(GATEWAY)
         for words in ["ca", "create"], ["cert", "create", "-server"]:
             subprocess.run([consul, "tls", *words], cwd=folder, check=True, stdout=subprocess.DEVNULL)
         self.gossip_key = self.new_gossip_key()
@@ -153,9 +143,6 @@ class Site:
         is_right = result.returncode == code and re.search(pattern, result.stdout)
         self.check(name, (code, pattern) if is_right else (result.returncode, result.stdout), (code, pattern))
         return result.stdout
-
-    def soon(self, name, probe, wanted):
-        self.check(name, last_result(probe, wanted), wanted)
 
 
 def new_token(server, name, rules):
