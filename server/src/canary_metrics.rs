@@ -1,4 +1,4 @@
-//! Metrics of canaries, which the leader sets.
+//! Metrics for canary rollouts, updated by the leader.
 
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -7,7 +7,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 use weft_catalog::canary::{CanaryEntry, CanaryState};
 
-/// Handles of the metrics of canaries.
+/// Metrics for canary rollouts.
 #[derive(Default)]
 pub(crate) struct CanaryMetrics {
     running: Gauge,
@@ -20,7 +20,7 @@ struct CanaryResultLabel {
 }
 
 impl CanaryMetrics {
-    /// Adds the metrics to `registry`. Call it once.
+    /// Adds the metrics to `registry`. Must be called only once.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_canary_running",
@@ -34,7 +34,7 @@ impl CanaryMetrics {
         );
     }
 
-    /// Clears what only the leader reports.
+    /// Resets the metrics that only the leader reports.
     pub(crate) fn no_longer_leader(&self) {
         self.running.set(0);
     }
@@ -43,7 +43,7 @@ impl CanaryMetrics {
         self.running.set(canaries);
     }
 
-    /// Counts a canary that has ended.
+    /// Counts a finished canary rollout.
     pub(crate) fn count_end(&self, canary: &CanaryEntry) {
         let state = canary.canary_state();
         let result = state.map_or("other", CanaryState::as_str);

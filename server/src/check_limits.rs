@@ -1,31 +1,31 @@
-//! Limits for the health checks that one write changes.
+//! Limits on the health checks that a single write may change.
 //!
-//! Each check in the catalog has a copy of the name of its node, and of the name and tags of its service. Without a limit, a
-//! write of 1 MiB with many tags and many checks would need more memory than any server has, and again after each restart.
+//! Each check in the catalog stores a copy of its node's name and of its service's name and tags. Without a limit, a 1
+//! MiB write with many tags and checks could exhaust a server's memory, and would do so again on every restart.
 //!
-//! Owns: an estimate from the state before the write. Writes in flight do not count.
-//! Never: runs when a command is applied, because the logs of older versions must keep their results.
+//! The estimate uses the state before the write and ignores writes in flight. The limits are not enforced when a
+//! command is applied, because logs written by older versions must replay with the same results.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use weft_catalog::{CatalogState, ReadTrace};
 use weft_proto::v1::{self, CatalogVerb, stamped::Command, txn_op::Op};
 
-/// Maximum number of checks in a registration, and of one instance. Each change of a check visits all others of the
+/// Maximum number of checks per registration and per instance. Updating a check iterates over all checks of its
 /// instance.
 const CHECKS_MAX: usize = 1_024;
 /// Maximum memory for the names and tags that one write copies to checks.
 const COPIED_BYTES_MAX: usize = 16 << 20;
 
-/// What a command writes of one instance, or of the node itself.
+/// The services and checks that a command writes for one instance, or for the node itself.
 #[derive(Default)]
 struct InstanceWrite<'a> {
-    /// A transaction can write an instance several times.
+    /// All versions of the service in the command. A transaction can write an instance several times.
     services: Vec<&'a v1::Service>,
     checks: Vec<&'a v1::Check>,
 }
 
-/// By node and id of the instance, in lower case. The id is empty for the checks of the node.
+/// Writes keyed by lowercase node name and instance id. The id is empty for node-level checks.
 #[derive(Default)]
 struct InstanceWrites<'a>(BTreeMap<(String, String), InstanceWrite<'a>>);
 
@@ -73,9 +73,7 @@ impl<'a> InstanceWrites<'a> {
     }
 }
 
-/// Checks a command before the leader proposes it.
-///
-/// Errors: what is too large, and what to do.
+/// Validates a command before the leader proposes it. The error message describes the exceeded limit and the remedy.
 pub(crate) fn check_limits(state: &CatalogState, command: &Command) -> Result<(), String> {
     if let Command::Register(register) = command {
         let count = register.checks.len();
@@ -84,7 +82,7 @@ pub(crate) fn check_limits(state: &CatalogState, command: &Command) -> Result<()
                 "the registration has {count} checks; at most {CHECKS_MAX} are allowed: send several requests"
             ));
         }
-        // Before the name is copied for each check below.
+        // Check the size first, because the node name is copied for each check below.
         let node_bytes = register.node.as_ref().map_or(0, |node| node.name.len());
         check_copied(count * node_bytes)?;
     }
@@ -108,7 +106,8 @@ pub(crate) fn check_limits(state: &CatalogState, command: &Command) -> Result<()
     check_copied(copied)
 }
 
-/// An instance that has more checks from an older version can still update them.
+/// Enforces the per-instance check limit. An instance that exceeded the limit under an older version can still update
+/// its existing checks.
 fn check_count(
     instance: &str,
     stored: &[&v1::Check],
@@ -141,7 +140,7 @@ fn check_copied(bytes: usize) -> Result<(), String> {
     Ok(())
 }
 
-/// Memory of what one check copies from its service.
+/// Returns the number of bytes that each check copies from its service.
 fn copy_bytes(service: &v1::Service) -> usize {
     let tags = service
         .tags
@@ -163,7 +162,8 @@ mod tests {
     use super::*;
     use crate::fuzz_checks::states::{apply, newest_catalog};
 
-    /// `web` with tags of 1,000 bytes each, if `tags` is set, and these checks of it.
+    /// Builds a registration of `web` with the given checks. If `tags` is set, includes the service with that many
+    /// 1,000-byte tags.
     fn web(tags: Option<usize>, checks: Range<usize>) -> v1::Register {
         let checks = checks.map(|number| v1::Check {
             node: "N1".into(),
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_count_once_for_each_check_in_whichever_order_they_are_written() {
+    fn tag_size_is_counted_per_check_regardless_of_write_order() {
         let empty = newest_catalog();
         assert_eq!(refusal(&empty, web(Some(500), 0..30)), "");
         assert!(refusal(&empty, web(Some(500), 0..40)).contains("needs 20 MiB"));
@@ -208,13 +208,13 @@ mod tests {
         assert_eq!(refusal(&with_tags, web(Some(1), 0..40)), "");
         let with_checks = catalog_with(web(Some(1), 0..40));
         assert!(refusal(&with_checks, web(Some(500), 0..0)).contains("needs 20 MiB"));
-        // Nothing is copied if the tags stay.
+        // Nothing is copied if the tags are unchanged.
         let with_both = catalog_with(web(Some(500), 0..40));
         assert_eq!(refusal(&with_both, web(Some(500), 0..1)), "");
     }
 
     #[test]
-    fn the_operations_of_a_transaction_are_added_up() {
+    fn limit_applies_to_sum_of_transaction_operations() {
         for (verb, is_accepted) in [(CatalogVerb::Set, false), (CatalogVerb::Delete, true)] {
             let register = web(Some(500), 0..40);
             let service = Op::Service(v1::ServiceOp {
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_above_the_limit_keeps_its_checks_and_gets_no_new_one() {
+    fn instance_over_limit_can_update_but_not_add_checks() {
         let empty = newest_catalog();
         assert_eq!(refusal(&empty, web(Some(1), 0..1_024)), "");
         assert!(refusal(&empty, web(Some(1), 0..1_025)).contains("has 1025 checks"));

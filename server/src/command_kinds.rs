@@ -1,14 +1,13 @@
-//! Kinds of commands that get special treatment when they are proposed.
+//! Classifies commands that need special treatment when they are proposed.
 //!
-//! Owns: which commands only the leader may propose, which are accepted although the disk is nearly full, and which are
-//! accepted although too many writes are in flight.
-//! Never: checks a command's content.
+//! Defines which commands only the leader may propose, and which are still accepted when the disk is nearly full or too
+//! many writes are in flight. It does not validate commands.
 
 use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 use weft_raft::ProposalPriority;
 
-/// Whether only the leader itself proposes such commands.
+/// Returns `true` if only the leader itself may propose the command.
 pub(crate) fn is_leader_only(command: &Command) -> bool {
     use v1::acl_command::Op;
     match command {
@@ -30,8 +29,8 @@ pub(crate) fn is_leader_only(command: &Command) -> bool {
     }
 }
 
-/// Whether the command frees space. Such commands are accepted while the disk is nearly full, so that an operator can
-/// recover.
+/// Returns `true` if the command frees space. Such commands are accepted while the disk is nearly full, so that an
+/// operator can recover.
 pub(crate) fn frees_space(command: &Command) -> bool {
     use v1::KvVerb;
     use v1::acl_command::Op;
@@ -49,12 +48,12 @@ pub(crate) fn frees_space(command: &Command) -> bool {
             kv.verb(),
             KvVerb::Delete | KvVerb::DeleteCas | KvVerb::DeleteTree
         ),
-        // A copy of keys may have filled the disk while requests are paused.
+        // Resuming must remain possible, because copying keys may fill the disk while a migration has paused requests.
         Command::Migration(migration) => matches!(
             migration.step,
             Some(Step::Resume(_) | Step::ResumeIfOverdue(_))
         ),
-        // Certificates must be renewed and revoked even then.
+        // Certificates must be renewed and revoked even when the disk is nearly full.
         Command::Machine(machine) => is_leader_duty(machine),
         Command::ConfigEntry(entry) => deletes(entry),
         Command::ConfigEntries(batch) => batch.changes.iter().all(deletes),
@@ -96,8 +95,8 @@ fn deletes(entry: &v1::ConfigEntryCommand) -> bool {
     )
 }
 
-/// Priority while too many writes are in flight. Otherwise a flood of writes to keys could make healthy services
-/// critical, and end sessions whose holders renew them in time.
+/// Returns the command's priority when too many writes are in flight. Without priorities, a flood of KV writes could
+/// mark healthy services critical and expire sessions that are renewed on time.
 pub(crate) fn priority(command: &Command) -> ProposalPriority {
     match command {
         Command::Register(_) | Command::Deregister(_) => ProposalPriority::Health,
@@ -108,7 +107,8 @@ pub(crate) fn priority(command: &Command) -> ProposalPriority {
     }
 }
 
-/// Monitors of services without an agent report the results of many checks in one transaction, without keys.
+/// Returns `true` if the transaction contains a KV operation. Monitors of agentless services report check results in
+/// transactions without KV operations.
 fn uses_keys(txn: &v1::Txn) -> bool {
     let mut ops = txn.ops.iter().filter_map(|op| op.op.as_ref());
     ops.any(|op| matches!(op, v1::txn_op::Op::Kv(_)))
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_leader_creates_the_first_tokens_and_deletes_expired_ones() {
+    fn acl_initialization_and_token_expiry_are_leader_only() {
         let is_refused = |op| {
             is_leader_only(&Command::Acl(v1::AclCommand {
                 secret: Default::default(),
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn transactions_with_keys_are_ordinary() {
+    fn transaction_with_kv_operations_has_ordinary_priority() {
         let check = || v1::txn_op::Op::Check(v1::CheckOp::default());
         let key = || v1::txn_op::Op::Kv(v1::KvCommand::default());
         let priority = |ops: Vec<v1::txn_op::Op>| {

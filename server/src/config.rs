@@ -1,7 +1,6 @@
 //! Settings of the server role.
 //!
-//! Owns: plain values, already validated by the agent's configuration.
-//! Never: parses user input or sets defaults.
+//! These are plain values. The agent's configuration has already parsed and validated them and applied the defaults.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -16,7 +15,8 @@ use weft_proto::v1;
 
 use crate::subscribe::SubscribeLimits;
 
-/// Default of `failure_grace`. Gossip needs at least 2.1 s itself, so a member that was away for 5 s has time to announce its return.
+/// Default of `failure_grace`. Gossip takes at least 2.1 s to detect a failure, so a member that was unreachable for 5
+/// s still has time to announce its return.
 pub const FAILURE_GRACE: Duration = Duration::from_millis(4_500);
 
 /// Storage of the Raft log (`raft_logstore.backend`).
@@ -26,16 +26,16 @@ pub enum RaftLogBackend {
     Wal,
     /// sled, with an additional fdatasync per flush.
     Sled,
-    /// Memory only: `-dev`.
+    /// In-memory log, used by `-dev`.
     Memory,
 }
 
-/// How this server gets its first Raft membership.
+/// Determines how this server obtains its initial Raft membership.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BootstrapMode {
-    /// Wait to be added to a cluster that exists.
+    /// Wait to be added to an existing cluster.
     Join,
-    /// This server alone is the first member (`-bootstrap`, `-dev`).
+    /// Form a new cluster with this server as the only member (`-bootstrap`, `-dev`).
     Alone,
     /// The first `n` servers that find each other form the cluster (`-bootstrap-expect`).
     Expect(usize),
@@ -46,19 +46,20 @@ pub enum BootstrapMode {
 pub struct ServerAclConfig {
     /// Whether tokens are checked (`acl.enabled`).
     pub enabled: bool,
-    /// What applies if no rule matches.
+    /// Defaults that apply if no ACL rule matches.
     pub defaults: AclDefaults,
     /// Secret of a management token that each new leader creates if it does not exist
     /// (`acl.tokens.initial_management`).
     pub initial_management: Option<Secret<String>>,
     /// Tokens that the leader creates in a cluster without ACL data (`acl.initial_tokens`).
     pub initial_tokens: Vec<v1::AclToken>,
-    /// Whether the secrets of tokens are stored (`acl.readable_secrets`). `None`: only if the cluster is new, or stores them already.
+    /// Whether token secrets are stored (`acl.readable_secrets`). If `None`, they are stored only if the cluster is new
+    /// or already stores them.
     pub readable_secrets: Option<bool>,
 }
 
 impl fmt::Debug for ServerAclConfig {
-    /// Without the hashes of secrets.
+    /// Formats the settings, omitting the token secret hashes.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ServerAclConfig")
             .field("enabled", &self.enabled)
@@ -74,11 +75,11 @@ impl fmt::Debug for ServerAclConfig {
 pub struct ServerConfig {
     /// Node name, unique in the datacenter.
     pub node_name: String,
-    /// Node id, UUID text.
+    /// Node id as a UUID string.
     pub node_id: String,
     /// Datacenter name.
     pub datacenter: String,
-    /// The datacenter that this one follows (`primary_datacenter`); `None`: this is the primary one.
+    /// Name of the primary datacenter (`primary_datacenter`), or `None` if this datacenter is the primary.
     pub primary_datacenter: Option<String>,
     /// Directory of all durable data; `None` keeps everything in memory.
     pub data_dir: Option<PathBuf>,
@@ -86,13 +87,14 @@ pub struct ServerConfig {
     pub rpc_bind: SocketAddr,
     /// RPC address advertised to other servers.
     pub rpc_advertise: SocketAddr,
-    /// Listen addresses of the peering port, which is the same on all servers; empty: none (`ports.grpc_tls`).
+    /// Listen addresses of the peering port (`ports.grpc_tls`), or empty if it is disabled. All servers use the same
+    /// port.
     pub peering: Vec<SocketAddr>,
     pub backend: RaftLogBackend,
-    /// How the first membership is formed.
+    /// Determines how the initial Raft membership is formed.
     pub bootstrap: BootstrapMode,
     /// Addresses to join (`-join`, `-retry-join`). [`BootstrapMode::Alone`] checks them for an existing cluster first.
-    /// `None` until they are known: those in a cloud are looked up while the agent runs.
+    /// `None` until resolved, because cloud addresses are discovered after startup.
     pub join: Arc<ArcSwapOption<Vec<String>>>,
     /// Interval at which the leader compares the states of all servers, if anything changed.
     pub compare_states_interval: Duration,
@@ -110,7 +112,7 @@ pub struct ServerConfig {
     pub lease_reads: bool,
     /// Time after which tombstones are removed.
     pub tombstone_ttl: Duration,
-    /// Maximum connections per remote address to the RPC port (`limits.rpc_max_conns_per_client`).
+    /// Maximum number of connections to the RPC port per remote address (`limits.rpc_max_conns_per_client`).
     pub rpc_max_conns_per_client: usize,
     /// Timeout for the TLS handshake and the first byte (`limits.rpc_handshake_timeout`).
     pub rpc_handshake_timeout: Duration,
@@ -118,22 +120,24 @@ pub struct ServerConfig {
     pub views: SubscribeLimits,
     /// Time before a caught-up learner becomes a voter (`autopilot.server_stabilization_time`).
     pub stabilization: Duration,
-    /// Silence after which a learner counts as lagging (`autopilot.last_contact_threshold`), times `raft_multiplier`
-    /// because heartbeats are scaled too.
+    /// Time without contact after which a learner is considered lagging (`autopilot.last_contact_threshold`).
+    /// Multiplied by `raft_multiplier`, like the heartbeat interval.
     pub last_contact_threshold: Duration,
     /// Maximum lag of a learner before it may vote, in log entries (`autopilot.max_trailing_logs`).
     pub max_trailing_logs: u64,
-    /// Minimum number of voters; failed servers are not removed below it (`autopilot.min_quorum`).
+    /// Minimum number of voters to retain when removing failed servers (`autopilot.min_quorum`).
     pub min_quorum: u32,
     /// Segment size of the write-ahead log in bytes (`raft_logstore.wal.segment_size_mb`).
     pub wal_segment_bytes: u64,
     /// Remove failed servers when the quorum allows it (`autopilot.cleanup_dead_servers`).
     pub cleanup_dead_servers: bool,
-    /// Time for which a member must count as failed in gossip before its node does in the catalog.
+    /// Time for which gossip must report a member as failed before its node is marked as failed in the catalog.
     pub failure_grace: Duration,
-    /// Time after the upgrade of the last server at which it is finalized (`autopilot.upgrade_finalize_after`).
+    /// Delay between upgrading the last server and automatically finalizing the upgrade
+    /// (`autopilot.upgrade_finalize_after`).
     pub upgrade_finalize_after: Duration,
-    /// Agents of an earlier cluster keep their views until a snapshot is restored (`autopilot.await_restore`).
+    /// Whether agents of a previous cluster keep their cached views until a snapshot is restored
+    /// (`autopilot.await_restore`).
     pub awaits_restore: bool,
     /// Access control.
     pub acl: ServerAclConfig,
@@ -143,7 +147,7 @@ pub struct ServerConfig {
     pub seed: u64,
 }
 
-/// An in-memory server that forms its own cluster, on ports chosen by the system.
+/// Returns the configuration of an in-memory, single-server cluster on ephemeral ports.
 #[cfg(test)]
 pub(crate) fn for_tests() -> ServerConfig {
     ServerConfig {
@@ -193,7 +197,7 @@ pub(crate) fn for_tests() -> ServerConfig {
     }
 }
 
-/// Access control that denies by default, with a management token that has this secret.
+/// Returns ACL settings with a default policy of deny and the given management token secret.
 #[cfg(test)]
 pub(crate) fn closed_for_tests(management: &str) -> ServerAclConfig {
     ServerAclConfig {

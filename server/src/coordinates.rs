@@ -1,8 +1,9 @@
 //! Collects network coordinates and writes them to the log in batches.
 //!
-//! Owns: the coordinates that wait to be written, the newest of each node, and their limit.
-//! Never: lets a report wait for the log; a lost coordinate is replaced by the node's next report.
-//! Source: Consul docs, "Network coordinates".
+//! A bounded buffer holds the newest coordinate of each node. Reports do not wait for the write: a lost coordinate is
+//! replaced by the node's next report.
+//!
+//! See the Consul docs, "Network coordinates".
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,21 +17,21 @@ use weft_proto::v1::stamped::Command;
 use crate::error::WriteFailure;
 use crate::server_core::ServerCore;
 
-/// Pause between two batches of a server.
+/// Interval between batch writes on each server.
 pub(crate) const BATCH_INTERVAL: Duration = Duration::from_secs(5);
 /// Maximum number of coordinates in one command.
 const BATCH_MAX: usize = 128;
-/// Maximum number of nodes with a waiting coordinate on one server.
+/// Maximum number of pending coordinates per server.
 pub(crate) const WAITING_MAX: usize = 640;
 
-/// Coordinates that wait to be written, by node.
+/// Coordinates waiting to be written, keyed by node.
 #[derive(Debug, Default)]
 pub(crate) struct PendingCoordinates {
     newest: Mutex<BTreeMap<String, v1::Coordinate>>,
 }
 
 impl PendingCoordinates {
-    /// Replaces the node's earlier coordinate. Returns `false` if the limit is reached.
+    /// Inserts or replaces the node's pending coordinate. Returns `false` if the buffer is full.
     fn put(&self, coordinate: v1::Coordinate) -> bool {
         let node = coordinate.node.to_ascii_lowercase();
         let mut newest = self.newest.lock();
@@ -41,7 +42,7 @@ impl PendingCoordinates {
         true
     }
 
-    /// Takes all waiting coordinates, in commands of at most [`BATCH_MAX`].
+    /// Drains the pending coordinates into batches of at most [`BATCH_MAX`].
     fn take(&self) -> Vec<v1::CoordinateBatch> {
         let all: Vec<_> = std::mem::take(&mut *self.newest.lock())
             .into_values()
@@ -54,9 +55,9 @@ impl PendingCoordinates {
     }
 }
 
-/// Accepts the coordinate of a node for the next batch, unless the node is unknown.
+/// Queues a node's coordinate for the next batch. Coordinates of unknown nodes are ignored.
 ///
-/// Errors: [`WriteFailure::Overloaded`] when too many coordinates wait already.
+/// Returns [`WriteFailure::Overloaded`] if too many coordinates are pending.
 pub(crate) fn report(
     server: &ServerCore,
     pending: &PendingCoordinates,
@@ -74,7 +75,7 @@ pub(crate) fn report(
     )))
 }
 
-/// Writes the waiting coordinates periodically, until the server stops.
+/// Writes the pending coordinates periodically until the server stops.
 pub(crate) async fn run(server: Arc<ServerCore>, pending: Arc<PendingCoordinates>) {
     let mut stop = server.stop.subscribe();
     loop {
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_of_each_node_waits_within_the_bound() {
+    fn bounded_buffer_keeps_newest_coordinate_per_node() {
         let waiting = PendingCoordinates::default();
         assert!(waiting.take().is_empty());
         for n in 0..WAITING_MAX {

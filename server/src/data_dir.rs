@@ -1,7 +1,6 @@
-//! The files of the server role: the Raft log, the Raft id, and the directory of the snapshots.
+//! Layout of the server's data directory: the Raft log, the Raft id and the snapshot directory.
 //!
-//! Owns: where they lie, and that a Raft id is never used without its log.
-//! Never: reads log entries or snapshots; `weft-raft` does.
+//! Ensures that a Raft id is never used without its log. `weft-raft` reads the log entries and snapshots.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,7 +13,7 @@ use weft_raft::log::{LogStore, SledLog, SledOptions, WalOptions, WriteAheadLog};
 use crate::config::{RaftLogBackend, ServerConfig};
 use crate::error::ServerError;
 
-/// Directory of the Raft log and the snapshots; `None` if everything stays in memory.
+/// Returns the directory of the Raft log and snapshots, or `None` for an in-memory server.
 pub(crate) fn raft_dir(config: &ServerConfig) -> Option<PathBuf> {
     config.data_dir.as_ref().map(|dir| dir.join("raft"))
 }
@@ -88,8 +87,8 @@ pub(crate) fn raft_id(config: &ServerConfig, store: &dyn LogStore) -> Result<Raf
     };
     let path = dir.join("raft-id");
     let log = store.state();
-    // A log that was ever used contains a vote. Snapshots without such a log mean that it was lost, and this server
-    // must not vote under its old id.
+    // A log that has been used always contains a vote. If snapshots exist but the log is empty, the log was lost and
+    // this server must not vote under its old id.
     let has_log = log.vote.is_some() || log.last.is_some() || log.purged.is_some();
     let snapshots = dir.join("snapshots");
     if !has_log && has_snapshots(&snapshots) {

@@ -1,7 +1,6 @@
-//! The disk reserve: below 5 % free (at most 4 GiB), writes are refused while reads continue.
+//! Disk space reserve. When free space drops below 5 % (capped at 4 GiB), writes are rejected while reads continue.
 //!
-//! Owns: the rule, its error text, and the last measurement.
-//! Never: touches the log, which handles ENOSPC itself as a second line of defence.
+//! The log also handles ENOSPC itself, as a fallback.
 
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,7 +21,7 @@ pub(crate) struct DiskReserve {
 }
 
 impl DiskReserve {
-    /// `data_dir` is `None` with `-dev`: free space is not checked then.
+    /// Creates the monitor. Free space is not checked if `data_dir` is `None`, as with `-dev`.
     pub(crate) fn new(data_dir: Option<PathBuf>) -> Self {
         let reserve = Self {
             data_dir,
@@ -49,7 +48,7 @@ impl DiskReserve {
         self.available_bytes.store(available, Ordering::Relaxed);
         self.total_bytes.store(total, Ordering::Relaxed);
         let low = is_low(available, total);
-        // Publishes the sizes, which the error message shows.
+        // Release ordering publishes the sizes stored above, which `check` reads for its error message.
         if self.low.swap(low, Ordering::Release) != low {
             if low {
                 tracing::error!(
@@ -66,12 +65,12 @@ impl DiskReserve {
         }
     }
 
-    /// Free space in bytes.
+    /// Returns the free space in bytes.
     pub(crate) fn available_bytes(&self) -> u64 {
         self.available_bytes.load(Ordering::Relaxed)
     }
 
-    /// Size of the reserve in bytes. With less free space, writes are refused.
+    /// Returns the size of the reserve in bytes. Writes are rejected when less space is free.
     pub(crate) fn reserve_bytes(&self) -> u64 {
         match self.data_dir {
             Some(_) => reserve_of(self.total_bytes.load(Ordering::Relaxed)),
@@ -79,7 +78,7 @@ impl DiskReserve {
         }
     }
 
-    /// Returns the error text for users if writes must be refused.
+    /// Returns a user-facing error message if writes must be rejected.
     pub(crate) fn check(&self) -> Result<(), String> {
         if !self.low.load(Ordering::Acquire) {
             return Ok(());
@@ -99,7 +98,7 @@ impl DiskReserve {
     }
 }
 
-/// Reserve in bytes of a file system with `total` bytes.
+/// Returns the reserve, in bytes, for a file system of `total` bytes.
 fn reserve_of(total: u64) -> u64 {
     (total / 100 * RESERVE_PERCENT).min(RESERVE_MAX_BYTES)
 }
@@ -113,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn five_percent_is_the_line_up_to_four_gibibytes() {
+    fn reserve_is_five_percent_capped_at_four_gib() {
         let gib = 1 << 30;
         for (available, total, low) in [
             (500, 10_000, false),
@@ -130,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn refuses_while_low_and_resumes() {
+    fn writes_are_rejected_until_free_space_recovers() {
         let reserve = DiskReserve::new(None);
         reserve.note(1 << 20, 100 << 20);
         assert!(

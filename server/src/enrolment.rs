@@ -1,7 +1,6 @@
-//! Connections of agents that request a certificate.
+//! Passes connections from agents that request a certificate to the enrolment service.
 //!
-//! Owns: passing such a connection to the enrolment service.
-//! Never: performs TLS or signs; the binary supplies the service ([`EnrolmentHandler`]).
+//! The binary supplies the service ([`EnrolmentHandler`]), which terminates TLS and signs the certificate.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -16,7 +15,7 @@ pub trait EnrolmentHandler: Send + Sync + 'static {
     fn serve(&self, stream: ServerPortConnection, from: SocketAddr) -> BoxFuture<'static, ()>;
 }
 
-/// Passes a connection to the enrolment service. Closes it if there is none.
+/// Passes a connection to the enrolment service, or closes it if no service is configured.
 pub(crate) async fn serve(
     enrolment: Option<Arc<dyn EnrolmentHandler>>,
     stream: PermittedConnection,

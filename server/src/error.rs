@@ -1,12 +1,11 @@
-//! Why a write, a read or an operator's request failed.
+//! Error types of the server role, and their encoding in RPCs between servers.
 //!
-//! Owns: the error types of the server role, and their form in calls between servers.
-//! Never: chooses an HTTP status; the HTTP API does.
+//! The HTTP API maps these errors to status codes.
 
 use weft_proto::v1;
 use weft_raft::ReadIndexError;
 
-/// Why a write was not acknowledged.
+/// Error returned when a write is not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WriteFailure {
     /// Nothing was proposed; a retry is safe.
@@ -33,7 +32,7 @@ pub enum WriteFailure {
 }
 
 impl WriteFailure {
-    /// The failure of a write that needed a linearizable read first.
+    /// Converts the failure of a linearizable read that had to precede a write.
     pub(crate) fn not_proposed(read: ReadFailure) -> Self {
         match read {
             ReadFailure::Stopped(why) => Self::Stopped(why),
@@ -42,10 +41,10 @@ impl WriteFailure {
     }
 }
 
-/// Why a linearizable read was not answered.
+/// Error returned when a linearizable read fails.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadFailure {
-    /// No leader was found within the hold time.
+    /// No leader was found within the hold timeout.
     #[error("No cluster leader")]
     NoLeader,
     /// The leader could not confirm its leadership in time, or this server did not catch up in time.
@@ -56,22 +55,22 @@ pub enum ReadFailure {
     Stopped(String),
 }
 
-/// Why the server role could not start, or an operator's request failed.
+/// Error returned when the server cannot start or an operator's request fails.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
     /// A file or socket operation failed.
     #[error("{what}")]
     Io {
-        /// What was attempted, and the remedy.
+        /// Description of the failed operation and the remedy.
         what: String,
         /// The operating system's error.
         #[source]
         cause: std::io::Error,
     },
-    /// The log, a snapshot or the data directory is unusable. The text names the file and the remedy.
+    /// The log, a snapshot or the data directory is unusable. The message names the file and the remedy.
     #[error("{0}")]
     Store(String),
-    /// No leader was found within the hold time.
+    /// No leader was found within the hold timeout.
     #[error("No cluster leader")]
     NoLeader,
     /// The request is invalid or names something that does not exist.
@@ -82,12 +81,12 @@ pub enum ServerError {
         "the outcome of this write is not known ({0}): it may or may not have been applied; read before retrying"
     )]
     Unknown(String),
-    /// The request was refused or failed; the text is for users.
+    /// The request was rejected or failed. Contains a user-facing message.
     #[error("{0}")]
     Failed(String),
 }
 
-/// Describes a failed write to another server or to a client agent.
+/// Encodes a write failure for the reply to another server or a client agent.
 pub(crate) fn write_failure_reply(failure: &WriteFailure) -> v1::WriteFailure {
     use v1::WriteFailureKind as Kind;
     let kind = match failure {
@@ -104,7 +103,7 @@ pub(crate) fn write_failure_reply(failure: &WriteFailure) -> v1::WriteFailure {
     }
 }
 
-/// The failure that another server describes in its reply.
+/// Decodes a write failure from another server's reply.
 pub(crate) fn write_failure_from_reply(failure: v1::WriteFailure) -> WriteFailure {
     use v1::WriteFailureKind as Kind;
     match failure.kind() {
@@ -119,7 +118,7 @@ pub(crate) fn write_failure_from_reply(failure: v1::WriteFailure) -> WriteFailur
 
 pub(crate) fn read_failure(cause: ReadIndexError) -> ReadFailure {
     match cause {
-        // A leader that no quorum confirms counts as none. Clients retry on this error text.
+        // Report a leader that cannot reach a quorum as "no leader", because clients retry on that error message.
         ReadIndexError::NotLeader { .. } | ReadIndexError::Timeout => ReadFailure::NoLeader,
         ReadIndexError::Stopped(why) => ReadFailure::Stopped(why),
         other => ReadFailure::Timeout(other.to_string()),
@@ -131,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_means_the_same_on_the_other_side() {
+    fn write_failure_round_trips_through_reply() {
         let text = || "words".to_owned();
         for failure in [
             WriteFailure::NoLeader,

@@ -1,8 +1,7 @@
-//! Calls to other servers, over one pooled channel per address.
+//! RPC client for other servers, with one pooled channel per address.
 //!
-//! Owns: the channels and their limit, replacing the channel of an unresponsive server, and classifying transport
-//! errors as "not sent" or "unknown".
-//! Never: retries a write that may have been sent.
+//! Replaces the channel of an unresponsive server, and classifies transport errors as "not sent" or "unknown". A write
+//! that may have been sent is never retried.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,15 +17,16 @@ use weft_proto::v1::server_client::ServerClient;
 
 use crate::transport::ServerTransport;
 
-/// Maximum number of channels; beyond it, one is dropped. Clusters have 3 to 7 servers.
+/// Maximum number of pooled channels. A channel is evicted when the pool is full. Clusters have 3 to 7 servers.
 const CHANNELS_MAX: usize = 32;
 const MESSAGE_MAX_BYTES: usize = 16 << 20;
-/// Interval at which a dial is woken, to notice that its channel has stopped polling it.
+/// Interval at which a pending dial is woken, to detect that its channel has stopped polling it.
 const DIAL_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A dial that was not polled for this time is repeated. A server needs longer to restart and win an election.
+/// A dial that has not been polled for this long is restarted. This is shorter than a server needs to restart and win
+/// an election.
 const DIAL_PAUSE_MAX: Duration = Duration::from_millis(50);
 
-/// Clients of the other servers.
+/// Pool of RPC clients for the other servers.
 #[derive(Clone)]
 pub(crate) struct Forwarder {
     transport: ServerTransport,
@@ -42,7 +42,7 @@ struct PooledChannel {
 /// gRPC client of one server.
 pub(crate) type ServerRpcClient = ServerClient<Channel>;
 
-/// Why a call got no reply.
+/// Error returned when an RPC to another server receives no reply.
 #[derive(Clone, Debug)]
 pub(crate) enum PeerCallError {
     /// The request was not sent; a retry is safe.
@@ -135,11 +135,11 @@ impl Forwarder {
             .map_err(|status| self.classify_error(address, &status))
     }
 
-    /// Requests from the leader at `address` the index that a linearizable read must wait for.
+    /// Requests the read index for a linearizable read from the leader at `address`.
     ///
-    /// `silence` resolves when the leader has been silent for a while, with the time since its last message. The
-    /// request is then repeated on a new connection, which may lead through another server. That is safe, because it
-    /// changes nothing.
+    /// `silence` resolves when the leader has been silent for a while, and yields the time since its last message. The
+    /// request is then hedged on a new connection, which may be relayed through another server. This is safe because
+    /// the request is read-only.
     pub(crate) async fn read_index(
         &self,
         address: &str,
@@ -153,8 +153,8 @@ impl Forwarder {
         hedged(first, is_late, second).await
     }
 
-    /// Makes later calls use a new connection if the current one was made before the silence, which began `silence`
-    /// ago. Running calls are not affected. Returns whether the connection was replaced.
+    /// Evicts the pooled channel if it is at least `silence` old, so that later calls open a new connection. In-flight
+    /// calls are not affected. Returns `true` if the channel was evicted.
     pub(crate) fn replace_older_channel(&self, address: &str, silence: Duration) -> bool {
         let mut channels = self.channels.lock();
         let is_older = channels
@@ -178,7 +178,7 @@ impl Forwarder {
             .map_err(|status| self.classify_error(address, &status))
     }
 
-    /// Makes any other call, with its own timeout.
+    /// Performs an arbitrary RPC with the timeout `limit`.
     pub(crate) async fn call<T>(
         &self,
         address: &str,
@@ -207,8 +207,8 @@ impl Forwarder {
     }
 }
 
-/// Returns the result of `first`. If `is_late` resolves to true before that, `second` runs in parallel and the first
-/// success counts.
+/// Returns the result of `first`. If `is_late` resolves to `true` before `first` completes, also runs `second` and
+/// returns whichever succeeds first.
 async fn hedged<T, E>(
     first: impl Future<Output = Result<T, E>>,
     is_late: impl Future<Output = bool>,
@@ -248,10 +248,11 @@ fn source_is_dial(status: &tonic::Status) -> bool {
     false
 }
 
-/// Dials again if the first dial was suspended.
+/// Dials, and starts over if the dial future was not polled for a while.
 ///
-/// A channel drives its dial only while a call waits. If that call is cancelled, the next call resumes the dial, possibly
-/// after the server has restarted or has closed the silent connection. That call would then fail with an unknown outcome.
+/// A channel polls its dial only while a call is waiting. If that call is cancelled, the next call resumes the dial,
+/// possibly after the server has restarted or closed the idle connection. That call would then fail with an unknown
+/// outcome.
 async fn dial_afresh<T, F>(dial: impl Fn() -> F) -> std::io::Result<T>
 where
     F: Future<Output = std::io::Result<T>>,
@@ -279,7 +280,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn dial_that_was_suspended_is_repeated() {
+    async fn suspended_dial_is_restarted() {
         for (pause, expected_connection) in [
             (Duration::from_millis(20), 1),
             (Duration::from_millis(200), 2),
@@ -298,7 +299,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn slow_dial_that_is_polled_is_not_repeated() {
+    async fn slow_dial_is_not_restarted_while_being_polled() {
         let dials = std::cell::Cell::new(0);
         let connection = dial_afresh(|| async {
             dials.set(dials.get() + 1);
@@ -309,7 +310,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_request_is_repeated_only_when_its_answer_is_late() {
+    async fn request_is_hedged_only_when_response_is_late() {
         let unanswered = pending::<Result<u8, &str>>;
         let answered = hedged(unanswered(), ready(true), ready(Ok(2))).await;
         assert_eq!(answered, Ok(2));
@@ -320,7 +321,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_first_request_still_counts_when_the_second_fails() {
+    async fn hedged_returns_first_result_when_second_request_fails() {
         let slow = async {
             tokio::task::yield_now().await;
             tokio::task::yield_now().await;
@@ -331,11 +332,11 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_connection_made_after_the_silence_began_is_kept() {
+    async fn channel_created_after_leader_went_silent_is_not_replaced() {
         let limit = Duration::from_secs(1);
         let forwarder = Forwarder::new(ServerTransport::new(None, limit), limit);
         let address = "127.0.0.1:8300";
-        // The channel connects on the first call, and the test makes none.
+        // The channel connects lazily, so this test never opens a connection.
         forwarder.client(address);
         assert!(!forwarder.replace_older_channel(address, Duration::from_secs(60)));
         assert!(forwarder.replace_older_channel(address, Duration::ZERO));

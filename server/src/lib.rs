@@ -1,23 +1,24 @@
-//! The server role: Raft and the catalog combined, RPC between servers, and the leader's duties.
+//! The server role, which combines Raft with the catalog and provides server-to-server RPC and the leader's background
+//! tasks.
 //!
-//! Owns: the order write → log → apply → publish → notify, read consistency, cluster formation, session timers,
-//! reconciliation of membership into the catalog, snapshot archives.
-//! Never: parses user input, answers HTTP or DNS, or judges a service's health.
+//! This crate implements the write path (write → log → apply → publish → notify), read consistency, cluster formation,
+//! session timers, reconciliation of gossip membership into the catalog, and snapshot archives. It does not parse user
+//! input, serve HTTP or DNS, or run health checks.
 //!
-//! Modules import only those above them in this list:
-//! * `observation`, `changes`: what agents report for people who look at the cluster, and recent changes of the catalog
-//! * `published`, `token_permissions`, `subscribe`: the newest state for readers, what tokens allow in it, and its
-//!   streams to client agents
-//! * `fsm`, `cluster_time`: the replicated state machine, and the time that its entries carry
-//! * `transport`, `forward`: the server port, and calls to other servers
-//! * `command_kinds`: which commands get special treatment
-//! * `server_core`, `writes`, `reads`: what all parts share, and linearizable access to the state
-//! * `access`, `membership`, `ca`, `snapshot`, `coordinates`, `observation_rounds`, `peering`: parts that have their own
-//!   state or task
-//! * `leader`, `operator`: the leader's duties, and operators' requests
+//! Each module imports only modules listed above it:
+//! * `observation`, `changes`: diagnostic reports from agents, and the history of catalog changes
+//! * `published`, `token_permissions`, `subscribe`: the latest state for readers, token permissions, and state streams
+//!   to client agents
+//! * `fsm`, `cluster_time`: the replicated state machine, and the timestamps of its entries
+//! * `transport`, `forward`: the server port, and RPCs to other servers
+//! * `command_kinds`: classification of commands that need special treatment
+//! * `server_core`, `writes`, `reads`: shared server state, and linearizable reads and writes
+//! * `access`, `membership`, `ca`, `snapshot`, `coordinates`, `observation_rounds`, `peering`: components with their
+//!   own state or task
+//! * `leader`, `operator`: leader tasks, and operator requests
 //! * `agents`, `enrolment`, `rpc`: services on the server port
-//! * `simulation`: the replicated state alone, for the simulator
-//! * `server`, `start`: the public handle, and how it comes up; `primary_follower`: its part for secondary datacenters
+//! * `simulation`: the standalone replicated state, for the simulator
+//! * `server`, `start`, `primary_follower`: the public handle, its startup, and its methods for secondary datacenters
 
 #![forbid(unsafe_code)]
 

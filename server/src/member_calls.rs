@@ -1,7 +1,6 @@
-//! Calls to all other members at once, and the comparison of their clocks.
+//! Concurrent RPCs to all other Raft members, and periodic comparison of their clocks.
 //!
-//! Owns: the timeout of these calls, and how often clocks are compared.
-//! Never: takes silence for an answer.
+//! A member that does not respond before the timeout is omitted from the results.
 
 use std::future::ready;
 use std::pin::pin;
@@ -20,11 +19,12 @@ use crate::server_core::ServerCore;
 use crate::time::agreed_clock::clocks_agree;
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between two comparisons while this server's clock agrees with the others, and while that is in doubt.
+/// Interval between clock comparisons while this server's clock is correct. `DOUBT_INTERVAL` applies while it is wrong
+/// or unverified.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(30);
 const DOUBT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Makes one call to each of `members` and returns the replies as they arrive. Members that do not answer are left out.
+/// Calls each of `members` concurrently and yields the replies as they arrive. Members that do not respond are omitted.
 pub(crate) fn call_members<T>(
     server: &ServerCore,
     members: &[&RaftMember],
@@ -42,7 +42,7 @@ pub(crate) fn call_members<T>(
     calls.collect::<FuturesUnordered<_>>().filter_map(ready)
 }
 
-/// As [`call_members`], with `hello`.
+/// Sends a `hello` request to each of `members` using [`call_members`].
 pub(crate) fn greet_members(
     server: &ServerCore,
     members: &[&RaftMember],
@@ -54,7 +54,7 @@ pub(crate) fn greet_members(
     call_members(server, members, async move |mut client: ServerRpcClient| {
         let mut reply = client.hello(request).await?;
         if reply.get_ref().wall_millis == 0 {
-            // Earlier versions show their clock only in this header.
+            // Older versions report their clock only in the `date` header.
             let date = reply
                 .metadata()
                 .get("date")
@@ -68,9 +68,10 @@ pub(crate) fn greet_members(
 }
 
 impl ServerCore {
-    /// Whether this server's clock agrees with the majority; `None`: too few voters answer.
+    /// Returns whether this server's clock agrees with the majority, or `None` if too few voters respond.
     pub(crate) async fn is_clock_right(&self) -> Option<bool> {
-        // The others may have jumped too, as when all machines resume.
+        // If the clock looks wrong, compare again: the other clocks may have jumped too, for example when all machines
+        // resume from suspend.
         let age = if self.agreed_clock.is_wrong() {
             Duration::ZERO
         } else {
@@ -81,7 +82,8 @@ impl ServerCore {
             .then(|| !self.agreed_clock.is_wrong())
     }
 
-    /// Reads the clocks of the voters, unless that was done within `age`. Returns whether those of a quorum are known.
+    /// Reads the voters' clocks, unless the last reading is newer than `age`. Returns `true` if the clocks of a quorum
+    /// are known.
     async fn compare_clocks(&self, age: Duration) -> bool {
         let status = self.raft.status();
         let clock = &self.agreed_clock;
@@ -96,7 +98,8 @@ impl ServerCore {
         let mut replies = pin!(greet_members(self, &others));
         let mut times = Vec::new();
         let mut agreeing = 0;
-        // Once a majority agrees, no other reply changes the result, and a dead server would take seconds.
+        // Stop once a majority agrees. Further replies cannot change the result, and waiting for a dead server would
+        // take seconds.
         while agreeing < others.len().div_ceil(2)
             && let Some((_, hello)) = replies.next().await
         {
@@ -109,7 +112,7 @@ impl ServerCore {
     }
 }
 
-/// Keeps comparing the clocks, and reports when this server's is wrong.
+/// Compares the clocks periodically and logs an error when this server's clock is wrong.
 pub(crate) async fn watch_clock(server: Arc<ServerCore>) {
     let clock = &server.agreed_clock;
     let mut was_wrong = false;

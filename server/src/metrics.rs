@@ -1,7 +1,4 @@
-//! Metrics of the server role.
-//!
-//! Owns: the handles, registered once.
-//! Never: uses a label that a user can choose.
+//! Metrics of the server role. Label values never come from user input.
 
 pub(crate) mod limit_usage;
 
@@ -19,7 +16,7 @@ use weft_proto::v1;
 use crate::canary_metrics::CanaryMetrics;
 use crate::observation::ObservationMetrics;
 
-/// Commands that are exported with 0 before their first write, as in Consul.
+/// Commands for which metrics are exported as 0 before the first write, as in Consul.
 const PREREGISTERED_COMMANDS: [&str; 7] = [
     "deregister",
     "kv",
@@ -30,7 +27,7 @@ const PREREGISTERED_COMMANDS: [&str; 7] = [
     "txn",
 ];
 
-/// Time until a write was applied, by command.
+/// Histograms of the time until a write is applied, labeled by command.
 struct WriteDurations(Family<CommandLabel, Histogram, fn() -> Histogram>);
 
 fn durations() -> Histogram {
@@ -48,7 +45,7 @@ impl Default for WriteDurations {
     }
 }
 
-/// Handles of the server role's metrics.
+/// Metrics of the server role.
 #[derive(Default)]
 pub(crate) struct ServerMetrics {
     applied: Family<CommandLabel, Counter>,
@@ -69,11 +66,11 @@ pub(crate) struct ServerMetrics {
     lease_reads: Family<LeaseReadLabel, Counter>,
 }
 
-/// What became of a read that began with the leader's lease.
+/// Outcome of a read that tried to use the leader lease.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum LeaseReadOutcome {
     Answered,
-    /// Other servers had to confirm the leadership.
+    /// The lease had expired, so other servers had to confirm leadership.
     Expired,
 }
 
@@ -87,7 +84,7 @@ struct AgentCallLabel {
     kind: &'static str,
 }
 
-/// Counts a client agent's connection until it is dropped.
+/// Guard that decrements the agent connection gauge on drop.
 pub(crate) struct AgentConnection(Gauge);
 
 impl Drop for AgentConnection {
@@ -101,14 +98,14 @@ struct CommandLabel {
     command: &'static str,
 }
 
-/// A table of the catalog.
+/// Metric label for a catalog table.
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
 pub(crate) struct TableLabel {
     table: &'static str,
 }
 
 impl ServerMetrics {
-    /// Adds every metric of the role to `registry`.
+    /// Adds all server metrics to `registry`.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_catalog_applied",
@@ -220,7 +217,7 @@ impl ServerMetrics {
             .fetch_add(1, Ordering::Relaxed);
     }
 
-    /// Counts a write that this server applied as leader.
+    /// Records the duration of a write that this server applied as leader.
     pub(crate) fn written(&self, command: &'static str, took: Duration) {
         self.writes
             .0
@@ -258,7 +255,7 @@ impl ServerMetrics {
     }
 }
 
-/// The command's name in metrics.
+/// Returns the metric label for a command.
 pub(crate) fn command_name(stamped: &v1::Stamped) -> &'static str {
     use v1::stamped::Command;
     match stamped.command {

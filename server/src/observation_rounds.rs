@@ -1,10 +1,9 @@
-//! Observations of all nodes: one round of calls to all servers for each query.
+//! Collects the observations of all nodes by fanning each query out to all servers.
 //!
-//! Each agent is connected to one of the servers, so every server is queried, and none has a special role. If one does
-//! not reply, its agents are missing until they have connected to another one.
+//! Each agent is connected to one server, so every server must be queried. A server that does not reply within two
+//! seconds is reported as unreachable, and its agents are missing until they reconnect to another server.
 //!
-//! Owns: these rounds, and sharing one among equal queries, such as those of several web browsers.
-//! Never: waits for a server longer than two seconds, or hides that it did not reply.
+//! Identical queries, such as those from several web browsers, share one round of calls.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,28 +24,28 @@ use crate::observation::{
 };
 use crate::server_core::ServerCore;
 
-/// Maximum time for the reply of another server.
+/// Timeout for another server's reply.
 const SERVER_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for which a round serves equal queries.
+/// Time for which the result of a round is reused for identical queries.
 const ROUND_LIFETIME: Duration = Duration::from_millis(500);
-/// As [`ROUND_LIFETIME`], for queries that wait until the proxies have settled.
+/// Like [`ROUND_LIFETIME`], but for queries that wait for the proxies to apply a change.
 const SETTLING_ROUND_LIFETIME: Duration = Duration::from_millis(100);
-/// Maximum number of different queries that are shared at a time. Further ones have a round of their own.
+/// Maximum number of distinct queries with a shared round. Additional queries are not shared.
 const ROUNDS_MAX: usize = 64;
-/// Interval at which demands and reports expire.
+/// Interval at which expired demands and reports are removed.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
 type ObservationRound = Shared<BoxFuture<'static, Arc<ClusterObservations>>>;
 
-/// Observes the cluster through all servers.
+/// Queries all servers for observations and merges their replies.
 pub(crate) struct ObservationRounds {
     server: Arc<ServerCore>,
     pub(crate) store: Arc<ObservationStore>,
-    /// By encoded query, with the time until which it is shared.
+    /// Shared rounds and their expiry times, keyed by encoded query.
     shared: Mutex<HashMap<Vec<u8>, (ObservationRound, Duration)>>,
 }
 
-/// A server of the membership. Without an address, it is this one.
+/// A Raft member to query. `address` is `None` for the local server.
 #[derive(Clone)]
 struct QueriedServer {
     name: String,
@@ -62,7 +61,7 @@ impl ObservationRounds {
         }
     }
 
-    /// Observations of all nodes that have reported.
+    /// Returns the observations of all nodes that have reported.
     pub(crate) async fn observe(
         self: &Arc<Self>,
         query: v1::ObserveRequest,
@@ -76,7 +75,7 @@ impl ObservationRounds {
         (*round.await).clone()
     }
 
-    /// The current round for `query`, or a new one.
+    /// Returns the shared round for `query`, or starts a new round.
     fn round(self: &Arc<Self>, query: v1::ObserveRequest) -> ObservationRound {
         let key = query.encode_to_vec();
         let now = self.server.clock.monotonic();
@@ -106,8 +105,8 @@ impl ObservationRounds {
         let calls = servers.iter().cloned();
         let calls = calls.map(|server| self.query_server(server, query.clone()));
         let mut replies = join_all(calls).await;
-        // Agents change their server from time to time. Until the previous one has dropped their reports, their traffic
-        // is counted twice.
+        // An agent that has switched servers is counted twice. Query its previous server again, which drops the
+        // outdated report.
         let outdated = outdated_reports(&replies).into_iter().enumerate();
         let outdated = outdated.filter(|(_, outdated)| !outdated.is_empty());
         let calls = outdated.map(|(at, outdated)| {
@@ -128,7 +127,7 @@ impl ObservationRounds {
         combine_replies(replies, now_millis)
     }
 
-    /// This server, then all others of the membership.
+    /// Returns this server, followed by all other Raft members.
     fn servers(&self) -> Vec<QueriedServer> {
         let status = self.server.status();
         let others = status.other_members().map(|member| QueriedServer {
@@ -172,7 +171,7 @@ impl ObservationRounds {
         })
     }
 
-    /// The observations of this server's own agents. Makes them report.
+    /// Returns the observations of the agents connected to this server, and requests that they keep reporting.
     pub(crate) async fn reply(
         &self,
         query: v1::ObserveRequest,
@@ -180,10 +179,10 @@ impl ObservationRounds {
         let selected = self.store.select(&query)?;
         let state = self.server.state();
         let metrics = self.store.metrics.clone();
-        // Adding up the traffic of a thousand nodes takes too long for the threads that serve other requests.
+        // Aggregating the traffic of a thousand nodes is too slow for the async worker threads.
         let building =
             tokio::task::spawn_blocking(move || build_reply(selected, &query, &state, &metrics));
-        // Without a result the process is ending, or has logged a defect.
+        // The task fails only if the runtime is shutting down or it panicked, which has already been logged.
         Ok(building.await.unwrap_or_default())
     }
 
@@ -194,7 +193,7 @@ impl ObservationRounds {
     }
 }
 
-/// Lets demands, reports and shared rounds expire, until the server stops. Without a demand there is nothing to do.
+/// Periodically expires demands, reports and shared rounds until the server stops. Sleeps while there is no demand.
 pub(crate) async fn run(rounds: Arc<ObservationRounds>) {
     let mut stop = rounds.server.stop.subscribe();
     let mut demands = rounds.store.demand.subscribe();

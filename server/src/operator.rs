@@ -1,7 +1,7 @@
-//! Operators' requests about the Raft membership: list and remove servers, move the leadership, leave.
+//! Operator requests for the Raft membership: listing and removing servers, transferring leadership, and leaving.
 //!
-//! Owns: finding the leader for such a request, and reporting what is known about its outcome.
-//! Never: changes the membership by itself; the leader's autopilot does.
+//! Requests are forwarded to the leader, and errors distinguish a failed request from an unknown outcome. Automatic
+//! membership changes are made by autopilot.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -18,7 +18,7 @@ use crate::forward::PeerCallError;
 use crate::leader::ServerHealth;
 use crate::server_core::ServerCore;
 
-/// Executes operators' requests, on this server or at the leader.
+/// Executes operator requests, forwarding them to the leader if necessary.
 pub(crate) struct RaftOperator {
     server: Arc<ServerCore>,
     /// Health of all servers, as the leader sees it; empty on followers.
@@ -30,7 +30,7 @@ impl RaftOperator {
         Self { server, health }
     }
 
-    /// Runs an operator's request on this server or the leader.
+    /// Runs an operator request locally on the leader, or forwards it to the leader.
     pub(crate) async fn operate(&self, op: Op) -> Result<Option<v1::RaftPeers>, ServerError> {
         if self.server.status().role == RaftRole::Leader {
             return self.handle_operator_request(op).await;
@@ -74,7 +74,7 @@ impl RaftOperator {
         }
     }
 
-    /// The leader's side of [`Self::operate`].
+    /// Handles a request from [`Self::operate`] on the leader.
     pub(crate) async fn handle_operator_request(
         &self,
         op: Op,
@@ -84,7 +84,7 @@ impl RaftOperator {
             Op::RemovePeer(which) => {
                 let id = self.find_peer(&which)?;
                 raft.remove(id).await.map_err(|cause| match cause {
-                    // The first of two steps is done; the next leader does the second.
+                    // The joint configuration is already in the log, so the next leader may complete the removal.
                     ChangeError::NotLeader { .. } if raft.status().joint => {
                         ServerError::Unknown("the leader changed meanwhile".into())
                     }
@@ -136,7 +136,7 @@ impl RaftOperator {
         Ok(found.peer.id)
     }
 
-    /// The Raft membership as this server knows it.
+    /// Returns this server's view of the Raft membership.
     pub(crate) fn raft_peers(&self) -> v1::RaftPeers {
         let status = self.server.status();
         let leader = status.leader.as_ref().map(|peer| peer.id);
@@ -160,7 +160,7 @@ impl RaftOperator {
         }
     }
 
-    /// Leaves the cluster permanently: gives up leadership and requests its removal.
+    /// Leaves the cluster permanently. Gives up leadership, then requests this server's removal.
     pub(crate) async fn leave(&self) -> Result<(), ServerError> {
         self.server.leaving.store(true, Ordering::Relaxed);
         let status = self.server.raft.status();
@@ -184,7 +184,7 @@ impl RaftOperator {
     }
 }
 
-/// Converts the error of a membership or leadership change into what is known about its outcome.
+/// Converts the error of a membership or leadership change, distinguishing definite failures from unknown outcomes.
 fn change_error(cause: ChangeError) -> ServerError {
     match cause {
         ChangeError::NotLeader { .. } => ServerError::NoLeader,

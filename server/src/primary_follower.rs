@@ -1,7 +1,7 @@
-//! What a server of a secondary datacenter does for the task that follows the primary one.
+//! Server-side support for replication from the primary datacenter to a secondary datacenter.
 //!
-//! Owns: the report about that task, which every server can show.
-//! Never: reaches another datacenter; the agent does.
+//! The agent makes the requests to the primary. This module applies the CA updates and makes the replication status
+//! available on every server.
 
 use std::time::Duration;
 
@@ -15,20 +15,20 @@ use crate::error::ServerError;
 use crate::forward::PeerCallError;
 use crate::server::Server;
 
-/// Timeout of the question to the leader.
+/// Timeout for requesting the replication status from the leader.
 const REPORT_LIMIT: Duration = Duration::from_secs(5);
 
 impl Server {
-    /// Whether this datacenter follows a primary one.
+    /// Returns `true` if this is a secondary datacenter.
     #[must_use]
     pub fn is_secondary(&self) -> bool {
         self.parts.core.config.primary_datacenter.is_some()
     }
 
-    /// A request for the certificate of this datacenter's CA, if it needs a new one. `primary`: the CA of the primary
+    /// Builds a CSR for this datacenter's CA if it needs a new certificate. `primary` is the CA row of the primary
     /// datacenter.
     ///
-    /// Errors: the reason, for people. Nothing changed.
+    /// On failure, returns a human-readable message and changes nothing.
     pub fn request_intermediate<'a>(
         &'a self,
         primary: &'a v1::MeshCa,
@@ -39,10 +39,10 @@ impl Server {
         })
     }
 
-    /// Takes over the CA roots of the primary datacenter, with the certificate that it has signed if there is a new one.
-    /// Leader only.
+    /// Copies the CA roots of the primary datacenter, and installs the newly signed intermediate if `signed` is set.
+    /// Must be called on the leader.
     ///
-    /// Errors: the reason, for people. Nothing changed.
+    /// On failure, returns a human-readable message and changes nothing.
     pub fn follow_primary_ca<'a>(
         &'a self,
         primary: &'a v1::MeshCa,
@@ -54,11 +54,11 @@ impl Server {
         })
     }
 
-    /// Resolves when a snapshot has been restored since this call.
+    /// Resolves the next time a snapshot is restored.
     pub fn until_restored(&self) -> BoxFuture<'_, ()> {
         let epoch = self.state().restore_epoch();
         Box::pin(async move {
-            // A restore notifies every topic.
+            // Watching any topic works, because a restore notifies all topics.
             let mut topics = TopicSet::default();
             topics.add(WatchTopic::Table(TableTopic::Operator));
             loop {
@@ -71,14 +71,14 @@ impl Server {
         })
     }
 
-    /// Sets how this server follows the primary datacenter.
+    /// Stores the status of replication from the primary datacenter.
     pub fn set_replication(&self, report: v1::ReplicationReport) {
         *self.parts.core.replication.lock() = report;
     }
 
-    /// How the leader follows the primary datacenter.
+    /// Returns the leader's status of replication from the primary datacenter.
     ///
-    /// Errors: [`ServerError`] if the leader does not answer.
+    /// Returns [`ServerError`] if the leader does not respond.
     pub fn replication(&self) -> BoxFuture<'_, Result<v1::ReplicationReport, ServerError>> {
         Box::pin(async move {
             let core = &self.parts.core;

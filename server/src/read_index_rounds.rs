@@ -1,9 +1,9 @@
-//! A follower's ReadIndex requests: one call to the leader for all reads that wait.
+//! Batches a follower's ReadIndex requests, so that all waiting reads share one call to the leader.
 //!
-//! Owns: which reads share a call. On the leader, `weft-raft` combines them with other reads once more.
-//! Never: makes the call or retries it (`reads` does); relies on a leader lease: the clock of a paused virtual machine
-//! may stop (etcd #20418).
-//! Source: Raft dissertation §6.4.
+//! The `reads` module makes and retries the call. On the leader, `weft-raft` batches it again with other reads. Leader
+//! leases are not used here, because the clock of a paused virtual machine may stop (etcd #20418).
+//!
+//! See the Raft dissertation, §6.4.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,24 +29,25 @@ pub struct LeaderContactInfo {
 pub(crate) type RunReadIndex =
     Arc<dyn Fn() -> BoxFuture<'static, Result<u64, ReadFailure>> + Send + Sync>;
 
-/// Batches ReadIndex requests: reads that arrive during a round share the next one.
+/// Batches ReadIndex requests. Reads that arrive during a round share the next round.
 ///
-/// A round serves only reads that were waiting before it began. A later read could get an index from before a write
-/// that it must see.
+/// A round serves only reads that were waiting before it began. A later read could otherwise receive an index that
+/// predates a write it must observe.
 pub(crate) struct ReadIndexRounds {
     last: Mutex<Option<ReadIndexRound>>,
     permits: Semaphore,
     run: RunReadIndex,
 }
 
-/// A round. The reads that wait for it also run it, because waking a task of its own would take longer than the rest.
+/// One ReadIndex round. The waiting reads poll it directly, because waking a dedicated task would cost more than the
+/// round itself.
 #[derive(Clone)]
 struct ReadIndexRound {
     has_begun: Arc<AtomicBool>,
     outcome: Shared<BoxFuture<'static, Result<u64, ReadFailure>>>,
 }
 
-/// Maximum number of reads that wait for a round; further ones are refused.
+/// Maximum number of reads waiting for a round. Additional reads are rejected.
 const WAITING_READS_MAX: usize = 16_384;
 
 impl ReadIndexRounds {
@@ -58,9 +59,9 @@ impl ReadIndexRounds {
         }
     }
 
-    /// Waits for a round that begins after this call, for at most `limit`.
+    /// Waits up to `limit` for the read index from a round that begins after this call.
     ///
-    /// Errors: [`ReadFailure::NoLeader`] if the leader has not answered by then.
+    /// Returns [`ReadFailure::NoLeader`] if the leader does not respond in time.
     pub(crate) async fn index(&self, limit: Duration) -> Result<u64, ReadFailure> {
         let Ok(_permit) = self.permits.try_acquire() else {
             return Err(ReadFailure::Timeout(format!(
@@ -73,7 +74,7 @@ impl ReadIndexRounds {
         }
     }
 
-    /// The outcome of the next round to begin.
+    /// Returns a future for the result of the next round that has not started yet.
     fn next_round(&self) -> Shared<BoxFuture<'static, Result<u64, ReadFailure>>> {
         let mut last = self.last.lock();
         if let Some(round) = &*last
@@ -81,8 +82,8 @@ impl ReadIndexRounds {
         {
             return round.outcome.clone();
         }
-        // One round at a time: the next one is for all reads that arrive meanwhile. A round that no read waits for any more
-        // is dropped.
+        // Only one round runs at a time, so the new round waits for the previous round. The previous round is dropped
+        // if no read is waiting for it.
         let before = last.take().map(|round| round.outcome);
         let before = before.filter(|outcome| outcome.strong_count() > Some(1));
         let has_begun = Arc::new(AtomicBool::new(false));
@@ -111,14 +112,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_read_does_not_wait_longer_than_it_may() {
+    async fn read_times_out_when_leader_does_not_respond() {
         let rounds = ReadIndexRounds::new(Arc::new(|| Box::pin(std::future::pending())));
         let answer = rounds.index(Duration::from_millis(5)).await;
         assert_eq!(answer, Err(ReadFailure::NoLeader));
     }
 
     #[tokio::test]
-    async fn a_round_without_readers_is_not_waited_for() {
+    async fn abandoned_round_does_not_block_next_round() {
         let calls = AtomicU64::new(0);
         let rounds = ReadIndexRounds::new(Arc::new(move || {
             match calls.fetch_add(1, Ordering::SeqCst) {
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_round_serves_only_reads_that_came_before_it() {
+    async fn round_serves_only_reads_that_arrived_before_it_started() {
         let begun = Arc::new(AtomicU64::new(0));
         let gate = Arc::new(tokio::sync::Semaphore::new(0));
         let run: RunReadIndex = {

@@ -1,11 +1,10 @@
-//! Linearizable reads, on any server (Raft dissertation §6.4, "ReadIndex").
+//! Linearizable reads on any server (Raft dissertation §6.4, "ReadIndex").
 //!
-//! The leader confirms with a quorum that it still leads, and returns its commit index. This server waits until it has
-//! applied that index, and then answers from its own state. While no leader can be reached, it tries again until the
-//! hold time (`performance.rpc_hold_timeout`) is over. The read then fails with [`ReadFailure::NoLeader`].
+//! The leader confirms its leadership with a quorum and returns its commit index. This server waits until it has
+//! applied that index, and the caller then reads from the local published state.
 //!
-//! Owns: these steps, their deadline, and the barrier that reads of one message share.
-//! Never: reads the catalog; callers do, from the published state.
+//! If no leader is reachable, the read is retried until the hold timeout (`performance.rpc_hold_timeout`) expires, and
+//! then fails with [`ReadFailure::NoLeader`]. Reads that arrive in the same batch can share one barrier.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,20 +21,20 @@ use crate::metrics::LeaseReadOutcome;
 use crate::read_index_rounds::{LeaderContactInfo, RunReadIndex};
 use crate::server_core::ServerCore;
 
-/// Minimum time for the last step of a read, even after its deadline.
+/// Minimum timeout for a step of a read, even if the overall deadline has passed.
 pub(crate) const READ_STEP_TIMEOUT_MIN: Duration = Duration::from_millis(100);
-/// Time for the leader's reply before its silence matters.
+/// Time to wait for the leader's reply before checking whether the leader has gone silent.
 const LEADER_REPLY_GRACE: Duration = Duration::from_millis(100);
-/// Lowest cluster version with reads by lease. Servers of a lower version may vote directly after a restart, and so elect
-/// another leader while the lease holds.
+/// Minimum cluster version for lease reads. Older servers may vote immediately after a restart, and could elect another
+/// leader while the lease is still valid.
 const LEASE_READS_MIN_VERSION: u32 = 4;
 
 tokio::task_local! {
-    /// The barrier that this call shares with others, until it has used it.
+    /// The shared read barrier of the current request. Cleared on first use.
     static SHARED_BARRIER: Cell<Option<SharedBarrier>>;
 }
 
-/// One barrier for several calls, all of which have arrived before the first of them uses it.
+/// A read barrier shared by several requests. All of them must have arrived before the barrier starts.
 #[derive(Clone)]
 pub(crate) struct SharedBarrier(Arc<SharedBarrierState>);
 
@@ -47,7 +46,7 @@ struct SharedBarrierState {
 pub(crate) type BarrierOutcome = Result<LeaderContactInfo, ReadFailure>;
 
 impl SharedBarrier {
-    /// The barrier of `server`. It begins when a call needs it.
+    /// Creates a shared barrier for `server`. It starts when the first request needs it.
     pub(crate) fn of(server: Arc<ServerCore>) -> Self {
         Self::new(async move { server.barrier_alone().await })
     }
@@ -59,17 +58,18 @@ impl SharedBarrier {
         }))
     }
 
-    /// Runs `call`, whose first [`ServerCore::barrier`] is this one. A later one has to include what has happened since.
+    /// Runs `call` so that its first [`ServerCore::barrier`] uses this shared barrier. Later barriers run separately,
+    /// because they must include newer writes.
     pub(crate) fn scope<F: Future>(&self, call: F) -> impl Future<Output = F::Output> + use<F> {
         SHARED_BARRIER.scope(Cell::new(Some(self.clone())), call)
     }
 
-    /// Whether a call waits for this barrier.
+    /// Returns `true` if the barrier has started but not finished.
     pub(crate) fn is_pending(&self) -> bool {
         self.0.has_begun.load(Ordering::Relaxed) && self.0.outcome.peek().is_none()
     }
 
-    /// Waits for the outcome, which each call then gets by itself.
+    /// Waits for the barrier to finish. Each request retrieves the result separately.
     pub(crate) async fn finished(&self) {
         let _ = self.outcome().await;
     }
@@ -85,7 +85,7 @@ impl ServerCore {
     pub(crate) async fn barrier(&self) -> BarrierOutcome {
         match SHARED_BARRIER.try_with(Cell::take) {
             Ok(Some(shared)) => shared.outcome().await,
-            // Boxed, because it is large, and most reads share one.
+            // Box the future, because it is large and most reads use a shared barrier instead.
             Ok(None) | Err(_) => Box::pin(self.barrier_alone()).await,
         }
     }
@@ -119,8 +119,10 @@ impl ServerCore {
         }
     }
 
-    /// The term of this leader, if its published state is current and `performance.lease_reads` lets a read rely on the
-    /// lease. What the read has found is valid only if [`Self::end_lease_read`] then returns true.
+    /// Starts a lease read and returns the leader's term. Returns `None` unless `performance.lease_reads` is enabled,
+    /// the lease is valid and the published state is current.
+    ///
+    /// The result of the read is valid only if [`Self::end_lease_read`] then returns `true`.
     pub(crate) fn begin_lease_read(&self) -> Option<u64> {
         if !self.config.lease_reads
             || self.raft.status().role != RaftRole::Leader
@@ -135,7 +137,7 @@ impl ServerCore {
         (self.raft.applied() >= index).then_some(term)
     }
 
-    /// Whether the lease of `term` still holds, after the state was read.
+    /// Returns `true` if the lease of `term` is still valid. Call this after reading the state.
     pub(crate) fn end_lease_read(&self, term: u64) -> bool {
         let holds = self.raft.lease().is_some_and(|(now, _)| now == term);
         self.metrics.lease_read(if holds {
@@ -146,7 +148,7 @@ impl ServerCore {
         holds
     }
 
-    /// Freshness information for a stale read that is answered now.
+    /// Returns the current freshness information for a stale read.
     #[must_use]
     pub(crate) fn meta(&self) -> LeaderContactInfo {
         let (known_leader, last_contact) = self.raft.leader_contact();
@@ -158,7 +160,8 @@ impl ServerCore {
     }
 }
 
-/// The follower that sent a request, and its vote. `None`: it has none, or is of an older version.
+/// Returns the id and saved vote of the follower that sent a request. Returns `None` if the follower has not voted or
+/// runs an older version.
 pub(crate) fn follower_vote(request: &v1::ReadIndexRequest) -> Option<(RaftId, SavedVote)> {
     let vote = SavedVote {
         term: request.vote_term,
@@ -167,14 +170,15 @@ pub(crate) fn follower_vote(request: &v1::ReadIndexRequest) -> Option<(RaftId, S
     Some((request.raft_id.parse().ok()?, vote))
 }
 
-/// A follower's ReadIndex round: one question to the leader for all waiting reads.
+/// Returns the function that runs a follower's ReadIndex round, which sends one request to the leader for all waiting
+/// reads.
 pub(crate) fn read_index_from_leader(server: Weak<ServerCore>) -> RunReadIndex {
     Arc::new(move || {
         let server = server.upgrade();
         Box::pin(async move {
             let server = server.ok_or_else(stopped)?;
-            // An RPC costs several times as much. It is for leaders of older versions, and for those that do not answer
-            // soon.
+            // Try Raft's own query first, because an RPC costs several times as much. Fall back to the RPC if the
+            // leader runs an older version or responds slowly.
             match server.raft.read_index_of_leader().await {
                 Some(index) => Ok(index),
                 None => call_leader(&server).await,
@@ -183,7 +187,7 @@ pub(crate) fn read_index_from_leader(server: Weak<ServerCore>) -> RunReadIndex {
     })
 }
 
-/// Like [`read_index_from_leader`], but always over the connection on which writes are forwarded.
+/// Like [`read_index_from_leader`], but always uses the connection on which writes are forwarded.
 pub(crate) fn confirmation_from_leader(server: Weak<ServerCore>) -> RunReadIndex {
     Arc::new(move || {
         let server = server.upgrade();
@@ -207,7 +211,7 @@ async fn call_leader(server: &ServerCore) -> Result<u64, ReadFailure> {
         vote_leader: vote.map_or_else(String::new, |vote| vote.leader.to_string()),
     };
     let silence = async {
-        // A newly elected leader has not sent anything yet, but answers within this time.
+        // Allow a grace period, because a newly elected leader has not sent anything yet and would appear silent.
         tokio::time::sleep(LEADER_REPLY_GRACE).await;
         server.raft.leader_silent().await
     };

@@ -1,7 +1,7 @@
 //! gRPC service for the other servers.
 //!
-//! Owns: the tonic service. Only the leader executes leader requests; other servers refuse and may name the leader.
-//! Never: forwards a request a second time.
+//! A follower rejects requests that are meant for the leader and may include the leader's address in its reply.
+//! Requests are never forwarded a second time.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,7 +24,7 @@ use crate::peering::ServerPeerings;
 use crate::reads::follower_vote;
 use crate::server_core::ServerCore;
 
-/// Maximum wait until this server has applied the requested index.
+/// Maximum time that a digest request waits for this server to apply the requested index.
 const DIGEST_APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The gRPC service on the server port.
@@ -43,8 +43,8 @@ impl ServerRpcService {
     }
 
     async fn propose(&self, mut stamped: v1::Stamped) -> v1::WriteReply {
-        // The forwarding server replies to its client only after it has applied the write: send it the commit index
-        // without delay.
+        // Send the commit index to followers immediately, because the forwarding server replies to its client only
+        // after applying the write.
         self.core.raft.expedite_commits();
         let result = match self.core.propose_stamped(&mut stamped).await {
             Ok(outcome) => v1::write_reply::Result::Outcome(outcome.encode_to_vec().into()),
@@ -62,7 +62,7 @@ fn forwarded_command(encoded: Bytes) -> Result<v1::Stamped, Status> {
     let command = stamped.command.as_ref().ok_or_else(|| {
         Status::invalid_argument("the command is of a kind this server does not know; upgrade it")
     })?;
-    // Only the leader itself proposes these commands. A server that sends one is faulty or malicious.
+    // Only the leader itself proposes these commands, so a server that forwards such a command is faulty or malicious.
     if is_leader_only(command) {
         return Err(Status::permission_denied(
             "this command is proposed by the leader itself only",
@@ -138,7 +138,7 @@ impl v1::server_server::Server for ServerRpcService {
     ) -> Result<Response<v1::DigestReply>, Status> {
         let at_index = request.into_inner().at_index;
         let log_index = at_index.saturating_sub(self.core.published.load().base());
-        // A server that is still behind replies that it does not know the hash.
+        // If this server does not catch up in time, reply that the hash is unknown.
         let applied = self
             .core
             .raft

@@ -1,8 +1,7 @@
-//! Secrets in config entries: sealed for all servers before they reach the log, so that logs, snapshots, archives and views
-//! have no key in clear text.
+//! Encrypts the secrets in config entries for all servers before they reach the log, so that logs, snapshots, archives
+//! and views contain no plaintext keys.
 //!
-//! Owns: which servers a secret is sealed for, and when the one of a config entry is sealed.
-//! Never: decides who may read a secret; the CA does, for gateways.
+//! The CA decides which gateways may receive a secret.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,15 +20,15 @@ use weft_proto::v1::stamped::Command;
 use crate::error::WriteFailure;
 use crate::server_core::ServerCore;
 
-/// The leader of a new cluster sets its version at once. A key that arrives before waits that long,
-/// instead of being written in clear text.
+/// Maximum time to wait for the leader of a new cluster to set the cluster version. A key written before then would be
+/// stored in plain text.
 const VERSION_WAIT: Duration = Duration::from_secs(2);
 const VERSION_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Kinds of config entries that may have a secret.
+/// Kinds of config entries that may contain a secret.
 pub(crate) const KINDS_WITH_SECRET: [Kind; 2] = [Kind::InlineCertificate, Kind::AcmeCertificate];
 
-/// The purpose for which the secret of an entry is sealed.
+/// Returns the purpose string used to encrypt a config entry's secret.
 pub(crate) fn secret_purpose(kind: Kind, name: &str) -> String {
     match kind {
         Kind::InlineCertificate => certificate_purpose(name),
@@ -38,7 +37,7 @@ pub(crate) fn secret_purpose(kind: Kind, name: &str) -> String {
 }
 
 impl ServerCore {
-    /// The keys with which this server opens secrets.
+    /// Returns the keys that this server can use to decrypt secrets.
     pub(crate) fn opening_keys(&self) -> impl Iterator<Item = &Arc<ServerKey>> {
         self.own_key
             .get()
@@ -46,7 +45,7 @@ impl ServerCore {
             .chain(self.recovery_key.get())
     }
 
-    /// Waits a moment for a new cluster to reach a version. Returns whether it has.
+    /// Waits briefly for a new cluster to reach `version`. Returns `true` if the cluster is at least at that version.
     pub(crate) async fn reaches_version(&self, version: u32) -> bool {
         let deadline = self.clock.monotonic() + VERSION_WAIT;
         loop {
@@ -64,7 +63,7 @@ impl ServerCore {
         }
     }
 
-    /// Public keys of all servers, this one's first, and the recovery key.
+    /// Returns the public keys of all servers and the recovery key, starting with this server's key.
     pub(crate) fn seal_recipients(&self) -> Vec<Bytes> {
         let own = self
             .opening_keys()
@@ -79,9 +78,9 @@ impl ServerCore {
         recipients
     }
 
-    /// Seals a secret for all servers. [`Self::open_secret`] needs the same `purpose`.
+    /// Encrypts a secret for all servers. The same `purpose` must be passed to [`Self::open_secret`].
     ///
-    /// Errors: [`SealError`].
+    /// Returns [`SealError`] if encryption fails.
     pub(crate) fn seal_secret(&self, purpose: &str, secret: &str) -> Result<String, SealError> {
         let recipients = self.seal_recipients();
         let recipients: Vec<&[u8]> = recipients.iter().map(|key| &**key).collect();
@@ -89,8 +88,8 @@ impl ServerCore {
         Ok(sealed.to_string())
     }
 
-    /// The secret in a text; `None`: it is sealed for servers of another cluster, or damaged. A secret in clear text, which
-    /// an earlier version has stored, is returned unchanged.
+    /// Decrypts a stored secret. Returns `None` if it is corrupt or was encrypted for another cluster. A plaintext
+    /// secret stored by an older version is returned unchanged.
     pub(crate) fn open_secret(&self, purpose: &str, stored: &str) -> Option<Secret<String>> {
         if !SealedText::is_sealed(stored) {
             return Some(Secret::new(stored.to_owned()));
@@ -100,16 +99,16 @@ impl ServerCore {
             .find_map(|key| sealed.open(key, purpose).ok())
     }
 
-    /// Whether a text is sealed for exactly the servers of this cluster.
+    /// Returns `true` if `stored` is encrypted for exactly the current servers of this cluster.
     pub(crate) fn is_sealed_for_all(&self, stored: &str) -> bool {
         let recipients = self.seal_recipients();
         let recipients: Vec<&[u8]> = recipients.iter().map(|key| &**key).collect();
         SealedText::parse(stored).is_some_and(|sealed| sealed.is_for(&recipients))
     }
 
-    /// Seals the secret in a command that writes a config entry with one. Other commands stay as they are.
+    /// Encrypts the secrets in a command that writes config entries. Other commands are returned unchanged.
     ///
-    /// Errors: the secret cannot be sealed, so the command must not be proposed.
+    /// If encryption fails, the command must not be proposed.
     pub(crate) async fn seal_keys(&self, mut command: Command) -> Result<Command, WriteFailure> {
         let changes = match &mut command {
             Command::ConfigEntry(change) => std::slice::from_mut(change),
@@ -132,7 +131,7 @@ impl ServerCore {
     }
 
     fn seal_row(&self, row: &mut v1::ConfigEntry) -> Result<(), WriteFailure> {
-        // An invalid row is refused when it is applied.
+        // Leave an invalid row as it is, because it is rejected when it is applied.
         let Ok(entry) = ParsedConfigEntry::from_row(row) else {
             return Ok(());
         };
@@ -143,7 +142,7 @@ impl ServerCore {
             return Ok(());
         }
         let sealed = match self.known_sealed_key(&self.state(), &entry, key) {
-            // The same entry written again must not look like a change.
+            // Reuse the existing ciphertext, so that rewriting the same entry does not look like a change.
             Some(known) => known,
             None => self
                 .seal_secret(&secret_purpose(entry.kind, &entry.name), key)
@@ -155,12 +154,12 @@ impl ServerCore {
                     ))
                 })?,
         };
-        // Cannot fail: the row was parsed.
+        // This cannot fail, because the row was parsed above.
         let _ = ParsedConfigEntry::set_secret(row, &sealed);
         Ok(())
     }
 
-    /// The sealed key in the state, if it is the same as `key` and all servers can open it.
+    /// Returns the stored ciphertext if it decrypts to `key` and is encrypted for all servers.
     fn known_sealed_key(
         &self,
         state: &CatalogState,

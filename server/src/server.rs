@@ -1,7 +1,6 @@
 //! The public handle of the server role.
 //!
-//! Owns: the parts of the running role, and one method for everything that the rest of the program does with a server.
-//! Never: does the work itself; the parts do.
+//! Its methods delegate to the components of the running server.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -50,13 +49,13 @@ pub struct Server {
     pub(crate) parts: Arc<ServerParts>,
 }
 
-/// The parts of the running role.
+/// The components of the running server.
 pub(crate) struct ServerParts {
     pub(crate) core: Arc<ServerCore>,
     pub(crate) max_conns: Arc<MaxConns>,
     pub(crate) membership: Arc<Membership>,
     pub(crate) operator: Arc<RaftOperator>,
-    /// Coordinates that wait to be written.
+    /// Coordinates waiting to be written.
     pub(crate) coordinates: Arc<PendingCoordinates>,
     pub(crate) agents: Arc<AgentEndpoint>,
     pub(crate) access: Arc<AgentAccess>,
@@ -69,26 +68,27 @@ pub(crate) struct ServerParts {
 }
 
 impl Server {
-    /// The newest published state.
+    /// Returns the latest published state.
     #[must_use]
     pub fn state(&self) -> Arc<CatalogState> {
         self.parts.core.state()
     }
 
-    /// Cluster time, as this server continues it since the last entry.
+    /// Returns the current cluster time, extrapolated from the last applied entry.
     #[must_use]
     pub fn cluster_time(&self) -> UnixMillis {
         let core = &self.parts.core;
         core.time.now(core.clock.monotonic(), core.clock.wall())
     }
 
-    /// The machine's clock, or the time of the majority of the servers while it disagrees with them.
+    /// Returns a clock that reports the system time, or the majority's time if the system clock disagrees with the
+    /// other servers.
     #[must_use]
     pub fn clock(&self) -> Arc<dyn Clock> {
         self.parts.core.clock.clone()
     }
 
-    /// Whether the machine's clock agrees with the majority; `None`: too few servers answer.
+    /// Returns whether the system clock agrees with the majority, or `None` if too few servers respond.
     pub fn is_clock_right(&self) -> BoxFuture<'_, Option<bool>> {
         Box::pin(self.parts.core.is_clock_right())
     }
@@ -98,7 +98,7 @@ impl Server {
         Box::pin(async move {
             let core = &self.parts.core;
             if finalize {
-                // Also here, because a leader of an earlier version does not know the request.
+                // Check locally as well, because a leader on an older version does not support this request.
                 crate::upgrade::require_all_upgraded(&core.upgrade_status().await)?;
                 self.operate(v1::operate_request::Op::FinalizeUpgrade(
                     v1::FinalizeUpgrade {},
@@ -112,7 +112,7 @@ impl Server {
         })
     }
 
-    /// Seals a secret for all servers.
+    /// Encrypts a secret for all servers.
     pub fn seal_secret(&self, purpose: &str, secret: &str) -> Result<String, ServerError> {
         self.parts
             .core
@@ -120,42 +120,42 @@ impl Server {
             .map_err(|cause| ServerError::Failed(cause.to_string()))
     }
 
-    /// `None`: it is not sealed for this server.
+    /// Decrypts a secret. Returns `None` if it was not encrypted for this server.
     #[must_use]
     pub fn open_secret(&self, purpose: &str, sealed: &str) -> Option<Secret<String>> {
         self.parts.core.open_secret(purpose, sealed)
     }
 
-    /// Makes later calls to other servers use new connections. Running calls are not affected.
+    /// Makes subsequent RPCs to other servers use new connections. In-flight RPCs are not affected.
     pub fn reconnect(&self) {
         self.parts.core.forwarder.forget_channels();
     }
 
-    /// The hub that notifies readers of changes.
+    /// Returns the hub that notifies readers of changes.
     #[must_use]
     pub fn hub(&self) -> &WatchHub {
         self.parts.core.published.hub()
     }
 
-    /// Raft's status on this server.
+    /// Returns this server's Raft status.
     #[must_use]
     pub fn status(&self) -> Arc<RaftNodeStatus> {
         self.parts.core.raft.status()
     }
 
-    /// Term of the last entry in this server's log.
+    /// Returns the term of the last entry in this server's log.
     #[must_use]
     pub fn last_log_term(&self) -> u64 {
         self.parts.core.raft.last_log_term()
     }
 
-    /// Changes of [`Server::status`]. If it contains `fatal`, the process must exit with an error.
+    /// Subscribes to changes of [`Server::status`]. If the status has `fatal` set, the process must exit with an error.
     #[must_use]
     pub fn watch_status(&self) -> watch::Receiver<Arc<RaftNodeStatus>> {
         self.parts.core.raft.watch_status()
     }
 
-    /// Resolves with the reason when an essential task of the role has ended; the process must then exit with an error.
+    /// Resolves with the reason when an essential server task has exited. The process must then exit with an error.
     /// Raft reports its own failures through `fatal` in [`Server::watch_status`].
     pub async fn wait_for_failure(&self) -> String {
         let mut failed = self.parts.core.failed.subscribe();
@@ -163,7 +163,7 @@ impl Server {
         why.map_or_else(|_| String::new(), |why| why.clone().unwrap_or_default())
     }
 
-    /// Adds the metrics of the role and of Raft to `registry`. Call it once.
+    /// Adds the server and Raft metrics to `registry`. Must be called only once.
     pub fn register_metrics(&self, registry: &mut Registry) {
         self.parts.max_conns.register(registry);
         self.parts.core.metrics.register(registry);
@@ -173,7 +173,7 @@ impl Server {
         self.parts.core.raft.metrics().register(registry);
     }
 
-    /// How much of its own limits this server uses.
+    /// Returns the usage of this server's per-server limits.
     #[must_use]
     pub fn limit_usage(&self) -> [LimitUsage; 3] {
         let core = &self.parts.core;
@@ -187,7 +187,8 @@ impl Server {
         ]
     }
 
-    /// How much of its limits the cluster uses; `None` unless this server leads, so that each is reported once.
+    /// Returns the usage of the cluster-wide limits. Returns `None` on followers, so that each limit is reported only
+    /// once.
     #[must_use]
     pub fn cluster_limit_usage(&self) -> Option<Vec<LimitUsage>> {
         self.parts.core.status().is_leader().then(|| {
@@ -198,27 +199,28 @@ impl Server {
         })
     }
 
-    /// `host:port` of the leader's server port, if one is known.
+    /// Returns the `host:port` of the leader's server port, if a leader is known.
     #[must_use]
     pub fn leader_address(&self) -> Option<String> {
         self.parts.core.leader_address()
     }
 
-    /// This server's Raft id, as in its gossip tag.
+    /// Returns this server's Raft id, which is also published as a gossip tag.
     #[must_use]
     pub fn raft_id(&self) -> RaftId {
         self.parts.core.raft.status().id
     }
 
-    /// Stamps and proposes a command (here or at the leader), and waits until this server has applied it.
+    /// Timestamps and proposes a command, forwarding it to the leader if necessary, and waits until this server has
+    /// applied it.
     ///
-    /// Errors: nothing was proposed, except with [`WriteFailure::Unknown`].
+    /// Every error except [`WriteFailure::Unknown`] means that nothing was proposed.
     pub async fn write(&self, command: Command) -> Result<v1::Outcome, WriteFailure> {
         self.parts.core.write(command).await
     }
 
-    /// As [`Server::write`], for the holder of a token: its accessor id is recorded in the log entry. The caller has
-    /// checked the token's permissions.
+    /// Like [`Server::write`], but records the token's accessor id in the log entry. The caller must have checked the
+    /// token's permissions.
     pub async fn write_as(
         &self,
         command: Command,
@@ -227,9 +229,9 @@ impl Server {
         self.parts.core.write_as(command, accessor).await
     }
 
-    /// As [`Self::write_as`]. `acl_index`: that of the tables by which the token's rights were checked.
+    /// Like [`Self::write_as`], but takes the `acl_index` at which the token's permissions were checked.
     ///
-    /// Errors: also [`WriteFailure::Denied`] with [`crate::RIGHTS_OUTDATED`].
+    /// Returns [`WriteFailure::Denied`] with [`crate::RIGHTS_OUTDATED`] if the ACL tables have changed since.
     pub async fn write_checked(
         &self,
         command: Command,
@@ -242,13 +244,14 @@ impl Server {
             .await
     }
 
-    /// The secret of a token; `None`: it is not stored.
+    /// Returns the secret of a token, or `None` if the secret is not stored.
     #[must_use]
     pub fn token_secret(&self, token: &v1::AclToken) -> Option<weft_identity::Secret<String>> {
         self.parts.core.token_secret(token)
     }
 
-    /// Whether the token with this secret may write a node; empty: the anonymous token.
+    /// Returns `true` if the token with this secret has write access to `node`. An empty secret selects the anonymous
+    /// token.
     #[must_use]
     pub fn may_write_node(&self, secret: &str, node: &str) -> bool {
         self.parts
@@ -258,7 +261,8 @@ impl Server {
             .allows(AclResource::Node, node, AclAccess::Write)
     }
 
-    /// Address of the leader, once a new cluster has its first tokens: scripts wait for a leader, and then use their token.
+    /// Returns the leader's address, but only once a new cluster has its initial tokens. Scripts wait for a leader and
+    /// then immediately use their token.
     #[must_use]
     pub fn ready_leader_address(&self) -> Option<String> {
         let core = &self.parts.core;
@@ -266,20 +270,20 @@ impl Server {
             .filter(|_| crate::leader::has_first_tokens(core))
     }
 
-    /// Sets the key for which secrets are sealed besides those of the servers, so that other servers can open an archive. Call
-    /// it once, before [`Self::attach_ca`].
+    /// Sets the recovery key. Secrets are also encrypted for this key, so that new servers can decrypt an archive. Must
+    /// be called only once, before [`Self::attach_ca`].
     pub fn attach_recovery_key(&self, key: ServerKey) {
-        // Called once, right after the start.
+        // This is called only once, right after startup, so `set` cannot fail.
         let _ = self.parts.core.recovery_key.set(Arc::new(key));
     }
 
-    /// Signs a message with the key of this server's Raft id; `None` if it has none.
+    /// Signs a message with the key bound to this server's Raft id. Returns `None` if the server has no key.
     #[must_use]
     pub fn sign_as_member(&self, message: &[u8]) -> Option<Vec<u8>> {
         self.parts.core.own_key.get()?.sign(message).ok()
     }
 
-    /// Whether a current member of the cluster has made a signature with [`Self::sign_as_member`].
+    /// Returns `true` if a current member of the cluster created the signature with [`Self::sign_as_member`].
     #[must_use]
     pub fn is_signed_by_member(&self, message: &[u8], signature: &[u8]) -> bool {
         let status = self.parts.core.raft.status();
@@ -288,10 +292,10 @@ impl Server {
         })
     }
 
-    /// Registers or deregisters entries of this node, if the token with the secret `token` has the rights for it;
-    /// empty: the anonymous token.
+    /// Registers or deregisters entries of this node if the token with the secret `token` has the required permissions.
+    /// An empty secret selects the anonymous token.
     ///
-    /// Errors: as [`Server::write`], and [`WriteFailure::Denied`].
+    /// Returns the same errors as [`Server::write`], plus [`WriteFailure::Denied`].
     pub fn register<'a>(
         &'a self,
         command: Command,
@@ -306,8 +310,8 @@ impl Server {
         })
     }
 
-    /// The rules of the token whose secret has this SHA-256 hash; empty: of the anonymous token. `None`: there is no
-    /// such token, also not at the leader.
+    /// Resolves the token with the given SHA-256 secret hash, or the anonymous token if the hash is empty. Returns
+    /// `None` if the token does not exist even after catching up with the leader.
     pub fn resolve_token<'a>(
         &'a self,
         secret_hash: &'a [u8],
@@ -315,7 +319,7 @@ impl Server {
         Box::pin(async move { self.parts.access.resolve_token(secret_hash).await })
     }
 
-    /// Whether tokens are checked on this server.
+    /// Returns `true` if ACLs are enabled on this server.
     #[must_use]
     pub fn is_acl_enabled(&self) -> bool {
         self.parts.core.tokens.is_enabled()
@@ -326,41 +330,42 @@ impl Server {
         self.parts.core.barrier().await
     }
 
-    /// Begins a read that relies on the leader's lease: the leader's term. `None`: use [`Server::barrier`].
+    /// Starts a read that relies on the leader lease, and returns the leader's term. If this returns `None`, use
+    /// [`Server::barrier`] instead.
     #[must_use]
     pub fn begin_lease_read(&self) -> Option<u64> {
         self.parts.core.begin_lease_read()
     }
 
-    /// Whether the lease of `term` held until the state was read. If not, the read must be repeated.
+    /// Returns `true` if the lease of `term` was still valid after the state was read. If it was not, the read must be
+    /// repeated.
     #[must_use]
     pub fn end_lease_read(&self, term: u64) -> bool {
         self.parts.core.end_lease_read(term)
     }
 
-    /// Freshness information for a stale read that is answered now.
+    /// Returns the current freshness information for a stale read.
     #[must_use]
     pub fn meta(&self) -> LeaderContactInfo {
         self.parts.core.meta()
     }
 
-    /// Accepts the coordinate of a node; it is written with the next batch, within five seconds. It is lost if that
-    /// batch cannot be written. Coordinates of unknown nodes are dropped immediately: the catalog would not accept
-    /// them, and they would take up room.
+    /// Queues a node's coordinate to be written with the next batch, within five seconds. The coordinate is lost if
+    /// that write fails. Coordinates of unknown nodes are dropped immediately, because the catalog would reject them.
     ///
-    /// Errors: [`WriteFailure::Overloaded`] when too many coordinates wait already.
+    /// Returns [`WriteFailure::Overloaded`] if too many coordinates are pending.
     pub fn report_coordinate(&self, coordinate: v1::Coordinate) -> Result<(), WriteFailure> {
         coordinates::report(&self.parts.core, &self.parts.coordinates, coordinate)
     }
 
-    /// What the agent in this process has to observe, with the time every second. `None`: there was no query for 20
-    /// seconds.
+    /// Subscribes to the observations that the local agent must report. The value is updated with the server time every
+    /// second, and is `None` if there was no query in the last 20 seconds.
     #[must_use]
     pub fn observation_demands(&self) -> ObservationDemands {
         self.parts.observations.store.demand.subscribe_with_time()
     }
 
-    /// Accepts the observations of the agent in this process.
+    /// Stores the observations of the local agent.
     pub fn report(&self, report: v1::NodeReport) {
         let report = v1::NodeReport {
             node_name: self.parts.core.config.node_name.clone(),
@@ -371,16 +376,16 @@ impl Server {
         }
     }
 
-    /// Collects the observations of all agents, through all servers, within a few seconds. The first query makes the
-    /// agents report, so its result may be empty; repeat it after a second.
+    /// Collects the observations of all agents from all servers, within a few seconds. Agents only start reporting
+    /// after the first query, so that result may be empty. Repeat the query after a second.
     pub fn observe(&self, query: v1::ObserveRequest) -> BoxFuture<'_, ClusterObservations> {
         Box::pin(async move { self.parts.observations.observe(query).await })
     }
 
-    /// Recent changes of the catalog that this server has applied, newest first.
+    /// Returns the recent catalog changes that this server has applied, newest first.
     #[must_use]
     pub fn changes(&self, query: &ChangeQuery) -> ChangePage {
-        // Changes are recorded before the state that has them is published. Later ones are left for the next query.
+        // Changes are recorded before their state is published, so return only the changes up to the published index.
         let index = self.state().index().get();
         self.parts.changes.page(query, index)
     }
@@ -394,7 +399,7 @@ impl Server {
 
     /// Verifies an archive as it arrives, stages it through the log and commits it.
     ///
-    /// Continues if the caller disconnects: a complete archive is restored, an incomplete one is refused.
+    /// The restore continues if the caller disconnects, provided that the complete archive was received.
     pub fn snapshot_restore(
         &self,
         source: ArchiveStream,
@@ -405,7 +410,7 @@ impl Server {
         )
     }
 
-    /// Runs an operator's request on this server or the leader.
+    /// Runs an operator request locally on the leader, or forwards it to the leader.
     pub fn operate(
         &self,
         op: v1::operate_request::Op,
@@ -413,26 +418,27 @@ impl Server {
         Box::pin(async move { self.parts.operator.operate(op).await })
     }
 
-    /// The Raft membership as this server knows it.
+    /// Returns this server's view of the Raft membership.
     #[must_use]
     pub fn raft_peers(&self) -> v1::RaftPeers {
         self.parts.operator.raft_peers()
     }
 
-    /// Leaves the cluster permanently: gives up leadership and requests its removal.
+    /// Leaves the cluster permanently. Gives up leadership, then requests this server's removal.
     pub fn leave(&self) -> BoxFuture<'_, Result<(), ServerError>> {
         Box::pin(async move { self.parts.operator.leave().await })
     }
 
-    /// Sends a request to the mesh's CA, on this server or the leader.
+    /// Sends a request to the mesh CA, forwarding it to the leader if necessary.
     pub fn ca(&self, op: v1::ca_request::Op) -> BoxFuture<'_, v1::CaReply> {
         Box::pin(async move { self.parts.ca.request(op).await })
     }
 
-    /// Sets the key that opens the sealed CA key, and the settings for a CA that does not exist yet (`Config` of
-    /// Consul's API as JSON). Call it once, right after the start; until then this server cannot act as CA.
+    /// Sets the server key that decrypts the CA key, and the settings used to create the first root (the `Config`
+    /// object of Consul's API, as JSON).
     ///
-    /// Errors: [`CaSettingsError`]; this server cannot act as CA then.
+    /// Must be called once, right after startup. This server cannot act as the CA until the call succeeds. Returns
+    /// [`CaSettingsError`] if the settings are invalid.
     pub fn attach_ca(
         &self,
         key: Arc<ServerKey>,
@@ -441,41 +447,44 @@ impl Server {
         self.parts.ca.attach(key, settings)
     }
 
-    /// Sets how the leader reaches public certificate authorities. Call it once; until then it orders no certificate.
+    /// Sets the transport that the leader uses to reach ACME CAs. Must be called only once. No certificates are ordered
+    /// until it is set.
     pub fn attach_acme(&self, transport: Arc<dyn AcmeTransport>) {
-        // Called once, right after the start.
+        // This is called only once, right after startup, so `set` cannot fail.
         let _ = self.parts.acme.transport.set(transport);
     }
 
-    /// Connects this cluster to others.
+    /// Returns the interface for managing peerings with other clusters.
     #[must_use]
     pub fn peerings(&self) -> Arc<dyn PeeringOperator> {
         self.parts.peerings.clone()
     }
 
-    /// Sets what receives the connections of Envoys at the peering port. Call it once; until then they are closed.
+    /// Sets the handler for Envoy connections on the peering port. Must be called only once. Envoy connections are
+    /// closed until it is set.
     pub fn attach_envoys(&self, envoys: EnvoyConnections) {
         self.parts.peerings.attach_envoys(envoys);
     }
 
-    /// Sets the API that answers forwarded calls. Call it once; until then forwarded calls are refused.
+    /// Sets the API that handles forwarded requests. Must be called only once. Forwarded requests are rejected until it
+    /// is set.
     pub fn attach_api(&self, api: Arc<dyn AgentApi>) {
         self.parts.agents.attach_api(api);
     }
 
-    /// Sets the enrolment service. Without one, connections that request a certificate are closed.
+    /// Sets the enrolment service. Until it is set, connections that request a certificate are closed.
     pub fn attach_enrolment(&self, enrolment: Arc<dyn EnrolmentHandler>) {
-        // Called once, right after the start.
+        // This is called only once, right after startup, so `set` cannot fail.
         let _ = self.parts.enrolment.set(enrolment);
     }
 
-    /// Sets the audit log for the registrations of agents. Call it once, right after the start.
+    /// Sets the audit log for agent registrations. Must be called only once, right after startup.
     pub fn attach_audit(&self, audit: Arc<dyn AuditSink>) {
         self.parts.access.attach_audit(audit);
     }
 
-    /// Sets what receives the permissions that agents have only because of `default_policy = "allow"`: at most one for
-    /// each of their calls. Call it once, right after the start.
+    /// Sets a callback for agent requests that are allowed only because of `default_policy = "allow"`. The callback
+    /// runs at most once per request. Must be called only once, right after startup.
     pub fn attach_default_report(
         &self,
         report: impl Fn(&DefaultPermission<'_>) + Send + Sync + 'static,
@@ -483,13 +492,13 @@ impl Server {
         self.parts.core.tokens.attach_default_report(report);
     }
 
-    /// Sets the gossip pool. Cluster formation and reconciliation begin then.
+    /// Sets the gossip pool, which starts cluster formation and reconciliation.
     pub fn attach_gossip(&self, gossip: Arc<Gossip>) {
         self.parts.core.gossip.store(Some(gossip));
     }
 
-    /// Sets the addresses (`host:port`) of the servers of other datacenters, by datacenter. Agents of this one are
-    /// connected to them.
+    /// Sets the server addresses (`host:port`) of other datacenters, keyed by datacenter. Cross-datacenter connections
+    /// from local agents are forwarded to these servers.
     pub fn set_remote_servers(&self, servers: BTreeMap<String, DatacenterServers>) {
         self.parts.core.transport.set_remote_servers(servers);
     }
@@ -499,7 +508,7 @@ impl Server {
         self.parts.max_conns.set(max);
     }
 
-    /// Stops the role. A leader hands its leadership over first, if there is another voter.
+    /// Stops the server role. A leader first transfers its leadership if there is another voter.
     pub async fn shutdown(&self) {
         let status = self.status();
         if status.role == RaftRole::Leader
@@ -512,7 +521,7 @@ impl Server {
             .await;
         }
         self.parts.core.stop.send_replace(true);
-        // A write that has lost its response cannot be repeated at another server.
+        // Drain in-flight requests first, because a write that loses its response cannot be retried on another server.
         let _ = tokio::time::timeout(crate::agents::DRAIN, self.parts.core.serving.closed()).await;
         self.parts.core.raft.shutdown().await;
     }

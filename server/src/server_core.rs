@@ -1,7 +1,8 @@
-//! What all parts of the server role share.
+//! State shared by all components of the server: Raft, the published state, the clocks and the connections to other
+//! servers.
 //!
-//! Owns: Raft, the published state, the clocks, the connections to other servers, and what is known about the leader.
-//! Never: knows a part, such as the CA or the leader's duties. Each has its own state, and is given this one.
+//! This module does not depend on any component, such as the CA or the leader tasks. Each component holds a reference
+//! to the shared state.
 
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
@@ -33,7 +34,8 @@ use crate::transport::ServerTransport;
 use crate::write_batches::WriteBatches;
 
 tokio::task_local! {
-    /// Maximum time to look for a leader in this call. Client agents set it, because they can try another server.
+    /// Maximum time that the current request waits for a leader. Set by client agents, which can fail over to another
+    /// server.
     pub(crate) static LEADER_WAIT_LIMIT: Duration;
 }
 
@@ -43,69 +45,70 @@ pub(crate) struct ServerCore {
     pub(crate) raft: RaftNode,
     pub(crate) published: Arc<PublishedState>,
     pub(crate) time: Arc<ClusterTime>,
-    /// `agreed_clock`, as a trait object.
+    /// Trait object that points to `agreed_clock`.
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) agreed_clock: Arc<AgreedClock>,
     pub(crate) quorum: Mutex<QuorumHistory>,
     /// See [`Self::upgraded_millis`].
     pub(crate) upgraded_at: OnceLock<u64>,
-    /// When the role started, on the monotonic clock.
+    /// Start time of the server role, on the monotonic clock.
     pub(crate) started: Duration,
     pub(crate) transport: ServerTransport,
     pub(crate) forwarder: Forwarder,
     pub(crate) write_batches: WriteBatches,
     pub(crate) read_index_rounds: ReadIndexRounds,
-    /// For writes that are about to be forwarded.
+    /// ReadIndex rounds that confirm the leader is reachable before a write is forwarded.
     pub(crate) leader_confirmations: ReadIndexRounds,
     pub(crate) disk: Arc<DiskReserve>,
     pub(crate) metrics: Arc<ServerMetrics>,
     pub(crate) hashes: Arc<StateHashes>,
     /// Permissions of the tokens that agents use.
     pub(crate) tokens: Arc<TokenPermissionReader>,
-    /// The gossip pool; empty until it has started.
+    /// The gossip pool, or `None` until gossip has started.
     pub(crate) gossip: ArcSwapOption<Gossip>,
-    /// This server is leaving and must not send a new join request.
+    /// True if this server is leaving the cluster and must not send a new join request.
     pub(crate) leaving: AtomicBool,
-    /// When this server became leader, on the monotonic clock.
+    /// Time at which this server became leader, on the monotonic clock.
     pub(crate) leading_since: Mutex<Option<Duration>>,
-    /// This server's own key, which the membership binds to its Raft id.
+    /// This server's public key, which the Raft membership binds to its Raft id.
     pub(crate) public_key: Bytes,
-    /// The private key of `public_key`, once it is attached. It opens what is sealed for the servers.
+    /// The private key for `public_key`, once attached. Decrypts the secrets that are encrypted for the servers.
     pub(crate) own_key: OnceLock<Arc<ServerKey>>,
-    /// The key for the secrets of tokens, with the sealed text from which it was opened.
+    /// Cached key for token secrets, together with the ciphertext it was decrypted from.
     pub(crate) secrets_key: Mutex<Option<(String, weft_identity::SealingKey)>>,
-    /// Opens them, too, and is the same on all servers (`recovery_key_file`).
+    /// Recovery key (`recovery_key_file`), which is the same on all servers and can also decrypt their secrets.
     pub(crate) recovery_key: OnceLock<Arc<ServerKey>>,
-    /// When this server first knew a leader and lacked the first tokens, on the monotonic clock.
+    /// Monotonic time at which this server started waiting for the initial tokens after first seeing a leader.
     pub(crate) first_leader_seen: OnceLock<Duration>,
-    /// How this server follows the primary datacenter, while it leads.
+    /// Status of replication from the primary datacenter. Updated only while this server is the leader.
     pub(crate) replication: Mutex<v1::ReplicationReport>,
-    /// Why an essential task of the role ended.
+    /// The failure reason, set when an essential server task exits.
     pub(crate) failed: watch::Sender<Option<String>>,
     pub(crate) stop: watch::Sender<bool>,
-    /// Has a receiver for everything that may still owe a response. The role stops after these.
+    /// Every task that may still need to send a response holds a receiver. Shutdown waits for these receivers to be
+    /// dropped.
     pub(crate) serving: watch::Sender<()>,
 }
 
 impl ServerCore {
-    /// The newest published state.
+    /// Returns the latest published state.
     pub(crate) fn state(&self) -> Arc<CatalogState> {
         self.published.load()
     }
 
-    /// Raft's status on this server.
+    /// Returns this server's Raft status.
     pub(crate) fn status(&self) -> Arc<RaftNodeStatus> {
         self.raft.status()
     }
 
-    /// The history up to this moment.
+    /// Records the current quorum status and returns the updated history.
     pub(crate) fn quorum_history(&self) -> QuorumHistory {
         let mut history = self.quorum.lock();
         history.observe(self.clock.monotonic(), self.status().leader.is_some());
         *history
     }
 
-    /// `host:port` of the leader's server port, if one is known.
+    /// Returns the `host:port` of the leader's server port, if a leader is known.
     pub(crate) fn leader_address(&self) -> Option<String> {
         let status = self.status();
         status
@@ -114,7 +117,7 @@ impl ServerCore {
             .map(|peer| self.transport.address_of(peer))
     }
 
-    /// This server, as the membership describes it.
+    /// Returns this server's entry for the Raft membership.
     pub(crate) fn own_peer(&self) -> Peer {
         Peer {
             id: self.raft.status().id,
@@ -124,7 +127,7 @@ impl ServerCore {
         }
     }
 
-    /// Maximum time that a call waits for a leader.
+    /// Returns the maximum time that the current request may wait for a leader.
     pub(crate) fn hold_timeout(&self) -> Duration {
         let configured = self.config.hold_timeout;
         LEADER_WAIT_LIMIT
@@ -132,7 +135,7 @@ impl ServerCore {
             .map_or(configured, |value| value.min(configured))
     }
 
-    /// Waits until the role or leader changes, but at most a moment and not beyond `deadline`.
+    /// Waits until the term or the leader changes, for at most 50 ms and not past `deadline`.
     pub(crate) async fn wait_for_leader_change(&self, deadline: Duration) {
         let left = deadline.saturating_sub(self.clock.monotonic());
         let mut status = self.raft.watch_status();
@@ -144,15 +147,15 @@ impl ServerCore {
         let _ = tokio::time::timeout(left.min(Duration::from_millis(50)), changed).await;
     }
 
-    /// Makes the next call to the leader at `address` use a new connection if the current one is older than the
-    /// leader's last long silence.
+    /// Replaces the connection to the leader at `address` if it was opened before the leader's last long silence, since
+    /// it may be dead.
     pub(crate) fn replace_suspect_channel(&self, address: &str) {
         if let Some(silence) = self.raft.since_leader_silence_began() {
             self.forwarder.replace_older_channel(address, silence);
         }
     }
 
-    /// Resolves when the server at `address` is no longer the leader, as far as this server knows.
+    /// Resolves when this server no longer considers the server at `address` to be the leader.
     pub(crate) async fn until_deposed(&self, address: &str) {
         let leads = |status: &Arc<RaftNodeStatus>| {
             let leader = status.leader.as_ref();
@@ -160,7 +163,7 @@ impl ServerCore {
         };
         let mut status = self.raft.watch_status();
         if status.wait_for(|status| !leads(status)).await.is_err() {
-            // Raft has stopped on this server; callers have their own timeout.
+            // Raft has stopped on this server. Never resolve, since callers have their own timeout.
             std::future::pending::<()>().await;
         }
     }

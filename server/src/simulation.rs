@@ -1,7 +1,6 @@
-//! The replicated state for the simulator (`sim/`), without a server around it.
+//! The replicated state without the surrounding server, for the simulator (`sim/`).
 //!
-//! Owns: nothing; it combines the parts that a server uses for writes and reads.
-//! Never: takes part in a real server.
+//! Combines the components that a server uses for writes and reads. A real server never uses this module.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -49,7 +48,7 @@ pub struct CatalogReplica {
 }
 
 impl CatalogReplica {
-    /// An empty replica, and the state machine that fills it from the log.
+    /// Creates an empty replica and the state machine that applies the log to it.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>) -> (Self, impl StateMachine) {
         let mut catalog = Catalog::new();
@@ -70,13 +69,13 @@ impl CatalogReplica {
         (replica, machine)
     }
 
-    /// The newest state.
+    /// Returns the latest state.
     #[must_use]
     pub fn state(&self) -> Arc<CatalogState> {
         self.published.load()
     }
 
-    /// A key in the newest state.
+    /// Looks up a KV entry in the latest state.
     #[must_use]
     pub fn entry(&self, key: &[u8]) -> Option<Arc<v1::KvEntry>> {
         let state = self.state();
@@ -84,7 +83,7 @@ impl CatalogReplica {
         state.read(&trace).kv_get(key).rows.cloned()
     }
 
-    /// What this server would reply to `hello`, as far as its fitness is concerned.
+    /// Returns a `hello` reply with only the fields that determine whether this server is fit to lead.
     #[must_use]
     pub fn hello(&self) -> v1::HelloReply {
         v1::HelloReply {
@@ -93,13 +92,14 @@ impl CatalogReplica {
         }
     }
 
-    /// The time by which this server signs and expires.
+    /// Returns the wall-clock time that this server uses for signing and expiry.
     #[must_use]
     pub fn wall(&self) -> UnixMillis {
         self.clock.wall()
     }
 
-    /// Compares this server's clock with the replies of the other voters. Returns the one that has to take over, if any.
+    /// Compares this server's clock with the other voters' replies. Returns the voter that should take over leadership,
+    /// if any.
     #[must_use]
     pub fn compare_clocks(
         &self,
@@ -124,9 +124,9 @@ impl CatalogReplica {
         fit.filter(|_| status.is_leader() && self.clock.is_wrong())
     }
 
-    /// Stamps a command and proposes it on `raft`, the node of the same server.
+    /// Timestamps a command and proposes it on `raft`, this server's Raft node.
     ///
-    /// Errors: those of [`RaftNode::propose`].
+    /// Returns the same errors as [`RaftNode::propose`].
     pub async fn propose(
         &self,
         raft: &RaftNode,
@@ -145,18 +145,18 @@ impl CatalogReplica {
     }
 }
 
-/// A server's decisions about nodes and sessions.
+/// The leader tasks for node reconciliation and session expiry on a simulated server.
 pub struct ReplicaDuties {
     replica: CatalogReplica,
     quorum: QuorumHistory,
-    /// The term in which this server leads, and since when.
+    /// The term and start time of this server's leadership.
     leadership: Option<(u64, Duration)>,
     grace: FailureGrace,
     timers_started_in: Option<u64>,
 }
 
 impl ReplicaDuties {
-    /// Pause between two calls of [`Self::perform`].
+    /// Interval between calls to [`Self::perform`].
     pub const INTERVAL: Duration = REVIEW_INTERVAL;
 
     #[must_use]
@@ -170,7 +170,8 @@ impl ReplicaDuties {
         }
     }
 
-    /// One round, on any server. `removed`: members that the pool has dropped. A failed write is repeated in the next round.
+    /// Runs one round of the tasks. Can be called on any server. `removed` contains the members that the gossip pool
+    /// has dropped. A failed write is retried in the next round.
     pub async fn perform(
         &mut self,
         raft: &RaftNode,
@@ -201,7 +202,7 @@ impl ReplicaDuties {
             cluster: replica.time.now(now, wall),
         };
         let mut commands = deregister_removed(removed, members, &state);
-        // The other commands must be based on the state without these nodes.
+        // Reconcile only when no deregistrations are pending, because it must see the state without the removed nodes.
         if commands.is_empty() {
             commands = reconcile_commands(
                 members,
@@ -239,7 +240,8 @@ impl ReplicaDuties {
     }
 }
 
-/// The next commands of a leader that concern machines which come and go; empty: there is nothing to do.
+/// Returns the commands that a leader would propose next for machines that joined or left. The list is empty if there
+/// is nothing to do.
 #[must_use]
 pub fn machine_commands(
     state: &CatalogState,
@@ -265,11 +267,11 @@ pub fn machine_commands(
 pub struct ReadIndexQuery {
     pub leader: Peer,
     pub follower: RaftId,
-    /// The follower's saved vote, as it was when the query was sent.
+    /// The follower's saved vote at the time the query was sent.
     pub vote: Option<SavedVote>,
 }
 
-/// Sends a query to the leader. `None`: it did not return an index in time.
+/// Sends a ReadIndex query to the leader. Resolves to `None` if the leader does not return an index in time.
 pub type ReadIndexSender =
     Arc<dyn Fn(ReadIndexQuery) -> BoxFuture<'static, Option<u64>> + Send + Sync>;
 
@@ -280,7 +282,7 @@ pub struct ReplicaReads {
 }
 
 impl ReplicaReads {
-    /// Reads on the server of `raft`, which runs in `process`.
+    /// Creates the read path for the server of `raft`, which runs in `process`.
     #[must_use]
     pub fn new(raft: RaftNode, process: SimulatedProcess, send: ReadIndexSender) -> Self {
         let node = raft.clone();
@@ -297,10 +299,10 @@ impl ReplicaReads {
         }
     }
 
-    /// Waits until this server's state includes every write that completed before this call. `limit` applies to each of
-    /// the two steps.
+    /// Waits until this server's state includes every write that completed before this call. `limit` applies separately
+    /// to obtaining the read index and to applying it.
     ///
-    /// Errors: [`ReadFailure`]. A real server tries again until its hold time is over.
+    /// Returns [`ReadFailure`] on the first failure, whereas a real server retries until its hold timeout.
     pub async fn barrier(&self, limit: Duration) -> Result<(), ReadFailure> {
         let index = if self.raft.status().is_leader() {
             self.raft.read_index().await.map_err(read_failure)?
@@ -311,15 +313,15 @@ impl ReplicaReads {
         applied.map_err(|cause| ReadFailure::Timeout(cause.to_string()))
     }
 
-    /// The term of this leader if its lease holds and its state is current. What a read then finds is valid only if
-    /// [`Self::end_lease_read`] returns true.
+    /// Returns the leader's term if its lease is valid and its state is current. The result of the read is valid only
+    /// if [`Self::end_lease_read`] then returns `true`.
     #[must_use]
     pub fn begin_lease_read(&self) -> Option<u64> {
         let (term, index) = self.raft.lease()?;
         (self.raft.applied() >= index).then_some(term)
     }
 
-    /// Whether the lease of `term` still holds, after the state was read.
+    /// Returns `true` if the lease of `term` is still valid. Call this after reading the state.
     #[must_use]
     pub fn end_lease_read(&self, term: u64) -> bool {
         self.raft.lease().is_some_and(|(now, _)| now == term)

@@ -1,7 +1,4 @@
-//! Starting the server role: open the log, create or read the Raft id, connect the components, spawn the tasks.
-//!
-//! Owns: the order of start-up.
-//! Never: decides about membership; `membership` does.
+//! Server startup: opens the log, creates or reads the Raft id, wires up the components and spawns the tasks.
 
 use std::io;
 use std::net::{SocketAddr, TcpListener};
@@ -59,16 +56,17 @@ use crate::transport::{MaxConns, RpcTls, ServerTransport, is_at};
 
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(10);
 const RPC_MESSAGE_MAX_BYTES: usize = 16 << 20;
-/// Maximum number of accepted connections that wait for the RPC service.
+/// Maximum number of accepted connections queued for the RPC service.
 const RPC_BACKLOG: usize = 64;
-/// Length of the kernel's queue of connections to be accepted: all agents of a failed server may arrive at once.
+/// TCP listen backlog. Large, because all agents of a failed server may reconnect at once.
 const LISTEN_BACKLOG: i32 = 4_096;
 
 impl Server {
-    /// Starts the server role. It serves stale reads immediately; everything else needs a leader.
+    /// Starts the server role. Stale reads are served immediately, and all other requests need a leader.
     ///
-    /// `public_key` is the server's own key, bound to its Raft id in the membership.
-    /// Errors: name the file or port and the remedy. No task is left running.
+    /// `public_key` is the server's key, which the membership binds to its Raft id.
+    ///
+    /// Errors name the affected file or port and the remedy. No task is left running on failure.
     pub fn start(
         config: ServerConfig,
         tls: Option<Arc<dyn RpcTls>>,
@@ -215,7 +213,7 @@ impl Server {
                 node_name: core.config.node_name.clone(),
                 ..v1::AgentWelcome::default()
             },
-            // After a start, the membership is known before gossip is.
+            // Also check the Raft membership, which is available before gossip after a restart.
             Box::new(move |ip| {
                 let status = raft.status();
                 transport.knows(ip)
@@ -232,7 +230,7 @@ impl Server {
         );
         let (rpc_tx, rpc_rx) = mpsc::channel(RPC_BACKLOG);
         let raft = core.raft.clone();
-        // Calls of client agents are API load, so they run on the API's runtime.
+        // Requests from client agents are API load, so they run on the API runtime.
         let general = tokio::runtime::Handle::current();
         let agents = parts.agents.clone();
         let views = self.subscriptions();
@@ -249,8 +247,8 @@ impl Server {
             general.spawn(enrolment::serve(enrolment, stream));
         };
         let stop = stopped(core);
-        // Accepting connections, and connections between servers, run on Raft's runtime. Neither API load nor the
-        // handshakes of client agents can delay a heartbeat.
+        // The accept loop and server-to-server connections run on the Raft runtime, so that neither API load nor agent
+        // handshakes can delay a heartbeat.
         let accepting = async move {
             acceptor
                 .run(
@@ -332,8 +330,8 @@ impl Server {
         })
     }
 
-    /// Runs a task that must run as long as the role. If it ends or panics early, the whole role fails: a server
-    /// without one of its tasks would look alive but not work.
+    /// Wraps a task that must run for the lifetime of the server. If the task exits or panics early, the whole server
+    /// fails, because it would otherwise look alive without working.
     fn supervised(
         &self,
         task: &'static str,
@@ -345,7 +343,7 @@ impl Server {
                 Ok(()) => "ended",
                 Err(_) => "panicked",
             };
-            // A Raft failure ends tasks, too, and is reported separately.
+            // A Raft failure also stops tasks, but is reported separately.
             if *core.stop.borrow() || core.raft.status().role == RaftRole::Stopped {
                 return;
             }
@@ -356,13 +354,13 @@ impl Server {
     }
 }
 
-/// Resolves when the role begins to stop.
+/// Resolves when the server starts shutting down.
 fn stopped(core: &ServerCore) -> impl Future<Output = ()> + use<> {
     let mut stop = core.stop.subscribe();
     async move { drop(stop.wait_for(|stopped| *stopped).await) }
 }
 
-/// Followers do this too, so that they know both when they become the leader.
+/// Tracks quorum outages and clock skew. Also runs on followers, so that the data is available when they become leader.
 async fn watch_members(core: Arc<ServerCore>) {
     let mut status = core.raft.watch_status();
     let outages = async {
@@ -395,7 +393,7 @@ async fn housekeeping(core: Arc<ServerCore>) {
         let state = core.published.load();
         metrics.rows(&state.counts());
         metrics.cluster_version.set(state.cluster_version().into());
-        // Counting these rows takes longer, so it is only done after a change.
+        // Counting the ACL rows is slower, so only do it after they have changed.
         if counted_acl_index.replace(state.acl_index()) != Some(state.acl_index()) {
             count_acl_rows(metrics, &state);
         }
@@ -443,7 +441,7 @@ mod tests {
     use crate::test_servers;
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_task_that_ends_ends_the_role() {
+    async fn server_fails_when_supervised_task_exits_or_panics() {
         let broken: [(fn(), &str); 2] = [(|| {}, "ended"), (|| panic!("a defect"), "panicked")];
         for (end, how) in broken {
             let server = test_servers::start(for_tests()).await;
@@ -458,7 +456,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn tasks_that_end_with_the_role_are_no_failure() {
+    async fn task_exit_during_shutdown_is_not_a_failure() {
         let server = test_servers::start(for_tests()).await;
         server.shutdown().await;
         server.supervised("test", async {}).await;

@@ -1,4 +1,4 @@
-//! Running servers for tests, on loopback and without a disk.
+//! Helpers that start in-memory test servers on loopback.
 
 use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
@@ -9,13 +9,13 @@ use weft_proto::clock::SystemClock;
 use crate::config::{BootstrapMode, ServerConfig, for_tests};
 use crate::server::Server;
 
-/// An address with a free port.
+/// Returns a loopback address with a free port.
 pub(crate) fn free_address() -> SocketAddr {
     let free = TcpListener::bind("127.0.0.1:0").unwrap();
     free.local_addr().unwrap()
 }
 
-/// Configuration of a server that others of its cluster reach.
+/// Returns the configuration of a test server that other cluster members can connect to.
 pub(crate) fn member_config(name: &str, bootstrap: BootstrapMode) -> ServerConfig {
     let address = free_address();
     ServerConfig {

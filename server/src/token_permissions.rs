@@ -1,9 +1,9 @@
-//! The permissions of tokens, as this server's state defines them now.
+//! Evaluates token permissions against this server's current state.
 //!
-//! Owns: the compiled authorizers of the tokens that agents use, until the ACL tables change; and which permissions only
-//! the default policy gives.
-//! Never: keeps a secret, or waits: a token may be newer than this server's state, and [`crate::access`] looks it up
-//! again then.
+//! Compiled authorizers are cached until the ACL tables change. Secrets are never stored. This module also detects
+//! access that only the default policy allows.
+//!
+//! Lookups never block. If a token is newer than the local state, [`crate::access`] catches up and retries.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -23,12 +23,12 @@ use weft_proto::v1;
 
 use crate::state_machine::published::PublishedState;
 
-/// Maximum number of compiled authorizers. Beyond it, all of them are dropped, and compiled again when they are needed.
+/// Maximum number of cached authorizers. The whole cache is cleared when it is full.
 const AUTHORIZERS_MAX: usize = 16_384;
-/// Consul's text for a secret that belongs to no token.
+/// Consul's error message for an unknown token secret.
 pub(crate) const UNKNOWN_TOKEN: &str = "ACL not found";
 
-/// What the holder of a token may do.
+/// The permissions of a token.
 #[derive(Clone)]
 pub(crate) enum TokenPermissions {
     /// ACLs are disabled: everything is allowed.
@@ -43,7 +43,7 @@ impl TokenPermissions {
         matches!(self, Self::UnknownToken)
     }
 
-    /// The token itself; `None` if it is unknown or ACLs are disabled.
+    /// Returns the resolved token, or `None` if the token is unknown or ACLs are disabled.
     pub(crate) fn token(&self) -> Option<&v1::AclResolvedToken> {
         match self {
             Self::Token(authorizer) => authorizer.token(),
@@ -51,7 +51,7 @@ impl TokenPermissions {
         }
     }
 
-    /// Whether access is allowed.
+    /// Returns `true` if the token has the given access to the named resource.
     pub(crate) fn allows(&self, resource: AclResource, name: &str, access: AclAccess) -> bool {
         match self {
             Self::Unrestricted => true,
@@ -60,7 +60,7 @@ impl TokenPermissions {
         }
     }
 
-    /// Whether something of a kind may be written.
+    /// Returns `true` if the token may write at least one resource of this kind.
     pub(crate) fn may_write_any(&self, resource: AclResource) -> bool {
         match self {
             Self::Unrestricted => true,
@@ -69,12 +69,12 @@ impl TokenPermissions {
         }
     }
 
-    /// Whether everything of a kind in `default` may be read.
+    /// Returns `true` if the token may read all resources of this kind in the `default` namespace.
     pub(crate) fn may_read_all(&self, resource: AclResource) -> bool {
         self.may_read_all_in(DEFAULT_NAMESPACE, resource)
     }
 
-    /// Whether everything of a kind in a namespace may be read; `*`: in all.
+    /// Returns `true` if the token may read all resources of this kind in `namespace`. Pass `*` for all namespaces.
     pub(crate) fn may_read_all_in(&self, namespace: &str, resource: AclResource) -> bool {
         match self {
             Self::Unrestricted => true,
@@ -85,14 +85,16 @@ impl TokenPermissions {
         }
     }
 
-    /// Whether an agent may receive a node with everything on it. An agent that may read all services may read the
-    /// nodes, too: services are sent with their nodes, and the node identity of an agent has no other right on them.
+    /// Returns `true` if an agent may receive a node with its services and checks.
+    ///
+    /// Read access to all services is sufficient, because services are sent with their nodes and a node identity grants
+    /// no other access to other nodes.
     pub(crate) fn may_read_node(&self, name: &str) -> bool {
         self.allows(AclResource::Node, name, AclAccess::Read)
             || self.may_read_all(AclResource::Service)
     }
 
-    /// Text for the user about access that is not allowed.
+    /// Returns the user-facing error message for denied access.
     pub(crate) fn refusal(&self, resource: AclResource, name: &str, access: AclAccess) -> String {
         match self.token() {
             Some(token) => permission_denied_text(&token.accessor_id, resource, name, access),
@@ -101,30 +103,30 @@ impl TokenPermissions {
     }
 }
 
-/// A token that a server of the datacenter `origin` has delegated for the connection of one of its machines.
+/// A token that a server in datacenter `origin` has delegated for the connection of one of its agents.
 pub(crate) struct TokenDelegation {
     pub(crate) origin: String,
     pub(crate) token: v1::DelegatedToken,
 }
 
-/// A permission that an agent has used, and that `default_policy = "deny"` would take away from its token.
+/// A permission that an agent used and that would be denied under `default_policy = "deny"`.
 pub struct DefaultPermission<'a> {
     /// The rules of the token.
     pub authorizer: &'a dyn Authorizer,
     pub resource: AclResource,
-    /// Empty: everything of this kind.
+    /// Name of the resource, or an empty string for all resources of this kind.
     pub name: &'a str,
     pub access: AclAccess,
-    /// Address of the agent; `None`: this server's own agent, or unknown.
+    /// Address of the agent, or `None` if it is the local agent or the address is unknown.
     pub source: Option<IpAddr>,
 }
 
 type DefaultPermissionReport = Box<dyn Fn(&DefaultPermission<'_>) + Send + Sync>;
 
-/// State of the ACL tables for which authorizers are valid: restore epoch, and index of the last change.
+/// Version of the ACL tables, as the restore epoch and the index of the last change.
 pub(crate) type AclVersion = (u64, u64);
 
-/// Hash of the token's secret, and whether the default policy is to allow.
+/// Cache key consisting of the token's secret hash and whether the default policy is allow.
 type AuthorizerKey = (Vec<u8>, bool);
 
 #[derive(Default)]
@@ -135,7 +137,7 @@ struct CompiledAuthorizers {
 
 /// Looks up the permissions of tokens in this server's newest state.
 pub(crate) struct TokenPermissionReader {
-    /// `None`: ACLs are disabled.
+    /// The default policy, or `None` if ACLs are disabled.
     defaults: Option<AclDefaults>,
     datacenter: String,
     published: Arc<PublishedState>,
@@ -146,7 +148,7 @@ pub(crate) struct TokenPermissionReader {
 }
 
 impl TokenPermissionReader {
-    /// `defaults`: `None` if ACLs are disabled.
+    /// Creates a reader. `defaults` is `None` if ACLs are disabled.
     pub(crate) fn new(
         defaults: Option<AclDefaults>,
         datacenter: String,
@@ -164,12 +166,12 @@ impl TokenPermissionReader {
         }
     }
 
-    /// Sets what receives the permissions that only the default policy gives.
+    /// Sets the callback that is invoked for access allowed only by the default policy.
     pub(crate) fn attach_default_report(
         &self,
         report: impl Fn(&DefaultPermission<'_>) + Send + Sync + 'static,
     ) {
-        // Called once, right after the start.
+        // This is called only once, right after startup, so `set` cannot fail.
         let _ = self.default_report.set(Box::new(report));
     }
 
@@ -181,7 +183,8 @@ impl TokenPermissionReader {
         self.defaults.is_some()
     }
 
-    /// Changes whenever the permissions of any token may have changed. Constant if ACLs are disabled.
+    /// Returns a version that changes whenever any token's permissions may have changed. It is constant if ACLs are
+    /// disabled.
     pub(crate) fn version(&self) -> AclVersion {
         match self.defaults {
             Some(_) => version_of(&self.published.load()),
@@ -189,7 +192,7 @@ impl TokenPermissionReader {
         }
     }
 
-    /// The permissions of the token with this secret; empty: of the anonymous token.
+    /// Returns the permissions of the token with the given secret, or of the anonymous token if the secret is empty.
     pub(crate) fn permissions(&self, secret: &str) -> TokenPermissions {
         match self.defaults {
             Some(defaults) => self.permissions_with(secret, defaults),
@@ -197,7 +200,7 @@ impl TokenPermissionReader {
         }
     }
 
-    /// As [`Self::permissions`], on a connection for which another datacenter may have delegated a token.
+    /// Like [`Self::permissions`], but falls back to a token that another datacenter has delegated for this connection.
     pub(crate) fn permissions_or_delegated(
         &self,
         secret: &str,
@@ -216,9 +219,10 @@ impl TokenPermissionReader {
         delegated().unwrap_or(own)
     }
 
-    /// Reports a permission that only the default policy gives to the token with this secret. Returns whether it did.
+    /// Reports the access if only the default policy grants it to the token with this secret. Returns `true` if it was
+    /// reported.
     ///
-    /// `missing`: the resource and name for which given permissions are not sufficient; `None` if they are.
+    /// `missing` returns the resource and name that the given permissions lack, or `None` if they are sufficient.
     pub(crate) fn note_default(
         &self,
         secret: &str,
@@ -242,7 +246,7 @@ impl TokenPermissionReader {
         let Some((resource, name)) = missing(&by_rules) else {
             return false;
         };
-        // What a rule denies is refused already.
+        // Do not report access that an explicit rule already denies.
         if missing(&self.permissions(secret)).is_some() {
             return false;
         }
@@ -282,8 +286,8 @@ impl TokenPermissionReader {
         TokenPermissions::Token(authorizer)
     }
 
-    /// The rules of the token whose secret has this hash; empty: of the anonymous token. `None`: there is no such
-    /// token, or it has expired.
+    /// Resolves the token with the given secret hash, or the anonymous token if the hash is empty. Returns `None` if
+    /// the token does not exist or has expired.
     pub(crate) fn resolve(&self, secret_hash: &[u8]) -> Option<v1::AclResolvedToken> {
         self.resolve_in(&self.published.load(), secret_hash)
     }
@@ -293,8 +297,8 @@ impl TokenPermissionReader {
         if let Some(token) = token.filter(|token| !self.has_expired(token)) {
             return Some(token);
         }
-        // Until the leader has created the ACL tables, no token can be known. If everything is allowed by default, that
-        // is no reason to refuse: ACLs are being enabled, on one server after the other.
+        // No token can be resolved until the leader has created the ACL tables. With a default policy of allow, treat
+        // unknown tokens as anonymous until then, so that ACLs can be enabled with a rolling restart.
         let is_open = self.defaults.is_none_or(|defaults| defaults.allow);
         let is_anonymous = secret_hash.is_empty() || (is_open && !state.acl_initialized());
         is_anonymous.then(|| v1::AclResolvedToken {
@@ -355,7 +359,7 @@ mod tests {
         }
     }
 
-    /// The state after these ACL commands.
+    /// Returns the published state after applying these ACL commands.
     fn published(ops: Vec<Op>) -> Arc<PublishedState> {
         let mut catalog = Catalog::new();
         let version = v1::ClusterVersion {
@@ -392,7 +396,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_is_unknown_once_it_has_expired() {
+    fn expired_token_is_treated_as_unknown() {
         let token = v1::AclToken {
             accessor_id: "aaaaaaaa-2222-4333-8444-555555555555".into(),
             secret_hash: secret_hash("secret").to_vec().into(),
@@ -417,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn before_the_tables_exist_a_token_is_refused_only_if_the_default_is_deny() {
+    fn token_is_rejected_before_acl_init_only_if_default_is_deny() {
         let published = published(Vec::new());
         for allow in [true, false] {
             let (reader, _) = reader(&published, allow);
@@ -429,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_a_denying_default_policy_would_refuse_are_reported() {
+    fn access_allowed_only_by_default_policy_is_reported() {
         let of_web = v1::AclServiceIdentity {
             service_name: "web".into(),
             ..v1::AclServiceIdentity::default()

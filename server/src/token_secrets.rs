@@ -1,10 +1,8 @@
-//! Secrets of tokens that can be read back (`acl.readable_secrets`, ADR 32).
+//! Stores token secrets so that they can be read back (`acl.readable_secrets`, ADR 32).
 //!
-//! Each is encrypted with one key of the cluster, and only that key is sealed for the servers. So a server that joins costs one
-//! write, however many tokens there are.
-//!
-//! Owns: that key, and that no secret reaches the log in clear text.
-//! Never: decides who may read a secret; the HTTP API does.
+//! Each secret is encrypted with a single cluster key before it reaches the log, and only that key is encrypted for
+//! each server. Adding a server therefore takes one write, regardless of the number of tokens. The HTTP API authorizes
+//! reads of secrets.
 
 use std::time::Duration;
 
@@ -16,12 +14,13 @@ use weft_proto::v1::{self, acl_command::Op, stamped::Command};
 use crate::server_core::ServerCore;
 
 const KEY_PURPOSE: &str = "secrets of tokens";
-/// Maximum wait of a bootstrap for the leader's first ACL commands, which create the key.
+/// Maximum time that an ACL bootstrap waits for the leader to initialize ACLs and create the encryption key.
 const KEY_WAIT: Duration = Duration::from_secs(2);
 const KEY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 impl ServerCore {
-    /// The command that makes the key in the state agree with the configuration and with the current servers; `None`: it does.
+    /// Returns the command that updates the stored key to match the configuration and the current servers, or `None` if
+    /// it is up to date.
     pub(crate) fn secrets_key_change(&self) -> Option<Command> {
         let state = self.state();
         let stored = state.acl_secrets_key();
@@ -46,7 +45,8 @@ impl ServerCore {
         }))
     }
 
-    /// `None`: nothing is to be done, or another server has to.
+    /// Encrypts the key for the current servers. Returns `None` if it is up to date or only another server can decrypt
+    /// it.
     fn key_sealed_again(&self, stored: &str) -> Option<String> {
         let recipients = self.seal_recipients();
         if recipients.is_empty() || self.is_sealed_for_all(stored) {
@@ -57,7 +57,7 @@ impl ServerCore {
         let key = if SealedText::parse(stored).is_some_and(is_reachable) {
             self.open_secret(KEY_PURPOSE, stored)?
         } else {
-            // There is no key yet, or a restore has brought one of other servers.
+            // Generate a new key, because there is no key yet or the restored key was encrypted for different servers.
             Secret::new(hex::encode(weft_identity::enrolment::new_secret()?))
         };
         self.seal_secret(KEY_PURPOSE, key.reveal()).ok()
@@ -75,7 +75,8 @@ impl ServerCore {
         opened.as_ref().map(|(_, key)| key.clone())
     }
 
-    /// Takes the secret out of a command, and adds it to its token in encrypted form if secrets are stored.
+    /// Removes the plaintext secret from a command. If secrets are stored, adds the encrypted secret to the command's
+    /// token.
     pub(crate) async fn seal_token_secret(&self, command: &mut v1::AclCommand) {
         let secret = Secret::new(std::mem::take(&mut command.secret));
         let token = match &mut command.op {
@@ -101,7 +102,7 @@ impl ServerCore {
         token.sealed_secret = sealed.unwrap_or_default().into();
     }
 
-    /// `None`: the secret is not stored, or this server cannot open it.
+    /// Decrypts a token's secret. Returns `None` if the secret is not stored or this server cannot decrypt it.
     pub(crate) fn token_secret(&self, token: &v1::AclToken) -> Option<Secret<String>> {
         if token.accessor_id == ANONYMOUS_ACCESSOR {
             return self

@@ -1,7 +1,8 @@
-//! Upgrades: the cluster keeps its version, and with it the way back, until the upgrade is finalized (ADR 61).
+//! Upgrade finalization (ADR 61).
 //!
-//! Owns: since when this server has waited for that, what prevents it, and the entry that raises the version.
-//! Never: writes anything to the log before: the earlier version has to read all of it.
+//! After all servers are upgraded, the cluster version stays the same until the upgrade is finalized, so that a
+//! rollback remains possible. Nothing is written to the log before finalization, because the older version must be able
+//! to read every entry.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,10 +20,10 @@ use crate::member_calls::greet_members;
 use crate::membership::supported_version;
 use crate::server_core::ServerCore;
 
-/// File in the data directory with the time of the upgrade, in Unix milliseconds. Whatever locks the directory removes the
-/// file if another version has run since.
+/// File in the data directory that stores the time of the upgrade, in Unix milliseconds. The code that locks the
+/// directory removes this file if a different version has run since.
 pub const UPGRADED_AT_FILE: &str = "upgraded-at";
-/// Pause between two checks by the leader of a new cluster, and by that of an upgraded one.
+/// Interval between the leader's version checks in a new cluster. `CHECK_INTERVAL` applies during an upgrade.
 const NEW_CLUSTER_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -30,7 +31,8 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 type MemberVersions = Vec<(String, Option<v1::HelloReply>)>;
 
 impl ServerCore {
-    /// Since when this server has supported more than the cluster's version, in Unix milliseconds; 0: it does not.
+    /// Returns the time at which this server was upgraded beyond the cluster version, in Unix milliseconds, or 0 if no
+    /// upgrade is pending.
     pub(crate) fn upgraded_millis(&self) -> u64 {
         if !(1..CLUSTER_VERSION_MAX).contains(&self.state().cluster_version()) {
             return 0;
@@ -47,9 +49,9 @@ impl ServerCore {
             stored
                 .and_then(|text| text.parse().ok())
                 .unwrap_or_else(|| {
-                    // A clock that is behind must not shorten the wait.
+                    // Use the later of the two clocks, so that a slow clock cannot shorten the finalization delay.
                     let now = self.clock.wall().max(self.state().cluster_time()).get();
-                    // Without the file, the wait begins again at the next start.
+                    // Ignore write errors. Without the file, the finalization delay just starts over after a restart.
                     let _ = file.map(|file| {
                         weft_base::durable_file::write_unsynced(&file, now.to_string().as_bytes())
                     });
@@ -60,7 +62,7 @@ impl ServerCore {
 
     pub(crate) async fn upgrade_status(&self) -> UpgradeStatus {
         let version = self.state().cluster_version();
-        // No calls in the usual case, because a dead server would delay the answer.
+        // Query the members only during an upgrade, because a dead server would delay the response.
         let members = if version < CLUSTER_VERSION_MAX {
             self.member_versions().await
         } else {
@@ -69,7 +71,7 @@ impl ServerCore {
         status_of(version, &members, self.config.upgrade_finalize_after)
     }
 
-    /// On the leader: ends the upgrade now.
+    /// Finalizes the upgrade immediately. Runs on the leader.
     pub(crate) async fn finalize_upgrade(&self) -> Result<(), ServerError> {
         let status = self.upgrade_status().await;
         require_all_upgraded(&status)?;
@@ -110,7 +112,8 @@ impl ServerCore {
     }
 }
 
-/// Leader duty: gives a new cluster the highest version that all members support, and finalizes an upgrade whose time is up.
+/// Leader task that sets a new cluster to the highest version all members support, and finalizes an upgrade once its
+/// delay has elapsed.
 pub(crate) async fn run(server: &ServerCore) {
     let mut announced = None;
     while server.state().cluster_version() < CLUSTER_VERSION_MAX {
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wait_begins_with_the_upgrade_of_the_last_server() {
+    fn finalize_delay_starts_when_last_server_is_upgraded() {
         assert_eq!(status(Some((6, 300))).finalize_at, Some(UnixMillis(1_300)));
         assert_eq!(status(Some((6, 0))).finalize_at, None);
         for (second, why) in [

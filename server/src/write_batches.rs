@@ -1,8 +1,7 @@
-//! Writes that a follower forwards at the same moment share one call to the leader. A call costs both servers more than
-//! the write in it.
+//! Batches the writes that a follower forwards concurrently into one RPC to the leader, because an RPC costs more than
+//! the write it carries.
 //!
-//! Owns: the writes that wait for their call, and which writes may share one.
-//! Never: holds a write back for others that have not arrived yet, or sends one twice.
+//! A write is never delayed to wait for more writes, and is never sent twice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,20 +15,21 @@ use weft_proto::v1::stamped::Command;
 
 use crate::forward::{Forwarder, PeerCallError};
 
-/// Servers of a lower cluster version do not know the call.
+/// Minimum cluster version that supports batched writes.
 const BATCHES_MIN_VERSION: u32 = 5;
 const WRITES_PER_CALL_MAX: usize = 256;
-/// A larger command would hold up the others.
+/// Maximum size of a batched command. A larger command would delay the rest of the batch.
 const COMMAND_MAX_BYTES: usize = 16 * 1024;
 
 type WriteResult = Result<v1::WriteReply, PeerCallError>;
 type UnsentWrite = (Bytes, oneshot::Sender<WriteResult>);
 
-/// The writes that have not been sent yet, by the address of the leader.
+/// Writes that have not been sent yet, keyed by leader address.
 #[derive(Default)]
 pub(crate) struct WriteBatches(Arc<Mutex<BTreeMap<String, Vec<UnsentWrite>>>>);
 
-/// Whether a command is of a frequent kind, and it and its outcome are small.
+/// Returns `true` if the command may be batched, which requires a frequent kind of command with a small request and
+/// result.
 pub(crate) fn may_share_call(cluster_version: u32, stamped: &v1::Stamped, bytes: usize) -> bool {
     cluster_version >= BATCHES_MIN_VERSION
         && bytes <= COMMAND_MAX_BYTES
@@ -37,7 +37,7 @@ pub(crate) fn may_share_call(cluster_version: u32, stamped: &v1::Stamped, bytes:
 }
 
 impl WriteBatches {
-    /// Like [`Forwarder::write`].
+    /// Forwards a command like [`Forwarder::write`], but batched with other concurrent writes.
     pub(crate) async fn write(
         &self,
         forwarder: &Forwarder,
@@ -55,7 +55,7 @@ impl WriteBatches {
             let batches = Arc::clone(&self.0);
             let forwarder = forwarder.clone();
             let address = address.to_owned();
-            // In a task of its own, because the first caller may give up.
+            // Send the batch from a separate task, because the first caller may be cancelled.
             tokio::spawn(async move {
                 tokio::task::yield_now().await;
                 let mut batch = batches.lock().remove(&address).unwrap_or_default();
@@ -85,7 +85,7 @@ async fn send(forwarder: &Forwarder, address: &str, writes: Vec<UnsentWrite>) {
         result = forwarder.write_all(address, commands) => result,
     };
     for (at, caller) in callers.into_iter().enumerate() {
-        // The caller takes an empty reply as an unknown outcome.
+        // The caller treats an empty reply as an unknown outcome.
         let reply = |replies: &Vec<v1::WriteReply>| replies.get(at).cloned().unwrap_or_default();
         drop(caller.send(result.as_ref().map(reply).map_err(Clone::clone)));
     }

@@ -1,11 +1,11 @@
-//! Writes: a command is stamped, proposed on the leader, and applied here before the caller gets the result.
+//! The write path. A command is timestamped, proposed on the leader, and applied locally before the caller receives the
+//! result.
 //!
-//! If the leader cannot be reached, nothing was sent, and the write waits for the next leader. If it fails after the
-//! command was sent, the outcome is unknown ([`WriteFailure::Unknown`]): the next leader may have the entry in its log
-//! and commit it, or not. The client has to read before it writes again.
+//! If the leader is unreachable, nothing was sent, and the write waits for a new leader until the hold timeout. If the
+//! leader fails after the command was sent, the outcome is unknown ([`WriteFailure::Unknown`]), because the next leader
+//! may or may not commit the entry. Such a write is never retried, and the client must read before writing again.
 //!
-//! Owns: finding the leader within the hold time, and reporting what is known about a write's outcome.
-//! Never: retries a write that may have been proposed, or proposes one that would be refused or change nothing.
+//! Commands that would be rejected or would change nothing are not proposed.
 
 use std::time::Duration;
 
@@ -28,23 +28,24 @@ use crate::write_batches::may_share_call;
 /// Grace period for a deposed leader's reply to a forwarded write.
 const DEPOSED_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Missing heartbeats after which a write is forwarded only once the leader has answered a read.
+/// Number of missed heartbeats after which the leader must respond to a read before a write is forwarded to it.
 const MISSED_HEARTBEATS_MAX: u32 = 2;
 
-/// Text of [`WriteFailure::Denied`] if the rights for a write were checked on ACL tables that the leader has changed since.
-/// The caller catches up, checks them again and repeats the write.
+/// Message of [`WriteFailure::Denied`] when the leader's ACL tables changed after a write's permissions were checked.
+/// The caller should catch up, check the permissions again and retry the write.
 pub const RIGHTS_OUTDATED: &str = "the permissions of the token may have changed";
 
 impl ServerCore {
-    /// Stamps and proposes a command (here or at the leader), and waits until this server has applied it.
+    /// Timestamps and proposes a command, forwarding it to the leader if necessary, and waits until this server has
+    /// applied it.
     ///
-    /// Errors: nothing was proposed, except with [`WriteFailure::Unknown`].
+    /// Every error except [`WriteFailure::Unknown`] means that nothing was proposed.
     pub(crate) async fn write(&self, command: Command) -> Result<v1::Outcome, WriteFailure> {
         self.write_as(command, "").await
     }
 
-    /// As [`Self::write`]. `accessor`: accessor id of the token that requested the command, for the log entry; empty if
-    /// there is none.
+    /// Like [`Self::write`], but records `accessor`, the accessor id of the requesting token, in the log entry.
+    /// `accessor` is empty if there is no token.
     pub(crate) async fn write_as(
         &self,
         command: Command,
@@ -53,10 +54,10 @@ impl ServerCore {
         self.write_checked(command, accessor, None).await
     }
 
-    /// As [`Self::write_as`]. `acl_index`: that of the tables by which the token's rights were checked, if they may be behind
-    /// the leader's; see [`RIGHTS_OUTDATED`].
+    /// Like [`Self::write_as`], but takes the `acl_index` at which the token's permissions were checked, in case the
+    /// local ACL tables are stale. See [`RIGHTS_OUTDATED`].
     ///
-    /// Boxed, so that it is compiled once, with this crate's optimization and not the caller's.
+    /// The future is boxed so that it is compiled once, with this crate's optimization level instead of the caller's.
     pub(crate) fn write_checked<'a>(
         &'a self,
         command: Command,
@@ -94,7 +95,7 @@ impl ServerCore {
         }
     }
 
-    /// Proposes a command of the leader itself on this server, which must be the leader.
+    /// Proposes a command that originates from the leader. This server must be the leader.
     pub(crate) async fn propose(&self, command: Command) -> Result<v1::Outcome, WriteFailure> {
         let mut stamped = v1::Stamped {
             command: Some(command),
@@ -103,8 +104,8 @@ impl ServerCore {
         self.propose_stamped(&mut stamped).await
     }
 
-    /// Sets time and term of the command, and proposes it on this server. It is not cloned, because that costs as much as
-    /// encoding it.
+    /// Sets the command's timestamp and term, and proposes it on this server. Takes a reference because cloning the
+    /// command costs as much as encoding it.
     pub(crate) async fn propose_stamped(
         &self,
         stamped: &mut v1::Stamped,
@@ -123,7 +124,8 @@ impl ServerCore {
         }
         let mut priority = ProposalPriority::Ordinary;
         if let Some(command) = &stamped.command {
-            // A member of an earlier version would stop at the entry, now or after a rollback.
+            // Reject commands that need a newer cluster version. An older server would halt on the entry, now or after
+            // a rollback.
             if let Some(refusal) =
                 weft_catalog::version_refusal(self.state().cluster_version(), command)
             {
@@ -143,7 +145,7 @@ impl ServerCore {
         let begun = self.clock.monotonic();
         stamped.at_millis = self.time.now(begun, self.clock.wall()).get();
         stamped.term = self.raft.status().term;
-        // The future is boxed, because it is large, and most writes change something.
+        // Skip the log for a no-op write. The future is boxed because it is large and rarely needed.
         if !stamped
             .command
             .as_ref()
@@ -191,9 +193,10 @@ impl ServerCore {
         Ok(())
     }
 
-    /// Answers a command that changes nothing as a linearizable read. `None`: it has to be proposed after all.
+    /// Serves a no-op command as a linearizable read. Returns `None` if the command must be proposed after all.
     async fn confirm_without_change(&self, stamped: &v1::Stamped) -> Option<v1::Outcome> {
-        // An earlier write whose caller has given up may still be on its way, and this one may be meant to undo it.
+        // Wait for all proposed entries, because this write may be intended to undo an earlier write that is still in
+        // flight.
         let proposed = self.raft.status().last_log;
         let confirmed = self.raft.read_index().await.ok()?;
         self.raft
@@ -212,7 +215,8 @@ impl ServerCore {
             self.confirm_leader(deadline).await?;
         }
         let address = self.leader_address().ok_or(WriteFailure::NoLeader)?;
-        // The leader sets them. This server may have done so before, when it was the leader.
+        // Clear the timestamp and term, which the leader sets. This server may have set them in an earlier attempt as
+        // leader.
         stamped.at_millis = 0;
         stamped.term = 0;
         let encoded = Bytes::from(stamped.encode_to_vec());
@@ -223,12 +227,12 @@ impl ServerCore {
             if is_shared {
                 self.write_batches.write(forwarder, &address, encoded).await
             } else {
-                // Boxed, because it is large, and frequent writes do not need it.
+                // Box the future, because it is large and the common writes are batched instead.
                 Box::pin(forwarder.write(&address, encoded)).await
             }
         };
-        // A deposed leader may be frozen and never reply. One that handed over properly still replies to the writes it
-        // accepted.
+        // A deposed leader may be frozen and never reply. Allow a grace period, because a leader that stepped down
+        // cleanly still replies to accepted writes.
         let deposed = async {
             self.until_deposed(&address).await;
             tokio::time::sleep(DEPOSED_REPLY_TIMEOUT).await;
@@ -265,8 +269,8 @@ impl ServerCore {
         }
     }
 
-    /// Waits for the leader's reply to a read. This also replaces a connection that is cut off: a write sent over it
-    /// would end as unknown, because it must not be sent twice.
+    /// Checks that the leader is reachable by waiting for its reply to a read, which also replaces a broken connection.
+    /// A write on a broken connection would have an unknown outcome and could not be retried.
     async fn confirm_leader(&self, deadline: Duration) -> Result<(), WriteFailure> {
         let left = deadline.saturating_sub(self.clock.monotonic());
         let answer = self
@@ -300,7 +304,7 @@ mod tests {
     use crate::config::BootstrapMode;
     use crate::test_servers::start_member;
 
-    /// Each has a key of its own: a write that changes nothing needs no permit.
+    /// Builds a write to a unique key, because a no-op write would not need a proposal permit.
     fn put() -> Command {
         use std::sync::atomic::{AtomicU64, Ordering};
         static NEXT: AtomicU64 = AtomicU64::new(0);
@@ -325,7 +329,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn writes_that_are_forwarded_together_get_their_own_outcomes() {
+    async fn batched_forwarded_writes_receive_individual_outcomes() {
         let leader = start_member("s1", BootstrapMode::Alone).await;
         leader.write(register()).await.unwrap();
         let follower = start_member("s2", BootstrapMode::Join).await;
@@ -334,7 +338,7 @@ mod tests {
         added.await.unwrap();
         follower.write(put()).await.unwrap();
         let address = core.leader_address().unwrap();
-        // Every third one expects an index that its key does not have.
+        // Every third write is a compare-and-swap with a wrong index.
         let write = |n: u64| {
             let command = Command::Kv(v1::KvCommand {
                 verb: v1::KvVerb::Cas.into(),
@@ -364,7 +368,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn sessions_and_health_are_updated_while_ordinary_writes_are_refused() {
+    async fn session_renewals_and_health_updates_succeed_when_overloaded() {
         let leader = start_member("s1", BootstrapMode::Alone).await;
         leader.write(register()).await.unwrap();
         let session = v1::Session {
@@ -380,7 +384,7 @@ mod tests {
         let peer = follower.parts.core.own_peer();
         leader.parts.core.raft.add_learner(peer).await.unwrap();
 
-        // Each of them keeps its permit, because it is not polled again.
+        // These writes hold their permits, because they are never polled again.
         let mut in_flight = Vec::new();
         for _ in 0..5_000 {
             let mut write = Box::pin(leader.write(put()));

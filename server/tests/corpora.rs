@@ -8,12 +8,12 @@ pub mod replay;
 use replay::replay;
 
 #[test]
-fn archives() {
+fn archive_fuzz_corpus_replays_without_failure() {
     replay("archive", checks::archive);
 }
 
 #[test]
-fn archive_whose_records_contradict_each_other_is_refused() {
+fn archive_with_contradictory_records_is_rejected() {
     let input = include_bytes!("../../fuzz/corpus/archive/contradiction");
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(&file, checks::archive_of(input)).unwrap();

@@ -1,10 +1,9 @@
-//! Access control for agents: their registrations, and the lookup of tokens.
+//! Access control for agents: authorizes and audits their registrations, and resolves ACL tokens.
 //!
-//! A token, its rights, or the rows that a registration changes may be newer than this server's state. Before anything
-//! is refused, the server therefore catches up with the leader and checks again.
+//! A token, its permissions, or the rows that a registration changes may be newer than this server's state. Before
+//! denying a request, the server therefore catches up with the leader and checks again.
 //!
-//! Owns: these two steps, and the audit events of registrations.
-//! Never: checks other writes. The HTTP API does that, before it calls [`crate::Server::write_as`].
+//! Other writes are authorized by the HTTP API before it calls [`crate::Server::write_as`].
 
 mod registration;
 #[cfg(test)]
@@ -27,19 +26,19 @@ use crate::server_core::ServerCore;
 use crate::token_permissions::TokenPermissions;
 use crate::writes::RIGHTS_OUTDATED;
 
-/// Maximum wait for the first tokens of a new cluster. Its leader creates them a moment after the election.
+/// Maximum time to wait for the initial tokens of a new cluster. The leader creates them shortly after the election.
 const FIRST_TOKENS_TIMEOUT: Duration = Duration::from_secs(2);
 const FIRST_TOKENS_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The agent that a registration comes from.
+/// The agent that sent a registration.
 #[derive(Clone, Copy)]
 pub(crate) struct RegisteringAgent<'a> {
     pub(crate) node: &'a str,
-    /// `None`: this server's own agent.
+    /// Address of the agent, or `None` for this server's local agent.
     pub(crate) address: Option<IpAddr>,
 }
 
-/// Checks what agents may do on this server.
+/// Authorizes requests from agents.
 pub(crate) struct AgentAccess {
     server: Arc<ServerCore>,
     audit: OnceLock<Arc<dyn AuditSink>>,
@@ -55,12 +54,12 @@ impl AgentAccess {
 
     /// Sets the audit log for registrations.
     pub(crate) fn attach_audit(&self, audit: Arc<dyn AuditSink>) {
-        // Called once, right after the start.
+        // This is called only once, right after startup, so `set` cannot fail.
         let _ = self.audit.set(audit);
     }
 
-    /// The rules of the token whose secret has this hash; empty: of the anonymous token. `None`: there is no such
-    /// token.
+    /// Resolves the token with the given secret hash, or the anonymous token if the hash is empty. Returns `None` if
+    /// the token does not exist.
     pub(crate) async fn resolve_token(
         &self,
         secret_hash: &[u8],
@@ -70,14 +69,14 @@ impl AgentAccess {
             return Ok(Some(token));
         }
         self.catch_up().await?;
-        // In a new cluster, the leader is there a moment before its first tokens.
+        // In a new cluster, the initial tokens are created shortly after the leader is elected.
         if !self.server.state().acl_initialized() {
             crate::leader::wait_for_first_tokens(&self.server).await;
         }
         Ok(tokens.resolve(secret_hash))
     }
 
-    /// The permissions of the token with this secret; empty: of the anonymous token.
+    /// Returns the permissions of the token with the given secret, or of the anonymous token if the secret is empty.
     pub(crate) async fn permissions(&self, secret: &str) -> Result<TokenPermissions, ReadFailure> {
         let known = self.server.tokens.permissions(secret);
         if !known.is_unknown() {
@@ -87,7 +86,7 @@ impl AgentAccess {
         Ok(self.server.tokens.permissions(secret))
     }
 
-    /// Waits until this server knows every token and every row that existed before this call.
+    /// Waits until this server has applied every token and row that was committed before this call.
     pub(crate) async fn catch_up(&self) -> Result<(), ReadFailure> {
         self.server.barrier().await?;
         let created = async {
@@ -95,12 +94,13 @@ impl AgentAccess {
                 tokio::time::sleep(FIRST_TOKENS_INTERVAL).await;
             }
         };
-        // Without ACL tables, the token is unknown.
+        // Ignore a timeout: if the ACL tables are still missing, the token is reported as unknown.
         let _ = tokio::time::timeout(FIRST_TOKENS_TIMEOUT, created).await;
         Ok(())
     }
 
-    /// Writes an agent's registration or deregistration, if the token with this secret has the rights for it.
+    /// Writes an agent's registration or deregistration if the token with the given secret has the required
+    /// permissions.
     pub(crate) async fn register(
         &self,
         command: Command,
@@ -141,7 +141,7 @@ impl AgentAccess {
         written
     }
 
-    /// Reports a right that the token has only by the default policy.
+    /// Reports the command if only the default ACL policy allows it.
     fn note_default(&self, command: &Command, secret: &str, agent: RegisteringAgent<'_>) {
         let state = self.server.state();
         let tokens = &self.server.tokens;

@@ -1,7 +1,6 @@
-//! Checks a single registration, and describes it for the audit log.
+//! Authorizes a single registration and builds its audit event.
 //!
-//! Owns: the verdict by the token's permissions and the current rows.
-//! Never: writes.
+//! The decision is based on the token's permissions and the current catalog rows. This module performs no writes.
 
 use std::time::Duration;
 
@@ -16,20 +15,20 @@ use super::RegisteringAgent;
 use crate::error::WriteFailure;
 use crate::token_permissions::{TokenPermissions, UNKNOWN_TOKEN};
 
-/// Whether a token allows a registration.
+/// Result of authorizing a registration.
 pub(super) enum RegistrationVerdict {
     Allowed,
     /// The service or check to be deregistered does not exist.
     NothingToRemove,
-    /// Text for the user.
+    /// The registration is denied. Contains the error message for the user.
     Denied(String),
 }
 
-/// A verdict with what led to it.
+/// An authorization decision together with the permissions it was based on.
 pub(super) struct RegistrationCheck {
     pub(super) permissions: TokenPermissions,
     pub(super) verdict: RegistrationVerdict,
-    /// The right that decided; `None` if none was needed.
+    /// The permission that determined the decision, or `None` if no permission was required.
     right: Option<CatalogRight>,
 }
 
@@ -47,7 +46,7 @@ impl RegistrationCheck {
         }
     }
 
-    /// Source of the ACL rule that decided; empty if no rule did.
+    /// Returns the source of the ACL rule that determined the decision, or an empty string if no rule matched.
     fn policy(&self) -> String {
         let (TokenPermissions::Token(authorizer), Some(right)) = (&self.permissions, &self.right)
         else {
@@ -58,7 +57,7 @@ impl RegistrationCheck {
     }
 }
 
-/// The right that a registration needs and the token does not have; `None` if it is allowed.
+/// Returns the permission that the token lacks for a registration, or `None` if the registration is allowed.
 pub(super) fn missing_right(
     permissions: &TokenPermissions,
     state: &CatalogState,
@@ -70,7 +69,7 @@ pub(super) fn missing_right(
     }
 }
 
-/// The verdict, and the right that decided.
+/// An authorization decision and the permission that determined it.
 type DecidedVerdict = (RegistrationVerdict, Option<CatalogRight>);
 
 fn verdict_on(
@@ -104,7 +103,7 @@ fn needs_all(permissions: &TokenPermissions, mut rights: Vec<CatalogRight>) -> D
     }
 }
 
-/// `rights`: not empty.
+/// Allows the request if the token has at least one of `rights`, which must not be empty.
 fn needs_one(permissions: &TokenPermissions, mut rights: Vec<CatalogRight>) -> DecidedVerdict {
     match rights.iter().position(|right| has(permissions, right)) {
         Some(held) => (RegistrationVerdict::Allowed, Some(rights.swap_remove(held))),
@@ -121,7 +120,7 @@ fn lacks(permissions: &TokenPermissions, right: CatalogRight) -> DecidedVerdict 
     (RegistrationVerdict::Denied(why), Some(right))
 }
 
-/// A registration as the audit log describes it, before it is known whether it is allowed.
+/// The audit event of a registration, before the authorization result is filled in.
 pub(super) struct AuditedRegistration(AuditEvent);
 
 impl AuditedRegistration {
@@ -146,7 +145,8 @@ impl AuditedRegistration {
         })
     }
 
-    /// The event; `None` if nothing was changed or refused, because no leader accepted the command.
+    /// Completes the audit event. Returns `None` if no leader accepted the command, since nothing was changed or
+    /// denied.
     pub(super) fn event(
         self,
         check: &RegistrationCheck,
@@ -190,7 +190,7 @@ fn first_set<'a>(id: &'a str, name: &'a str) -> &'a str {
     if id.is_empty() { name } else { id }
 }
 
-/// `NODE`, or `NODE/ID` for a service or check.
+/// Returns `NODE` for a node, or `NODE/ID` for a service or check.
 fn entry_name(node: &str, id: &str) -> String {
     match id {
         "" => node.to_owned(),

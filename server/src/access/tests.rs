@@ -1,4 +1,4 @@
-//! Tokens and registrations on an in-memory server with ACLs.
+//! Tests for token resolution and registrations, using an in-memory server with ACLs enabled.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,12 +18,12 @@ use crate::test_servers::start;
 /// Secret of the management token.
 pub(crate) const MANAGEMENT: &str = "management";
 
-/// A server whose ACL tables exist, and that denies by default.
+/// Starts a server with initialized ACLs and a default policy of deny.
 pub(crate) async fn closed_server() -> Server {
     server_with_default(false).await
 }
 
-/// A server whose ACL tables exist, and that allows by default.
+/// Starts a server with initialized ACLs and a default policy of allow.
 pub(crate) async fn open_server() -> Server {
     server_with_default(true).await
 }
@@ -41,7 +41,7 @@ async fn server_with_default(allow: bool) -> Server {
     server
 }
 
-/// The permissions that the server reports from now on, such as `service:write web 10.0.0.1`.
+/// Collects the server's reports of access granted by the default policy, such as `service:write web 10.0.0.1`.
 pub(crate) fn collect_reports(server: &Server) -> Arc<Mutex<Vec<String>>> {
     let reports = Arc::new(Mutex::new(Vec::new()));
     let list = reports.clone();
@@ -67,7 +67,8 @@ async fn change_acl(server: &Server, op: Op) {
     assert!(!is_refused, "{outcome:?}");
 }
 
-/// Creates a token that may write these resources, each with its exact name. `expires_millis`: 0 for never.
+/// Creates a token with write access to the given resources, matched by exact name. If `expires_millis` is 0, the token
+/// never expires.
 pub(crate) async fn create_token(
     server: &Server,
     secret: &str,
@@ -97,7 +98,7 @@ pub(crate) async fn create_token(
     change_acl(server, Op::TokenSet(token)).await;
 }
 
-/// Registers a service on `n1`.
+/// Builds a command that registers a service on node `n1`.
 pub(crate) fn service(id: &str, name: &str) -> Command {
     Command::Register(v1::Register {
         node: Some(v1::Node {
@@ -140,7 +141,7 @@ impl AuditSink for RecordedAudit {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_leader_creates_the_first_tokens_and_deletes_expired_ones() {
+async fn leader_creates_initial_tokens_and_deletes_expired_tokens() {
     let server = closed_server().await;
     let anonymous = server.resolve_token(b"").await.unwrap().unwrap();
     assert_eq!(anonymous.accessor_id, ANONYMOUS_ACCESSOR);
@@ -163,7 +164,7 @@ async fn the_leader_creates_the_first_tokens_and_deletes_expired_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_registration_needs_the_rights_of_its_token() {
+async fn registration_requires_token_with_write_permission() {
     let server = closed_server().await;
     let web = [(v1::AclRuleResource::Service, "web")];
     create_token(&server, "web-token", &web, 0).await;
@@ -199,14 +200,14 @@ async fn a_registration_needs_the_rights_of_its_token() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_registration_that_only_the_default_policy_allows_is_reported() {
+async fn registration_allowed_only_by_default_policy_is_reported() {
     let server = open_server().await;
     let reports = collect_reports(&server);
     let node = [(v1::AclRuleResource::Node, "n1")];
     create_token(&server, "of-node", &node, 0).await;
     for (command, token, expected) in [
         (service("w1", "web"), "", Some("service:write web here")),
-        // The right on the node is enough.
+        // Write access to the node is sufficient to deregister its services.
         (deregister("w1"), "of-node", None),
         (service("w1", "web"), MANAGEMENT, None),
         (deregister("w1"), "", Some("service:write web here")),
@@ -224,7 +225,7 @@ async fn a_registration_that_only_the_default_policy_allows_is_reported() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn registrations_and_their_refusals_are_audited() {
+async fn allowed_and_denied_registrations_are_audited() {
     let server = closed_server().await;
     let audit = Arc::new(RecordedAudit::default());
     server.attach_audit(audit.clone());
@@ -251,7 +252,7 @@ async fn registrations_and_their_refusals_are_audited() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn without_acls_every_registration_is_allowed() {
+async fn registration_is_allowed_when_acls_are_disabled() {
     let server = start(for_tests()).await;
     let written = server.register(service("w1", "web"), "any").await;
     assert!(written.is_ok(), "{written:?}");

@@ -7,16 +7,17 @@ use tokio::sync::watch;
 
 use crate::server_core::ServerCore;
 
-/// Pause between two reads of the leader information.
+/// Interval between checks for a known leader.
 const READ_INTERVAL: Duration = Duration::from_millis(250);
-/// Consecutive reads without a leader after which the server counts as isolated. Elections take less time.
+/// Number of consecutive checks without a leader after which the server is considered isolated. A normal election
+/// finishes sooner.
 const LEADERLESS_READS_MAX: u32 = 4;
 
-/// Whether the server is isolated. Published on change, for the many blocking queries that wait.
+/// Tracks whether the server is isolated. Uses a watch channel because many blocking queries wait for this state.
 pub(super) struct IsolationMonitor(watch::Receiver<bool>);
 
 impl IsolationMonitor {
-    /// Watches `server` until its role stops.
+    /// Spawns a task that monitors `server` until the server stops.
     pub(super) fn watch(server: Arc<ServerCore>) -> Self {
         let (publish, isolated) = watch::channel(false);
         tokio::spawn(async move {
@@ -26,7 +27,7 @@ impl IsolationMonitor {
             loop {
                 let pause = async {
                     if without_leader == 0 {
-                        // An error means that Raft has stopped, and has no leader either.
+                        // An error means that Raft has stopped, which also counts as having no leader.
                         drop(status.wait_for(|status| status.leader.is_none()).await);
                     }
                     tokio::time::sleep(server.clock.until_tick(READ_INTERVAL)).await;
@@ -51,7 +52,7 @@ impl IsolationMonitor {
     /// Resolves as soon as the server is isolated.
     pub(super) async fn until_isolated(&self) {
         if self.0.clone().wait_for(|isolated| *isolated).await.is_err() {
-            // The role is stopping, which ends blocking queries by itself.
+            // The server is shutting down, which already ends all blocking queries.
             std::future::pending::<()>().await;
         }
     }

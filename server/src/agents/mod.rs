@@ -1,8 +1,7 @@
-//! Connections of client agents: forwarded HTTP calls, and typed gRPC calls of the agents themselves.
+//! Serves HTTP/2 connections from client agents, which carry forwarded HTTP requests and the agents' gRPC calls.
 //!
-//! Owns: serving HTTP/2 on such a connection, and distinguishing the two kinds of calls.
-//! Never: answers a forwarded call; the binary supplies the HTTP API ([`AgentApi`]). That answers from the server's own
-//! state, or forwards a call to the datacenter that it names, so that no call goes in circles.
+//! Forwarded requests are passed to the HTTP API ([`AgentApi`]), which the binary supplies. The API either responds
+//! from this server's state or forwards the request to the datacenter it names, so forwarding loops cannot occur.
 
 mod isolation;
 mod rows;
@@ -44,34 +43,35 @@ use crate::token_permissions::TokenDelegation;
 use crate::transport::PermittedConnection;
 use isolation::IsolationMonitor;
 
-/// Maximum concurrent calls of one agent. The agent limits its calls (`limits.rpc_max_calls`), this server limits
-/// blocking queries (`limits.http_max_blocking_queries`).
+/// Maximum number of concurrent streams per agent. The effective limits are `limits.rpc_max_calls` on the agent and
+/// `limits.http_max_blocking_queries` on this server.
 const STREAMS_MAX: u32 = 65_536;
-/// HTTP/2 flow control window of one call.
+/// HTTP/2 flow control window of a stream.
 const STREAM_WINDOW_BYTES: u32 = 1 << 20;
-/// HTTP/2 flow control window of a connection. Larger than what stalled readers fill in practice, so that they do not
-/// hold up other calls.
+/// HTTP/2 flow control window of a connection. Large enough that stalled readers do not block other streams in
+/// practice.
 const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
-/// Streams that may be reset at once. An agent or a server cancels many calls when its clients disconnect together;
-/// that is no attack.
+/// Maximum number of streams that may be reset at once. The limit is high because an agent or server legitimately
+/// cancels many requests when its clients disconnect at the same time.
 pub(crate) const RESETS_AT_ONCE_MAX: usize = 4_096;
-/// Idle time after which an agent with open calls is pinged, and time for its reply before the connection is closed.
+/// HTTP/2 keep-alive interval and timeout. An idle connection with open streams is pinged after this time, and closed
+/// if the agent does not reply within the same time.
 const PING_AFTER: Duration = Duration::from_secs(20);
-/// Time for running calls to finish when the server role stops.
+/// Grace period for in-flight requests during shutdown.
 pub(crate) const DRAIN: Duration = Duration::from_secs(3);
 const MESSAGE_MAX_BYTES: usize = 16 << 20;
-/// Maximum header size of a request. The HTTP API's own limit is lower and refuses with a reason id.
+/// Maximum size of the request headers. The HTTP API enforces a lower limit and rejects requests with a reason id.
 const HEAD_MAX_BYTES: u32 = 1 << 20;
 
-/// Header: how many milliseconds a call may wait for a leader at this server.
+/// Request header that limits how long this server may wait for a leader, in milliseconds.
 const HOLD_HEADER: HeaderName = HeaderName::from_static("x-weft-hold");
 const REASON_HEADER: &str = "x-weft-reason";
 /// Prefix of the routes with which agents request certificates.
 const CA_PATHS: &str = "/v1/internal/connect/ca/";
 
-/// The HTTP API, as far as forwarded calls need it.
+/// The part of the HTTP API that handles forwarded requests.
 pub trait AgentApi: Send + Sync + 'static {
-    /// Answers a call that `agent` forwards, as if its client had sent it to this server.
+    /// Handles a request forwarded by `agent` as if the client had sent it directly to this server.
     fn answer(
         &self,
         request: Request<RelayBody>,
@@ -79,7 +79,7 @@ pub trait AgentApi: Send + Sync + 'static {
     ) -> BoxFuture<'static, Response<Body>>;
 }
 
-/// The HTTP API and the isolation state that its callers depend on.
+/// The HTTP API, together with the monitor that aborts blocking queries when this server is isolated.
 struct AttachedApi {
     api: Arc<dyn AgentApi>,
     isolation: IsolationMonitor,
@@ -91,7 +91,7 @@ pub(crate) struct AgentEndpoint {
     coordinates: Arc<PendingCoordinates>,
     access: Arc<AgentAccess>,
     observations: Arc<ObservationStore>,
-    /// Answers forwarded calls.
+    /// Handles forwarded requests.
     api: OnceLock<AttachedApi>,
 }
 
@@ -111,15 +111,15 @@ impl AgentEndpoint {
         }
     }
 
-    /// Sets the API that answers forwarded calls. Until then they are refused.
+    /// Sets the API that handles forwarded requests. Forwarded requests are rejected until it is set.
     pub(crate) fn attach_api(&self, api: Arc<dyn AgentApi>) {
         let isolation = IsolationMonitor::watch(self.server.clone());
-        // Called once, when the API has started.
+        // This is called only once, after the API has started, so `set` cannot fail.
         let _ = self.api.set(AttachedApi { api, isolation });
     }
 }
 
-/// Serves one client agent until it disconnects or the role stops.
+/// Serves one client agent until it disconnects or the server stops.
 pub(crate) async fn serve(
     endpoint: Arc<AgentEndpoint>,
     views: Subscriptions,
@@ -209,8 +209,8 @@ pub(crate) async fn serve(
     }
 }
 
-/// How long this server may wait for a leader before the agent tries another server. Agents of earlier versions do not
-/// retry elsewhere and send no such header.
+/// Removes and parses the header that limits how long this server may wait for a leader. Older agents do not fail over
+/// to another server and do not send this header.
 fn take_hold_header(headers: &mut HeaderMap) -> Option<Duration> {
     let millis = headers.remove(HOLD_HEADER)?;
     millis
@@ -221,7 +221,8 @@ fn take_hold_header(headers: &mut HeaderMap) -> Option<Duration> {
         .map(Duration::from_millis)
 }
 
-/// Whether the call is a consistent blocking query. An isolated server must not let it wait: it would miss changes.
+/// Returns `true` if the request is a non-stale blocking query. An isolated server must abort such queries, because
+/// they would miss changes.
 fn waits_for_changes(request: &Request<Incoming>) -> bool {
     let query = request.uri().query().unwrap_or_default();
     let has = |name: &str| {
@@ -233,7 +234,7 @@ fn waits_for_changes(request: &Request<Incoming>) -> bool {
     request.method() == http::Method::GET && has("index") && !has("stale")
 }
 
-/// Refuses a call of which nothing was executed; the agent retries it at another server.
+/// Builds the error response for a request that was not executed. The agent retries the request on another server.
 fn refused(reason: &'static str, text: &'static str) -> Response<Body> {
     let mut response = Response::new(Body::new(http_body_util::Full::from(text)));
     *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
@@ -248,14 +249,14 @@ fn starting() -> Response<Body> {
     refused("server.starting", "the server is still starting")
 }
 
-/// Whether the calling agent retries at another server.
+/// Returns `true` if the calling agent retries failed requests on another server.
 fn caller_retries_elsewhere() -> bool {
     LEADER_WAIT_LIMIT
         .try_with(|hold| *hold < Duration::MAX)
         .unwrap_or(false)
 }
 
-/// Refusal of a typed call, with the reason id in the same header as for forwarded calls.
+/// Builds a gRPC error status. The reason id is sent in the same header as for forwarded HTTP requests.
 fn refused_call(code: Code, reason: &'static str, text: impl Into<String>) -> Status {
     let mut metadata = MetadataMap::new();
     metadata.insert(REASON_HEADER, MetadataValue::from_static(reason));
@@ -278,10 +279,10 @@ fn read_failed(failure: ReadFailure) -> Status {
     }
 }
 
-/// The typed gRPC calls of a client agent.
+/// The gRPC service for client agents.
 struct AgentRpcService {
     endpoint: Arc<AgentEndpoint>,
-    /// Node of the agent.
+    /// Node name of the agent.
     node: String,
     address: SocketAddr,
 }
@@ -318,7 +319,7 @@ impl v1::agents_server::Agents for AgentRpcService {
         let access = &self.endpoint.access;
         let result = match access.register(command, &request.token, agent).await {
             Ok(outcome) => v1::write_reply::Result::Outcome(outcome.encode_to_vec().into()),
-            // The agent retries at another server if it can: registering is idempotent.
+            // Registration is idempotent, so the agent can safely retry on another server.
             Err(WriteFailure::NoLeader) if caller_retries_elsewhere() => return Err(no_leader()),
             Err(WriteFailure::Unknown(why)) if caller_retries_elsewhere() => {
                 return Err(unavailable("raft.outcome_unknown", why));
@@ -340,7 +341,8 @@ impl v1::agents_server::Agents for AgentRpcService {
         };
         let server = &self.endpoint.server;
         let pending = &self.endpoint.coordinates;
-        // A token that is newer than this server's state is refused, too: the agent soon reports its next coordinate.
+        // A token that has not been replicated to this server yet is denied. That is harmless, because the agent soon
+        // reports its next coordinate.
         let permissions = server.tokens.permissions(&request.token);
         let node = &coordinate.node;
         let write = AclAccess::Write;
@@ -376,7 +378,8 @@ impl v1::agents_server::Agents for AgentRpcService {
         }))
     }
 
-    /// Needs no token: reports are only shown, and an agent can report for no other node than that of its connection.
+    /// Stores a node report. No token is required, because reports are only displayed and an agent can only report for
+    /// the node that owns the connection.
     async fn report(
         &self,
         request: tonic::Request<v1::NodeReport>,
@@ -392,7 +395,7 @@ impl v1::agents_server::Agents for AgentRpcService {
             .rows
             .is_some();
         if !is_known {
-            // A new node is in the catalog a moment later, here or at another server.
+            // A new node appears in the catalog shortly, so request a complete report next time.
             let wants_complete = true;
             return Ok(tonic::Response::new(v1::ReportReply { wants_complete }));
         }

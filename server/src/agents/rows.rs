@@ -1,7 +1,6 @@
-//! The catalog's rows of one node, for the client agent that compares or caches them.
+//! Serves the catalog rows of one node to a client agent, which compares or caches them.
 //!
-//! Owns: waiting for a change, and leaving out what the agent's token may not read.
-//! Never: decides what the agent does with the rows.
+//! Requests block until the rows change. Rows that the agent's token may not read are filtered out.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,10 +15,10 @@ use super::AgentEndpoint;
 use crate::server_core::ServerCore;
 use crate::token_permissions::TokenPermissions;
 
-/// Maximum wait for a change.
+/// Maximum time to wait for a change.
 const WAIT_MAX: Duration = Duration::from_mins(10);
 
-/// Waits for a change after the index in the request, and returns the rows. `agent`: its address.
+/// Waits for a change after the index in the request, then returns the node's rows. `agent` is the agent's address.
 pub(super) async fn node_rows(
     endpoint: &AgentEndpoint,
     request: v1::NodeRowsRequest,
@@ -27,7 +26,7 @@ pub(super) async fn node_rows(
 ) -> Result<v1::NodeRowsReply, Status> {
     let server = &endpoint.server;
     server.barrier().await.map_err(super::read_failed)?;
-    // Waits for a token that was created a moment ago.
+    // The token may have just been created, so wait until it has been replicated.
     let permissions = endpoint.access.permissions(&request.token).await;
     permissions.map_err(super::read_failed)?;
     note_default(server, &request, agent);
@@ -48,7 +47,7 @@ pub(super) async fn node_rows(
     loop {
         let (topics, _) = read_node_rows(server, &request).map_err(Status::permission_denied)?;
         let watch = server.published.hub().watch(&topics);
-        // Read again: this includes changes made before the watch existed.
+        // Read again to pick up changes made before the watch was registered.
         let (again, reply) = read_node_rows(server, &request).map_err(Status::permission_denied)?;
         // After a restore the index may be lower, so any difference counts as a change.
         if request.after_index == 0 || reply.index != request.after_index {
@@ -67,7 +66,7 @@ pub(super) async fn node_rows(
     }
 }
 
-/// Reports that the token may read the node only by the default policy.
+/// Reports the read if only the default ACL policy allows the token to read the node.
 fn note_default(server: &ServerCore, request: &v1::NodeRowsRequest, agent: IpAddr) {
     let token = &request.token;
     let node = &request.node;
@@ -78,9 +77,10 @@ fn note_default(server: &ServerCore, request: &v1::NodeRowsRequest, agent: IpAdd
     });
 }
 
-/// The rows that the token may read now: its rights may have changed during the wait.
+/// Returns the rows that the token may currently read. Its permissions may have changed during the wait.
 ///
-/// Errors: it may not read the node. A reply without the node would mean that the agent's registrations are missing.
+/// Fails if the token may not read the node, because the agent would interpret a reply without the node as missing
+/// registrations.
 fn read_node_rows(
     server: &ServerCore,
     request: &v1::NodeRowsRequest,
@@ -97,7 +97,8 @@ fn read_node_rows(
     if !permissions.may_read_node(stored_name) {
         return Err(refused(&permissions, stored_name));
     }
-    // An agent that may write the node can remove everything on it, and has to see what it could remove.
+    // An agent with write access to the node can remove everything on it, so it must be able to see all of the node's
+    // rows.
     let sees_all = permissions.allows(AclResource::Node, stored_name, AclAccess::Write);
     let may_read = |service: &str| {
         sees_all || permissions.allows(AclResource::Service, service, AclAccess::Read)

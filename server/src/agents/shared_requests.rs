@@ -1,8 +1,7 @@
-//! Small reads and writes of keys that an agent forwards together: one stream carries those of all its clients.
+//! Batched forwarding of small reads and KV writes. An agent multiplexes the requests of all its clients on one stream.
 //!
-//! Owns: running the requests of a message, which share one confirmation of the leader, and sending the responses that are
-//! ready in one message.
-//! Never: answers a request; [`AgentApi`](super::AgentApi) does, as for every forwarded call.
+//! The requests in one message share a single leadership check, and responses that are ready at the same time are sent
+//! in one message. As with all forwarded requests, [`AgentApi`](super::AgentApi) produces the responses.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::net::SocketAddr;
@@ -28,50 +27,51 @@ use super::{AgentEndpoint, refused, starting, take_hold_header};
 use crate::reads::SharedBarrier;
 use crate::server_core::LEADER_WAIT_LIMIT;
 
-/// Larger responses are sent by themselves, so that they do not hold up others: the agent repeats the read as a call of
-/// its own.
+/// Maximum size of a batched response. A larger response would delay the rest of the batch, so the agent repeats the
+/// read as a separate request.
 const RESPONSE_MAX_BYTES: u64 = 64 * 1024;
-/// A message that has this size is sent, even if more responses are ready.
+/// Size at which a message is sent even if more responses are ready.
 const MESSAGE_BYTES: usize = 64 * 1024;
-/// Maximum number of requests of one agent that run at once. Further ones wait on its connection.
+/// Maximum number of concurrent requests per agent. At the limit, the server stops reading from the agent's stream.
 const RUNNING_REQUESTS_MAX: usize = 16_384;
-/// Requests of a message run one after another for this time. The others get tasks, so that they can use all cores.
+/// Time budget for running the requests of a message inline. The remaining requests are spawned as tasks so that they
+/// can use all cores.
 const IN_SEQUENCE_MAX: Duration = Duration::from_micros(500);
 
-/// The responses on the stream of an agent.
+/// Stream of batched responses to an agent.
 pub(super) type SharedReplies = BoxStream<'static, Result<v1::RelayedReplies, Status>>;
 
-/// Answers the requests in `messages`, which come from `agent`.
+/// Handles the requests that `agent` sends in `messages` and returns the stream of responses.
 pub(super) fn serve(
     endpoint: Arc<AgentEndpoint>,
     agent: SocketAddr,
     messages: impl Stream<Item = Result<v1::RelayedRequests, Status>> + Send + Unpin + 'static,
 ) -> SharedReplies {
     let requests = AgentRequests::new(endpoint, agent, messages);
-    // Runs in the task that sends the responses: another one would have to be woken for each message.
+    // Run the requests in the task that sends the responses, to avoid waking a second task for each message.
     let replies = futures::stream::unfold(requests, AgentRequests::next_replies);
     replies.map(Ok).boxed()
 }
 
-/// The requests of one agent. Dropping this cancels them.
+/// In-flight requests of one agent. Dropping this cancels them.
 struct AgentRequests<M> {
     endpoint: Arc<AgentEndpoint>,
     agent: SocketAddr,
-    /// `None` after the last message.
+    /// Incoming messages. Set to `None` after the last message.
     messages: Option<M>,
-    /// Ready when the server role stops. It then accepts no further messages.
+    /// Resolves when the server stops. No further messages are accepted after that.
     stop: BoxFuture<'static, ()>,
-    /// Messages with requests that wait for the leader to be confirmed, in the order of their arrival.
+    /// Messages with requests that are waiting for the leadership check, in arrival order.
     unconfirmed: VecDeque<MessageRequests>,
     running: RunningRequests,
     has_ended: bool,
 }
 
-/// The requests of a message that have not been answered yet.
+/// The requests of a message that have no response yet.
 struct MessageRequests {
-    /// Confirms the leader for all of them.
+    /// Leadership check shared by all requests of the message.
     barrier: SharedBarrier,
-    /// The request that waits for it.
+    /// The request that has already started and is waiting for the barrier.
     begun: Option<StartedRequest>,
     others: std::vec::IntoIter<v1::RelayedRequest>,
 }
@@ -112,7 +112,7 @@ where
         }
     }
 
-    /// The next message, with all responses that are ready. `None`: there will be no more.
+    /// Returns the next message, containing all responses that are ready. Returns `None` at the end of the stream.
     async fn next_replies(mut self) -> Option<(v1::RelayedReplies, Self)> {
         let mut ready = ReadyReplies::default();
         if self.has_ended {
@@ -145,7 +145,7 @@ where
         }
         let message = v1::RelayedReplies {
             replies: ready.replies,
-            // The agent then sends the writes elsewhere that were on their way when this server began to stop.
+            // This flag lets the agent retry, on another server, the writes that were in transit when shutdown began.
             is_last: self.has_ended && self.running.are_all_answered(),
         };
         Some((message, self))
@@ -171,8 +171,8 @@ where
         }
     }
 
-    /// Runs requests one after another until one waits for the leader to be confirmed. Stale reads and those by lease never
-    /// do. Requests that wait for anything else get a task of their own.
+    /// Runs requests inline until one of them blocks on the leadership check. Stale reads and lease reads skip that
+    /// check. A request that blocks on anything else is spawned as a task.
     fn run(&mut self, mut requests: MessageRequests, ready: &mut ReadyReplies) {
         let began = Instant::now();
         while let Some(mut request) = self.next_request(&mut requests) {
@@ -207,7 +207,7 @@ where
     fn cancel(&mut self, ids: &HashSet<u64>) {
         ids.iter().for_each(|id| self.running.cancel(*id));
         for requests in &mut self.unconfirmed {
-            // The request that has begun ends with the barrier.
+            // The request that has already started is not cancelled. It finishes when the barrier completes.
             let mut others: Vec<_> = std::mem::take(&mut requests.others).collect();
             others.retain(|request| !ids.contains(&request.id));
             requests.others = others.into_iter();
@@ -215,9 +215,9 @@ where
     }
 }
 
-/// The first message whose requests have waited long enough: the leader is confirmed, or could not be.
+/// Waits until the leadership check of the oldest message has succeeded or failed, and returns that message's requests.
 async fn next_confirmed(unconfirmed: &mut VecDeque<MessageRequests>) -> MessageRequests {
-    // Cloned, because threads cannot share the requests themselves.
+    // Clone the barrier, because the requests are not `Sync` and cannot be borrowed across an await.
     let barrier = unconfirmed.front().map(|requests| requests.barrier.clone());
     match barrier {
         Some(barrier) => barrier.finished().await,
@@ -249,7 +249,7 @@ async fn answer(
             encode_response(id, response, is_write).await
         };
         let answering = LEADER_WAIT_LIMIT.scope(hold.unwrap_or(Duration::MAX), answering);
-        // A panic ends only this request, as it would in a task.
+        // Catch panics so that only this request fails, as if it ran in a separate task.
         reply = AssertUnwindSafe(answering)
             .catch_unwind()
             .await
@@ -260,7 +260,7 @@ async fn answer(
             reply = encode_response(id, refused("raft.outcome_unknown", text), true).await;
         }
     }
-    // Without a status, the agent sends a call of its own.
+    // A reply without a status makes the agent resend the request outside the batch.
     reply.unwrap_or_else(|| v1::RelayedReply {
         id,
         ..v1::RelayedReply::default()
@@ -272,7 +272,8 @@ fn decode_request(relayed: v1::RelayedRequest) -> Option<Request<RelayBody>> {
     let method = match relayed.put_body {
         None => Method::GET,
         Some(_) if uri.path().starts_with("/v1/kv/") => Method::PUT,
-        // Some other routes stream their bodies, or forward them to the primary datacenter.
+        // Only KV writes are batched, because some other routes stream their bodies or forward them to the primary
+        // datacenter.
         Some(_) => return None,
     };
     let mut request = Request::new(RelayBody::Whole(relayed.put_body.unwrap_or_default()));
@@ -282,8 +283,10 @@ fn decode_request(relayed: v1::RelayedRequest) -> Option<Request<RelayBody>> {
     Some(request)
 }
 
-/// `None`: the response is too large for a message, or incomplete. That to a write is short, but its size is not known if it
-/// comes from another datacenter.
+/// Encodes a response for a batch. Returns `None` if the body is too large or cannot be read completely.
+///
+/// The size check is skipped for writes. Their responses are short, but have no known size if they come from another
+/// datacenter.
 async fn encode_response(
     id: u64,
     response: Response<Body>,
@@ -303,11 +306,11 @@ async fn encode_response(
     })
 }
 
-/// The requests of an agent that have tasks of their own. Dropping this cancels them.
+/// The requests of an agent that run as separate tasks. Dropping this cancels them.
 #[derive(Default)]
 struct RunningRequests {
     tasks: JoinSet<v1::RelayedReply>,
-    /// By the id of the request.
+    /// Abort handles, keyed by request id.
     handles: HashMap<u64, AbortHandle>,
 }
 
@@ -325,14 +328,14 @@ impl RunningRequests {
         self.tasks.len()
     }
 
-    /// The response of the next request that ends. `None`: it was cancelled.
+    /// Waits for the next request to finish and returns its response, or `None` if the request was cancelled.
     async fn next_reply(&mut self) -> Option<v1::RelayedReply> {
         let reply = self.tasks.join_next().await?.ok()?;
         self.handles.remove(&reply.id);
         Some(reply)
     }
 
-    /// Whether each request has a response, or was cancelled by the agent.
+    /// Returns `true` if every request has completed or was cancelled by the agent.
     fn are_all_answered(&self) -> bool {
         self.handles.is_empty()
     }

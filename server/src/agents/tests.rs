@@ -1,4 +1,4 @@
-//! The typed calls of agents on an in-memory server with ACLs.
+//! Tests for the agents' gRPC service, using an in-memory server with ACLs enabled.
 
 use tonic::Request;
 use weft_proto::v1::agents_server::Agents as _;
@@ -27,7 +27,7 @@ async fn rows(server: &Server, token: &str) -> Result<v1::NodeRowsReply, Status>
     reply.map(tonic::Response::into_inner)
 }
 
-/// Whether the agent may register an instance of `web`.
+/// Registers an instance of `web` and returns `true` if the registration was allowed.
 async fn syncs(server: &Server, token: &str) -> bool {
     let stamped = v1::Stamped {
         command: Some(service("w1", "web")),
@@ -42,7 +42,7 @@ async fn syncs(server: &Server, token: &str) -> bool {
     matches!(result, Some(v1::write_reply::Result::Outcome(_)))
 }
 
-/// Reports the coordinate of the agent's node. Returns why it was refused.
+/// Reports the coordinate of the agent's node. Returns the failure kind if the report was rejected.
 async fn report_coordinate(server: &Server, token: &str) -> Option<v1::WriteFailureKind> {
     let report = v1::ReportCoordinateRequest {
         coordinate: Some(v1::Coordinate {
@@ -57,7 +57,7 @@ async fn report_coordinate(server: &Server, token: &str) -> Option<v1::WriteFail
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_sees_the_rows_that_its_token_may_read() {
+async fn node_rows_requires_token_with_node_access() {
     let server = closed_server().await;
     for (id, name) in [("w1", "web"), ("d1", "db")] {
         let written = server.register(service(id, name), MANAGEMENT).await;
@@ -87,7 +87,7 @@ async fn an_agent_sees_the_rows_that_its_token_may_read() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_writes_with_the_token_in_its_request() {
+async fn agent_writes_are_authorized_with_request_token() {
     let server = closed_server().await;
     let written = server.register(service("w1", "web"), MANAGEMENT).await;
     assert!(written.is_ok(), "{written:?}");
@@ -100,7 +100,7 @@ async fn an_agent_writes_with_the_token_in_its_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_call_that_only_the_default_policy_allows_is_reported_once() {
+async fn request_allowed_only_by_default_policy_is_reported_once() {
     let server = open_server().await;
     let node = (v1::AclRuleResource::Node, "n1");
     let web = (v1::AclRuleResource::Service, "web");
@@ -121,7 +121,7 @@ async fn each_call_that_only_the_default_policy_allows_is_reported_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn an_agent_reports_observations_of_its_own_node_only() {
+async fn agent_can_report_observations_only_for_own_node() {
     let server = closed_server().await;
     server.observe(v1::ObserveRequest::default()).await;
     let report = async || {

@@ -1,6 +1,6 @@
-//! Certificates of the HTTPS and gRPC ports of client agents with `auto_encrypt`.
+//! Signs certificates for the HTTPS and gRPC ports of client agents that use `auto_encrypt`.
 //!
-//! Owns: which names they may have. Never: authorizes the request; the HTTP API does.
+//! This module validates the requested names. The HTTP API authorizes the request.
 
 use weft_identity::ca::SpiffeId;
 use weft_proto::v1;
@@ -52,7 +52,8 @@ impl CertificateAuthority {
     }
 }
 
-/// Whether peers or agents could take the name for `server.<dc>.<domain>` or `server.<dc>.peering.<trust domain>`.
+/// Returns `true` if peers or agents could mistake the name for `server.<dc>.<domain>` or `server.<dc>.peering.<trust
+/// domain>`.
 fn is_of_server(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     name.starts_with("server.")
@@ -62,7 +63,7 @@ fn is_of_server(name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     #[test]
-    fn an_agent_gets_no_name_of_a_server() {
+    fn names_reserved_for_servers_are_detected() {
         for (name, expected) in [
             ("Server.dc1.example", true),
             ("*.dc1.peering.a.consul", true),

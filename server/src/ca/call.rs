@@ -1,7 +1,7 @@
-//! Requests to the mesh's CA: sign a leaf certificate, change the settings, replace the root.
+//! Requests to the mesh CA, such as signing a leaf certificate, changing the settings or rotating the root.
 //!
-//! Owns: finding the leader, and the leader's replies.
-//! Never: retries a request that may have been executed, unless it is idempotent.
+//! Requests are forwarded to the leader, which handles them. A request that may have been executed is retried only if
+//! it is idempotent.
 
 use std::time::Duration;
 
@@ -36,13 +36,13 @@ use crate::forward::PeerCallError;
 
 /// gRPC metadata key: the wall clock of a server that requests a leaf certificate for itself, in Unix milliseconds.
 pub(crate) const CLOCK_METADATA_KEY: &str = "x-weft-clock";
-/// Timeout of a call to the leader.
+/// Timeout for an RPC to the leader.
 const CALL_LIMIT: Duration = Duration::from_secs(10);
-/// Timeout of a call for which Vault may have to create keys.
+/// Timeout for an RPC that may require Vault to generate keys.
 const CHANGE_LIMIT: Duration = Duration::from_secs(60);
 
 impl CertificateAuthority {
-    /// Sends a request to the CA, on this server or the leader.
+    /// Sends a request to the CA. Handles it locally on the leader, and forwards it to the leader otherwise.
     pub(crate) async fn request(&self, op: Op) -> v1::CaReply {
         let deadline = self.server.clock.monotonic() + self.server.hold_timeout();
         loop {
@@ -67,7 +67,8 @@ impl CertificateAuthority {
         let mut request = tonic::Request::new(v1::CaRequest {
             op: Some(op.clone()),
         });
-        // For client agents, the server that they called has compared the clocks already.
+        // Only send the clock for this server's own requests. A client agent's clock was already checked by the server
+        // it called.
         if matches!(op, Op::Sign(sign) if sign.caller == self.server.config.node_name) {
             let now = self.server.agreed_clock.own_wall().get();
             request
@@ -84,7 +85,7 @@ impl CertificateAuthority {
             .call(&address, limit, async move |mut client| {
                 client.ca(request).await
             });
-        // Safe to repeat: signing twice makes two leaf certificates, of which one is used.
+        // These operations are safe to retry. Signing twice only produces an extra, unused certificate.
         let may_repeat = matches!(
             op,
             Op::Sign(_)
@@ -117,8 +118,8 @@ impl CertificateAuthority {
         })
     }
 
-    /// The leader's side of [`Self::request`] for another server. `clock` is that server's wall clock, if it requests
-    /// a leaf certificate for itself.
+    /// Handles a [`Self::request`] that another server forwarded to the leader. `clock` is that server's wall clock,
+    /// and is set only if the server requests a leaf certificate for itself.
     pub(crate) async fn handle_forwarded_ca_request(
         &self,
         op: Op,
@@ -198,7 +199,8 @@ impl CertificateAuthority {
         }
     }
 
-    /// The reply while this leader's clock is not known to be right. Callers wait for its successor.
+    /// Returns an error reply unless this leader's clock is known to be correct. The reply makes callers wait for a new
+    /// leader.
     async fn clock_refusal(&self) -> Option<v1::CaReply> {
         let is_right = self.server.is_clock_right().await;
         let mut reply = (is_right != Some(true)).then(not_leader)?;
@@ -211,7 +213,8 @@ impl CertificateAuthority {
         Some(reply)
     }
 
-    /// Refuses the certificate of a proxy that would ignore a protection: it has come after the entry, or was downgraded.
+    /// Refuses to issue a certificate to a proxy that is too old to enforce a configured protection. This happens if
+    /// the proxy was added after the config entry was written, or was downgraded.
     fn require_enforcement(&self, sign: &v1::CaSign) -> Result<(), CaError> {
         let members = self
             .server
@@ -230,7 +233,7 @@ impl CertificateAuthority {
         }
         let mut proxies = state.read(&trace).node_services(&member.name).rows;
         proxies.retain(|proxy| !proxy.kind.is_empty() && state.represents(proxy, &sign.service));
-        // The request can overtake the registration, and the kind of the proxy is unknown until then.
+        // The request can arrive before the proxy is registered. Its kind is unknown until then, so check every kind.
         let assumed = ["connect-proxy", "api-gateway", "ingress-gateway"].map(|kind| v1::Service {
             kind: kind.into(),
             name: sign.service.clone(),
@@ -257,7 +260,7 @@ impl CertificateAuthority {
         let config = CaConfig::from_stored(&self.row().ok_or_else(|| self.no_row())?.config_json);
         let permit = self.signing_permit(&config)?;
         let public_key = requested_key(&sign.csr)?;
-        // A server that has lost the leadership may not know of a newer root or a shorter TTL.
+        // A deposed leader may have missed a newer root or a shorter TTL.
         self.confirm_leadership().await?;
         let row = self.row().ok_or_else(ca_not_ready)?;
         let config = CaConfig::from_stored(&row.config_json);
@@ -294,7 +297,7 @@ impl CertificateAuthority {
         );
         tracing::info!(service.name = %sign.service, ca.serial = %leaf.serial, ca.root = %signing.root.id, caller = %sign.caller, "leaf certificate signed");
         drop(permit);
-        // Before the keys are read, so that the gateway notices changes that these do not contain.
+        // Read the index before the keys, so that the gateway detects any change that the keys do not reflect.
         let index = self.server.state().index().get();
         Ok(v1::CaLeaf {
             gateway_keys: self.gateway_keys(sign, &public_key).await,
@@ -317,8 +320,8 @@ impl CertificateAuthority {
         permit.map_err(|full| too_many(full, config))
     }
 
-    /// Host names for the certificate of a gateway; none for other services. They come from config entries, so a service
-    /// cannot get the name of another one.
+    /// Returns the host names for a gateway's certificate, or an empty list for other services. The names come from
+    /// config entries, so a service cannot obtain another service's name.
     fn gateway_names(&self, sign: &v1::CaSign) -> Vec<String> {
         let state = self.server.state();
         let trace = ReadTrace::off();
@@ -330,7 +333,7 @@ impl CertificateAuthority {
         )
     }
 
-    /// Confirms that this server still leads, so that later reads include every earlier write.
+    /// Confirms that this server is still the leader, so that later reads include every earlier write.
     pub(super) async fn confirm_leadership(&self) -> Result<(), CaError> {
         let raft = &self.server.raft;
         let unconfirmed = |why: String| temporary_error("ca.leadership", why);
@@ -399,14 +402,15 @@ impl CertificateAuthority {
         Ok(self.ca_done(String::new()))
     }
 
-    /// The settings for Vault with their credentials; `None`: the CA is the built-in one, or they are lost.
+    /// Returns the Vault settings, including credentials. Returns `None` if the built-in CA is used or the settings
+    /// cannot be decrypted.
     pub(super) fn stored_vault(&self, row: &v1::MeshCa) -> Option<Secret<String>> {
         self.root_secret(active_root(row)?)
             .ok()
             .and_then(RootSecret::vault)
     }
 
-    /// The row with the root that is in Vault now, and with a new intermediate.
+    /// Builds a CA row with Vault's current root and a new intermediate.
     async fn row_of_vault(
         &self,
         row: &v1::MeshCa,
@@ -423,7 +427,7 @@ impl CertificateAuthority {
         }
     }
 
-    /// Replaces `row`. Returns whether the active root is another one now.
+    /// Replaces `row` with `wanted`. Returns `true` if the active root changed.
     async fn store_row(&self, row: &v1::MeshCa, wanted: v1::MeshCa) -> Result<bool, CaError> {
         let id = |row| active_root(row).map(|root| root.id.clone());
         let is_rotated = id(row) != id(&wanted);
@@ -435,9 +439,9 @@ impl CertificateAuthority {
         Ok(is_rotated)
     }
 
-    /// Whether new settings of the built-in CA need another root.
+    /// Returns `true` if the new settings of the built-in CA require a new root.
     fn needs_other_root(&self, row: &v1::MeshCa, config: &CaConfig) -> Result<bool, CaError> {
-        // As in Consul, another TTL or kind of key does, unless an operator supplied the active root.
+        // As in Consul, changing the TTL or key type requires a new root, unless an operator supplied the active root.
         let before = CaConfig::from_stored(&row.config_json);
         let differs = (before.root_ttl, before.key_kind) != (config.root_ttl, config.key_kind);
         Ok(match self.given_root(row, config)? {
@@ -448,15 +452,17 @@ impl CertificateAuthority {
         })
     }
 
-    /// Whether the settings contain a root, and whether it is the active one. The active root is shown among the
-    /// settings without its key, so it comes back when they are written again.
+    /// Determines whether the settings contain no root, the active root or a new root.
+    ///
+    /// Reading the settings returns the active root without its key, so a client that writes them back includes that
+    /// root.
     fn given_root(&self, row: &v1::MeshCa, config: &CaConfig) -> Result<GivenRoot, CaError> {
         let refusal = |why: AuthorityError| invalid_request(why.reason(), why.to_string());
         let Some(certificate) = &config.root_cert else {
             let Some(key) = &config.root_key else {
                 return Ok(GivenRoot::None);
             };
-            // The same settings may be written again, as Terraform does: keep the active root if it has this key.
+            // Tools such as Terraform rewrite the same settings, so keep the active root if it already uses this key.
             let key_id = private_key_id(key.reveal()).map_err(refusal)?;
             let known = active_root(row).and_then(|root| root_facts(&root.certificate));
             return Ok(match known {
@@ -517,7 +523,7 @@ impl CertificateAuthority {
         Ok(self.ca_done(report.into()))
     }
 
-    /// Ends the trust in a root whose key may have leaked, and in all older ones, because they vouch for it.
+    /// Stops trusting a root with a possibly leaked key. Also removes all older roots, because they cross-signed it.
     async fn retire(&self, root_id: &str) -> Result<v1::CaDone, CaError> {
         let _changing = self.row_lock.lock().await;
         let row = self.row().ok_or_else(ca_not_ready)?;
@@ -539,8 +545,8 @@ impl CertificateAuthority {
         Ok(self.ca_done(format!("retired root certificates: {retired}")))
     }
 
-    /// Tests a rotation without changing anything: a leaf certificate of the new root must be valid for a proxy that
-    /// knows only the current roots.
+    /// Performs a dry run of a rotation. Checks that a proxy that trusts only the current roots accepts a leaf
+    /// certificate signed by the new root.
     async fn test_rotation(
         &self,
         row: &v1::MeshCa,
@@ -582,10 +588,9 @@ impl CertificateAuthority {
     }
 }
 
-/// The root in the settings of a request.
+/// The kind of root certificate supplied in a configuration request.
 enum GivenRoot {
     None,
-    /// The active root.
     Active,
     New,
 }

@@ -1,8 +1,8 @@
-//! Requests about the certificates that the leader gets from public certificate authorities.
+//! Handles requests for the certificates that the leader obtains from public CAs. [`crate::leader`] orders the
+//! certificates.
 //!
-//! Owns: which gateway may have the private key of an `acme-certificate`. It gets the key sealed for itself, so that no
-//! log, view or relay contains it in clear text.
-//! Never: orders a certificate; [`crate::leader`] does.
+//! This module decides which gateways may receive the private key of an `acme-certificate`. The key is encrypted for
+//! the requesting gateway, so it never appears in plain text in a log, view or relay.
 
 use std::sync::Arc;
 
@@ -16,7 +16,7 @@ use weft_proto::v1::stamped::Command;
 use super::{CaError, CertificateAuthority, invalid_request, temporary_error};
 
 impl CertificateAuthority {
-    /// The private key of a certificate for a gateway whose config entry names the certificate.
+    /// Returns the encrypted private key of a certificate, if the gateway's config entry references the certificate.
     pub(super) fn certificate_key(
         &self,
         wanted: &v1::CaCertificateKey,
@@ -55,7 +55,7 @@ impl CertificateAuthority {
         })
     }
 
-    /// Makes a certificate due: the leader's duty orders it within a second.
+    /// Marks a certificate for renewal. The leader's ACME task orders it within a second.
     pub(super) async fn renew_certificate(&self, name: &str) -> Result<v1::CaDone, CaError> {
         let entry = self.acme_certificate(name)?;
         let state = entry.acme.as_deref().cloned().unwrap_or_default();

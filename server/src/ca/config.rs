@@ -1,9 +1,9 @@
-//! Settings of the mesh's CA, in Consul's format.
+//! Settings of the mesh CA, in Consul's format.
 //!
-//! Owns: parsing `Config` of `PUT /v1/connect/ca/configuration`, its limits, and the form in which it is stored and
-//! shown.
-//! Never: stores a private key or a credential in clear text; these are sealed together with their root.
-//! Source: Consul HTTP API, "Certificate authority - Connect".
+//! Parses and validates the `Config` object of `PUT /v1/connect/ca/configuration`, and defines how it is stored and
+//! displayed. Private keys and credentials are never stored in plain text: they are encrypted together with their root.
+//!
+//! See the Consul HTTP API, "Certificate authority - Connect".
 
 use std::time::Duration;
 
@@ -32,7 +32,8 @@ const DEFAULT_TTLS: [(&str, &str); 3] = [
     ("IntermediateCertTTL", "8760h"),
     ("RootCertTTL", "87600h"),
 ];
-/// Settings of both providers, and of the built-in CA. The last one is accepted without effect, as in Consul.
+/// Names of the common settings and of the built-in CA's settings. As in Consul, `RotationPeriod` is accepted but
+/// ignored.
 const KNOWN: [&str; 12] = [
     "ClusterID",
     "LeafCertTTL",
@@ -48,7 +49,7 @@ const KNOWN: [&str; 12] = [
     "RotationPeriod",
 ];
 
-/// Why settings were refused. Nothing changed.
+/// Error returned for invalid CA settings. The current settings remain unchanged.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub(crate) struct CaConfigError {
@@ -72,36 +73,38 @@ pub(crate) struct CaConfig {
     /// Lifetime of the certificates for the CAs of secondary datacenters.
     pub(crate) intermediate_ttl: Duration,
     pub(crate) csr_max_per_second: f64,
-    /// 0: no limit.
+    /// Maximum number of concurrent signing requests, or 0 for no limit.
     pub(crate) csr_max_concurrent: u32,
-    /// Used for the trust domain in place of the cluster's own id, for test suites that expect a fixed one. It only
-    /// affects the first root.
+    /// Overrides the cluster id in the trust domain, for test suites that expect a fixed value. Only affects the first
+    /// root.
     pub(crate) cluster_id: Option<String>,
-    /// Root certificate supplied by an operator, PEM.
+    /// Root certificate supplied by an operator, in PEM format.
     pub(crate) root_cert: Option<String>,
-    /// Private key supplied by an operator, PEM. Without `root_cert`, a root certificate is made for it.
+    /// Private key supplied by an operator, in PEM format. If `root_cert` is not set, a root certificate is generated
+    /// for this key.
     pub(crate) root_key: Option<Secret<String>>,
-    /// The key of new roots, and of intermediates in Vault.
+    /// Key type for new roots and for intermediates in Vault.
     pub(crate) key_kind: RootKeyKind,
-    /// JSON of the keys that concern Vault, with credentials; `None`: the built-in CA.
+    /// Vault-specific settings as JSON, including credentials. `None` if the built-in CA is used.
     pub(crate) vault: Option<Secret<String>>,
-    /// Whether the provider was named, and is not the default.
+    /// True if the provider was specified explicitly.
     pub(crate) names_provider: bool,
-    /// The settings as JSON for users: as written, without the private key and credentials.
+    /// The settings as JSON for display to users, with the private key and credentials removed.
     pub(crate) public_json: String,
 }
 
 impl CaConfig {
-    /// Consul's defaults.
+    /// Returns Consul's default settings.
     pub(crate) fn defaults() -> Self {
         Self::parse("", &Value::Null).expect("every setting has a default in bounds")
     }
 
-    /// Parses the settings of a stored row, without those of Vault: they are sealed with the root.
+    /// Parses the settings of a stored row. The Vault settings are skipped, because they are stored encrypted with the
+    /// root.
     pub(crate) fn from_stored(json: &str) -> Self {
         let mut common = members(json);
         common.retain(|name, _| !PkiSettings::has_key(name));
-        // They were valid when they were stored. Only a newer version's settings may not be valid here.
+        // The settings were validated when they were stored, so parsing can only fail if a newer version wrote them.
         let config = Self::parse("", &common.into()).unwrap_or_else(|_| Self::defaults());
         Self {
             public_json: json.to_owned(),
@@ -109,7 +112,7 @@ impl CaConfig {
         }
     }
 
-    /// Parses `connect.ca_config`, whose member `Provider` is `connect.ca_provider`.
+    /// Parses `connect.ca_config`. Its `Provider` field contains the value of `connect.ca_provider`.
     pub(crate) fn from_file(json: &str) -> Result<Self, CaConfigError> {
         let mut written = members(json);
         let provider = written.remove("Provider").unwrap_or_default();
@@ -127,7 +130,7 @@ impl CaConfig {
         }
     }
 
-    /// The settings of a configuration file as Consul shows them: with its spelling, and with the default TTLs.
+    /// Returns the settings as Consul displays them, with canonical key names and the default TTLs filled in.
     pub(crate) fn with_defaults(&self) -> Map<String, Value> {
         let defaults = DEFAULT_TTLS.map(|(name, ttl)| (name.to_owned(), ttl.into()));
         let written = members(&self.public_json).into_iter();
@@ -139,7 +142,7 @@ impl CaConfig {
             .collect()
     }
 
-    /// Names of the settings that differ from those of `other` or are missing there.
+    /// Returns the names of the settings that are missing from `other` or have a different value there.
     pub(crate) fn differs_from(&self, other: &Self) -> Vec<String> {
         let there = other.with_defaults();
         let same = |name: &str, value: &Value| {
@@ -158,7 +161,7 @@ impl CaConfig {
         differ.map(|(name, _)| name).collect()
     }
 
-    /// These settings without the operator's root, so that weft creates the next one.
+    /// Removes the operator-supplied root from the settings, so that weft generates the next root.
     pub(crate) fn with_own_root(self) -> Self {
         let mut shown = members(&self.public_json);
         shown.retain(|name, _| folded(name) != "rootcert");
@@ -170,7 +173,7 @@ impl CaConfig {
         }
     }
 
-    /// These settings with another Vault, or with the built-in CA.
+    /// Replaces the Vault settings. Passing `None` selects the built-in CA.
     pub(crate) fn with_vault(self, vault: Option<Secret<String>>) -> Self {
         let mut shown = members(&self.public_json);
         shown.retain(|name, _| !PkiSettings::has_key(name));
@@ -186,8 +189,8 @@ impl CaConfig {
         }
     }
 
-    /// Parses an operator's settings: names in any case, with or without underscores. The values of Vault's keys are
-    /// checked by [`pki_settings`].
+    /// Parses an operator's settings. Key names are case-insensitive and may contain underscores. The Vault settings
+    /// are validated by [`pki_settings`].
     pub(crate) fn parse(provider: &str, value: &Value) -> Result<Self, CaConfigError> {
         let mut written = match value {
             Value::Object(members) => members.clone(),
@@ -262,13 +265,13 @@ pub(super) fn pki_settings(json: &Secret<String>) -> Result<PkiSettings, CaConfi
     PkiSettings::parse(json.reveal()).map_err(|why| config_error("ca.config.vault", why))
 }
 
-/// Consul's spelling of a setting.
+/// Returns Consul's canonical name for a setting.
 fn api_name(written: &str) -> Option<&'static str> {
     let mut all = KNOWN.into_iter().chain(PkiSettings::KEYS);
     all.find(|known| folded(known) == folded(written))
 }
 
-/// The settings that have a value, by Consul's spelling.
+/// Returns the non-empty settings, keyed by Consul's canonical names.
 fn canonical_fields(written: Map<String, Value>) -> Result<Map<String, Value>, CaConfigError> {
     let mut fields = Map::new();
     for (name, value) in written {
@@ -330,7 +333,7 @@ fn number_field(given: &Map<String, Value>, name: &str) -> Result<Option<f64>, C
     match given.get(name) {
         None => Ok(None),
         Some(Value::Number(number)) => Ok(number.as_f64()),
-        // Terraform's attribute `config` has only texts.
+        // Terraform's `config` attribute supports only string values.
         Some(Value::String(text)) if text.parse().is_ok_and(f64::is_finite) => {
             Ok(text.parse().ok())
         }
@@ -409,7 +412,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_are_read_in_any_spelling_and_kept_without_keys() {
+    fn parse_accepts_any_key_spelling_and_omits_private_key() {
         let config = CaConfig::defaults();
         assert_eq!(
             (config.leaf_ttl, config.csr_max_per_second),
@@ -432,7 +435,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_out_of_range_is_named_with_its_limit() {
+    fn invalid_setting_is_rejected_with_specific_reason() {
         for (json, reason) in [
             (r#"{"LeafCertTTL":"30m"}"#, "ca.config.leaf_ttl"),
             (
@@ -469,7 +472,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_shown_as_written() {
+    fn public_json_preserves_original_spelling_and_values() {
         let written = serde_json::json!({"leaf_cert_ttl": 7_200_000_000_000_u64, "CSRMaxPerSecond": "10", "PrivateKey": "", "PrivateKeyType": "rsa"});
         let config = CaConfig::parse(BUILT_IN, &written).unwrap();
         assert_eq!(Value::Object(members(&config.public_json)), written);
@@ -482,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn the_token_for_vault_is_not_among_the_shown_settings() {
+    fn displayed_settings_omit_vault_token() {
         let file = r#"{"Provider":"vault","address":"https://vault","token":"planted","root_pki_path":"a","intermediate_pki_path":"b","leaf_cert_ttl":"2h"}"#;
         let config = CaConfig::from_file(file).unwrap();
         let shown = Value::Object(config.with_defaults()).to_string();

@@ -1,7 +1,7 @@
-//! Cut-offs: proxies refuse the leaf certificates that a service got up to a certain time.
+//! Certificate cut-offs. A cut-off makes proxies reject the leaf certificates issued to a service up to a given time.
 //!
-//! An operator can cut off one service. The cut-offs for a revoked machine are derived from the record of its revocation, so
-//! they return after an interrupted request, a restore, or an update from the primary datacenter (ADR 70).
+//! An operator can cut off a single service. The cut-offs for a revoked machine are derived from its revocation record,
+//! so they are recreated after an interrupted request, a restore, or an update from the primary datacenter (ADR 70).
 
 use weft_base::saturating_millis;
 use weft_catalog::revocation::CREDENTIALS_MIN_VERSION;
@@ -18,7 +18,7 @@ use super::{
 };
 
 impl CertificateAuthority {
-    /// Cuts off one service, at the request of an operator or a secondary datacenter.
+    /// Revokes the existing leaf certificates of one service, at the request of an operator or a secondary datacenter.
     pub(super) async fn revoke_service(
         &self,
         request: &v1::CaCutOff,
@@ -33,7 +33,7 @@ impl CertificateAuthority {
             .map_err(|why| invalid_request(why.reason(), why.to_string()))?;
         let time_millis = match request.time_millis {
             0 => self.cut_off_now(&row)?.get(),
-            // A time in the future would refuse the service's new certificates, too.
+            // Clamp the time, because a cut-off in the future would also reject the service's new certificates.
             given => given.min(
                 self.now()
                     .get()
@@ -49,7 +49,7 @@ impl CertificateAuthority {
         Ok(self.ca_done(id.to_string()))
     }
 
-    /// Sets the time of each new revocation's cut-off, and adds the cut-offs that the CA's row lacks.
+    /// Assigns a cut-off time to each new revocation, and adds any missing cut-offs to the CA row.
     pub(crate) async fn apply_revocations(&self) -> Result<(), CaError> {
         let _changing = self.row_lock.lock().await;
         let Some(row) = self.row() else {
@@ -87,7 +87,8 @@ impl CertificateAuthority {
         Err(invalid_request("ca.too_many", text))
     }
 
-    /// Adds the cut-offs of this datacenter's revoked machines. Returns the services for which the row has no room.
+    /// Adds the cut-offs for this datacenter's revoked machines. Returns the services that were omitted because the row
+    /// is full.
     pub(super) fn add_revocation_cut_offs(
         &self,
         row: &mut v1::MeshCa,
@@ -97,7 +98,7 @@ impl CertificateAuthority {
         let mut omitted = Vec::new();
         let cut_offs = state.revocation_cut_offs(&self.server.config.datacenter, self.now());
         for ((datacenter, service), time_millis) in cut_offs {
-            // No certificate exists for a name that cannot be an identity.
+            // A name that is not a valid SPIFFE identity cannot have any certificates.
             let Ok(id) = SpiffeId::service(&domain, datacenter, service) else {
                 continue;
             };
@@ -110,8 +111,9 @@ impl CertificateAuthority {
         Ok(omitted)
     }
 
-    /// Records for which machine a certificate was signed, so that a revocation finds it after the machine has left or the
-    /// leader has changed. Fails if the machine is revoked; the certificate must then be discarded.
+    /// Records the machine that a certificate was issued to, so that the certificate can be revoked even after the
+    /// machine has left or the leader has changed. Fails if the machine is already revoked, in which case the caller
+    /// must discard the certificate.
     pub(super) async fn record_holder(
         &self,
         sign: &v1::CaSign,
@@ -139,7 +141,7 @@ impl CertificateAuthority {
             Some(refusal) if refusal.reason == "join.revoked" => {
                 Err(invalid_request("join.revoked", refusal.message))
             }
-            // A full table must not stop the mesh.
+            // Only log other rejections, because a full table must not prevent certificates from being issued.
             Some(refusal) => {
                 tracing::warn!(reason = %refusal.reason, service.name = %sign.service, "{}", refusal.message);
                 Ok(())
@@ -160,7 +162,7 @@ impl CertificateAuthority {
         })
     }
 
-    /// The time for a cut-off of everything that this CA has signed until now.
+    /// Returns a cut-off time that covers every certificate this CA has signed up to now.
     fn cut_off_now(&self, row: &v1::MeshCa) -> Result<UnixMillis, CaError> {
         let published = row
             .roots
@@ -182,7 +184,7 @@ impl CertificateAuthority {
     }
 }
 
-/// Makes the cut-off of `id` at least as late as `time_millis`.
+/// Advances the cut-off time of `id` to at least `time_millis`.
 fn raise_cut_off(row: &mut v1::MeshCa, id: &SpiffeId, time_millis: u64) {
     let spiffe_id = id.to_string();
     match row

@@ -1,4 +1,4 @@
-//! Private keys of certificates for gateways: sealed in the state, and sent to the gateway alone.
+//! Tests that the private keys of gateway certificates are stored encrypted and sent only to the gateway.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -33,7 +33,7 @@ fn certificate(name: &str) -> Value {
     json!({"Kind": "inline-certificate", "Name": name, "Certificate": CERTIFICATE, "PrivateKey": KEY})
 }
 
-/// The private key of `shop` as the state contains it.
+/// Returns the private key of `shop` exactly as it is stored in the state.
 fn stored(server: &Server) -> String {
     let state = server.state();
     let trace = ReadTrace::off();
@@ -44,7 +44,7 @@ fn stored(server: &Server) -> String {
     entry.stored_secret().unwrap().to_owned()
 }
 
-/// The keys that come with the leaf certificate of the gateway `edge`.
+/// Requests a leaf certificate for the gateway `edge` and returns the private keys sent with it.
 async fn keys_for(server: &Server, node: &str) -> (KeyAndRequest, Vec<v1::CaGatewayKey>) {
     let request = create_request("spiffe://x").unwrap();
     let sign = v1::CaSign {
@@ -60,13 +60,13 @@ async fn keys_for(server: &Server, node: &str) -> (KeyAndRequest, Vec<v1::CaGate
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn only_the_gateway_gets_the_key_of_its_certificate() {
+async fn certificate_key_is_sent_only_to_its_gateway() {
     let (server, _) = started(json!({})).await;
     until(&server, "the first root", |_| true).await;
     server.write(set(&certificate("Shop"))).await.unwrap();
     let sealed = stored(&server);
     assert!(SealedText::is_sealed(&sealed) && !sealed.contains("c2VjcmV0"));
-    // The same content again is no change, although each sealing has another result.
+    // Rewriting the same content is a no-op, even though encryption produces a different ciphertext each time.
     server.write(set(&certificate("Shop"))).await.unwrap();
     assert_eq!(stored(&server), sealed);
 
@@ -95,7 +95,7 @@ async fn only_the_gateway_gets_the_key_of_its_certificate() {
     assert_eq!(opened.reveal(), KEY.as_bytes());
     assert_eq!(keys_for(&server, "n2").await.1, []);
 
-    // As after the restore of an archive from another cluster.
+    // Simulate restoring an archive from another cluster.
     let stranger = ServerKey::ephemeral().unwrap();
     let foreign = SealedText::seal(&[stranger.public_key()], &purpose, KEY).unwrap();
     let mut row = ParsedConfigEntry::parse(&certificate("shop"))
@@ -109,7 +109,7 @@ async fn only_the_gateway_gets_the_key_of_its_certificate() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn keys_that_an_earlier_version_has_written_are_sealed() {
+async fn leader_encrypts_plaintext_keys_written_by_older_version() {
     let (server, _) = started(json!({})).await;
     server.barrier().await.unwrap();
     let stamped = v1::Stamped {

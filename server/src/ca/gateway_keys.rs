@@ -1,9 +1,7 @@
-//! The private keys of certificates that a gateway serves to clients outside the mesh.
+//! Distributes the private keys of the certificates that gateways present to clients outside the mesh.
 //!
-//! A gateway gets them with its own leaf certificate, because that already needs write access to its name. They are sealed for
-//! the key of that request.
-//!
-//! Owns: which gateway gets which keys. Never: returns one in clear text.
+//! A gateway receives the keys together with its leaf certificate, because that request already requires write access
+//! to the gateway's name. The keys are always encrypted with the public key from the request.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,14 +15,14 @@ use weft_proto::v1;
 
 use super::CertificateAuthority;
 
-/// An agent may request the certificate of a gateway before its registration has reached the catalog. The request waits that
-/// long for it.
+/// Maximum time to wait for a gateway's registration. An agent may request the gateway's certificate before the
+/// registration has reached the catalog.
 const REGISTRATION_WAIT: Duration = Duration::from_secs(2);
 const REGISTRATION_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 impl CertificateAuthority {
-    /// The keys for the gateway that requests a leaf certificate; none for other services, and for a node that does not run
-    /// the gateway. `public_key`: that of the request.
+    /// Returns the private keys for a gateway that requests a leaf certificate, encrypted with the request's
+    /// `public_key`. Returns an empty list if the service is not a gateway or the calling node does not run it.
     pub(super) async fn gateway_keys(
         &self,
         sign: &v1::CaSign,
@@ -46,7 +44,7 @@ impl CertificateAuthority {
         state.read(&trace).inline_certificates_of(gateway).rows
     }
 
-    /// Whether the caller's node runs the gateway.
+    /// Returns `true` if the caller's node runs the gateway. Waits briefly for the registration.
     async fn is_registered(&self, sign: &v1::CaSign) -> bool {
         let clock = &self.server.clock;
         let deadline = clock.monotonic() + REGISTRATION_WAIT;
@@ -72,7 +70,8 @@ impl CertificateAuthority {
         })
     }
 
-    /// `None`: there is no such entry, or its key is not sealed yet and agents read it from there.
+    /// Encrypts a certificate's private key for a gateway. Returns `None` if the config entry does not exist, or if its
+    /// key is still stored in plain text, in which case agents read the key from the entry.
     fn gateway_key(&self, certificate: &str, public_point: &[u8]) -> Option<v1::CaGatewayKey> {
         let state = self.server.state();
         let trace = ReadTrace::off();

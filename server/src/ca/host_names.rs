@@ -1,15 +1,17 @@
-//! Host names in the mesh certificates of gateways, for clients outside the mesh.
+//! Derives the DNS names in a gateway's mesh certificate from the gateway's hosts. Clients outside the mesh verify
+//! these names.
 //!
-//! Owns: how the hosts of a gateway become names of its certificate. Never: reads a config entry.
-//! Source: Consul docs, "Ingress gateway", `TLS`.
+//! See the Consul docs, "Ingress gateway", `TLS`.
 
 use std::collections::BTreeSet;
 
 /// Maximum number of names in a certificate. Clients limit the size of a handshake.
 const NAMES_MAX: usize = 256;
 
-/// Names for these hosts. `web.ingress.*` stands for `*.ingress.` and a domain of the cluster's DNS, so that a new service
-/// needs no new certificate. No name stands for all hosts.
+/// Returns the certificate names for these hosts.
+///
+/// A host such as `web.ingress.*` expands to `*.ingress.<domain>` for each DNS domain of the cluster, so adding a
+/// service does not require a new certificate. The catch-all host `*` produces no name.
 pub(super) fn certificate_names(
     hosts: &BTreeSet<String>,
     domains: &[String],
@@ -21,7 +23,7 @@ pub(super) fn certificate_names(
             names.insert(host.clone());
             continue;
         };
-        // A wildcard directly below a domain would cover names of nodes and servers.
+        // Never emit a wildcard directly below the DNS domain, because it would also match node and server names.
         let begin = match begin.split_once('.') {
             None => continue,
             Some((_, "")) => begin.to_owned(),
@@ -41,7 +43,7 @@ pub(super) fn certificate_names(
     names.take(NAMES_MAX).collect()
 }
 
-/// Whether the text is a host name (RFC 1123), perhaps with a wildcard as its first label.
+/// Returns `true` if `name` is a valid host name (RFC 1123). The first label may be a wildcard.
 fn is_dns_name(name: &str) -> bool {
     let is_label = |label: &str| {
         let mut bytes = label.bytes();
@@ -58,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_names_are_those_that_clients_call() {
+    fn gateway_hosts_expand_to_certificate_names() {
         let names = |hosts: &[&str]| {
             let hosts = hosts.iter().map(|host| (*host).to_owned()).collect();
             certificate_names(&hosts, &["consul.".to_owned()], "dc1").join(" ")

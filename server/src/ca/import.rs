@@ -1,6 +1,6 @@
-//! Takes over the CA of a Consul cluster with its trust domain, so that the proxies of both clusters trust each other.
+//! Imports the CA and trust domain of a Consul cluster, so that the proxies of both clusters trust each other.
 //!
-//! Owns: when the CA may be replaced. Never: reads Consul's data; `weft migrate import` does.
+//! This module decides whether the current CA may be replaced. `weft migrate import` reads the data from Consul.
 
 use weft_base::saturating_millis;
 use weft_catalog::ReadTrace;

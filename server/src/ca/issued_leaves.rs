@@ -1,8 +1,8 @@
-//! The newest leaf certificate of each service on each node that this leader signed.
+//! Tracks the newest leaf certificate that this leader signed for each service on each node.
 //!
-//! Owns: the leaf certificates that `weft ca status` lists, so that a node that stopped renewing is noticed before its
-//! certificates expire.
-//! Never: affects signing. The table is lost with the leadership, and complete again after half a certificate's TTL.
+//! `weft ca status` lists these certificates, so that operators notice a node that has stopped renewing before its
+//! certificates expire. The table does not affect signing. It is reset on a leader change and is complete again after
+//! half a certificate TTL.
 
 use std::collections::BTreeMap;
 
@@ -10,13 +10,13 @@ use parking_lot::Mutex;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1::{CaIssuedLeaf, CaIssuedLeaves};
 
-/// Maximum number of leaf certificates in the table; further services are left out.
+/// Maximum number of leaf certificates in the table. Additional services are not tracked.
 const ISSUED_MAX: usize = 262_144;
 /// Maximum number of leaf certificates in a report.
 const REPORTED_MAX: usize = 1_000;
-/// Expired leaf certificates stay visible for a day, so that operators notice them.
+/// Time for which expired leaf certificates remain listed, so that operators notice them.
 const SHOWN_EXPIRED_SECONDS: i64 = 86_400;
-/// Time between two searches for these, each of which visits the whole table.
+/// Interval between full table scans that remove expired certificates.
 const PRUNE_SECONDS: u64 = 60;
 
 #[derive(Default)]
@@ -53,7 +53,7 @@ impl IssuedLeaves {
         }
     }
 
-    /// The [`REPORTED_MAX`] leaf certificates that expire first, in that order. `node`: only its certificates; empty: all.
+    /// Returns up to [`REPORTED_MAX`] leaf certificates, earliest expiry first. Filters by `node` unless it is empty.
     pub(super) fn report(&self, node: &str) -> CaIssuedLeaves {
         let table = self.0.lock();
         let mut leaves: Vec<_> = table.leaves.values().collect();
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_leaf_that_expires_first_is_found_in_a_large_fleet() {
+    fn report_lists_earliest_expiring_leaf_first_in_large_fleet() {
         let issued = IssuedLeaves::default();
         let leaf = |not_after: i64| CaIssuedLeaf {
             node: format!("n{not_after}"),

@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Handles of the metrics; the leader updates them.
+/// CA metrics. Only the leader updates them.
 #[derive(Default)]
 pub(crate) struct CaMetrics {
     pub(crate) signed: Counter,

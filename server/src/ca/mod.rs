@@ -1,10 +1,10 @@
-//! The mesh's certificate authority, on the leader.
+//! The mesh's certificate authority, which runs on the leader.
 //!
-//! Owns: creating the first root, sealing its key for every server, rotating roots (on request and before they expire),
-//! removing old roots, signing leaf certificates within the limits.
-//! Never: authorizes a request for a leaf certificate (the caller has done that); writes a key to the log in clear
-//! text; returns a leaf certificate before leadership is confirmed.
-//! Docs: ADR 21, and ADR 54 for Vault.
+//! It creates the first root, encrypts the root key for every server, rotates roots on request and before they expire,
+//! removes old roots, and signs leaf certificates subject to rate limits.
+//!
+//! Callers must authorize certificate requests. Keys are never written to the log in plain text, and a leaf certificate
+//! is returned only after leadership has been confirmed. See ADR 21, and ADR 54 for Vault.
 
 mod agent_ports;
 mod call;
@@ -53,25 +53,25 @@ use signing_limit::SigningLimit;
 use vault::VaultMounts;
 use weft_base::saturating_millis;
 
-/// Pause between two checks of the CA.
+/// Interval between CA maintenance checks.
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// Pause between two checks while there is no root yet.
+/// Interval between checks until the first root exists.
 const FIRST_ROOT_INTERVAL: Duration = Duration::from_millis(20);
-/// Pause before the first root is requested from Vault again.
+/// Delay before retrying a failed request for the first root from Vault.
 const VAULT_RETRY_INTERVAL: Duration = Duration::from_secs(2);
-/// Days before a root's expiry at which a warning is logged. Only roots supplied by an operator get that far: weft's
-/// own ones are rotated much earlier.
+/// Days before a root's expiry at which a warning is logged. Only operator-supplied roots reach these thresholds,
+/// because generated roots are rotated much earlier.
 const WARN_DAYS: [u64; 3] = [7, 30, 90];
-/// Maximum clock difference of two leaders for which a leaf certificate that was cut off stays refused.
+/// Maximum clock skew between two leaders that certificate cut-offs tolerate.
 const CLOCK_SKEW_MAX: Duration = Duration::from_mins(10);
 
-/// The certificate authority on this server. It signs only while this server leads.
+/// The certificate authority on this server. It signs only while this server is the leader.
 pub(crate) struct CertificateAuthority {
     server: Arc<ServerCore>,
     /// Settings in this server's configuration file (`connect.ca_config`), used for the first root only.
     configured: OnceLock<CaConfig>,
     signing: Mutex<Option<Arc<OpenedRoot>>>,
-    /// The most recently used first.
+    /// Cached Vault connections, most recently used first.
     vaults: Mutex<Vec<Arc<VaultMounts>>>,
     /// The result of the last check.
     status: Mutex<CaStatus>,
@@ -82,15 +82,15 @@ pub(crate) struct CertificateAuthority {
     pub(crate) metrics: CaMetrics,
 }
 
-/// Whether the CA can sign.
+/// Health of the CA.
 #[derive(Clone, Default)]
 struct CaStatus {
     problem: Option<CaError>,
-    /// The end of a Vault token that cannot be renewed.
+    /// Expiry time of the Vault token. Set only if the token cannot be renewed.
     token_ends_at: Option<UnixMillis>,
 }
 
-/// Why the CA refused or failed.
+/// Error returned when the CA rejects a request or fails.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CaError {
     pub(crate) reason: &'static str,
@@ -118,14 +118,14 @@ pub(crate) fn invalid_request(reason: &'static str, text: impl Into<String>) -> 
     }
 }
 
-/// Invalid CA settings in a configuration file. Nothing changed.
+/// Error returned for invalid CA settings in a configuration file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("connect.ca_config: {0}")]
 pub struct CaSettingsError(String);
 
-/// Checks `connect.ca_config`, as JSON with `connect.ca_provider` as its member `Provider`.
+/// Validates `connect.ca_config`, given as JSON with `connect.ca_provider` in its `Provider` field.
 ///
-/// Errors: [`CaSettingsError`].
+/// Returns [`CaSettingsError`] if the settings are invalid.
 pub fn check_ca_settings(
     settings: &Secret<String>,
     is_primary: bool,
@@ -141,7 +141,7 @@ fn parse_file_settings(settings: &Secret<String>) -> Result<CaConfig, CaSettings
 }
 
 impl CertificateAuthority {
-    /// A CA without a key; until [`Self::attach`] it cannot sign.
+    /// Creates a CA without a key. It cannot sign until [`Self::attach`] is called.
     pub(crate) fn new(server: Arc<ServerCore>) -> Self {
         Self {
             server,
@@ -156,8 +156,8 @@ impl CertificateAuthority {
         }
     }
 
-    /// Sets the key that opens the sealed CA key, and the settings for a CA that does not exist yet (`Config` of
-    /// Consul's API as JSON).
+    /// Sets the server key that decrypts the CA key, and the settings used to create the first root (the `Config`
+    /// object of Consul's API, as JSON).
     pub(crate) fn attach(
         &self,
         key: Arc<ServerKey>,
@@ -188,7 +188,7 @@ impl CertificateAuthority {
         self.server.clock.wall()
     }
 
-    /// Leader duty: checks the CA periodically and corrects what is missing.
+    /// Leader task that periodically checks the CA and repairs its state.
     pub(crate) async fn run(&self) {
         *self.signing.lock() = None;
         self.issued.begin(self.now());
@@ -204,7 +204,7 @@ impl CertificateAuthority {
             let has_failed = problem.is_some();
             self.record_problem(problem);
             update_root_metrics(self, &mut warned);
-            // A newly formed cluster is about to get its first root, and the mesh waits for it.
+            // Poll faster until the first root exists, because the mesh of a new cluster cannot start without it.
             let pause = match self.row() {
                 None if has_failed && self.provider_name() == VAULT => VAULT_RETRY_INTERVAL,
                 None if !self.is_secondary() => FIRST_ROOT_INTERVAL,
@@ -251,7 +251,8 @@ impl CertificateAuthority {
     }
 }
 
-/// Warns if the configuration file differs from the stored settings, which are in effect once there is a CA.
+/// Warns if the configuration file differs from the stored settings. Once the CA exists, the stored settings take
+/// precedence.
 fn warn_if_config_differs(ca: &CertificateAuthority, row: &v1::MeshCa) {
     let Some(file) = ca.configured.get() else {
         return;
@@ -302,12 +303,12 @@ fn update_root_metrics(ca: &CertificateAuthority, warned: &mut u64) {
     if mark < *warned && mark != u64::MAX {
         tracing::warn!(ca.root = %facts.id, ca.days_left = days, "the mesh's root expires soon, and was not rotated yet: `weft ca rotate`");
     }
-    // A new root starts over.
+    // Always store the threshold, so that the warnings are reset after a root rotation.
     *warned = mark;
 }
 
-/// The last warning threshold that was passed, in days before expiry; `u64::MAX` if none. A threshold beyond the root's
-/// whole lifetime does not count.
+/// Returns the most recently crossed warning threshold, in days before expiry, or `u64::MAX` if no threshold was
+/// crossed. Thresholds longer than the root's total lifetime are ignored.
 fn expiry_warning_threshold(days_left: u64, lifetime_days: u64) -> u64 {
     let passed = WARN_DAYS.into_iter().find(|mark| days_left < *mark);
     passed
@@ -332,7 +333,7 @@ async fn check_row(ca: &CertificateAuthority) -> Result<(), CaError> {
     let _changing = ca.row_lock.lock().await;
     let Some(row) = ca.row() else {
         if ca.is_secondary() {
-            // The root is that of the primary datacenter, which has to sign this CA first.
+            // A secondary datacenter uses the primary's root, and must wait for the primary to sign its intermediate.
             return Ok(());
         }
         return ca.create_first_root().await;
@@ -346,7 +347,7 @@ async fn check_row(ca: &CertificateAuthority) -> Result<(), CaError> {
     if let Some(wanted) = corrected_row(ca, &row)? {
         return replace_row(ca, row.modify_index, wanted).await;
     }
-    // The root in Vault is its operator's to replace.
+    // Only rotate built-in roots in the primary datacenter. A root in Vault is rotated by its operator.
     if ca.is_secondary() || row.provider == VAULT {
         return Ok(());
     }
@@ -367,7 +368,8 @@ async fn check_row(ca: &CertificateAuthority) -> Result<(), CaError> {
     Ok(())
 }
 
-/// After a restore on other servers, of which none can open the secret of the active root.
+/// Replaces the active root's secret when no server can decrypt it, which happens after a restore onto different
+/// servers.
 async fn replace_lost_secret(ca: &CertificateAuthority, row: &v1::MeshCa) -> Result<(), CaError> {
     let config = CaConfig::from_stored(&row.config_json).with_own_root();
     if row.provider == VAULT {
@@ -389,7 +391,8 @@ async fn replace_lost_secret(ca: &CertificateAuthority, row: &v1::MeshCa) -> Res
     ca.install_rotated_row(row, wanted).await
 }
 
-/// If the CA is in Vault: checks that it signs, and replaces its intermediate in time. Returns when its token ends.
+/// Checks that Vault can sign, and renews the intermediate when it is due. Returns the expiry time of the Vault token.
+/// Does nothing for the built-in CA.
 async fn check_vault(ca: &CertificateAuthority) -> Result<Option<UnixMillis>, CaError> {
     let Some(row) = ca.row().filter(|row| row.provider == VAULT) else {
         return Ok(None);
@@ -400,10 +403,10 @@ async fn check_vault(ca: &CertificateAuthority) -> Result<Option<UnixMillis>, Ca
     };
     let vault = ca.vault(&settings)?;
     let config = CaConfig::from_stored(&row.config_json);
-    // Without the lock: a cut-off must not wait for Vault.
+    // Do not hold the row lock here, so that a slow Vault cannot delay a cut-off.
     let checked = vault.check(ca, &signing, &config).await;
     let is_due = match &checked {
-        // The agent requests the intermediates of a secondary datacenter.
+        // In a secondary datacenter, the agent requests new intermediates.
         _ if ca.is_secondary() => false,
         Err(why) if why.reason != "ca.root.expired" => {
             vault.may_replace_intermediate(ca.server.clock.monotonic())
@@ -425,7 +428,8 @@ async fn check_vault(ca: &CertificateAuthority) -> Result<Option<UnixMillis>, Ca
     checked.map(|()| vault.token_ends_at())
 }
 
-/// Corrects the row: seals the key for servers that joined, and removes old roots. `None` if nothing changes.
+/// Returns an updated row with the key encrypted for newly joined servers and old roots removed. Returns `None` if the
+/// row is up to date.
 fn corrected_row(
     ca: &CertificateAuthority,
     row: &v1::MeshCa,
@@ -434,10 +438,10 @@ fn corrected_row(
     let now = ca.server.time.now(ca.server.clock.monotonic(), ca.now());
     let ttl = CaConfig::from_stored(&row.config_json).leaf_ttl;
     let mut retired = 0;
-    // A secondary datacenter takes these from the primary one.
+    // A secondary datacenter copies its roots and cut-offs from the primary.
     if !ca.is_secondary() {
         retired = retire_old_roots(&mut wanted, now, ttl);
-        // The earlier of both clocks: one that is ahead must not remove a cut-off that is still needed.
+        // Use the earlier of the two clocks, so that a fast clock cannot remove a cut-off that is still needed.
         remove_expired_cut_offs(&mut wanted, ca.now().min(now), ttl);
     }
     let recipients = ca.server.seal_recipients();
@@ -465,8 +469,8 @@ fn corrected_row(
     Ok((wanted != *row).then_some(wanted))
 }
 
-/// The longest TTL of this root's leaf certificates, in milliseconds. Rows of earlier versions do not have it: `ttl` is
-/// used then.
+/// Returns the longest TTL of this root's leaf certificates, in milliseconds. Falls back to `ttl` for rows written by
+/// older versions.
 fn leaf_lifetime(root: &v1::MeshRoot, ttl: Duration) -> u64 {
     match root.leaf_ttl_max_millis {
         0 => saturating_millis(ttl),
@@ -474,7 +478,7 @@ fn leaf_lifetime(root: &v1::MeshRoot, ttl: Duration) -> u64 {
     }
 }
 
-/// Removes roots that no valid leaf certificate needs any more, by cluster time, and returns their number.
+/// Removes roots that no valid leaf certificate depends on, based on cluster time. Returns the number of roots removed.
 fn retire_old_roots(row: &mut v1::MeshCa, now: UnixMillis, ttl: Duration) -> usize {
     let is_needed = |root: &v1::MeshRoot| {
         let ends = root
@@ -482,22 +486,22 @@ fn retire_old_roots(row: &mut v1::MeshCa, now: UnixMillis, ttl: Duration) -> usi
             .saturating_add(leaf_lifetime(root, ttl).saturating_mul(2));
         root.active || now.get() < ends
     };
-    // A root stays for as long as an older one does: it is part of the chain from that one to the newest.
+    // Keep every root newer than the oldest needed root, because they form the chain from that root to the newest.
     let needed = row.roots.iter().rposition(is_needed);
     let before = row.roots.len();
     keep_roots(row, needed.map_or(before, |last| last + 1));
     before - row.roots.len()
 }
 
-/// Removes cut-offs when all leaf certificates they affect have expired. Uses the wall clock, because that one wrote
-/// them.
+/// Removes cut-offs once all affected leaf certificates have expired. Uses the wall clock, because cut-off times are
+/// wall-clock times.
 fn remove_expired_cut_offs(row: &mut v1::MeshCa, now: UnixMillis, ttl: Duration) {
     let over = cut_off_lifetime(row, ttl);
     row.cut_offs
         .retain(|cut| now.get() < cut.not_issued_before_millis.saturating_add(over));
 }
 
-/// How long a cut-off is needed, in milliseconds.
+/// Returns how long a cut-off must be retained, in milliseconds.
 fn cut_off_lifetime(row: &v1::MeshCa, ttl: Duration) -> u64 {
     let lifetimes = row.roots.iter().map(|root| leaf_lifetime(root, ttl));
     lifetimes
@@ -506,7 +510,7 @@ fn cut_off_lifetime(row: &v1::MeshCa, ttl: Duration) -> u64 {
         .saturating_add(saturating_millis(CLOCK_SKEW_MAX))
 }
 
-/// Keeps the newest `count` roots, and only the cross-signed certificates that lead to them.
+/// Retains the newest `count` roots and drops the cross-signed certificates that chain to removed roots.
 fn keep_roots(row: &mut v1::MeshCa, count: usize) {
     row.roots.truncate(count);
     let older = row.roots.len().saturating_sub(1);
@@ -529,8 +533,10 @@ fn seconds_left(facts: &RootCertificateInfo, now: UnixMillis) -> u64 {
     u64::try_from(facts.not_after.saturating_sub(now)).unwrap_or_default()
 }
 
-/// Seconds before its expiry at which a root is rotated: in the last tenth of its lifetime, and with at least three
-/// leaf TTLs left. A root supplied by an operator stays as long as possible.
+/// Returns how many seconds before its expiry a root is rotated.
+///
+/// A generated root is rotated when a tenth of its lifetime or three leaf TTLs remain, whichever comes first. An
+/// operator-supplied root is kept until three leaf TTLs remain.
 fn rotation_margin_seconds(facts: &RootCertificateInfo, given: bool, leaf_ttl: Duration) -> u64 {
     let lifetime =
         u64::try_from(facts.not_after.saturating_sub(facts.not_before)).unwrap_or_default();
@@ -559,7 +565,7 @@ fn seal_for_all(
     recipients.iter().map(one).collect()
 }
 
-/// The secret of a root, opened with this server's own key.
+/// Decrypts a root's secret with this server's key.
 fn authority_key(
     ca: &CertificateAuthority,
     root: &v1::MeshRoot,

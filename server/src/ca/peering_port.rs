@@ -1,7 +1,6 @@
-//! Certificates of the ports at which the servers accept peered clusters.
+//! Signs certificates for the port on which servers accept connections from peered clusters.
 //!
-//! Owns: their name and identity, which are the same on all servers. Never: signs for a client agent; only servers can send
-//! this request.
+//! All servers use the same name and identity. Only servers can send this request, not client agents.
 
 use weft_identity::ca::{SpiffeId, WantedLeaf};
 use weft_identity::peering::PeeringPortName;
@@ -35,7 +34,7 @@ impl CertificateAuthority {
         Ok(leaf)
     }
 
-    /// Signs a certificate with host names that belongs to no service.
+    /// Signs a non-service certificate with the given host names.
     pub(super) async fn sign_port(
         &self,
         row: &v1::MeshCa,

@@ -1,7 +1,7 @@
-//! What signs the mesh's certificates: a key of weft's own, or Vault (ADR 54).
+//! CA providers, which sign the mesh's certificates with either a built-in key or Vault (ADR 54).
 //!
-//! Owns: the interface of both, which of them a root has, and the chain of a leaf certificate.
-//! Never: uses another provider than that of the active root.
+//! Defines their common interface and builds the chain of a leaf certificate. Signing always uses the provider of the
+//! active root.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,10 +23,10 @@ use super::{
 
 const TEST_LEAF_LIFETIME: Duration = Duration::from_secs(60);
 
-/// Signs with the authority of one root. Of a request (`csr`, PKCS#10), only the key is used.
+/// Signs certificates under one root. Only the public key of a request (`csr`, PKCS#10) is used.
 #[async_trait]
 pub(super) trait CaProvider: Send + Sync {
-    /// The result has the leaf certificate, followed by its issuer unless that is the root.
+    /// Signs a leaf certificate. The result also contains the issuer's certificate, unless the issuer is the root.
     async fn sign_leaf(
         &self,
         csr: &[u8],
@@ -34,7 +34,7 @@ pub(super) trait CaProvider: Send + Sync {
         now: UnixMillis,
     ) -> Result<SignedLeafCertificate, CaError>;
 
-    /// Signs the CA of a secondary datacenter.
+    /// Signs the intermediate CA certificate of a secondary datacenter.
     async fn sign_intermediate(
         &self,
         csr: &[u8],
@@ -42,7 +42,8 @@ pub(super) trait CaProvider: Send + Sync {
         now: UnixMillis,
     ) -> Result<String, CaError>;
 
-    /// Signs another root, so that those who trust only this one accept its leaf certificates.
+    /// Cross-signs a new root, so that clients that trust only the current root accept the new root's leaf
+    /// certificates.
     async fn cross_sign(&self, root: &str, now: UnixMillis) -> Result<String, CaError>;
 }
 
@@ -50,7 +51,7 @@ pub(super) trait CaProvider: Send + Sync {
 struct BuiltInSigner {
     authority: Authority,
     domain: TrustDomain,
-    /// Empty if the key is that of the root.
+    /// The intermediate certificate, or an empty string if the root signs directly.
     intermediate: String,
 }
 
@@ -93,12 +94,12 @@ impl From<AuthorityError> for CaError {
     }
 }
 
-/// What is sealed with a root.
+/// The secret that is stored encrypted with a root.
 #[derive(Clone)]
 pub(super) enum RootSecret {
-    /// The private key of the root or of the intermediate, DER.
+    /// The private key of the root or the intermediate, in DER format.
     Key(Secret<Vec<u8>>),
-    /// The settings for Vault with their credentials, JSON.
+    /// The Vault settings as JSON, including credentials.
     Vault(Secret<String>),
 }
 
@@ -110,7 +111,7 @@ impl RootSecret {
         }
     }
 
-    /// The settings, if the root is in Vault.
+    /// Returns the Vault settings, or `None` for the built-in CA.
     pub(super) fn vault(self) -> Option<Secret<String>> {
         match self {
             Self::Key(_) => None,
@@ -119,7 +120,7 @@ impl RootSecret {
     }
 }
 
-/// A root that is ready to sign.
+/// A root with its secret decrypted, ready to sign.
 pub(super) struct OpenedRoot {
     pub(super) root: v1::MeshRoot,
     pub(super) provider: Box<dyn CaProvider>,
@@ -127,7 +128,7 @@ pub(super) struct OpenedRoot {
 }
 
 impl OpenedRoot {
-    /// Signs a leaf certificate, and adds all that leads from it to the roots.
+    /// Signs a leaf certificate and appends the certificates that chain it to the trusted roots.
     pub(super) async fn sign_leaf(
         &self,
         csr: &[u8],
@@ -136,7 +137,7 @@ impl OpenedRoot {
     ) -> Result<SignedLeafCertificate, CaError> {
         let mut leaf = self.provider.sign_leaf(csr, wanted, now).await?;
         if !self.root.intermediate.is_empty() {
-            // A root in Vault may be signed by further CAs, of which a peer may know only the last.
+            // A Vault root may itself be signed by a chain of CAs, and a peer may trust only the topmost CA.
             let mut issuers = split_certificates(&self.root.certificate);
             issuers.pop();
             leaf.certificate.extend(issuers);
@@ -146,8 +147,8 @@ impl OpenedRoot {
         Ok(leaf)
     }
 
-    /// Signs a leaf certificate with a key that is discarded, and verifies it as a proxy does that knows only `trusted`.
-    /// The inner error is why the proxy would refuse it.
+    /// Signs a test certificate for a throwaway key, and verifies it like a proxy that trusts only `trusted`. The inner
+    /// error is the reason why the proxy would reject the certificate.
     pub(super) async fn prove(
         &self,
         ca: &CertificateAuthority,
@@ -175,7 +176,7 @@ impl OpenedRoot {
 }
 
 impl CertificateAuthority {
-    /// The active root, ready to sign.
+    /// Returns the active root, ready to sign.
     pub(super) fn open_active_root(&self, row: &v1::MeshCa) -> Result<Arc<OpenedRoot>, CaError> {
         let root = active_root(row)
             .ok_or_else(|| temporary_error("ca.missing", "there is no active root"))?;
@@ -224,7 +225,8 @@ impl CertificateAuthority {
 
     pub(super) fn root_secret(&self, root: &v1::MeshRoot) -> Result<RootSecret, CaError> {
         let opened = authority_key(self, root)?;
-        // Not by the row's provider: a secondary datacenter of an earlier version copies that from the primary one.
+        // Detect the provider from the secret. The row's provider is unreliable, because older secondary datacenters
+        // copy it from the primary.
         Ok(if opened.reveal().starts_with(b"{") {
             RootSecret::Vault(Secret::new(
                 String::from_utf8_lossy(opened.reveal()).into_owned(),
@@ -235,7 +237,7 @@ impl CertificateAuthority {
     }
 }
 
-/// The public key of a request, whose sender has the private key.
+/// Returns the public key of a CSR after verifying that the sender holds the private key.
 pub(super) fn requested_key(csr: &[u8]) -> Result<Vec<u8>, CaError> {
     csr_public_key(csr).map_err(|why| invalid_request(why.reason(), why.to_string()))
 }

@@ -1,7 +1,7 @@
-//! New roots and intermediates of a primary datacenter, from either provider.
+//! Creates roots and intermediates in the primary datacenter, using either provider.
 //!
-//! Owns: how the row changes with them, cross-signing, and the test that comes before a change is stored.
-//! Never: decides when a root is replaced.
+//! Builds the updated CA row, cross-signs new roots, and tests signing before a change is stored. The caller decides
+//! when to rotate.
 
 use std::time::Duration;
 
@@ -25,12 +25,12 @@ use super::{
     seal_for_all, seconds_left, temporary_error,
 };
 
-/// Maximum number of cross-signed certificates in a leaf certificate's chain: verifiers accept no longer chains.
+/// Maximum number of cross-signed certificates in a leaf certificate's chain. Verifiers reject longer chains.
 const CROSS_SIGNED_MAX: usize = 4;
 /// Maximum number of intermediates that a root lists.
 const PUBLISHED_MAX: usize = 8;
 
-/// A root that is not in the row yet.
+/// A root that has not been added to the CA row yet.
 pub(super) struct RootCandidate {
     pub(super) certificate: String,
     secret: RootSecret,
@@ -54,7 +54,7 @@ impl CertificateAuthority {
         let cluster_id = config.cluster_id.as_deref();
         let domain = TrustDomain::from_cluster_id(cluster_id.unwrap_or(state.cluster_id()))
             .map_err(|why| temporary_error("ca.trust_domain", why.to_string()))?;
-        // Checked only here: once there is a CA, `private_key` may be removed from the file.
+        // Check this only for the first root, because `private_key` may be removed from the file once the CA exists.
         if config.root_cert.is_some() && config.root_key.is_none() {
             let why = "connect.ca_config: root_cert also needs private_key";
             return Err(temporary_error("ca.config.pair", why.to_owned()));
@@ -74,7 +74,7 @@ impl CertificateAuthority {
         replace_row(self, 0, wanted).await
     }
 
-    /// The root in the settings or in Vault, or a new one.
+    /// Returns the root from the settings or from Vault, or generates a new root.
     pub(super) async fn root_from_config(
         &self,
         config: &CaConfig,
@@ -121,7 +121,8 @@ impl CertificateAuthority {
         Ok(candidate)
     }
 
-    /// A server of an earlier version could not sign once it leads.
+    /// Fails if the cluster version is too old for CA providers, because an older server could not sign after becoming
+    /// leader.
     async fn require_provider_version(&self) -> Result<(), CaError> {
         if self.server.reaches_version(CA_PROVIDERS_MIN_VERSION).await {
             Ok(())
@@ -133,7 +134,8 @@ impl CertificateAuthority {
         }
     }
 
-    /// The root for the row: with its secret sealed, with an intermediate in Vault, and after it has signed a test.
+    /// Prepares a root for storage. Encrypts its secret, creates an intermediate if the provider is Vault, and signs a
+    /// test certificate.
     pub(super) async fn usable_root(
         &self,
         RootCandidate {
@@ -165,7 +167,7 @@ impl CertificateAuthority {
         Ok(root)
     }
 
-    /// Checks that the leaf certificates of a root are valid.
+    /// Checks that a root produces valid leaf certificates.
     pub(super) async fn require_signing(
         &self,
         root: &v1::MeshRoot,
@@ -199,7 +201,7 @@ impl CertificateAuthority {
         Ok(())
     }
 
-    /// The row with a new intermediate in Vault. `settings`: those with which it is used from now on.
+    /// Builds a CA row with a new intermediate in Vault. `settings` replaces the stored Vault settings.
     pub(super) async fn row_with_new_intermediate(
         &self,
         row: &v1::MeshCa,
@@ -219,8 +221,8 @@ impl CertificateAuthority {
         Ok(wanted)
     }
 
-    /// The row with another active root. Unless `force`, proxies that know only the present roots accept its leaf
-    /// certificates.
+    /// Builds a CA row with a new active root. Unless `force` is set, the root is cross-signed so that proxies that
+    /// trust only the current roots accept its leaf certificates.
     pub(super) async fn row_with_new_root(
         &self,
         row: &v1::MeshCa,
@@ -236,7 +238,7 @@ impl CertificateAuthority {
             .ok_or(AuthorityError::Certificate)?
             .id;
         let mut wanted = row.clone();
-        // The way back to Vault leads to a root that is still trusted.
+        // When switching back to Vault, its root may still be in the list of trusted roots.
         let known = wanted.roots.iter().position(|known| known.id == id);
         let known = known.map(|at| wanted.roots.remove(at));
         if known.is_some() && config.vault.is_none() {
@@ -276,7 +278,7 @@ impl CertificateAuthority {
                 old.rotated_out_at_millis = cluster_time.max(1);
             }
             old.active = false;
-            // This root signs nothing any more.
+            // Old roots no longer sign, so drop their keys.
             old.keys.clear();
             old.intermediate.clear();
         }
@@ -286,7 +288,7 @@ impl CertificateAuthority {
         Ok(wanted)
     }
 
-    /// The certificates that lead from a new root to the present ones.
+    /// Returns the cross-signed certificates that chain a new root to the current roots.
     async fn cross_signed(
         &self,
         row: &v1::MeshCa,
@@ -299,7 +301,7 @@ impl CertificateAuthority {
         };
         let top = top.unwrap_or_else(|| candidate.certificate.clone());
         let mut bridges = Vec::new();
-        // Two mounts in Vault may have the same CA above them.
+        // Two Vault mounts may share a parent CA, which makes cross-signing unnecessary.
         if !split_certificates(&before.certificate).contains(&top) {
             let signing = self.open_active_root(row)?;
             bridges.push(
@@ -320,7 +322,7 @@ impl CertificateAuthority {
         Ok(bridges)
     }
 
-    /// Replaces `row` by one with another active root.
+    /// Replaces `row` with `wanted`, which has a different active root.
     pub(super) async fn install_rotated_row(
         &self,
         row: &v1::MeshCa,
@@ -362,12 +364,12 @@ fn built_in_root(
             Authority::read(certificate, key.reveal(), domain, now).map(|(_, pems)| pems)
         }
         (None, Some(key)) => Authority::create_with_key(key.reveal(), domain, config.root_ttl, now),
-        // A certificate without a key is the active root's, as the settings show it.
+        // A certificate without a key is just the active root echoed back from the displayed settings, so ignore it.
         (_, None) => Authority::create_of_kind(config.key_kind, domain, config.root_ttl, now),
     }
 }
 
-/// Whether half of an intermediate's lifetime is over, and a new one would last longer.
+/// Returns `true` if the intermediate is past half its lifetime and a replacement would expire later.
 pub(super) fn is_intermediate_due(root: &v1::MeshRoot, now: UnixMillis) -> bool {
     let (Some(own), Some(issuer)) = (
         root_facts(&root.intermediate),

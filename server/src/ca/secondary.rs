@@ -1,9 +1,10 @@
-//! The CAs of secondary datacenters: their certificates are signed by the root of the primary one.
+//! Intermediate CAs of secondary datacenters, which are signed by the primary datacenter's root.
 //!
-//! Owns: on the primary's leader, signing them; on a secondary's leader, the key, when a new certificate is needed, and the
-//! copy of the primary's roots.
-//! The key is in Vault if the leader's configuration names one, whatever signs in the primary datacenter.
-//! Never: reaches another datacenter; the agent does. A secondary datacenter creates no root.
+//! The primary's leader signs the intermediates. A secondary's leader manages the key, decides when a new certificate
+//! is needed, and stores a copy of the primary's roots. The key is stored in Vault if that leader is configured to use
+//! Vault, regardless of the primary's provider.
+//!
+//! A secondary datacenter never creates a root. The agent makes all requests to other datacenters.
 
 use weft_catalog::mesh_ca_without_keys;
 use weft_identity::Secret;
@@ -20,21 +21,21 @@ use super::{
     seal_for_all, temporary_error,
 };
 
-/// The new key of a secondary datacenter's CA, with the request that the primary datacenter signs.
+/// A new key for a secondary datacenter's CA, and the CSR to be signed by the primary datacenter.
 pub struct IntermediateRequest {
     csr: Vec<u8>,
     key: SecondaryKey,
 }
 
 enum SecondaryKey {
-    /// PEM.
+    /// A locally generated private key in PEM format.
     Own(Secret<String>),
-    /// With the settings for Vault.
+    /// A key stored in Vault, together with the Vault settings.
     InVault(Secret<String>, IntermediateKey),
 }
 
 impl IntermediateRequest {
-    /// PKCS#10, DER or PEM.
+    /// Returns the PKCS#10 request, encoded as DER or PEM.
     #[must_use]
     pub fn csr(&self) -> &[u8] {
         &self.csr
@@ -42,12 +43,12 @@ impl IntermediateRequest {
 }
 
 impl CertificateAuthority {
-    /// Whether this datacenter follows another one.
+    /// Returns `true` if this is a secondary datacenter.
     pub(super) fn is_secondary(&self) -> bool {
         self.server.config.primary_datacenter.is_some()
     }
 
-    /// The refusal of what only the primary datacenter's CA does.
+    /// Returns the error for operations that only the primary datacenter's CA supports.
     pub(super) fn not_primary(&self) -> CaError {
         let primary = self.server.config.primary_datacenter.as_deref();
         let text = format!(
@@ -57,7 +58,7 @@ impl CertificateAuthority {
         invalid_request("ca.secondary", text)
     }
 
-    /// Why there is no CA yet.
+    /// Returns an error that explains why the CA is not initialized yet.
     pub(super) fn no_row(&self) -> CaError {
         let Some(primary) = &self.server.config.primary_datacenter else {
             return self
@@ -73,7 +74,7 @@ impl CertificateAuthority {
         temporary_error("ca.starting", text)
     }
 
-    /// Signs the CA of a secondary datacenter.
+    /// Signs the intermediate CA certificate of a secondary datacenter.
     pub(super) async fn sign_intermediate(
         &self,
         request: &v1::CaSignIntermediate,
@@ -94,8 +95,8 @@ impl CertificateAuthority {
         })
     }
 
-    /// A request for a new certificate of this datacenter's CA; `None`: the present one can be kept. `primary`: the CA of
-    /// the primary datacenter.
+    /// Builds a CSR for a new intermediate certificate, or returns `None` if the current certificate is still usable.
+    /// `primary` is the CA row of the primary datacenter.
     pub(crate) async fn request_intermediate(
         &self,
         primary: &v1::MeshCa,
@@ -127,7 +128,7 @@ impl CertificateAuthority {
         }
         let wanted = WantedAuthority {
             trust_domain: &domain_of(primary)?,
-            // Primary datacenters sign no other kind.
+            // Primary datacenters sign only the default key type.
             key_kind: RootKeyKind::DEFAULT,
             lifetime: CaConfig::from_stored(&primary.config_json).intermediate_ttl,
         };
@@ -138,7 +139,8 @@ impl CertificateAuthority {
         }))
     }
 
-    /// The settings of the Vault that is to have the key. A file that names no provider changes nothing.
+    /// Returns the settings of the Vault that should store the key. If the configuration file specifies no provider,
+    /// the current provider is kept.
     fn wanted_vault(&self, row: Option<&v1::MeshCa>) -> Result<Option<Secret<String>>, CaError> {
         if let Some(file) = self.configured.get().filter(|file| file.names_provider) {
             return Ok(file.vault.clone());
@@ -152,7 +154,7 @@ impl CertificateAuthority {
         }
     }
 
-    /// Takes over the roots of the primary datacenter, with the certificate that it has signed if there is a new one.
+    /// Copies the roots of the primary datacenter, and installs the newly signed intermediate if `signed` is set.
     pub(crate) async fn follow_primary(
         &self,
         primary: &v1::MeshCa,
@@ -198,7 +200,7 @@ impl CertificateAuthority {
         let config = config.with_vault(self.root_secret(root)?.vault());
         config.provider().clone_into(&mut wanted.provider);
         wanted.config_json = config.public_json;
-        // The primary datacenter may not know of this datacenter's revocations yet.
+        // The primary datacenter may not have received this datacenter's revocations yet.
         self.add_revocation_cut_offs(&mut wanted)?;
         let is_known = |row: &v1::MeshCa| without_indexes(row) == without_indexes(&wanted);
         if row.as_ref().is_some_and(is_known) {
@@ -217,7 +219,7 @@ impl CertificateAuthority {
     }
 }
 
-/// The row as it was before the catalog gave it indexes.
+/// Returns a copy of the row with its catalog indexes cleared.
 fn without_indexes(row: &v1::MeshCa) -> v1::MeshCa {
     let mut plain = v1::MeshCa {
         config_create_index: 0,

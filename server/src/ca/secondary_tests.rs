@@ -1,4 +1,4 @@
-//! Two clusters in memory: the CA of one is an intermediate of the other's root.
+//! Tests with two in-memory clusters, where the secondary's CA is an intermediate of the primary's root.
 
 use serde_json::json;
 use weft_identity::ca::{SpiffeId, verify_client_chain};
@@ -12,7 +12,7 @@ use crate::server::Server;
 
 const HALF_YEAR: Duration = Duration::from_secs(183 * 86_400);
 
-/// One round of following. Returns whether the CA got a new certificate.
+/// Syncs the secondary's CA with the primary once. Returns `true` if a new intermediate was issued.
 async fn follow(primary: &Server, secondary: &Server) -> bool {
     let row = primary.parts.ca.row().unwrap();
     let request = secondary.request_intermediate(&row).await.unwrap();
@@ -32,7 +32,7 @@ async fn follow(primary: &Server, secondary: &Server) -> bool {
     is_new
 }
 
-/// Verifies a new leaf of the secondary datacenter as services do that know only `root`.
+/// Issues a leaf certificate in the secondary datacenter and verifies it like a service that trusts only `root`.
 async fn check_leaf(secondary: &Server, root: &str, certificates: usize) {
     let leaf = leaf(secondary).await;
     let domain = domain_of(&secondary.parts.ca.row().unwrap()).unwrap();
@@ -45,7 +45,7 @@ async fn check_leaf(secondary: &Server, root: &str, certificates: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_secondary_datacenter_has_one_intermediate_and_renews_it_at_half_its_lifetime() {
+async fn secondary_datacenter_renews_intermediate_at_half_lifetime() {
     let (primary, primary_clock) = started(json!({})).await;
     let config = ServerConfig {
         datacenter: "dc2".into(),
@@ -78,7 +78,7 @@ async fn a_secondary_datacenter_has_one_intermediate_and_renews_it_at_half_its_l
     assert!(follow(&primary, &secondary).await);
     check_leaf(&secondary, &first.roots[0].certificate, 2).await;
 
-    // Services that do not know the new root yet need the old one's signature on it.
+    // Services that do not trust the new root yet need the cross-signed certificate from the old root.
     ask(&primary, Op::Rotate(v1::CaRotate::default()))
         .await
         .unwrap();

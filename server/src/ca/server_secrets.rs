@@ -1,6 +1,7 @@
-//! Secrets of the replicated state besides the CA's own key. They are sealed in the same way: once for every server.
+//! Encrypts secrets in the replicated state other than the CA key. Like the CA key, each secret is encrypted once for
+//! every server.
 //!
-//! Owns: which servers can open them. Never: stores one, or knows what it is for.
+//! Callers store the encrypted secrets and define their purpose.
 
 use weft_identity::Secret;
 use weft_proto::v1;
@@ -8,7 +9,7 @@ use weft_proto::v1;
 use super::{CaError, CertificateAuthority, seal_for_all};
 
 impl CertificateAuthority {
-    /// Seals a secret for all servers. [`Self::open_secret`] needs the same `purpose`.
+    /// Encrypts a secret for all servers. The same `purpose` must be passed to [`Self::open_secret`].
     pub(crate) fn seal_secret(
         &self,
         purpose: &str,
@@ -17,7 +18,7 @@ impl CertificateAuthority {
         seal_for_all(&self.server.seal_recipients(), purpose, secret)
     }
 
-    /// Opens a secret with this server's own key; `None`: it is not sealed for this server.
+    /// Decrypts a secret with this server's key. Returns `None` if the secret was not encrypted for this server.
     pub(crate) fn open_secret(
         &self,
         purpose: &str,
@@ -31,14 +32,14 @@ impl CertificateAuthority {
         })
     }
 
-    /// Whether one of the current servers can open a secret.
+    /// Returns `true` if at least one current server can decrypt the secret.
     pub(crate) fn is_sealed_for_any_server(&self, sealed: &[v1::SealedKey]) -> bool {
         let recipients = self.server.seal_recipients();
         let mut copies = sealed.iter();
         copies.any(|copy| recipients.contains(&copy.public_key))
     }
 
-    /// Whether a secret is sealed for exactly the current servers. One that does not exist is.
+    /// Returns `true` if the secret is encrypted for exactly the current set of servers, or if `sealed` is empty.
     pub(crate) fn is_sealed_for_servers(&self, sealed: &[v1::SealedKey]) -> bool {
         let recipients = self.server.seal_recipients();
         let is_current = |copy: &v1::SealedKey| recipients.contains(&copy.public_key);

@@ -1,6 +1,4 @@
-//! Limits of the CA's signatures: per second and concurrent.
-//!
-//! Owns: both counters. Never: reads a clock.
+//! Rate and concurrency limits for CA signing. The caller passes in the current time.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,38 +8,38 @@ use parking_lot::Mutex;
 use weft_base::{RateBucket, RequestPace};
 use weft_cluster::{CapacityLimit, LimitUsage};
 
-/// Period over which the use of the rate is reported. A shorter burst only waits a little.
+/// Window over which rate limit usage is reported. Shorter bursts only cause brief delays.
 const USAGE_SECONDS: u64 = 60;
 /// Maximum retry delay that is sent to a rate-limited caller.
 const RETRY_DELAY_MAX: Duration = Duration::from_mins(1);
 
-/// Token bucket of the signatures per second.
+/// Token bucket for the signing rate limit.
 #[derive(Debug, Default)]
 struct SigningTokenBucket {
     limit: RateBucket,
-    /// The rate at the last request.
+    /// Configured rate at the time of the last request.
     per_second: f64,
-    /// Recent signatures, by second of the monotonic clock.
+    /// Number of recent signatures, keyed by second on the monotonic clock.
     taken: BTreeMap<u64, usize>,
 }
 
-/// Limits of the CA's signatures, per second and concurrent.
+/// Rate and concurrency limiter for CA signing.
 #[derive(Debug, Default)]
 pub(crate) struct SigningLimit {
     bucket: Mutex<SigningTokenBucket>,
     signing: AtomicU32,
 }
 
-/// Which limit was reached.
+/// The signing limit that was reached.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum SigningLimitReached {
-    /// Too many per second; retry after this time.
+    /// The rate limit was exceeded. Contains the time to wait before retrying.
     Rate(Duration),
-    /// Too many at once.
+    /// The concurrency limit was exceeded.
     Concurrent,
 }
 
-/// Permit for one signature; dropping it releases it.
+/// Permit for one signing operation, released on drop.
 #[derive(Debug)]
 pub(crate) struct SigningPermit<'a>(&'a AtomicU32);
 
@@ -52,7 +50,7 @@ impl Drop for SigningPermit<'_> {
 }
 
 impl SigningLimit {
-    /// Takes a permit. As in Consul, a `most` above 0 limits concurrency and turns the rate limit off.
+    /// Acquires a permit. As in Consul, a nonzero `most` limits concurrency and disables the rate limit.
     pub(crate) fn acquire(
         &self,
         per_second: f64,
@@ -77,7 +75,7 @@ impl SigningLimit {
         Ok(permit)
     }
 
-    /// The signatures of the last minute; `None`: the rate has not applied to any.
+    /// Returns the rate limit usage over the last minute, or `None` if no signature was subject to the rate limit.
     pub(crate) fn usage(&self, now: Duration) -> Option<LimitUsage> {
         let mut bucket = self.bucket.lock();
         bucket.forget_old(now);
@@ -113,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn so_many_a_second_and_so_many_at_once() {
+    fn limiter_enforces_rate_and_concurrency_limits() {
         let ms = Duration::from_millis;
         let limit = SigningLimit::default();
         let ask = |per_second, most, at| limit.acquire(per_second, most, ms(at)).map(drop);

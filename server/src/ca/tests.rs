@@ -51,7 +51,7 @@ pub(super) async fn started_as(
     (server, clock)
 }
 
-/// Waits until the CA's row fulfils the condition.
+/// Waits until the CA row satisfies the predicate.
 pub(super) async fn until(
     server: &Server,
     what: &str,
@@ -100,13 +100,13 @@ fn certificates(row: &v1::MeshCa) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_root_is_replaced_before_its_end_and_retires_after_the_longest_leaf() {
+async fn root_rotates_before_expiry_and_retires_after_leaves_expire() {
     let (server, clock) = started(json!({"leaf_cert_ttl": "240h"})).await;
     let first = until(&server, "the first root", |_| true).await;
     let domain = domain_of(&first).unwrap();
     let old = leaf(&server).await;
     assert_eq!(old.not_after - old.not_before, 10 * 86_400 + 300);
-    // New leaf certificates have a shorter TTL; the existing one stays valid for ten days.
+    // New leaf certificates have a shorter TTL, but the existing certificate remains valid for ten days.
     configure(&server, json!({"LeafCertTTL": "1h"}))
         .await
         .unwrap();
@@ -146,7 +146,7 @@ async fn a_root_is_replaced_before_its_end_and_retires_after_the_longest_leaf() 
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_root_that_is_given_is_taken_once_and_kept_while_it_can_be() {
+async fn supplied_root_is_installed_once_and_kept_until_near_expiry() {
     let (server, clock) = started(json!({})).await;
     let first = until(&server, "the first root", |_| true).await;
     let domain = domain_of(&first).unwrap();
@@ -161,19 +161,19 @@ async fn a_root_that_is_given_is_taken_once_and_kept_while_it_can_be() {
     configure(&server, config.clone()).await.unwrap();
     let row = server.parts.ca.row().unwrap();
     assert_eq!((row.roots.len(), row.roots[0].given), (2, true));
-    // The same settings again, in the form that the API shows, without the key: the root does not change.
+    // Writing the same settings again does not change the root, even in the keyless form that the API returns.
     configure(&server, config.clone()).await.unwrap();
     let shown = serde_json::from_str(&row.config_json).unwrap();
     configure(&server, shown).await.unwrap();
     assert_eq!(server.parts.ca.row().unwrap().roots[0].id, row.roots[0].id);
-    // A root that an operator supplied is not replaced in the last tenth of its lifetime.
+    // Unlike a generated root, an operator-supplied root is not rotated when a tenth of its lifetime remains.
     clock.advance(DAY * 380);
     until(&server, "the other to retire", |row| row.roots.len() == 1).await;
     assert_eq!(server.parts.ca.row().unwrap().roots[0].id, row.roots[0].id);
     clock.advance(DAY * 12);
     let row = until(&server, "weft's own root", |row| !row.roots[0].given).await;
     assert!(!row.config_json.contains(r#""RootCert""#));
-    // The old root's key has leaked.
+    // Retire the old root, as an operator would after its key has leaked.
     let old = row.roots[1].id.clone();
     let retire = |root_id: &str| {
         Op::Retire(v1::CaRetire {
@@ -192,7 +192,7 @@ async fn a_root_that_is_given_is_taken_once_and_kept_while_it_can_be() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_private_key_without_a_certificate_makes_the_root() {
+async fn private_key_without_certificate_generates_root() {
     let (server, clock) = started(json!({})).await;
     let first = until(&server, "the first root", |_| true).await;
     let domain = domain_of(&first).unwrap();
@@ -223,7 +223,7 @@ fn weft_identity_key_pem(der: &[u8]) -> String {
 }
 
 #[test]
-fn warnings_come_at_90_30_and_7_days_but_not_for_roots_made_for_less() {
+fn expiry_warning_ignores_thresholds_longer_than_root_lifetime() {
     for (left, lifetime, mark) in [
         (400, 3_650, u64::MAX),
         (89, 3_650, 90),
@@ -242,7 +242,7 @@ fn warnings_come_at_90_30_and_7_days_but_not_for_roots_made_for_less() {
 }
 
 #[test]
-fn a_root_stays_while_an_older_one_does() {
+fn root_is_retained_while_older_root_is_needed() {
     let root = |rotated_out_at_millis, leaf_ttl_max_millis| v1::MeshRoot {
         active: rotated_out_at_millis == 0,
         rotated_out_at_millis,
@@ -252,7 +252,7 @@ fn a_root_stays_while_an_older_one_does() {
     };
     for (now, left) in [(1_999, 3), (2_000, 1)] {
         let mut row = v1::MeshCa {
-            // The middle root was no longer needed from 1,100 on.
+            // On its own, the middle root could be retired at time 1,100.
             roots: vec![root(0, 50), root(1_000, 50), root(900, 550)],
             ..v1::MeshCa::default()
         };

@@ -1,7 +1,7 @@
-//! Vault as the mesh's CA (ADR 54).
+//! Vault as the mesh's CA provider (ADR 54).
 //!
-//! Owns: when Vault's mounts are set up and repaired, and the check of what Vault has signed.
-//! Never: changes the CA's row, or lets anything but a request for a certificate wait for Vault.
+//! Sets up and repairs the Vault mounts, and verifies the certificates that Vault signs. This module does not modify
+//! the CA row. Only certificate requests ever block on Vault.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -24,25 +24,27 @@ use super::config::{CaConfig, pki_settings};
 use super::provider::{CaProvider, OpenedRoot};
 use super::{CaError, CertificateAuthority, invalid_request, seconds_left, temporary_error};
 
-/// Reason id: Vault signs with an intermediate that the mesh's root has not signed.
+/// Reason id used when Vault signs with an intermediate that does not chain to the mesh's root.
 pub(super) const WRONG_ISSUER: &str = "ca.vault.issuer";
-/// Longest time between two checks of Vault, and the time while it has a problem.
+/// Maximum interval between Vault health checks. `FAILING_INTERVAL` applies while Vault is unhealthy.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const FAILING_INTERVAL: Duration = Duration::from_secs(2);
-/// Pauses between new intermediates that replace a wrong one. Two clusters that share a mount would do that for ever.
+/// Backoff for replacing a wrong intermediate. Two clusters that share a mount would otherwise keep replacing each
+/// other's intermediate.
 const REPLACE_BACKOFF: Backoff = Backoff::new(Duration::from_secs(5), Duration::from_hours(1));
-/// Vault refuses a certificate that outlives its issuer, by its own clock.
+/// Margin for clock skew before the issuer's expiry. Vault refuses to sign a certificate that would outlive its issuer.
 pub(super) const ISSUER_MARGIN: Duration = Duration::from_secs(5);
-/// The Vault in use, and one that a change of the settings tries.
+/// Maximum number of cached Vault connections: one for the current settings and one for testing new settings.
 const CONNECTIONS_MAX: usize = 2;
 
-/// One Vault with its mounts, while this server leads.
+/// A connection to Vault and the state of its mounts. Exists only while this server is the leader.
 pub(super) struct VaultMounts {
     settings: Secret<String>,
     pub(super) pki: VaultPki,
-    /// A key without a certificate. It is used again, so that attempts that fail do not fill Vault with keys.
+    /// A generated key that has no certificate yet. It is reused so that failed attempts do not accumulate keys in
+    /// Vault.
     unsigned: Mutex<Option<(RootKeyKind, IntermediateKey)>>,
-    /// The lifetime and the backdating with which the roles were last written.
+    /// The leaf lifetime and backdating most recently written to the Vault roles.
     roles: Mutex<Option<(Duration, Duration)>>,
     /// Whether the last request for a leaf certificate has failed.
     has_failed: AtomicBool,
@@ -65,7 +67,7 @@ impl From<VaultError> for CaError {
 }
 
 impl CertificateAuthority {
-    /// The Vault with these settings. It keeps its token from one request to the next.
+    /// Returns the Vault connection for these settings. Connections are cached so that their token is reused.
     pub(super) fn vault(&self, settings: &Secret<String>) -> Result<Arc<VaultMounts>, CaError> {
         let mut known = self.vaults.lock();
         let vault = match known.iter().position(|vault| vault.settings == *settings) {
@@ -90,7 +92,7 @@ impl CertificateAuthority {
                     pki: VaultPki::new(parsed, self.server.clock.clone()),
                     unsigned: Mutex::default(),
                     roles: Mutex::default(),
-                    // A new leader does not know yet whether Vault signs.
+                    // Start as failed, so that a new leader's first health check tests signing.
                     has_failed: AtomicBool::new(true),
                     health: health.into(),
                 })
@@ -103,7 +105,7 @@ impl CertificateAuthority {
 }
 
 impl VaultMounts {
-    /// Keeps the token valid, and finds out whether Vault would sign, if a check is due. Returns the last result.
+    /// Renews the token and checks that Vault can sign. Returns the previous result if no check is due.
     pub(super) async fn check(
         &self,
         ca: &CertificateAuthority,
@@ -125,7 +127,8 @@ impl VaultMounts {
             pause = pause.min(validity.check_after);
             self.health.lock().token_ends_at = validity.ends_at;
             if self.has_failed.load(Ordering::Relaxed) {
-                // The role may have been changed, or deleted. A policy that forbids writing it shows in the test.
+                // Rewrite the roles in case they were changed or deleted. A write error is reported only if the signing
+                // test also fails.
                 let written = self
                     .write_roles(config.leaf_ttl, &signing.root.intermediate, ca.now())
                     .await;
@@ -162,14 +165,15 @@ impl VaultMounts {
         Ok(())
     }
 
-    /// Only a role can set the start of a leaf certificate, so it changes while the intermediate is new.
+    /// Updates the backdating of leaf certificates, which changes while the intermediate is new. Vault only allows
+    /// setting it on the role.
     async fn update_backdating(&self, intermediate: &str, now: UnixMillis) {
         let written = *self.roles.lock();
         if let Some((lifetime, backdated)) = written
             && backdated != backdating(intermediate, now)
             && let Err(error) = self.write_roles(lifetime, intermediate, now).await
         {
-            // The check of the leaf certificate decides whether that matters.
+            // Only log the error. If the outdated backdating is a problem, verifying the leaf certificate fails later.
             tracing::debug!(%error, "the roles in Vault keep their backdating");
         }
     }
@@ -178,7 +182,7 @@ impl VaultMounts {
         self.health.lock().token_ends_at
     }
 
-    /// Whether the intermediate in Vault is wrong or gone, and may be replaced now.
+    /// Returns `true` if the intermediate in Vault is wrong or missing and the replacement backoff has elapsed.
     pub(super) fn may_replace_intermediate(&self, now: Duration) -> bool {
         let mut health = self.health.lock();
         let is_lost = |why: &CaError| matches!(why.reason, WRONG_ISSUER | "vault.not_found");
@@ -189,7 +193,7 @@ impl VaultMounts {
         may
     }
 
-    /// A key in Vault for the next intermediate.
+    /// Returns a key in Vault for the next intermediate, reusing an unsigned key if possible.
     pub(super) async fn intermediate_key(
         &self,
         wanted: WantedAuthority<'_>,
@@ -211,7 +215,7 @@ impl VaultMounts {
         config: &CaConfig,
         now: UnixMillis,
     ) -> Result<(), CaError> {
-        // First, because it changes nothing else if the policy lacks the path.
+        // Write the roles first, so that nothing has been changed if the Vault policy denies that path.
         let written = self.write_roles(config.leaf_ttl, certificate, now).await;
         if written
             .as_ref()
@@ -230,7 +234,7 @@ impl VaultMounts {
         Ok(set?)
     }
 
-    /// Has `root` sign a new intermediate, which signs leaf certificates from now on.
+    /// Creates a new intermediate signed by `root` and makes it the issuer of leaf certificates.
     pub(super) async fn new_intermediate(
         &self,
         root: &str,
@@ -269,7 +273,7 @@ impl VaultMounts {
     }
 }
 
-/// `lifetime`, or less, so that a certificate does not outlive its `issuer`.
+/// Caps `lifetime` so that a certificate does not outlive its `issuer`.
 fn within(issuer: &str, lifetime: Duration, now: UnixMillis) -> Result<Duration, CaError> {
     let left = root_facts(issuer).map_or(0, |facts| seconds_left(&facts, now));
     match Duration::from_secs(left).saturating_sub(ISSUER_MARGIN) {
@@ -281,7 +285,7 @@ fn within(issuer: &str, lifetime: Duration, now: UnixMillis) -> Result<Duration,
     }
 }
 
-/// Signs through Vault, for one root.
+/// Signs certificates under one root using Vault.
 pub(super) struct VaultSigner {
     vault: Arc<VaultMounts>,
     root: String,

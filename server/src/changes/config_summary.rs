@@ -1,8 +1,7 @@
-//! Changes of config entries in sentences.
+//! Human-readable summaries of config entry changes.
 //!
-//! Owns: what a change of intentions or traffic shares means to the services. Other kinds are described by the members
-//! that differ.
-//! Never: shows a private key: it is not in the JSON of responses.
+//! Changes to intentions and traffic splits are described by their effect on services. Other kinds are described by the
+//! fields that differ. Summaries never contain private keys, because they are built from the JSON of API responses.
 
 use weft_catalog::RecordChange;
 use weft_catalog::config_entry::canary::CanaryEntry;
@@ -15,7 +14,7 @@ use weft_proto::service_name::ServiceName;
 
 use super::difference::{describe_difference, json_text, limited_list};
 
-/// One sentence about a change, such as `web may call db`.
+/// Returns a one-sentence summary of a change, such as `web may call db`.
 pub(super) fn describe_entry(
     before: Option<&ParsedConfigEntry>,
     after: Option<&ParsedConfigEntry>,
@@ -61,7 +60,7 @@ pub(super) fn describe_entry(
     }
 }
 
-/// Whether only the counts of a running canary have advanced, which they do every few seconds.
+/// Returns `true` if the change only updates the counters of a running canary, which happens every few seconds.
 pub(super) fn is_bookkeeping(change: &RecordChange) -> bool {
     let RecordChange::ConfigEntry {
         before: Some(before),
@@ -108,7 +107,7 @@ fn intention_changes(
     changed.chain(removed).collect()
 }
 
-/// The source of `list` with the same name and peer as `wanted`.
+/// Returns the source in `list` with the same name and peer as `wanted`.
 fn same_source<'a>(
     list: &'a [IntentionSource],
     wanted: &IntentionSource,
@@ -125,7 +124,7 @@ fn intention_sentence(source: &IntentionSource, destination: &str) -> String {
         "allow" => "may call",
         _ => "may not call",
     };
-    // Intentions that name a service take precedence over those for all.
+    // A wildcard is described as "any other service", because intentions for a specific service take precedence.
     let service = |name: &str| match name {
         ANY_SERVICE => "any other service".to_owned(),
         EVERY_SERVICE => "any other service of any namespace".to_owned(),
@@ -143,7 +142,8 @@ fn intention_sentence(source: &IntentionSource, destination: &str) -> String {
     }
 }
 
-/// The destinations that get more than before. `before`: `None` if there was no splitter.
+/// Describes the destinations that receive a larger share of traffic than before. `before` is `None` if there was no
+/// splitter.
 fn raised_shares(
     before: Option<&[ServiceSplit]>,
     after: &[ServiceSplit],
@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn the_summary_of_intentions_lists_the_allowed_calls() {
+    fn intention_summary_describes_changed_permissions() {
         let allow = |name: &str| json!({"Name": name, "Action": "allow"});
         let before = intentions(&json!([allow("web"), {"Name": "*", "Action": "deny"}]));
         let requests = [json!({"Action": "allow", "HTTP": {"PathPrefix": "/"}})];
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn splitters_name_the_shares_that_rise() {
+    fn splitter_summary_lists_increased_weights() {
         let splitter = |first: u64| {
             let splits = json!([
                 {"Weight": first, "ServiceSubset": "v1"},
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn other_kinds_name_the_members_that_differ() {
+    fn summary_of_other_kinds_lists_changed_fields() {
         let defaults = |protocol: &str| {
             entry(&json!({"Kind": "service-defaults", "Name": "db", "Protocol": protocol}))
         };

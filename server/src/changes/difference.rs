@@ -1,22 +1,20 @@
-//! The difference of two records in words.
-//!
-//! Owns: comparing the top-level members of their JSON, and the length of such texts.
-//! Never: knows a kind of record.
+//! Describes the difference between two records by comparing their top-level JSON fields, and limits the length of the
+//! description.
 
 use std::collections::BTreeSet;
 
 use serde_json::{Map, Value};
 use weft_proto::json::JsonWriter;
 
-/// Members that differ after every change.
+/// Fields that are ignored because they change on every write.
 const COMPUTED: [&str; 3] = ["CreateIndex", "ModifyIndex", "Hash"];
-/// Maximum number of differences in one text.
+/// Maximum number of differences listed in one description.
 const PARTS_MAX: usize = 3;
 /// Maximum length of a value in characters.
 const VALUE_CHARS_MAX: usize = 60;
 
-/// Names the members in which two JSON objects differ, such as `Port changed from 80 to 8080; Tags changed`. Empty: the
-/// difference is not visible.
+/// Describes the fields that differ between two JSON objects, such as `Port changed from 80 to 8080; Tags changed`.
+/// Returns an empty string if there is no visible difference.
 pub(super) fn describe_difference(before: &str, after: &str) -> String {
     let before = members(before);
     let after = members(after);
@@ -39,7 +37,7 @@ pub(super) fn describe_difference(before: &str, after: &str) -> String {
     limited_list(&differences.collect::<Vec<_>>())
 }
 
-/// The JSON that `write` writes.
+/// Returns the JSON produced by `write` as a string.
 pub(super) fn json_text(write: impl FnOnce(&mut JsonWriter)) -> String {
     let mut json = JsonWriter::default();
     write(&mut json);
@@ -50,7 +48,7 @@ fn members(json: &str) -> Map<String, Value> {
     serde_json::from_str(json).unwrap_or_default()
 }
 
-/// A single value as text; `None` for lists, objects, and texts of several lines such as certificates.
+/// Formats a scalar value. Returns `None` for arrays, objects and multi-line strings such as certificates.
 fn plain_text(value: Option<&Value>) -> Option<String> {
     match value {
         None | Some(Value::Null) => Some("not set".to_owned()),
@@ -62,7 +60,7 @@ fn plain_text(value: Option<&Value>) -> Option<String> {
     }
 }
 
-/// The first parts, and the number of the others.
+/// Joins the first `PARTS_MAX` parts and appends the number of omitted parts.
 pub(super) fn limited_list(parts: &[String]) -> String {
     let shown = parts[..parts.len().min(PARTS_MAX)].join("; ");
     match parts.len().saturating_sub(PARTS_MAX) {
@@ -71,7 +69,8 @@ pub(super) fn limited_list(parts: &[String]) -> String {
     }
 }
 
-/// The first characters of a text. Control characters become spaces, because terminals would interpret them.
+/// Truncates a string to `chars_max` characters. Control characters are replaced with spaces, because terminals would
+/// interpret them.
 pub(super) fn shortened(text: &str, chars_max: usize) -> String {
     let printable = |letter: char| if letter.is_control() { ' ' } else { letter };
     let mut short: String = text.chars().take(chars_max).map(printable).collect();
@@ -86,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_that_differ_are_named() {
+    fn description_lists_changed_fields() {
         let before = r#"{"Port":80,"Tags":["a"],"Meta":{},"ModifyIndex":7}"#;
         for (after, expected) in [
             (before, ""),
@@ -108,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_and_control_characters_are_cut() {
+    fn shortened_truncates_and_replaces_control_characters() {
         assert_eq!(shortened("a\u{1b}[1mb", 10), "a [1mb");
         assert_eq!(shortened("äöü", 3), "äöü");
         assert_eq!(shortened("äöüß", 3), "äöü…");

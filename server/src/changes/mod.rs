@@ -1,8 +1,9 @@
-//! Recent changes of the catalog, for operators who look for the cause of an incident.
+//! History of recent catalog changes, to help operators find the cause of an incident.
 //!
-//! Owns: a bounded list of changes, filled while the log is applied, and queries of it. It contains the records before
-//! and after each change; text and JSON are made of them when the list is read.
-//! Never: has writes to the key/value store, whose values may be secret, or more than the name of an ACL record.
+//! A bounded list is filled while the log is applied. It stores the records before and after each change, and formats
+//! them as text and JSON only when queried.
+//!
+//! KV writes are not recorded, because their values may be secret. For ACL records, only the name is stored.
 
 mod config_summary;
 mod difference;
@@ -20,14 +21,15 @@ use weft_proto::v1::stamped::Command;
 
 /// Maximum number of changes that are kept.
 const CHANGES_MAX: usize = 2_000;
-/// Maximum size of their records together.
+/// Maximum total size of the stored records.
 const CHANGES_BYTES_MAX: usize = 8 << 20;
-/// Memory of a change without its records.
+/// Memory used by a change, excluding its records.
 const CHANGE_OVERHEAD_BYTES: usize = 256;
-/// A config entry has its JSON twice, and its parsed form.
+/// Factor for estimating a config entry's memory from its JSON size. An entry stores two copies of the JSON plus the
+/// parsed form.
 const CONFIG_ENTRY_COPIES: usize = 4;
 
-/// The newest changes, oldest first.
+/// The most recent changes, ordered from oldest to newest.
 #[derive(Default)]
 pub(crate) struct RecentChanges {
     kept: Mutex<KeptChanges>,
@@ -37,14 +39,14 @@ pub(crate) struct RecentChanges {
 struct KeptChanges {
     changes: VecDeque<Arc<RecordedChange>>,
     size_bytes: usize,
-    /// Changes up to this catalog index are not known.
+    /// The history is complete only for changes after this catalog index.
     known_after: u64,
 }
 
 /// A change as it was recorded, before anything is formatted.
 struct RecordedChange {
     index: u64,
-    /// Cluster time.
+    /// Time of the change, in cluster time.
     at_millis: u64,
     accessor: Arc<str>,
     size_bytes: usize,
@@ -57,7 +59,8 @@ enum ChangeContent {
 }
 
 impl RecentChanges {
-    /// Records what a command has changed. `probe`: made before the command was applied. `catalog`: after that.
+    /// Records the changes made by a command. `probe` was created before the command was applied, and `catalog` is the
+    /// state afterwards.
     pub(crate) fn record(
         &self,
         stamped: &v1::Stamped,
@@ -97,7 +100,7 @@ impl RecentChanges {
         if contents.len() == 0 {
             return;
         }
-        // The empty text needs no allocation.
+        // Avoid allocating for an empty string.
         let accessor: Arc<str> = match stamped.accessor.as_str() {
             "" => Arc::default(),
             accessor => accessor.into(),
@@ -114,7 +117,7 @@ impl RecentChanges {
         }
     }
 
-    /// Forgets all changes, because `state` has replaced the one that they led to.
+    /// Clears the history after the catalog has been replaced by `state`.
     pub(crate) fn clear(&self, state: &CatalogState) {
         *self.kept.lock() = KeptChanges {
             known_after: state.index().get(),
@@ -122,7 +125,7 @@ impl RecentChanges {
         };
     }
 
-    /// The changes up to the catalog index `index` that `query` selects.
+    /// Returns the changes that match `query`, up to the catalog index `index`.
     pub(crate) fn page(&self, query: &ChangeQuery, index: u64) -> ChangePage {
         let (known_after, newest) = {
             let kept = self.kept.lock();
@@ -175,7 +178,7 @@ impl ChangeContent {
         }
     }
 
-    /// The name of the record, as [`ChangedKind`] describes it. That of a service is qualified.
+    /// Returns the record's name in the format described by [`ChangedKind`]. Service names are namespace-qualified.
     fn name(&self) -> String {
         let change = match self {
             Self::Leader { server, .. } => return server.clone(),
@@ -213,7 +216,7 @@ impl ChangeContent {
         }
     }
 
-    /// Whether the record has this name. Config entries are also found without their kind.
+    /// Returns `true` if the record has this name. Config entries also match without their kind prefix.
     fn has_name(&self, wanted: &str) -> bool {
         if wanted.is_empty() {
             return true;
@@ -224,14 +227,17 @@ impl ChangeContent {
             _ => None,
         };
         let is_wanted = |name: &str| name.eq_ignore_ascii_case(wanted);
-        // A name with a slash in `default` is also found by its key.
+        // In the `default` namespace, a name that contains a slash also matches without the `default/` prefix.
         let is_wanted =
             |name: &str| is_wanted(name) || is_wanted(&name.replacen("default/", "", 1));
         is_wanted(&name) || short.is_some_and(is_wanted)
     }
 
-    /// Size of the records that only this change keeps in memory. The newer one of a node or service is in the catalog,
-    /// or is counted by the change that has replaced it. That of a check is not: new output alone is no change.
+    /// Returns the size of the records that only this change keeps in memory.
+    ///
+    /// The new version of a node or service is not counted, because it is either still in the catalog or counted by a
+    /// later change. The new version of a check is counted, because an output-only update replaces it without recording
+    /// a change.
     fn size_bytes(&self) -> usize {
         let records = match self {
             Self::Record(RecordChange::Node { before, .. }) => encoded_bytes(before),

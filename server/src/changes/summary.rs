@@ -1,7 +1,6 @@
-//! A recorded change as operators see it: one sentence, and the record before and after as JSON.
+//! Formats a recorded change for operators as a one-sentence summary, plus the old and new record as JSON.
 //!
-//! Owns: these sentences. They name what is different, and where.
-//! Never: runs while the log is applied.
+//! Formatting happens at query time, never while the log is applied.
 
 use weft_catalog::{AclRecordChange, RecordAction, RecordChange};
 use weft_cluster::CatalogChange;
@@ -43,7 +42,7 @@ struct ChangeText {
     node: String,
     is_node_check: bool,
     summary: String,
-    /// JSON; empty if there is no record, or if it is not shown.
+    /// The old record as JSON. Empty if the record did not exist or is not displayed.
     before: String,
     after: String,
 }
@@ -102,7 +101,7 @@ fn sentence(summary: String) -> ChangeText {
     }
 }
 
-/// Both versions of a record as JSON, without a summary.
+/// Serializes the old and new version of a record as JSON, leaving the summary empty.
 fn versions<T>(
     before: Option<&T>,
     after: Option<&T>,
@@ -120,7 +119,7 @@ fn versions<T>(
 }
 
 impl ChangeText {
-    /// Describes what has happened to `subject`, by the JSON of both versions.
+    /// Fills in the summary for `subject` by comparing the JSON of the old and new version.
     fn summarized(self, subject: &str, node: String) -> Self {
         let summary = match (self.before.as_str(), self.after.as_str()) {
             ("", _) => format!("{subject} was registered"),
@@ -138,8 +137,8 @@ impl ChangeText {
     }
 }
 
-/// One critical check makes an instance critical. One that passes does not make it healthy, so the sentence names the
-/// check then.
+/// Summarizes a check change. A critical check makes the whole instance critical, so the summary describes the
+/// instance. Other statuses do not determine the instance's health, so the summary describes the check.
 fn check_summary(before: Option<&v1::Check>, after: Option<&v1::Check>) -> String {
     let Some(check) = after.or(before) else {
         return String::new();
@@ -169,7 +168,7 @@ fn check_summary(before: Option<&v1::Check>, after: Option<&v1::Check>) -> Strin
     }
 }
 
-/// The first line that is not empty.
+/// Returns the first non-empty line, truncated if it is too long.
 fn first_line(output: &str) -> String {
     let mut lines = output.lines().map(str::trim);
     let first = lines.find(|line| !line.is_empty());

@@ -29,7 +29,7 @@ impl World {
         outcome.index
     }
 
-    /// Registers an instance of `payments` whose check has this status and output.
+    /// Registers an instance of `payments` with a check that has the given status and output.
     fn register(&mut self, status: &str, output: &str) -> u64 {
         let command = Command::Register(v1::Register {
             node: Some(v1::Node {
@@ -58,7 +58,7 @@ impl World {
         self.recent.page(query, self.catalog.state().index().get())
     }
 
-    /// Summaries of the changes that `query` selects, newest first.
+    /// Returns the summaries of the changes that match `query`, newest first.
     fn summaries(&self, query: &ChangeQuery) -> Vec<String> {
         let changes = self.page(query).changes;
         changes
@@ -76,7 +76,7 @@ fn all() -> ChangeQuery {
 }
 
 #[test]
-fn an_incident_reads_as_sentences() {
+fn catalog_changes_are_recorded_with_readable_summaries() {
     let mut world = World::default();
     let start = v1::LeaderStart {
         raft_id: "r1".into(),
@@ -113,12 +113,12 @@ fn an_incident_reads_as_sentences() {
     assert!(change.after.contains("\"Status\":\"critical\""));
     let one = ChangeQuery { limit: 1, ..all() };
     assert_eq!(world.summaries(&one).len(), 1);
-    // Readers do not see what is not published yet.
+    // Changes after the published index are not returned.
     assert_eq!(world.recent.page(&all(), before).changes.len(), 3);
 }
 
 #[test]
-fn a_config_entry_is_found_with_and_without_its_kind() {
+fn config_entry_matches_name_with_or_without_kind_prefix() {
     let mut world = World::default();
     let entry = v1::ConfigEntry {
         kind: "service-defaults".into(),
@@ -144,7 +144,7 @@ fn a_config_entry_is_found_with_and_without_its_kind() {
 }
 
 #[test]
-fn no_secret_is_shown() {
+fn history_omits_kv_writes_and_token_secrets() {
     let mut world = World::default();
     let version = CLUSTER_VERSION_MAX;
     world.apply(Command::ClusterVersion(v1::ClusterVersion { version }), "");
@@ -181,7 +181,7 @@ fn no_secret_is_shown() {
 }
 
 #[test]
-fn the_oldest_changes_make_room() {
+fn oldest_changes_are_evicted_at_count_and_size_limits() {
     let mut world = World::default();
     let first = world.register("passing", "");
     let statuses = ["critical", "passing"];
@@ -200,7 +200,7 @@ fn the_oldest_changes_make_room() {
     }
     let page = world.page(&all());
     assert!((1..8).contains(&page.changes.len()));
-    // The long output is soon replaced in the catalog, which is no change.
+    // An output-only update records no change, but the long output it replaces must still count towards the size limit.
     for _ in 0..8 {
         world.register("critical", &output);
         world.register("critical", "");

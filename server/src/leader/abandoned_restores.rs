@@ -1,7 +1,6 @@
-//! Abandoned restores: discards the staged data of a restore that makes no progress.
+//! Discards the staged data of a restore that has stopped making progress.
 //!
-//! Owns: noticing that a staged restore makes no progress.
-//! Never: ends a restore that does; a restore continues across a change of leader.
+//! A restore that is still progressing is never aborted, and continues across a leader change.
 
 use std::time::Duration;
 
@@ -11,7 +10,8 @@ use weft_proto::v1::stamped::Command;
 use crate::server_core::ServerCore;
 
 const PROGRESS_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Longer than any single write can take. Until then, up to 2 GiB stay in memory.
+/// Time without progress after which a restore is aborted. Longer than any single write can take. Until the abort, up
+/// to 2 GiB of staged data remains in memory.
 const ABANDONED_AFTER: Duration = Duration::from_secs(60);
 
 pub(super) async fn run(server: &ServerCore) {
@@ -28,12 +28,13 @@ pub(super) async fn run(server: &ServerCore) {
     }
 }
 
-/// When the current restore last made progress, its id and its staged bytes.
+/// The time of the current restore's last progress, its id, and the number of staged bytes.
 #[derive(Default)]
 struct RestoreProgress(Option<(Duration, String, u64)>);
 
 impl RestoreProgress {
-    /// Returns the id of a restore that was abandoned. `staged`: the current restore and its bytes so far.
+    /// Returns the id of the restore if it was abandoned. `staged` contains the current restore's id and staged byte
+    /// count.
     fn abandoned(&mut self, now: Duration, staged: Option<(&str, u64)>) -> Option<String> {
         let Some((id, bytes)) = staged else {
             self.0 = None;
@@ -56,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_restore_that_stands_still_is_given_up() {
+    fn restore_is_abandoned_only_when_it_makes_no_progress() {
         let mut progress = RestoreProgress::default();
         let mut look = |seconds, staged| progress.abandoned(Duration::from_secs(seconds), staged);
         assert_eq!(look(0, Some(("r", 10))), None);

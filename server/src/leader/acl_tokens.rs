@@ -1,9 +1,9 @@
-//! Tokens that the leader takes care of: it creates the first ones, and deletes expired ones.
+//! Leader task that creates the initial ACL tokens and deletes expired tokens.
 //!
-//! Owns: when these commands are proposed, and the content of the first tokens.
-//! Never: brings a deleted token back, except for the management token in this server's configuration: it is the way
-//! back into a cluster whose tokens are lost.
-//! Source: Consul docs, "ACL tokens reference", `initial_management`.
+//! Deleted tokens are not recreated. The exception is the management token in this server's configuration, which
+//! restores access to a cluster that has lost its tokens.
+//!
+//! See the Consul docs, "ACL tokens reference", `initial_management`.
 
 use std::time::Duration;
 
@@ -16,9 +16,9 @@ use weft_proto::v1::stamped::Command;
 use crate::config::ServerAclConfig;
 use crate::server_core::ServerCore;
 
-/// Pause before the first tokens are tried again, and before the next batch of expired ones.
+/// Delay before retrying the creation of the initial tokens, and between batches of expired tokens.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-/// Pause between two checks whether a restore has replaced the tokens, and between two searches for expired ones.
+/// Interval between checks for expired tokens and for a restore that has replaced the tokens.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of expired tokens that one command deletes.
 const EXPIRED_PER_COMMAND_MAX: usize = 256;
@@ -27,11 +27,11 @@ pub(super) async fn run(server: &ServerCore) {
     tokio::join!(create_first_tokens(server), delete_expired(server));
 }
 
-/// Longest time for which a server that knows a leader waits for the first tokens. They do not come while servers of an
-/// older version, or with disabled ACLs, lead.
+/// Maximum time to wait for the initial tokens once a leader is known. A leader that runs an older version or has ACLs
+/// disabled never creates them.
 const FIRST_TOKENS_WAIT: Duration = Duration::from_secs(5);
 
-/// Whether the tokens of this server's configuration exist, or there is no point in waiting for them.
+/// Returns `true` if the configured tokens exist, ACLs are disabled, or the wait for the tokens has timed out.
 pub(crate) fn has_first_tokens(server: &ServerCore) -> bool {
     let state = server.state();
     if !server.config.acl.enabled
@@ -44,14 +44,14 @@ pub(crate) fn has_first_tokens(server: &ServerCore) -> bool {
     now >= waits_since + FIRST_TOKENS_WAIT
 }
 
-/// Waits until [`has_first_tokens`].
+/// Waits until [`has_first_tokens`] returns `true`.
 pub(crate) async fn wait_for_first_tokens(server: &ServerCore) {
     while !has_first_tokens(server) {
         tokio::time::sleep(RETRY_INTERVAL / 10).await;
     }
 }
 
-/// Initializes the ACL tables, once for this leader and once after each restore.
+/// Initializes the ACL tables once after becoming leader, and again after each restore.
 async fn create_first_tokens(server: &ServerCore) {
     if !server.config.acl.enabled {
         return;
@@ -85,13 +85,14 @@ async fn maintain_secrets_key(server: &ServerCore) {
     }
 }
 
-/// Creates the first tokens if they are missing. Returns `false` if that has to be tried again.
+/// Creates the initial tokens if they are missing. Returns `false` if the caller should retry.
 async fn initialize(server: &ServerCore, state: &CatalogState) -> bool {
     let mut tokens = missing_tokens(server, state);
     if state.acl_initialized() && tokens.is_empty() {
         return true;
     }
-    // The cluster version may have been raised since the last check, and the key must be there first.
+    // The key that encrypts token secrets must exist first, and the cluster version may have been raised since it was
+    // last checked.
     maintain_secrets_key(server).await;
     if let Some(secret) = &server.config.acl.initial_management {
         let hash = secret_hash(secret.reveal());
@@ -104,7 +105,7 @@ async fn initialize(server: &ServerCore, state: &CatalogState) -> bool {
         op: Some(Op::Initialize(v1::AclInitialize { tokens })),
         ..v1::AclCommand::default()
     });
-    // Some servers may still be of a version without ACLs.
+    // Some servers may still run a version without ACL support.
     if state.cluster_version() < weft_catalog::required_cluster_version(&command) {
         return false;
     }
@@ -120,7 +121,7 @@ async fn initialize(server: &ServerCore, state: &CatalogState) -> bool {
     true
 }
 
-/// The configured tokens that have to be created.
+/// Returns the configured tokens that do not exist yet.
 fn missing_tokens(server: &ServerCore, state: &CatalogState) -> Vec<v1::AclToken> {
     let acl = &server.config.acl;
     let mut tokens: Vec<_> = management_token(acl).into_iter().collect();
@@ -136,7 +137,8 @@ fn missing_tokens(server: &ServerCore, state: &CatalogState) -> Vec<v1::AclToken
     let now = server.clock.wall().get();
     for token in &mut tokens {
         token.created_millis = now;
-        // All others come from the primary datacenter, and would replace global ones.
+        // In a secondary datacenter these tokens must be local, because replication from the primary would overwrite
+        // global tokens.
         token.local |= server.config.primary_datacenter.is_some();
         if token.accessor_id.is_empty() {
             token.accessor_id = weft_proto::ids::new_uuid();
@@ -176,7 +178,7 @@ async fn delete_expired(server: &ServerCore) {
             let deleted = super::propose(server, "acl_tokens", command).await;
             tracing::debug!(count, deleted = deleted.is_some(), "expired tokens");
         }
-        // After a full batch, more of them may wait.
+        // A full batch means that more expired tokens may remain.
         let pause = if count == EXPIRED_PER_COMMAND_MAX {
             RETRY_INTERVAL
         } else {

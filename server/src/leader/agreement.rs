@@ -1,7 +1,6 @@
-//! Agreement of the replicas: identical states.
+//! Leader task that verifies that all replicas have identical state by comparing state hashes.
 //!
-//! Owns: requesting state hashes from the members, and acting on the replies.
-//! Never: assumes that the leader's own state is right; the hash of a quorum is.
+//! The hash reported by a quorum is considered correct, even if the leader's own hash differs.
 
 use std::collections::BTreeMap;
 use std::future::ready;
@@ -19,13 +18,13 @@ use crate::member_calls::call_members;
 use crate::server_core::ServerCore;
 
 const COMPARE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Applied entries after which the states are compared early.
+/// Number of applied entries that triggers a comparison before the interval has elapsed.
 const COMPARE_AFTER_ENTRIES: u64 = 16_384;
 
-/// Compares the states if anything changed: after an interval, or after many entries.
+/// Compares the states periodically, or sooner after many entries. Skips the comparison if nothing has changed.
 pub(super) async fn run(server: &ServerCore) {
     let every = server.config.compare_states_interval;
-    // The previous leader may not have compared its last changes.
+    // Start at index 0, because the previous leader may not have verified its last changes.
     let mut last = (server.clock.monotonic(), 0);
     loop {
         tokio::time::sleep(server.clock.until_tick(every.min(COMPARE_CHECK_INTERVAL))).await;
@@ -37,7 +36,8 @@ pub(super) async fn run(server: &ServerCore) {
         if entries == 0 || !due {
             continue;
         }
-        // The comparison's own entry does not trigger another one. A failed comparison is repeated in the next round.
+        // The log entry written by a comparison does not trigger another comparison. A failed comparison is retried in
+        // the next round.
         last = (now, compare(server).await.unwrap_or(last.1));
     }
 }
@@ -81,7 +81,7 @@ async fn compare(server: &ServerCore) -> Option<u64> {
                 hash_form: HASH_FORM,
             });
             let outcome = super::propose(server, "agreement", command).await;
-            // Includes this comparison's own entry, unless other entries came in between.
+            // Treat the `StateHash` entry itself as verified, unless other entries were applied before it.
             outcome.map(|outcome| {
                 let alone = outcome.index == at_index.saturating_add(1);
                 if alone { outcome.index } else { at_index }
@@ -107,16 +107,16 @@ async fn compare(server: &ServerCore) -> Option<u64> {
 
 #[derive(Debug, PartialEq, Eq)]
 enum StateVerdict {
-    /// A quorum of the voters has this leader's state.
+    /// A quorum of voters has the same state as this leader.
     LeaderConfirmed,
     /// A quorum has a different state.
     LeaderDiverged,
-    /// Too few members answered, or no state has a quorum.
+    /// Too few members responded, or no state has a quorum.
     Unknown,
 }
 
-/// Decides as soon as there are enough replies. Replicas keep only their newest hashes, so waiting for a silent member
-/// could lose the others' hashes.
+/// Returns a verdict as soon as enough members have replied. Replicas retain only their newest hashes, so the other
+/// members could discard theirs while the leader waits for an unresponsive member.
 async fn first_verdict(
     ours: u64,
     members: &[RaftMember],
@@ -136,7 +136,7 @@ async fn first_verdict(
     }
 }
 
-/// Compares this leader's hash with `hashes`, those of the other members that answered.
+/// Compares this leader's hash with the `hashes` reported by the other members.
 fn compare_hashes(
     ours: u64,
     members: &[RaftMember],

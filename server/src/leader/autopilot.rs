@@ -1,8 +1,8 @@
-//! Autopilot: promotes caught-up learners to voters, except read replicas, removes servers that left or died, and
-//! completes a change of voters that an earlier leader did not finish.
+//! Autopilot manages the Raft membership. It promotes caught-up learners to voters (except read replicas), removes
+//! servers that left or died, and completes membership changes that a previous leader did not finish.
 //!
-//! Owns: the rules, as a pure function of the leader's view.
-//! Never: removes a server if that would cost the quorum, or for a short pause if the cluster would then survive fewer failures.
+//! The rules are a pure function of the leader's view of the cluster. A server is never removed if that would lose the
+//! quorum. After only a short outage, it is also kept if removing it would reduce the cluster's failure tolerance.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,13 +17,14 @@ use crate::server_core::ServerCore;
 
 const AUTOPILOT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Silence after which a voter is removed although the cluster then survives fewer failures than with it.
+/// Time without contact after which a dead voter is removed even if that reduces the cluster's failure tolerance.
 const LOST_AFTER: Duration = Duration::from_mins(10);
 
-/// A membership change to make now.
+/// The next membership change to apply.
 #[derive(Debug, PartialEq, Eq)]
 enum MembershipChange {
-    /// Complete an unfinished change of voters. Until then, both the old and the new set must confirm every entry.
+    /// Complete an unfinished joint-consensus change. Until it completes, both the old and the new voter set must
+    /// acknowledge every entry.
     CompleteJointChange,
     Promote(RaftId),
     Remove(RaftId),
@@ -42,7 +43,7 @@ pub(super) async fn run(server: &ServerCore, health: &Mutex<ServerHealth>) {
             continue;
         }
         let now = server.clock.monotonic();
-        // A server that was pruned from the gossip pool must leave the cluster, too.
+        // Include servers that were pruned from the gossip pool, because they must be removed from Raft too.
         let members = [gossip.servers(), gossip.removed_members()];
         let members: Vec<_> = members
             .iter()
@@ -76,7 +77,7 @@ pub(super) async fn run(server: &ServerCore, health: &Mutex<ServerHealth>) {
     }
 }
 
-/// Records since when each learner has kept up.
+/// Tracks the time since which each learner has been caught up.
 fn track_stability(
     since: &mut BTreeMap<RaftId, Duration>,
     status: &RaftNodeStatus,
@@ -99,7 +100,8 @@ fn track_stability(
     }
 }
 
-/// Chooses at most one change: an unfinished change first, then learners, servers that left, new names, dead servers.
+/// Chooses at most one change. In order of priority: complete an unfinished change, promote a learner, remove a server
+/// that left, rename a server, remove a dead server.
 fn next_membership_change(
     status: &RaftNodeStatus,
     pool: &[PoolServer],
@@ -111,7 +113,7 @@ fn next_membership_change(
     }
     let members = &status.members;
     let in_pool = |m: &RaftMember| pool.iter().find(|s| s.raft_id == m.peer.id);
-    // Only gossip says whether a server is a read replica, so it must be known there.
+    // Read replicas are only identified by a gossip tag, so a learner must be in the gossip pool to be promoted.
     let may_vote = |m: &RaftMember| in_pool(m).is_some_and(|s| !s.read_replica);
     if let Some(learner) = members
         .iter()
@@ -141,7 +143,8 @@ fn next_membership_change(
         .other_members()
         .filter(|m| in_pool(m).is_some_and(|s| !s.alive && !s.left));
     let (voters, learners): (Vec<_>, Vec<_>) = dead.partition(|m| m.voter);
-    // An even number of voters survives no more failures than one fewer. Otherwise the server may only be paused or restarting.
+    // With an even number of voters, removing one does not reduce the failure tolerance. With an odd number, wait for
+    // `LOST_AFTER`, because the server may only be paused or restarting.
     let is_spare = members.iter().filter(|m| m.voter).count().is_multiple_of(2);
     let may_go = voters
         .iter()
@@ -153,9 +156,11 @@ fn next_membership_change(
         .map(|m| MembershipChange::Remove(m.peer.id))
 }
 
-/// Whether a dead voter may be removed. Consul's rule: fewer than half are dead, and `min_quorum` voters remain. In
-/// addition, the voters that answer the leader now must be a majority of the remaining ones, because gossip may not
-/// have noticed every failure yet.
+/// Returns `true` if a dead voter may be removed.
+///
+/// As in Consul, fewer than half of the voters may be dead, and `min_quorum` voters must remain. In addition, a
+/// majority of the remaining voters must be responding to the leader, because gossip may not have detected every
+/// failure yet.
 fn can_remove_dead_voter(status: &RaftNodeStatus, dead: usize, config: &ServerConfig) -> bool {
     let voters = || status.members.iter().filter(|m| m.voter);
     let answers = |m: &&RaftMember| {
@@ -168,7 +173,7 @@ fn can_remove_dead_voter(status: &RaftNodeStatus, dead: usize, config: &ServerCo
     dead < all / 2 && all > config.min_quorum as usize && answering > (all - 1) / 2
 }
 
-/// Maximum silence of a server that keeps up.
+/// Returns the maximum time without contact for a server to be considered healthy.
 pub(super) fn silence_max(config: &ServerConfig) -> Duration {
     config.last_contact_threshold * config.raft_multiplier
 }
@@ -181,7 +186,8 @@ mod tests {
         RaftId(uuid::Uuid::from_u128(n))
     }
 
-    /// Voters 1 to `count`. Server 1 leads, and all except `silent` have answered recently.
+    /// Builds a status with voters 1 to `count` and server 1 as the leader. All voters except `silent` have responded
+    /// recently.
     fn voters(count: u128, silent: &[u128]) -> RaftNodeStatus {
         let member = |n| RaftMember {
             peer: weft_raft::Peer {
@@ -230,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_left_half_done_comes_before_all_others() {
+    fn unfinished_joint_change_has_highest_priority() {
         let mut status = voters(5, &[]);
         assert_eq!(decided(&status, &[], 0), None);
         status.joint = true;
@@ -241,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_replica_never_gets_a_vote() {
+    fn read_replica_is_never_promoted() {
         let mut status = voters(5, &[]);
         status.members[3].voter = false;
         status.members[4].voter = false;
@@ -256,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn the_dead_go_only_while_a_quorum_of_the_rest_is_sure() {
+    fn dead_voter_is_removed_only_if_quorum_is_preserved() {
         let gone = |n| Some(MembershipChange::Remove(id(n)));
         for (count, dead, silent, min_quorum, expected, why) in [
             (5, &[5][..], &[5][..], 0, gone(5), "one of five"),
@@ -279,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_does_not_lower_the_number_of_failures_that_the_cluster_survives() {
+    fn paused_voter_is_kept_if_removal_reduces_failure_tolerance() {
         let paused = |count| silent_for(voters(count, &[count]), Duration::from_mins(9));
         assert_eq!(decided(&paused(5), &[5], 0), None);
         assert_eq!(decided(&paused(7), &[7], 0), None);
@@ -298,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_gets_the_name_that_it_has_in_gossip() {
+    fn server_is_renamed_to_match_gossip_name() {
         let mut status = voters(3, &[]);
         status.members[1].peer.name = "before".into();
         assert_eq!(

@@ -1,7 +1,7 @@
-//! Canaries: changes the shares of new versions, by what all agents observe.
+//! Leader task that drives canary rollouts, shifting traffic to a new version based on the traffic that agents report.
 //!
-//! Owns: observing the agents while a canary runs, and the writes, each of which fails if the entry has changed since it was read.
-//! Never: decides; [`weft_catalog::canary`] does. Keeps nothing in memory that another leader would miss.
+//! [`weft_catalog::canary`] makes the decisions, and this module applies them with compare-and-swap writes. All
+//! progress is stored in the catalog, so a new leader can continue a rollout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,11 +17,12 @@ use weft_proto::v1::{self, ConfigEntryVerb, outcome, stamped::Command};
 use crate::observation_rounds::ObservationRounds;
 use crate::server_core::ServerCore;
 
-/// Pause between two rounds.
+/// Interval between evaluation rounds.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Time between two observations of the agents, which report every five seconds.
+/// Interval between traffic queries. Agents report every five seconds.
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(5);
-/// Maximum number of writes for one canary in a round: a resolver, a splitter, and the entry before and after them.
+/// Maximum number of writes per canary in one round: the resolver, the splitter, and the canary entry before and after
+/// those two.
 const WRITES_PER_ROUND_MAX: usize = 4;
 /// Maximum number of canaries that are observed at the same time.
 const OBSERVED_AT_ONCE_MAX: usize = 8;
@@ -48,7 +49,7 @@ pub(super) async fn run(server: &ServerCore, observations: &Arc<ObservationRound
     }
 }
 
-/// The canaries for which something may have to be done.
+/// Returns the canaries that are active or have a pending change.
 fn unfinished(state: &CatalogState) -> Vec<Arc<ParsedConfigEntry>> {
     let trace = ReadTrace::off();
     let entries = state.read(&trace).config_entries(Kind::Canary).rows;
@@ -69,7 +70,8 @@ fn is_running(entry: &ParsedConfigEntry) -> bool {
     canary_of(entry).is_some_and(CanaryEntry::is_active)
 }
 
-/// Does what the canary of `service` needs now. `observes`: also judges the new version.
+/// Performs the next actions for the canary of `service`. If `observes` is true, also evaluates the new version's
+/// traffic.
 async fn advance(
     server: &ServerCore,
     observations: &Arc<ObservationRounds>,
@@ -126,7 +128,7 @@ fn find(state: &CatalogState, kind: Kind, name: &str) -> Option<Arc<ParsedConfig
     state.read(&trace).config_entry(kind, name).rows.cloned()
 }
 
-/// The requests of the canary's current step that the entry does not have yet.
+/// Returns the traffic of the canary's current step that is not yet recorded in its entry.
 async fn observe(
     server: &ServerCore,
     observations: &Arc<ObservationRounds>,
@@ -175,9 +177,8 @@ async fn save(server: &ServerCore, entry: &ParsedConfigEntry, next: CanaryEntry)
     }
 }
 
-/// Writes an entry if it still has `modify_index`. Returns whether it did; if not, the next round decides again.
-///
-/// Errors: the entry was refused.
+/// Writes a config entry if its modify index is still `modify_index`. Returns `false` if the entry was not written, in
+/// which case the next round decides again. Returns an error if the entry was rejected as invalid.
 async fn write(
     server: &ServerCore,
     (kind, name): (Kind, &str),

@@ -1,8 +1,8 @@
-//! Keys in config entries and of the cluster's signer that are not sealed for all servers: those that an earlier version or an old
-//! archive has brought, and all of them after a server has joined or left.
+//! Leader task that re-encrypts the private keys in config entries, and the cluster signer's key, for the current
+//! servers.
 //!
-//! Owns: when such an entry is written again.
-//! Never: changes its content; a user's change at the same time takes precedence.
+//! This is needed after a server has joined or left, and for keys written by an older version or restored from an old
+//! archive. The content of an entry is never changed, and a concurrent write by a user takes precedence.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use weft_proto::v1::stamped::Command;
 use crate::sealed_secrets::{KINDS_WITH_SECRET, secret_purpose};
 use crate::server_core::ServerCore;
 
-/// Pause between two checks.
+/// Interval between checks for keys that need re-encryption.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn run(server: &ServerCore) {
@@ -24,7 +24,7 @@ pub(super) async fn run(server: &ServerCore) {
         let at = (entries_index(server), server.seal_recipients());
         let is_supported = server.state().cluster_version() >= SEALED_KEYS_MIN_VERSION;
         if is_supported && !at.1.is_empty() && checked.as_ref() != Some(&at) {
-            // Entries that were written have a newer index, and are checked in the next round.
+            // Rewritten entries have a newer index, so they are checked again in the next round.
             checked = seal_all(server).await.then_some(at);
         }
         if let Some(ca) = resealed_cluster_ca(server) {
@@ -34,7 +34,7 @@ pub(super) async fn run(server: &ServerCore) {
     }
 }
 
-/// The record of the cluster's CA with its signer's key sealed for all servers; `None`: nothing changes.
+/// Returns the cluster CA record with the signer's key re-encrypted for all servers, or `None` if no update is needed.
 fn resealed_cluster_ca(server: &ServerCore) -> Option<v1::ClusterCa> {
     let state = server.state();
     let ca = state
@@ -47,14 +47,14 @@ fn resealed_cluster_ca(server: &ServerCore) -> Option<v1::ClusterCa> {
     })
 }
 
-/// The catalog index of the last change of these entries.
+/// Returns the last modification index of each config entry kind that contains a secret.
 fn entries_index(server: &ServerCore) -> [u64; KINDS_WITH_SECRET.len()] {
     let state = server.state();
     let trace = ReadTrace::off();
     KINDS_WITH_SECRET.map(|kind| state.read(&trace).config_entries(kind).index.get())
 }
 
-/// Returns `false` if that has to be tried again.
+/// Re-encrypts the keys of all config entries that need it. Returns `false` if the caller should retry.
 async fn seal_all(server: &ServerCore) -> bool {
     for row in unsealed_rows(server) {
         let kind = row.kind.clone();
@@ -74,7 +74,8 @@ async fn seal_all(server: &ServerCore) -> bool {
     true
 }
 
-/// The entries to write again, with their keys in clear text: proposing them seals the keys.
+/// Returns the entries that must be rewritten, with their keys in plain text. The keys are encrypted when the entries
+/// are proposed.
 fn unsealed_rows(server: &ServerCore) -> Vec<v1::ConfigEntry> {
     let state = server.state();
     let trace = ReadTrace::off();
@@ -85,7 +86,8 @@ fn unsealed_rows(server: &ServerCore) -> Vec<v1::ConfigEntry> {
         if server.is_sealed_for_all(stored) {
             return None;
         }
-        // A key from another cluster cannot be opened here. The gateways that need it report that.
+        // Skip keys from another cluster, which cannot be decrypted here. The gateways that need them report the
+        // problem.
         let key = server.open_secret(&secret_purpose(entry.kind, &entry.name), stored)?;
         let mut row = entry.row();
         ParsedConfigEntry::set_secret(&mut row, key.reveal()).ok()?;

@@ -1,7 +1,8 @@
-//! The grace period between a member's failure in gossip and the end of its sessions and services (ADR 59).
+//! Grace period between gossip reporting a member as failed and the catalog invalidating its sessions and services (ADR
+//! 59).
 //!
-//! Owns: for how long each node has counted as failed while this leader ran and had a quorum.
-//! Never: delays good news, or the removal of a node that has left.
+//! Only time during which this leader was running and had a quorum counts towards the grace period. Recoveries and
+//! graceful leaves are never delayed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,14 +11,15 @@ use weft_proto::v1::stamped::Command;
 
 use crate::time::quorum_history::QuorumHistory;
 
-/// Pause between two reviews while a node waits.
+/// Interval between checks while a node is in its grace period.
 pub(crate) const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
-/// A longer time between two reviews does not count: this process stood still, and its list of members is old.
+/// Maximum time counted between two checks. A longer gap means that this process was paused and its member list is
+/// stale.
 const COUNTED_GAP_MAX: Duration = Duration::from_secs(1);
 
 pub(crate) struct FailureGrace {
     grace: Duration,
-    /// By node name.
+    /// Time for which each node has been failed, keyed by node name.
     failed_for: BTreeMap<String, Duration>,
     reviewed_at: Duration,
 }
@@ -31,7 +33,8 @@ impl FailureGrace {
         }
     }
 
-    /// Removes the commands that mark a node as failed, unless each review of a whole grace period had them.
+    /// Filters out commands that mark a node as failed until the node has been failed continuously for the whole grace
+    /// period.
     pub(crate) fn review(
         &mut self,
         now: Duration,
@@ -74,8 +77,10 @@ mod tests {
     use super::*;
     use crate::config::FAILURE_GRACE;
 
-    /// Each letter is a second in which the node is alive (a) or failed (f), or in which this leader has no quorum (q) or is
-    /// paused (p). Returns the second in which the node is marked.
+    /// Simulates a timeline and returns the second in which the node is marked as failed.
+    ///
+    /// Each letter is one second: the node is alive (`a`) or failed (`f`), or the leader has no quorum (`q`) or is
+    /// paused (`p`).
     fn marked_at(seconds: &str) -> Option<usize> {
         let mut grace = FailureGrace::new(FAILURE_GRACE);
         let mut quorum = QuorumHistory::default();
@@ -100,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_marked_after_a_whole_grace_period_with_a_quorum() {
+    fn node_is_marked_failed_after_full_grace_period_with_quorum() {
         assert_eq!(marked_at("fffffff"), Some(5));
         assert_eq!(marked_at("ffffaffffa"), None);
         assert_eq!(marked_at("ffppppppppfa"), None);

@@ -1,7 +1,6 @@
-//! A leader whose disk is nearly full, or whose clock is wrong, hands over to a server without these faults.
+//! Transfers leadership to a healthy server when the leader's disk is nearly full or its clock is wrong.
 //!
-//! Owns: the choice of that server.
-//! Never: gives up the leadership without one.
+//! The leader stays in place if no healthy server is available.
 
 use std::future::ready;
 use std::pin::pin;
@@ -17,7 +16,7 @@ use crate::server_core::ServerCore;
 use crate::time::agreed_clock::clocks_agree;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// Pause after a transfer has failed: each attempt holds up the writes that still work.
+/// Delay after a failed leadership transfer. Each attempt stalls the writes that would still succeed.
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(super) async fn run(server: &ServerCore) {
@@ -30,7 +29,7 @@ pub(super) async fn run(server: &ServerCore) {
         let candidates = candidates(&status, server.config.max_trailing_logs);
         let fit = greet_members(server, &candidates)
             .filter(|(_, hello)| ready(is_fit(hello, server.clock.wall())));
-        // A clock seems wrong for a moment when all clocks are set together.
+        // Check the fault again, because a clock briefly appears wrong when all clocks are adjusted at the same time.
         let Some((id, hello)) = pin!(fit)
             .next()
             .await
@@ -52,7 +51,7 @@ fn own_fault(server: &ServerCore) -> Option<&'static str> {
     disk.or_else(|| server.agreed_clock.is_wrong().then_some("clock"))
 }
 
-/// The other voters that lack at most `lag_max` entries.
+/// Returns the other voters that lag by at most `lag_max` entries.
 pub(crate) fn candidates(status: &RaftNodeStatus, lag_max: u64) -> Vec<&RaftMember> {
     let keeps_up = |matched: u64| matched.saturating_add(lag_max) >= status.last_log;
     status
@@ -61,7 +60,7 @@ pub(crate) fn candidates(status: &RaftNodeStatus, lag_max: u64) -> Vec<&RaftMemb
         .collect()
 }
 
-/// `now`: the time of the majority.
+/// Returns `true` if the server has free disk space and its clock agrees with `now`, the majority's time.
 pub(crate) fn is_fit(hello: &v1::HelloReply, now: UnixMillis) -> bool {
     !hello.disk_is_full && clocks_agree(UnixMillis(hello.wall_millis), now)
 }

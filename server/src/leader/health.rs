@@ -1,8 +1,9 @@
-//! Health of each server as the leader sees it, and since when.
+//! Tracks the health of each server as seen by the leader, and the time it last changed.
 //!
-//! Owns: the rule (alive in gossip, recent contact, small lag) and the time of the last change.
-//! Never: acts on it; autopilot does.
-//! Source: Consul docs, "Autopilot", "Server health checking".
+//! A server is healthy if it is alive in gossip, has had recent contact with the leader, and has little replication
+//! lag.
+//!
+//! See the Consul docs, "Autopilot", "Server health checking".
 
 use std::collections::BTreeMap;
 
@@ -54,12 +55,12 @@ impl ServerHealth {
         }
     }
 
-    /// Whether the server is healthy; `false` if it has not been checked yet.
+    /// Returns `true` if the server is healthy. Returns `false` if it has not been checked yet.
     pub(crate) fn is_healthy(&self, id: RaftId) -> bool {
         self.by_server.get(&id).is_some_and(|found| found.healthy)
     }
 
-    /// When the server's health last changed; 0 if it has not been checked yet.
+    /// Returns the time when the server's health last changed, or 0 if it has not been checked yet.
     pub(crate) fn stable_since(&self, id: RaftId) -> UnixMillis {
         self.by_server
             .get(&id)
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_healthy_while_alive_in_contact_and_up_to_date() {
+    fn server_is_healthy_when_alive_in_contact_and_up_to_date() {
         let config = crate::config::for_tests();
         for (silent, matched, alive, well) in [
             (1, 1_000, true, true),
@@ -149,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_is_that_of_the_last_change() {
+    fn stable_since_is_time_of_last_health_change() {
         let config = crate::config::for_tests();
         let mut health = ServerHealth::default();
         for (at, alive, since) in [(5, true, 5), (6, true, 5), (7, false, 7), (9, false, 7)] {

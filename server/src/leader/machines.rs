@@ -1,7 +1,6 @@
-//! Cleans up after machines that have departed: their ACL tokens and records, and old join tokens.
+//! Leader task that removes old join tokens, and the ACL tokens and records of departed machines.
 //!
-//! Owns: when that is proposed.
-//! Never: decides what is due; the replicated state does, again when it applies the command.
+//! The replicated state determines what is due for removal, and checks again when it applies the command.
 
 use std::time::Duration;
 
@@ -36,7 +35,7 @@ pub(super) async fn run(server: &ServerCore) {
     }
 }
 
-/// `None`: nothing is due at the cluster time `now`.
+/// Returns the next cleanup command, or `None` if nothing is due at cluster time `now`.
 pub(crate) fn cleanup_command(state: &CatalogState, now: UnixMillis) -> Option<Command> {
     let op = Some(Op::Cleanup(state.machine_cleanup(now)?));
     Some(Command::Machine(v1::MachineCommand { op }))

@@ -1,7 +1,6 @@
-//! Duties of the leader.
+//! Background tasks that run only on the leader.
 //!
-//! Owns: starting and stopping the duties with the leadership.
-//! Never: performs a duty itself; each has its own file.
+//! This module starts and stops the tasks when leadership changes. Each task is implemented in its own file.
 
 mod abandoned_restores;
 mod acl_tokens;
@@ -38,12 +37,12 @@ pub(crate) use acme::AcmeClient;
 pub use acme::AcmeTransport;
 pub(crate) use health::ServerHealth;
 
-/// Pause between two attempts to propose the first entry.
+/// Delay between attempts to propose the leader's first log entry.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_millis(20);
-/// Failed attempts before a warning is logged.
+/// Number of failed attempts before a warning is logged.
 const ANNOUNCE_FAILURES_BEFORE_WARNING: u32 = 50;
 
-/// Waits for leadership and performs the duties, repeatedly, until the role stops.
+/// Runs the leader tasks whenever this server is the leader, until the server stops.
 pub(crate) async fn run(
     server: Arc<ServerCore>,
     ca: Arc<CertificateAuthority>,
@@ -88,7 +87,7 @@ async fn duties(
     health: &Mutex<ServerHealth>,
 ) {
     if server.state().cluster_id().is_empty() {
-        // Cluster time begins with the first entry, at the time of the majority.
+        // Compare clocks first, because the first entry initializes cluster time from the majority's time.
         server.is_clock_right().await;
     }
     propose_leader_start(server).await;
@@ -123,7 +122,7 @@ async fn propose_leader_start(server: &ServerCore) {
     let mut tries = 0;
     while let Err(cause) = server.propose(Command::LeaderStart(start.clone())).await {
         tries += 1;
-        // Raft reports the leadership slightly before it accepts proposals; only longer delays deserve a warning.
+        // Raft reports leadership slightly before it accepts proposals, so only warn about longer delays.
         if tries == ANNOUNCE_FAILURES_BEFORE_WARNING {
             tracing::warn!(error = %cause, "the leader's first entry was not applied yet");
         }
@@ -131,7 +130,8 @@ async fn propose_leader_start(server: &ServerCore) {
     }
 }
 
-/// Proposes a duty's command. A failure is logged; the duty retries in its next round.
+/// Proposes a command for a leader task. On failure, logs the error and returns `None`, and the task retries in its
+/// next round.
 async fn propose(server: &ServerCore, duty: &'static str, command: Command) -> Option<v1::Outcome> {
     match server.propose(command).await {
         Ok(outcome) => {

@@ -1,7 +1,7 @@
-//! Proposes the registrations and deregistrations of many nodes, as after the failure of a rack.
+//! Proposes the registrations and deregistrations of many nodes at once, for example after a rack failure.
 //!
-//! Owns: which of them are in flight together, and so share a sync of the log.
-//! Never: lets two commands about the same node overtake each other.
+//! Independent commands are proposed concurrently so that they share a log fsync. Commands for the same node are never
+//! reordered.
 
 use std::collections::HashSet;
 
@@ -10,10 +10,12 @@ use weft_proto::v1::stamped::Command;
 
 use crate::server_core::ServerCore;
 
-/// Maximum number of commands in flight. It leaves most of the permits that are reserved for health to the agents.
+/// Maximum number of commands in flight. Low enough that most permits reserved for health updates remain available to
+/// agents.
 const GROUP_COMMANDS_MAX: usize = 64;
 
-/// Proposes the commands, with the same result as one after the other. Returns whether all were applied.
+/// Proposes the commands concurrently, with the same result as proposing them sequentially. Returns `true` if all were
+/// applied.
 pub(super) async fn propose_all(server: &ServerCore, commands: Vec<Command>) -> bool {
     let mut are_applied = true;
     for group in independent_groups(commands) {
@@ -25,8 +27,8 @@ pub(super) async fn propose_all(server: &ServerCore, commands: Vec<Command>) -> 
     are_applied
 }
 
-/// Cuts the list into groups within which the order does not matter: no two commands share a node's name or id. The id
-/// counts because a registration renames the node that has it.
+/// Splits the commands into groups in which order does not matter, because no two commands share a node name or id. Ids
+/// are compared too, because a registration renames the node with the same id.
 fn independent_groups(commands: Vec<Command>) -> Vec<Vec<Command>> {
     let mut groups: Vec<Vec<Command>> = Vec::new();
     let mut in_group = HashSet::new();
@@ -47,7 +49,7 @@ fn independent_groups(commands: Vec<Command>) -> Vec<Vec<Command>> {
     groups
 }
 
-/// Name and id of the command's node, in lower case as the catalog compares them.
+/// Returns the name and id of the command's node, lowercased to match how the catalog compares them.
 fn node_keys(command: &Command) -> Vec<String> {
     let keys = match command {
         Command::Register(register) => register.node.as_ref().map(|node| [&node.name, &node.id]),
@@ -90,21 +92,21 @@ mod tests {
     }
 
     #[test]
-    fn different_nodes_are_proposed_together_up_to_the_limit() {
+    fn commands_for_different_nodes_are_grouped_up_to_limit() {
         check(&[], &[]);
         let nodes: Vec<_> = (0..130).map(|n| register(&format!("n{n}"), "")).collect();
         check(&nodes, &[64, 64, 2]);
     }
 
     #[test]
-    fn a_replaced_machine_is_removed_before_its_successor_is_registered() {
+    fn replaced_node_is_deregistered_before_successor_is_registered() {
         let other = register("db", "1");
         let old = deregister("Web", "2");
         check(&[other.clone(), old, register("web", "3"), other], &[2, 2]);
     }
 
     #[test]
-    fn both_names_of_a_renamed_node_keep_their_order() {
+    fn commands_with_same_node_id_are_not_grouped() {
         check(&[register("old", "A1"), register("new", "a1")], &[1, 1]);
         check(&[deregister("old", "a1"), register("new", "a1")], &[1, 1]);
     }

@@ -1,9 +1,9 @@
-//! Real time: a new leader advances cluster time by periods that no server counted, such as an outage of the whole
-//! cluster.
+//! Advances cluster time to real time after periods that no server counted, such as an outage of the whole cluster.
 //!
-//! Owns: the wall-clock time of a quorum, and the one entry that advances cluster time to it.
-//! Never: relies on a single wall clock if there are others, or moves cluster time back.
-//! Source: docs/adr/0028-cluster-time-never-runs-fast.md.
+//! A new leader determines the wall-clock time of a quorum and proposes one entry that advances cluster time to it. It
+//! never relies on a single wall clock if there are other voters, and never moves cluster time backwards.
+//!
+//! See docs/adr/0028-cluster-time-never-runs-fast.md.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -20,18 +20,19 @@ use crate::member_calls::greet_members;
 use crate::server_core::ServerCore;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// Smaller differences are ignored: servers report whole seconds, and clocks differ.
+/// Minimum lag of cluster time that is corrected. Smaller lags are noise, because servers report whole seconds and
+/// clocks differ slightly.
 const BEHIND_MIN_MILLIS: u64 = 2_000;
 
-/// Runs until cluster time has caught up once per leadership. Afterwards this leader counts time itself, regardless of
-/// its wall clock.
+/// Retries until cluster time has caught up, once per leadership term. After that, the leader advances cluster time
+/// independently of its wall clock.
 pub(super) async fn run(server: &ServerCore) {
     while !caught_up(server).await {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Whether cluster time has reached the time of a quorum's clocks.
+/// Advances cluster time to the quorum's wall-clock time if it is behind. Returns `true` if it has caught up.
 async fn caught_up(server: &ServerCore) -> bool {
     let start = Command::LeaderStart(v1::LeaderStart::default());
     if server.state().cluster_version() < weft_catalog::required_cluster_version(&start) {
@@ -45,8 +46,8 @@ async fn caught_up(server: &ServerCore) -> bool {
     if behind < BEHIND_MIN_MILLIS {
         return true;
     }
-    // Stamped here and not by `ServerCore::propose`, because the time itself is the purpose of the entry. This server's
-    // cluster time follows when the entry is applied.
+    // Set the timestamp here instead of in `ServerCore::propose`, because the entry exists only to carry this time.
+    // This server's cluster time advances when the entry is applied.
     let stamped = v1::Stamped {
         at_millis: real.get(),
         term: server.raft.status().term,
@@ -67,7 +68,7 @@ async fn caught_up(server: &ServerCore) -> bool {
     }
 }
 
-/// The time that the clocks of a quorum of the voters have reached; `None` while too few of them answer.
+/// Returns the latest time that the clocks of a quorum of voters have reached, or `None` if too few voters respond.
 async fn quorum_time(server: &ServerCore) -> Option<UnixMillis> {
     let status = server.raft.status();
     let others: Vec<_> = status.other_members().filter(|it| it.voter).collect();
@@ -102,7 +103,7 @@ mod tests {
     use crate::server::Server;
 
     #[test]
-    fn one_wrong_clock_moves_nothing() {
+    fn quorum_time_ignores_single_wrong_clock() {
         let reached = |voters, own, others: &[u64]| {
             let others = others.iter().copied().map(UnixMillis).collect();
             reached_by_quorum(voters, UnixMillis(own), others).map(UnixMillis::get)
@@ -117,7 +118,7 @@ mod tests {
         assert_eq!(reached(5, 900, &[901, 10, 11, 12]), Some(12));
     }
 
-    /// The machine's monotonic clock, and a wall clock that is ahead by this many milliseconds.
+    /// System clock with the wall time shifted ahead by the given number of milliseconds.
     struct Ahead(SystemClock, u64);
 
     impl Clock for Ahead {
@@ -139,7 +140,7 @@ mod tests {
             };
             match Server::start(config, None, Bytes::new(), clock.clone()).await {
                 Ok(server) => return server,
-                // The threads of the previous cluster end by themselves.
+                // The previous server's threads release the log shortly, so retry.
                 Err(ServerError::Store(why)) if why.contains("in use") => {
                     tokio::time::sleep(Duration::from_millis(10)).await;
                 }
@@ -149,7 +150,8 @@ mod tests {
         panic!("the log of the server before is never released");
     }
 
-    /// Writes until `enough` accepts the cluster version and cluster time; returns the time.
+    /// Writes repeatedly until `enough` returns `true` for the cluster version and cluster time. Returns the cluster
+    /// time.
     async fn write_until(server: &Server, enough: impl Fn(u32, u64) -> bool) -> u64 {
         for _ in 0..3_000 {
             let put = v1::KvCommand {
@@ -168,7 +170,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn time_passes_while_all_servers_are_down() {
+    async fn cluster_time_catches_up_after_full_cluster_outage() {
         const HOUR: u64 = 3_600_000;
         let dir = tempfile::tempdir().unwrap();
         let server = started(dir.path(), 0).await;

@@ -1,8 +1,9 @@
-//! Writes gossip membership to the catalog: nodes, the `serfHealth` check and the `consul` service.
+//! Reconciles gossip membership into the catalog: nodes, the `serfHealth` check and the `consul` service.
 //!
-//! Owns: the comparison of the gossip pool with the catalog, as pure functions that return commands.
-//! Never: deregisters a node only because gossip does not know it yet, or one that has come back since.
-//! Source: Consul docs, "Consul Architecture", gossip and catalog.
+//! The comparison is implemented as pure functions that return commands. A node is never deregistered just because
+//! gossip has not discovered it yet, or if it has rejoined in the meantime.
+//!
+//! See the Consul docs, "Consul Architecture", gossip and catalog.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -23,16 +24,16 @@ use crate::server_core::ServerCore;
 
 /// Maximum time between two full comparisons, even without gossip events.
 const FULL_COMPARISON_INTERVAL: Duration = Duration::from_secs(60);
-/// Pause after a comparison, for each member. Events that arrive meanwhile share the next one, so that a large pool with
-/// many changes does not keep a CPU busy.
+/// Delay after a comparison, per member of the pool. Events that arrive during the delay are handled in one comparison,
+/// so a large pool with many changes does not saturate a CPU.
 const PAUSE_PER_MEMBER: Duration = Duration::from_micros(20);
-/// Maximum delay until a replaced machine is noticed. An agent that seems to have started earlier than that has a wrong
-/// clock.
+/// Maximum expected delay in detecting a replaced machine. If the new agent reports an earlier start time, its clock is
+/// assumed to be wrong.
 const REPLACEMENT_NOTICED_WITHIN: Duration = Duration::from_mins(10);
-/// Time after a change of leader after which nodes missing from the gossip pool become critical.
+/// Delay after a leader change before nodes missing from the gossip pool are marked critical.
 pub(crate) const UNSEEN_CRITICAL_AFTER: Duration = Duration::from_secs(30);
 
-/// Time after which a failed node that gossip does not know is removed: the default of `reconnect_timeout`.
+/// Time after which a failed node that is missing from gossip is removed. Matches the default of `reconnect_timeout`.
 const UNSEEN_REMOVED_AFTER: Duration = Duration::from_hours(72);
 
 const SERF_CHECK_ID: &str = "serfHealth";
@@ -49,7 +50,7 @@ pub(super) async fn run(server: &ServerCore) {
             None => tokio::time::sleep(Duration::from_millis(20)).await,
         }
     };
-    // Scripts wait for a healthy node, and then use their token.
+    // Create the initial tokens first, because scripts wait for a healthy node and then immediately use their token.
     super::wait_for_first_tokens(server).await;
     let mut grace = FailureGrace::new(server.config.failure_grace);
     let mut events = gossip.events();
@@ -69,7 +70,7 @@ pub(super) async fn run(server: &ServerCore) {
         let mut commands = deregister_removed(&removed, &members, &server.state());
         commands.extend(unseen.overdue(server.clock.monotonic(), &members, &server.state()));
         let are_deregistered = propose_all(server, commands).await;
-        // Reads the state again: it must not mark nodes critical that have just been removed.
+        // Read the state again, so that nodes that were just removed are not marked critical.
         let mut commands = reconcile_commands(
             &members,
             &server.state(),
@@ -103,8 +104,8 @@ pub(super) async fn run(server: &ServerCore) {
     }
 }
 
-/// Time until the next full comparison; one takes place right after `UNSEEN_CRITICAL_AFTER`, also if the last one began
-/// before that time and ended after it.
+/// Returns the time until the next full comparison. A comparison always runs right after `UNSEEN_CRITICAL_AFTER`, even
+/// if that deadline passed during the previous comparison.
 fn until_next(led_for: Duration, has_marked_unseen: bool) -> Duration {
     if has_marked_unseen {
         FULL_COMPARISON_INTERVAL
@@ -113,16 +114,16 @@ fn until_next(led_for: Duration, has_marked_unseen: bool) -> Duration {
     }
 }
 
-/// One moment on two clocks.
+/// The current time on both the wall clock and the cluster clock.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClockReading {
-    /// This server's wall clock; agents report their start time by their wall clocks.
+    /// This server's wall-clock time, for comparison with the start times that agents report.
     pub(crate) wall: UnixMillis,
-    /// Cluster time; sessions are stamped with it.
+    /// Cluster time, which is used for session timestamps.
     pub(crate) cluster: UnixMillis,
 }
 
-/// Commands that make the catalog agree with the gossip pool.
+/// Returns the commands that bring the catalog in sync with the gossip pool.
 pub(crate) fn reconcile_commands(
     members: &[Arc<GossipMember>],
     state: &CatalogState,
@@ -144,7 +145,7 @@ pub(crate) fn reconcile_commands(
             commands.extend(replace_node(member, state, datacenter, now));
         }
         let command = match member.status {
-            // The results of its checks in the catalog are from before its reboot.
+            // Do not mark a booting node as alive yet, because its check results in the catalog predate the reboot.
             GossipMemberStatus::Alive
                 if member.tags.contains_key(member_tags::BOOTING)
                     && serf_status(state, &member.name).is_some() =>
@@ -164,8 +165,8 @@ pub(crate) fn reconcile_commands(
     commands
 }
 
-/// Handles a replaced machine: gossip has the node name with another node id than the catalog. The old node's
-/// registrations are removed; sessions created since the new agent started belong to the new one.
+/// Handles a replaced machine, which has the same node name in gossip as in the catalog but a different node id.
+/// Removes the old node's registrations, and keeps the sessions created since the new agent started.
 fn replace_node(
     member: &GossipMember,
     state: &CatalogState,
@@ -189,7 +190,7 @@ fn replace_node(
     Some(register(successor, None, check, false))
 }
 
-/// The catalog index up to which sessions on the member's node were created before its agent started.
+/// Returns the catalog index that separates the node's sessions created before its agent started from newer sessions.
 fn last_old_session_index(member: &GossipMember, state: &CatalogState, now: ClockReading) -> u64 {
     // The incarnation number is the agent's start time.
     let up = now.wall.get().saturating_sub(member.incarnation);
@@ -200,7 +201,7 @@ fn last_old_session_index(member: &GossipMember, state: &CatalogState, now: Cloc
     let started = now.cluster.get().saturating_sub(up);
     let trace = ReadTrace::off();
     let sessions = state.read(&trace).sessions_of_node(&member.name).rows;
-    // Only a session that was never renewed has its creation time.
+    // `renewed_at_millis` is the creation time only if the session was never renewed.
     let first_new = sessions
         .iter()
         .filter(|session| session.renewal_epoch == 1 && session.renewed_at_millis > started)
@@ -259,13 +260,13 @@ fn register_alive(
         return None;
     }
     let wanted = v1::Node {
-        // Tagged addresses and metadata come from the agent: keep its values for this address.
+        // The agent sets the tagged addresses and metadata, so preserve the existing values.
         tagged_addresses: known.map_or_else(CompactMap::new, |n| n.tagged_addresses.clone()),
         meta: known.map_or_else(CompactMap::new, |n| n.meta.clone()),
         ..node_of(member, datacenter)
     };
-    // The agent may register the node between this read and the write. Keep its registration then, unless the node must
-    // change.
+    // The agent may register the node between this read and the write. Do not overwrite that registration unless the
+    // node must change.
     let keep_node = known.is_none() || node_agrees;
     Some(register(
         wanted,
@@ -292,12 +293,12 @@ fn mark_failed(name: &str, state: &CatalogState) -> Option<Command> {
 fn deregister_left(member: &GossipMember, state: &CatalogState) -> Option<Command> {
     let trace = ReadTrace::off();
     let node = state.read(&trace).node(&member.name).rows?;
-    // Another machine may have taken the node name since: its node id differs, and nothing is removed.
+    // Compare node ids, because another machine may have taken over the node name since.
     (node.id == member.id).then(|| remove(node))
 }
 
-/// Removes the nodes of members that were pruned, or that were unreachable for so long that gossip has dropped them.
-/// `members`: the current ones. A node without a gossip check was registered through the API since.
+/// Deregisters the nodes of members that gossip has pruned or dropped after a long outage. `members` are the current
+/// members. Nodes without a gossip check are kept, because they were re-registered through the API.
 pub(crate) fn deregister_removed(
     removed: &[Arc<GossipMember>],
     members: &[Arc<GossipMember>],
@@ -316,16 +317,17 @@ pub(crate) fn deregister_removed(
     nodes.map(|node| remove(node)).collect()
 }
 
-/// Failed nodes that gossip does not know. It may have dropped their members before this server started.
+/// Tracks failed nodes that are missing from gossip, for example because gossip dropped them before this server
+/// started.
 #[derive(Default)]
 struct UnseenNodes {
-    /// Monotonic time since which each is unknown, by name.
+    /// Monotonic time at which each node was first found missing, keyed by node name.
     since: BTreeMap<String, Duration>,
     next_search: Duration,
 }
 
 impl UnseenNodes {
-    /// Removes those that have been unknown for [`UNSEEN_REMOVED_AFTER`].
+    /// Returns commands that deregister the nodes that have been missing for [`UNSEEN_REMOVED_AFTER`].
     fn overdue(
         &mut self,
         now: Duration,
@@ -359,7 +361,7 @@ impl UnseenNodes {
     }
 }
 
-/// Marks nodes critical that have a gossip check but are unknown to gossip.
+/// Marks nodes as critical if they have a gossip check but are missing from gossip.
 fn mark_unseen_nodes_critical(members: &[Arc<GossipMember>], state: &CatalogState) -> Vec<Command> {
     let trace = ReadTrace::off();
     let nodes = state.read(&trace).nodes().rows;
@@ -367,7 +369,8 @@ fn mark_unseen_nodes_critical(members: &[Arc<GossipMember>], state: &CatalogStat
         .iter()
         .map(|m| m.name.to_ascii_lowercase())
         .collect();
-    // The node of a live member with another name is being renamed. A registration under the old name would undo that.
+    // Skip a node if a live member has its id under another name. The node is being renamed, and registering the old
+    // name would undo that.
     let alive = members
         .iter()
         .filter(|m| m.status == GossipMemberStatus::Alive);
@@ -403,7 +406,7 @@ fn server_service(member: &GossipMember) -> Option<v1::Service> {
     if member.tags.get(tags::ROLE).map(String::as_str) != Some(tags::SERVER_ROLE) {
         return None;
     }
-    // Mesh gateways lead peered clusters to this port.
+    // Mesh gateways route connections from peered clusters to this port.
     let peering = member.tags.get_key_value(tags::PEERING_PORT);
     let peering = peering.map(|(name, port)| (name.clone(), port.clone()));
     Some(v1::Service {
@@ -477,7 +480,7 @@ mod tests {
         })
     }
 
-    /// Applies reconciliation's commands until there are none; returns their number.
+    /// Reconciles repeatedly until no commands remain. Returns the number of commands applied.
     fn settle(catalog: &mut Catalog, members: &[Arc<GossipMember>], unseen: bool) -> usize {
         let mut total = 0;
         for _ in 0..3 {
@@ -498,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_becomes_a_node_fails_returns_and_leaves() {
+    fn catalog_tracks_member_join_failure_recovery_and_leave() {
         let mut catalog = Catalog::new();
         let alive = [member("s1", "127.0.0.1", GossipMemberStatus::Alive)];
         assert_eq!(settle(&mut catalog, &alive, false), 1);
@@ -543,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn a_concurrent_registration_of_the_agent_is_kept() {
+    fn reconcile_preserves_concurrent_agent_registration() {
         let mut catalog = Catalog::new();
         let members = [member("s1", "127.0.0.1", GossipMemberStatus::Alive)];
         let late = reconcile_commands(&members, catalog.state(), "dc1", NOW, false);
@@ -571,7 +574,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_the_pool_never_showed_turns_critical_and_is_removed_days_later() {
+    fn node_missing_from_gossip_is_marked_critical_then_removed() {
         let mut catalog = Catalog::new();
         settle(
             &mut catalog,
@@ -595,7 +598,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renamed_member_keeps_its_new_name() {
+    fn node_is_renamed_when_gossip_member_is_renamed() {
         let mut catalog = Catalog::new();
         let old = [member("old", "127.0.0.1", GossipMemberStatus::Alive)];
         settle(&mut catalog, &old, true);
@@ -609,14 +612,14 @@ mod tests {
     }
 
     #[test]
-    fn a_long_comparison_does_not_delay_the_search_for_unseen_nodes() {
+    fn slow_comparison_does_not_delay_check_for_missing_nodes() {
         let late = UNSEEN_CRITICAL_AFTER + Duration::from_secs(5);
         assert!(until_next(late, false) < Duration::from_secs(1));
         assert_eq!(until_next(late, true), FULL_COMPARISON_INTERVAL);
     }
 
     #[test]
-    fn the_node_of_a_pruned_member_is_removed() {
+    fn node_of_pruned_member_is_deregistered() {
         let mut catalog = Catalog::new();
         let alive = ["s1", "s2"].map(|name| member(name, "127.0.0.1", GossipMemberStatus::Alive));
         settle(&mut catalog, &alive, false);
@@ -645,7 +648,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_taken_over_by_another_machine_is_not_removed_by_the_old_one_leaving() {
+    fn leave_does_not_remove_node_with_same_name_and_different_id() {
         let mut catalog = Catalog::new();
         settle(
             &mut catalog,
@@ -658,7 +661,7 @@ mod tests {
     }
 
     #[test]
-    fn a_machine_that_lost_its_data_takes_its_name_back_at_once() {
+    fn member_with_new_id_immediately_replaces_node_with_same_name() {
         let mut catalog = Catalog::new();
         let old = member("s1", "127.0.0.1", GossipMemberStatus::Alive);
         settle(&mut catalog, std::slice::from_ref(&old), false);
@@ -672,7 +675,7 @@ mod tests {
         );
     }
     #[test]
-    fn sessions_made_since_the_successor_started_are_its_own() {
+    fn node_replacement_keeps_sessions_created_by_new_agent() {
         let mut catalog = Catalog::new();
         let version = v1::ClusterVersion {
             version: NODE_REPLACEMENT_MIN_VERSION,

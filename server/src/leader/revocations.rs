@@ -1,4 +1,4 @@
-//! Keeps the credentials of revoked machines out of effect, whatever became of the request that revoked them.
+//! Leader task that invalidates the credentials of revoked machines, even if the revocation request was interrupted.
 
 use std::time::Duration;
 
@@ -38,8 +38,8 @@ pub(super) async fn run(server: &ServerCore, ca: &CertificateAuthority) {
     }
 }
 
-/// Resolves when a snapshot was restored or the revocations have changed since `state`. The catalog may then differ from the
-/// gossip pool, although gossip reports no event.
+/// Resolves when a snapshot has been restored or the revocations have changed since `state`. Either can put the catalog
+/// out of sync with the gossip pool without a gossip event.
 pub(super) fn until_restored_or_readmitted<'a>(
     server: &'a ServerCore,
     state: &CatalogState,
@@ -59,7 +59,8 @@ pub(super) fn until_restored_or_readmitted<'a>(
     }
 }
 
-/// Deletes the tokens of revoked machines that a restore below cluster version 7 has brought back. Returns whether none is left.
+/// Deletes tokens of revoked machines that were reintroduced by a restore before cluster version 7. Returns `true` if
+/// all were deleted.
 async fn delete_revived_tokens(server: &ServerCore) -> bool {
     let revived: Vec<_> = {
         let state = server.state();

@@ -1,11 +1,11 @@
-//! Session timers: proposes the expiry of sessions that were not renewed.
+//! Leader task that expires sessions that were not renewed.
 //!
-//! A session is due after twice its TTL, as in Consul. The deadlines are part of the replicated state, in cluster time
-//! ([`weft_catalog::SessionDeadline`]). Each new leader first restarts all of them, because clients could not renew
-//! their sessions during the election.
+//! As in Consul, a session expires after twice its TTL. The deadlines are part of the replicated state and use cluster
+//! time ([`weft_catalog::SessionDeadline`]).
 //!
-//! Owns: checking deadlines in cluster time, and restarting all timers after this leader was paused or without a quorum.
-//! Never: ends a session by itself; apply checks the renewal epoch again.
+//! All timers restart after an election, a pause of the leader or a loss of quorum, because clients could not renew
+//! their sessions during that time. This task only proposes expiries: the state machine checks the renewal epoch again
+//! when it applies them.
 
 use std::time::Duration;
 
@@ -18,23 +18,24 @@ use crate::server_core::ServerCore;
 use crate::time::quorum_history::QuorumHistory;
 
 const TICK: Duration = Duration::from_millis(250);
-/// A longer gap between ticks means that this process was paused and could not receive renewals.
+/// A gap between ticks longer than this means that the process was paused and could not receive renewals.
 const PAUSE_DETECTED_AFTER: Duration = Duration::from_secs(2);
 /// Maximum time that one tick may spend on expiries.
 const EXPIRY_TIME_MAX: Duration = Duration::from_secs(1);
-/// Maximum number of expiries per tick; the rest follows in the next one.
+/// Maximum number of expiries per tick. The remaining sessions expire in the next tick.
 const EXPIRIES_PER_TICK_MAX: usize = 256;
 
-/// What the leader does about sessions in one tick.
+/// The action that the leader takes on sessions in one tick.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum SessionStep {
-    /// Without a quorum, no holder can renew.
+    /// Do nothing, because clients cannot renew their sessions without a quorum.
     Wait,
     RestartTimers,
     ExpireDue,
 }
 
-/// `started_in`: the [`QuorumHistory::period`] in which the timers last started over.
+/// Chooses the action for this tick. `started_in` is the [`QuorumHistory::period`] in which the timers were last
+/// restarted.
 pub(crate) fn next_step(started_in: Option<u64>, quorum: QuorumHistory) -> SessionStep {
     match quorum.period() {
         None => SessionStep::Wait,
@@ -46,7 +47,7 @@ pub(crate) fn next_step(started_in: Option<u64>, quorum: QuorumHistory) -> Sessi
 pub(super) async fn run(server: &ServerCore) {
     let mut started_in = server.quorum_history().period();
     loop {
-        // Measures the sleep only: a burst of expiries takes time without being a pause.
+        // Measure only the sleep, so that time spent on a burst of expiries is not mistaken for a pause.
         let before = server.clock.monotonic();
         tokio::time::sleep(server.clock.until_tick(TICK)).await;
         let gap = server.clock.monotonic().saturating_sub(before);
@@ -66,7 +67,7 @@ pub(super) async fn run(server: &ServerCore) {
     }
 }
 
-/// The commands that end the sessions which are due at the cluster time `now`.
+/// Returns the commands that expire the sessions that are due at cluster time `now`.
 pub(crate) fn due_sessions(
     state: &CatalogState,
     now: UnixMillis,
@@ -91,7 +92,7 @@ async fn expire_due(server: &ServerCore) {
     let due = due_sessions(&server.state(), cluster_now, server.raft.status().term);
     let began = server.clock.monotonic();
     for expire in due {
-        // A session that was due before a stall may have been renewed during it: check again in the next tick.
+        // After a stall, the remaining sessions may have been renewed, so check them again in the next tick.
         if server.clock.monotonic().saturating_sub(began) > EXPIRY_TIME_MAX {
             return;
         }

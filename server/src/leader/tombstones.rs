@@ -1,7 +1,6 @@
-//! Tombstone collection: removes deletion records that no blocking query can still depend on.
+//! Leader task that garbage-collects tombstones that no blocking query can still depend on.
 //!
-//! Owns: remembering which index was current at which time, at the granularity below.
-//! Never: removes tombstones directly; that is a log entry like any other.
+//! It periodically records the current index, and proposes a log entry that removes the tombstones older than the TTL.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -11,7 +10,7 @@ use weft_proto::v1::stamped::Command;
 
 use crate::server_core::ServerCore;
 
-/// Granularity of the marks; Consul uses 30 s, too.
+/// Interval at which the current index is recorded. Consul also uses 30 s.
 const MARK_INTERVAL: Duration = Duration::from_secs(30);
 
 pub(super) async fn run(server: &ServerCore) {
@@ -35,7 +34,7 @@ pub(super) async fn run(server: &ServerCore) {
     }
 }
 
-/// Removes the marks that are older than `ttl` and returns the newest of them.
+/// Removes the marks that are older than `ttl` and returns the index of the newest removed mark.
 fn take_expired_marks(
     marks: &mut VecDeque<(Duration, u64)>,
     now: Duration,
@@ -57,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_marks_older_than_the_ttl_are_ripe() {
+    fn only_marks_older_than_ttl_expire() {
         let s = Duration::from_secs;
         let mut marks = VecDeque::from([(s(0), 10), (s(30), 20), (s(60), 30)]);
         assert_eq!(take_expired_marks(&mut marks, s(29), s(30)), None);

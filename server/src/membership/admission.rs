@@ -1,8 +1,7 @@
-//! Rules for admitting a server to the cluster.
+//! Rules for admitting a server to the cluster, as a pure function of the join request and the leader's view of the
+//! cluster.
 //!
-//! Owns: the rules, as a pure function of the join request and the leader's view of the cluster.
-//! Never: gives a node name away while the server that has it is alive, or admits a server whose log may belong to
-//! another cluster.
+//! A server is rejected if a live server already has its node name, or if its log may belong to another cluster.
 
 use std::time::Duration;
 
@@ -11,18 +10,18 @@ use weft_raft::{RaftId, RaftMember};
 
 use super::pool::PoolServer;
 
-/// Silence after which a server with the same node name may be replaced, times `raft_multiplier`: five of the longest
-/// elections, forty heartbeats.
+/// Time without contact after which a new server may replace a member with the same node name. Multiplied by
+/// `raft_multiplier`. Equals five maximum election timeouts, or forty heartbeats.
 pub(crate) const SILENT_AFTER: Duration = Duration::from_secs(2);
 
 /// The leader's decision on a join request.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum AdmissionDecision {
-    /// Already a member, at its known address.
+    /// The server is already a member and its address is unchanged.
     SameAddress,
-    /// A member that has a new address.
+    /// The server is already a member but has a new address.
     NewAddress,
-    /// A new server. It replaces these members, which had its node name and are dead.
+    /// The server is new. Contains the dead members with the same node name that it replaces.
     NewServer(Vec<RaftId>),
 }
 
@@ -35,15 +34,14 @@ pub(crate) struct ClusterSnapshot<'a> {
     pub(crate) recoveries: u64,
     pub(crate) members: &'a [RaftMember],
     pub(crate) pool: &'a [PoolServer],
-    /// How long this server has led. Members without any contact count as silent for that long.
+    /// Time since this server became leader. Used as the time without contact for members that have never responded.
     pub(crate) leading_for: Duration,
-    /// [`SILENT_AFTER`], scaled.
+    /// [`SILENT_AFTER`] multiplied by `raft_multiplier`.
     pub(crate) silent_after: Duration,
 }
 
-/// Decides on a request to join under Raft id `id`.
-///
-/// Errors: why the server is refused, for its operator.
+/// Decides whether to admit a server with Raft id `id`. The error message explains the rejection to the server's
+/// operator.
 pub(crate) fn decide_admission(
     request: &v1::JoinRequest,
     id: RaftId,
@@ -96,7 +94,7 @@ pub(crate) fn decide_admission(
     ))
 }
 
-/// The cluster version that a server supports; servers that do not report one support version 1.
+/// Returns the highest cluster version that a server supports. Defaults to 1 if the server does not report a version.
 pub(crate) fn supported_version(announced: u32) -> u32 {
     announced.max(1)
 }
@@ -119,11 +117,11 @@ fn known_member(
     }
 }
 
-/// Checks that `holder`, a member with the node name of the new server, may be replaced by it.
+/// Checks whether a new server may replace `holder`, an existing member with the same node name.
 ///
-/// A server that lost its data comes back with a new Raft id and an empty log. Its old id has no data any more, and as
-/// a voter it would only count against the quorum. Only silence, on Raft and in gossip, distinguishes this case from a
-/// second server with the same node name.
+/// A server that lost its data rejoins with a new Raft id and an empty log. Its old id would remain a voter that never
+/// responds, which weakens the quorum. The only way to distinguish this case from a duplicate node name is that the old
+/// id is unresponsive in both Raft and gossip.
 fn check_replaceable(
     request: &v1::JoinRequest,
     holder: &RaftMember,
@@ -183,7 +181,8 @@ mod tests {
         }
     }
 
-    /// Server 1 leads, 2 answers, 3 has been silent for long, and 4 has never had contact.
+    /// Returns four members: 1 is the leader, 2 is responsive, 3 has been unresponsive for a long time, and 4 has never
+    /// responded.
     fn members() -> Vec<RaftMember> {
         let now = Duration::from_millis(10);
         vec![
@@ -207,7 +206,7 @@ mod tests {
         alive.iter().map(server).collect()
     }
 
-    /// A join request of node `name` with Raft id `n`, at an address of its own.
+    /// Builds a join request for node `name` with Raft id `n` and a unique address.
     fn asks(n: u128, name: &str) -> (RaftId, v1::JoinRequest) {
         let request = v1::JoinRequest {
             node_name: name.into(),
@@ -242,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_silent_holder_gives_up_its_name() {
+    fn node_name_can_be_taken_over_only_from_unresponsive_member() {
         for (name, alive, leading_for, expected) in [
             (
                 "s9",
@@ -283,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_is_taken_in_only_when_it_is_ours() {
+    fn server_with_log_is_admitted_only_if_log_is_from_this_cluster() {
         let with_log = |n, name, cluster: &str| {
             let (id, mut request) = asks(n, name);
             request.last_log_index = 7;
@@ -320,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_cannot_follow_the_cluster_is_refused() {
+    fn server_with_too_old_cluster_version_is_rejected() {
         let (id, mut request) = asks(9, "s9");
         for (announced, let_in) in [(0, false), (1, false), (2, true), (3, true)] {
             request.cluster_version_max = announced;
@@ -330,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_may_move_but_not_change_its_key() {
+    fn member_may_change_address_but_not_key() {
         let (id, mut request) = asks(2, "s2");
         request.address = "127.0.0.77:8300".into();
         assert_eq!(

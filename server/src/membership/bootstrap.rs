@@ -1,8 +1,7 @@
-//! `-bootstrap-expect`: the first servers that find each other form the cluster.
+//! Cluster formation with `-bootstrap-expect`, where the first servers that discover each other form the cluster.
 //!
-//! Owns: choosing the first membership and its coordinator, and forming it once all its servers have reserved
-//! themselves.
-//! Never: changes an existing membership; only the leader does.
+//! Selects the initial members and a coordinator. The coordinator forms the cluster once every member has granted it a
+//! reservation. After that, only the leader changes the membership.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,10 +14,11 @@ use super::Membership;
 use super::hello::HELLO_TIMEOUT;
 use super::pool::PoolServer;
 
-/// Deadline for the coordinator to form the cluster, well before the first reservation ends.
+/// Time limit for the coordinator to form the cluster. Well below the reservation TTL.
 const FORM_WITHIN: Duration = Duration::from_secs(3);
 
-/// The first membership that this server should form now; `None` if servers are missing or another one coordinates.
+/// Returns the initial members if this server should form the cluster now. Returns `None` if servers are missing or
+/// another server is the coordinator.
 pub(super) fn first_membership(
     pool: &[PoolServer],
     me: RaftId,
@@ -32,14 +32,14 @@ pub(super) fn first_membership(
     if ready.len() < expect {
         return None;
     }
-    // All servers sort the pool the same way. The one with the lowest id acts, so normally only one does.
+    // All servers sort the pool the same way and the lowest id is the coordinator, so normally only one server acts.
     ready.sort_by_key(|s| s.raft_id);
     ready.truncate(expect);
     (ready.first()?.raft_id == me).then_some(ready)
 }
 
 impl Membership {
-    /// Forms a cluster of `set`, which includes this server. `hellos` has the replies of the others.
+    /// Forms a cluster from `set`, which includes this server. `hellos` contains the other servers' replies.
     pub(super) async fn form(
         &self,
         set: &[PoolServer],
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_id_acts_once_enough_servers_are_seen() {
+    fn lowest_id_coordinates_once_enough_servers_are_present() {
         let pool = [
             server(3, Some(3), true),
             server(1, Some(3), true),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn dead_servers_and_other_expectations_do_not_count() {
+    fn dead_servers_and_mismatched_expect_values_are_ignored() {
         let pool = [
             server(1, Some(3), true),
             server(2, Some(3), false),

@@ -1,8 +1,9 @@
-//! `-bootstrap` (and `-bootstrap-expect=1`): one server forms a cluster, after making sure that there is none.
+//! Cluster formation with `-bootstrap` or `-bootstrap-expect=1`, where a single server forms a cluster after verifying
+//! that no cluster exists.
 //!
-//! Owns: the conditions for forming a cluster alone.
-//! Never: takes silence for absence. A server that lost its data looks like a first start, and a server named in
-//! `-join` may belong to its old cluster. A second cluster beside that one would take over its clients.
+//! An unresponsive server is not proof that there is no cluster. A server that lost its data looks like a first start,
+//! and a server listed in `-join` may belong to its old cluster. Forming a second cluster would take over the old
+//! cluster's clients.
 
 use std::collections::BTreeMap;
 
@@ -16,19 +17,19 @@ use super::hello::HELLO_TIMEOUT;
 use super::pool::{PoolServer, pool_servers};
 use crate::forward::ServerRpcClient;
 
-/// What the bootstrapping server does next.
+/// The next action of a bootstrapping server.
 #[derive(Debug, PartialEq, Eq)]
 enum BootstrapStep {
     /// Join the cluster of the server at this address.
     Join(String),
-    /// No cluster exists. These servers must first reserve themselves for this one.
+    /// No cluster exists. Contains the servers that must grant a reservation before this server forms the cluster.
     Form(Vec<String>),
-    /// It is not certain yet whether a cluster exists.
+    /// Wait, because it is not yet certain whether a cluster exists.
     Wait(String),
 }
 
 impl Membership {
-    /// Forms a cluster of this server alone, or joins the cluster that the servers in `-join` belong to.
+    /// Forms a single-server cluster, or joins the cluster that the servers in `-join` belong to.
     pub(super) async fn form_alone_or_join(&self) -> Result<(), String> {
         let server = &self.server;
         let Some(join) = server.config.join.load_full() else {
@@ -64,8 +65,8 @@ impl Membership {
         Ok(next_bootstrap_step(me, &pool, &hellos))
     }
 
-    /// Reserves this server and those of the pool, so that none takes part in another first membership meanwhile (ADR
-    /// 2).
+    /// Reserves this server and the other servers in the pool, so that they cannot form another cluster concurrently
+    /// (ADR 2).
     async fn reserve_all(&self, others: &[String]) -> Result<(), String> {
         let server = &self.server;
         let me = server.raft.status().id.to_string();
@@ -88,8 +89,8 @@ impl Membership {
     }
 }
 
-/// Why the state is unknown: addresses to join were configured, but none of them answered. This server's own address
-/// does not count.
+/// Returns an error message if join addresses are configured but none of them responded. This server's own address is
+/// ignored.
 fn unanswered_join(result: &JoinOutcome) -> Option<String> {
     let silent =
         |(_, cause): &&(String, GossipError)| !matches!(cause, GossipError::Ourselves { .. });
@@ -111,8 +112,8 @@ fn next_bootstrap_step(
     if let Some(member) = hellos.values().find(|hello| hello.initialized) {
         return BootstrapStep::Join(member.rpc_address.clone());
     }
-    // Gossip remembers this server as failed: it may come back with its cluster. An entry with this server's own name
-    // is what it was before it lost its disk.
+    // A server that gossip lists as failed may return with an existing cluster. Ignore an entry with this server's
+    // name, which is its own identity from before it lost its disk.
     let lost = |s: &&PoolServer| !s.alive && !s.left && s.raft_id != me && s.name != name;
     if let Some(lost) = pool.iter().find(lost) {
         return BootstrapStep::Wait(format!(
@@ -130,7 +131,7 @@ fn next_bootstrap_step(
                 server.name, server.address
             ));
         };
-        // Two servers with `-bootstrap`: the one with the lower id forms the cluster, as with `-bootstrap-expect`.
+        // If two servers use `-bootstrap`, the server with the lower id forms the cluster, as with `-bootstrap-expect`.
         if hello.bootstrap_expect == 1 && server.raft_id < me {
             return BootstrapStep::Wait(format!(
                 "{} forms the cluster; only one server should have -bootstrap",
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cluster_is_formed_only_when_all_peers_report_none() {
+    fn cluster_is_formed_only_when_all_peers_report_no_cluster() {
         let pool = [server(1), server(2), server(3)];
         let address = |n| format!("127.0.0.{n}:8300");
         let step = |hellos: Vec<_>| {
@@ -201,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_the_pool_remembers_may_have_the_cluster() {
+    fn bootstrap_waits_for_failed_server_in_gossip_pool() {
         let pool = |alive, left, n| {
             [PoolServer {
                 alive,
@@ -223,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn silence_is_no_answer_but_our_own_address_is_no_question() {
+    fn unanswered_join_blocks_bootstrap_except_for_own_address() {
         let refused = || GossipError::UnknownMember { name: "x".into() };
         let ourselves = || GossipError::Ourselves {
             peer: ([127, 0, 0, 1], 8301).into(),

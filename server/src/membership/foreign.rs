@@ -1,7 +1,8 @@
-//! Servers of another cluster, or of another history of this one, in the gossip pool.
+//! Detects servers in the gossip pool that belong to another cluster, or to a history of this cluster that diverged in
+//! a recovery.
 //!
-//! Owns: recognizing them by their `hello` replies, and what they mean for this server.
-//! Never: replaces this server's data; only an operator does.
+//! Detection is based on `hello` replies. This server's data is never replaced automatically: that requires an
+//! operator.
 
 use std::time::Duration;
 
@@ -12,12 +13,12 @@ use super::Membership;
 use super::join::REJOIN_AFTER;
 use super::pool::pool_servers;
 
-/// Quorum uptime after which a conflicting recovery only logs an error instead of stopping this server. A quorum that
-/// has been lost for this long no longer counts.
+/// Quorum uptime after which a conflicting recovery only logs an error instead of stopping this server. The uptime is
+/// reset once the quorum has been lost for this long.
 const ESTABLISHED_AFTER: Duration = Duration::from_secs(10);
 
 impl Membership {
-    /// Whether this server belongs to a working quorum, as its leader or in contact with its leader.
+    /// Returns `true` if this server is part of a working quorum, either as the leader or in contact with the leader.
     pub(super) fn has_quorum(&self) -> bool {
         is_in_quorum(&self.server.raft.status())
     }
@@ -47,7 +48,7 @@ impl Membership {
     }
 }
 
-/// Quorum uptime: since when this server has belonged to a working quorum. Short elections do not interrupt it.
+/// Tracks how long this server has been part of a working quorum. Short elections do not reset the uptime.
 #[derive(Default)]
 pub(super) struct QuorumUptime {
     since: Duration,
@@ -76,16 +77,16 @@ impl QuorumUptime {
     }
 }
 
-/// What a foreign server in the gossip pool means for this server.
+/// A server in the gossip pool that conflicts with this server's cluster.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ForeignServer {
-    /// The other server does not belong here: log an error.
+    /// The other server belongs to a different cluster or history. Contains the error message to log.
     OtherCluster(String),
-    /// The other server was recovered without this one.
+    /// The other server's cluster was recovered without this server.
     RecoveredWithoutUs(RecoveredServer),
 }
 
-/// A server whose cluster was recovered without this server.
+/// A server in a cluster that was recovered without this server.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct RecoveredServer {
     name: String,
@@ -93,7 +94,7 @@ pub(super) struct RecoveredServer {
 }
 
 impl RecoveredServer {
-    /// Error text for a server outside a working quorum: the recovered cluster replaces its own.
+    /// Returns the error message for when this server has no working quorum, so the recovered cluster supersedes it.
     pub(super) fn stop_message(&self) -> String {
         let Self { name, address } = self;
         format!(
@@ -102,8 +103,8 @@ impl RecoveredServer {
         )
     }
 
-    /// Error text for a server in a working quorum. No data is lost: the recovery was a mistake, or this quorum came
-    /// back after it.
+    /// Returns the error message for when this server has a working quorum. No data is lost: either the recovery was a
+    /// mistake, or the quorum returned afterwards.
     pub(super) fn warning_message(&self) -> String {
         let Self { name, address } = self;
         format!(
@@ -112,7 +113,7 @@ impl RecoveredServer {
     }
 }
 
-/// Whether `status` is that of a server in a working quorum, as its leader or in contact with its leader.
+/// Returns `true` if `status` shows a server in a working quorum, either as the leader or in contact with the leader.
 fn is_in_quorum(status: &RaftNodeStatus) -> bool {
     let last_contact = match status.role {
         RaftRole::Leader => status.quorum_ack,
@@ -161,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn of_two_histories_the_recovered_one_counts() {
+    fn foreign_server_is_detected_by_cluster_id_and_recovery_count() {
         let hello = |cluster: &str, recoveries, member| v1::HelloReply {
             node_name: "s2".into(),
             rpc_address: "127.0.0.2:8300".into(),
@@ -198,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_is_in_a_quorum_while_it_or_its_leader_is_answered() {
+    fn in_quorum_requires_recent_leader_contact_or_quorum_ack() {
         let status = |role, contact: u64, ack| RaftNodeStatus {
             role,
             leader: Some(Peer {
@@ -226,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_quorum_has_to_stand_for_a_while_and_an_election_does_not_end_it() {
+    fn quorum_is_established_after_delay_and_survives_elections() {
         let at = Duration::from_secs;
         let mut standing = QuorumUptime::default();
         assert!(!standing.is_established(at(0)));

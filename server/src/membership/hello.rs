@@ -1,7 +1,7 @@
-//! `hello` calls, with which servers identify each other before they share a membership.
+//! The `hello` RPC, with which servers identify each other before they are in the same Raft configuration.
 //!
-//! Owns: this server's reply, and calling all servers of the pool at once.
-//! Never: takes silence for an answer; callers decide what a missing reply means.
+//! Builds this server's reply and calls all servers in the pool concurrently. Callers decide how to treat a missing
+//! reply.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::config::BootstrapMode;
 pub(crate) const HELLO_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Membership {
-    /// This server's reply to the server with the Raft id `caller`.
+    /// Builds the reply to a `hello` call from the server with Raft id `caller`.
     pub(crate) fn hello(&self, caller: &str) -> v1::HelloReply {
         let server = &self.server;
         let status = server.raft.status();
@@ -49,7 +49,7 @@ impl Membership {
         }
     }
 
-    /// Calls `hello` on every live server except this one. Servers that do not answer are left out.
+    /// Calls `hello` on every other live server. Servers that do not respond are omitted.
     pub(crate) async fn hello_all(&self, pool: &[PoolServer]) -> BTreeMap<RaftId, v1::HelloReply> {
         let server = &self.server;
         let me = server.raft.status().id;

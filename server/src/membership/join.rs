@@ -1,7 +1,6 @@
-//! Joining an existing cluster: the request of a new server, and its admission by the leader.
+//! Joining an existing cluster. A new server sends a join request to the leader, which adds it as a learner.
 //!
-//! Owns: sending the request to the leader, and adding the new server as a learner.
-//! Never: decides whether a server may join ([`super::admission`]), or makes it a voter (autopilot does).
+//! [`super::admission`] decides whether a server may join, and autopilot later promotes it to a voter.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -14,14 +13,14 @@ use super::admission::{AdmissionDecision, ClusterSnapshot, SILENT_AFTER, decide_
 use super::pool::pool_servers;
 use crate::error::ServerError;
 
-/// Time without contact to a leader after which a server sends a new join request; elections end well before.
+/// Time without leader contact after which a server sends a new join request. Elections finish well within this time.
 pub(super) const REJOIN_AFTER: Duration = Duration::from_secs(3);
-/// Maximum wait until a membership change appears in this server's own status.
+/// Maximum time to wait for a membership change to appear in the local Raft status.
 const MEMBERSHIP_UPDATE_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Membership {
-    /// Whether this server has had no contact to a leader for long. It may have been removed, after it left or was
-    /// considered dead: leaders do not replicate to servers outside the membership.
+    /// Returns `true` if this server has had no leader contact for a long time. It may have been removed after leaving
+    /// or being considered dead, and leaders do not replicate to non-members.
     pub(super) fn is_cut_off(&self) -> bool {
         let server = &self.server;
         let status = server.raft.status();
@@ -31,7 +30,7 @@ impl Membership {
             && !server.leaving.load(Ordering::Relaxed)
     }
 
-    /// Sends a new join request. A leader that still has this server as a member changes nothing.
+    /// Sends a new join request. This is a no-op if the server is still a member.
     pub(super) async fn rejoin(&self) -> Result<(), String> {
         let server = &self.server;
         let Some(gossip) = server.gossip.load_full() else {
@@ -45,7 +44,7 @@ impl Membership {
         }
     }
 
-    /// Sends a join request to the server at `address`, and follows its reply to the leader.
+    /// Sends a join request to the server at `address`, following redirects to the leader.
     pub(super) async fn join_through(&self, address: &str) -> Result<(), String> {
         let server = &self.server;
         let me = server.own_peer();
@@ -85,10 +84,10 @@ impl Membership {
         Err("the leader keeps changing; trying again".into())
     }
 
-    /// On the leader: adds a server as a learner, or updates its address.
+    /// Adds a server as a learner, or updates its address. Runs on the leader.
     pub(crate) async fn admit(&self, request: v1::JoinRequest) -> Result<(), ServerError> {
         let server = &self.server;
-        // One at a time: if two new servers have the same name, the second request must find the first server.
+        // Admit one server at a time, so that two new servers with the same name cannot both be admitted.
         let _one = self.admitting.lock().await;
         if server.state().is_revoked(&request.node_name, None) {
             return Err(ServerError::Invalid(format!(
@@ -125,7 +124,7 @@ impl Membership {
         server.raft.add_learner(peer).await.map_err(change_failed)?;
         let mut status = server.raft.watch_status();
         let known = status.wait_for(|status| status.members.iter().any(|m| m.peer.id == id));
-        // The server was added, even if the status does not show it in time.
+        // Ignore a timeout: the server was added even if the status does not show it yet.
         let _ = tokio::time::timeout(MEMBERSHIP_UPDATE_TIMEOUT, known).await;
         Ok(())
     }

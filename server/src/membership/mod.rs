@@ -1,12 +1,12 @@
-//! Membership of the cluster: forming it, joining it, and admitting servers to it.
+//! Cluster membership: forming a cluster, joining it, and admitting new servers.
 //!
-//! A new server finds the others in the gossip pool and identifies them by `hello` calls. If one of them belongs to a
-//! cluster, the new server sends a join request to the leader (`join`). The leader refuses servers with data of another
-//! cluster (`admission`) and adds others as learners, which autopilot makes voters once they have caught up. If no
-//! server belongs to a cluster yet, they form one (`bootstrap`).
+//! A new server discovers other servers in the gossip pool and identifies them with `hello` calls. If any of them
+//! belongs to a cluster, the new server sends a join request to the leader (`join`). The leader rejects servers with
+//! data from another cluster (`admission`) and adds the rest as learners. If no server belongs to a cluster yet, the
+//! servers form a new cluster (`bootstrap`).
 //!
-//! Owns: the loop that runs until this server belongs to a cluster, and afterwards checks that it still does.
-//! Never: promotes or removes a server; the leader's autopilot does.
+//! A background loop runs until this server belongs to a cluster, and then keeps checking that it is still a member.
+//! The leader's autopilot promotes and removes servers.
 
 mod admission;
 mod bootstrap;
@@ -33,18 +33,18 @@ pub(crate) use hello::HELLO_TIMEOUT;
 pub(crate) use pool::{PoolServer, pool_servers, tags};
 use reservation::FormationReservation;
 
-/// Pause between two reads of the gossip pool while there is no cluster.
+/// Interval between reads of the gossip pool until this server belongs to a cluster.
 const FORMATION_INTERVAL: Duration = Duration::from_millis(200);
 
-/// This server's membership of its cluster.
+/// Manages this server's cluster membership.
 pub(crate) struct Membership {
     server: Arc<ServerCore>,
     reservation: FormationReservation,
-    /// Held while a server is admitted.
+    /// Serializes the admission of new servers.
     admitting: tokio::sync::Mutex<()>,
 }
 
-/// Updates the transport's address directory, and forms or joins a cluster while there is none.
+/// Updates the transport's address directory, and forms or joins a cluster if this server is not a member yet.
 pub(crate) async fn run(membership: Arc<Membership>) {
     let server = &membership.server;
     let mut stop = server.stop.subscribe();
@@ -65,8 +65,8 @@ pub(crate) async fn run(membership: Arc<Membership>) {
         standing.note(clock.monotonic(), membership.has_quorum());
         match membership.find_foreign_server().await {
             Some(ForeignServer::OtherCluster(why)) => log.error(why),
-            // A mistaken recovery by a minority must not stop the servers of the real cluster. After a correct
-            // recovery, servers that come back notice it before their quorum uptime reaches the limit.
+            // A mistaken recovery by a minority must not stop the servers of the real cluster. After a legitimate
+            // recovery, returning servers detect it before their quorum counts as established.
             Some(ForeignServer::RecoveredWithoutUs(by))
                 if standing.is_established(clock.monotonic()) =>
             {
@@ -143,7 +143,8 @@ impl Membership {
         self.server.transport.set_directory(directory);
     }
 
-    /// Joins the cluster of another server, or forms one if there is none. Errors: what is missing.
+    /// Joins another server's cluster, or forms a new cluster if none exists. The error describes what this server is
+    /// still waiting for.
     async fn form_or_join(&self) -> Result<(), String> {
         let server = &self.server;
         if server.config.bootstrap == BootstrapMode::Alone {

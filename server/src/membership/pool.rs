@@ -1,40 +1,37 @@
-//! The servers in the gossip pool.
-//!
-//! Owns: the gossip tags of a server, and reading them.
-//! Never: decides about membership.
+//! Defines the gossip tags of a server, and parses them to list the servers in the gossip pool.
 
 use std::sync::Arc;
 
 use weft_gossip::{GossipMember, GossipMemberStatus};
 use weft_raft::RaftId;
 
-/// Gossip tags of a server, with Consul's names where Consul has them.
+/// Gossip tags of a server. Uses Consul's tag names where they exist.
 pub(crate) mod tags {
     pub(crate) const ROLE: &str = "role";
     pub(crate) const SERVER_ROLE: &str = "consul";
     pub(crate) const DATACENTER: &str = "dc";
     pub(crate) const RPC_PORT: &str = "port";
-    /// `ports.grpc_tls`, unless it is the default.
+    /// Value of `ports.grpc_tls`. Omitted for the default port.
     pub(crate) const PEERING_PORT: &str = "grpc_tls_port";
     pub(crate) const EXPECT: &str = "expect";
     pub(crate) const RAFT_ID: &str = "raft_id";
     pub(crate) const READ_REPLICA: &str = "read_replica";
 }
 
-/// A server, as gossip describes it.
+/// A server in the gossip pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PoolServer {
     pub(crate) raft_id: RaftId,
     pub(crate) name: String,
     pub(crate) address: String,
     pub(crate) expect: Option<usize>,
-    /// Never gets a vote.
+    /// True if the server is a read replica, which is never promoted to a voter.
     pub(crate) read_replica: bool,
     pub(crate) alive: bool,
     pub(crate) left: bool,
 }
 
-/// The servers of `datacenter` among `members`.
+/// Returns the members that are servers in `datacenter`.
 pub(crate) fn pool_servers(members: &[Arc<GossipMember>], datacenter: &str) -> Vec<PoolServer> {
     members
         .iter()

@@ -1,7 +1,5 @@
-//! What gossip has to know of the replicated state: the id of the cluster, and which machines are revoked.
-//!
-//! Owns: passing both on when they change, and removing revoked machines from the list of members.
-//! Never: decides about either.
+//! Propagates the cluster id and the list of revoked machines from the replicated state to gossip, and prunes revoked
+//! machines from the member list.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +10,7 @@ use weft_gossip::Gossip;
 
 use crate::server_core::ServerCore;
 
-/// Pause between two checks while this server has no cluster, or has not published it.
+/// Interval between checks until the cluster id is known and has been passed to gossip.
 const FORMING_INTERVAL: Duration = Duration::from_millis(50);
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -54,7 +52,7 @@ pub(crate) async fn run(server: Arc<ServerCore>) {
 async fn remove_revoked(gossip: &Gossip, state: &CatalogState) -> BTreeSet<String> {
     for member in gossip.members().iter() {
         if !member.status.is_active() && state.is_revoked(&member.name, None) {
-            // Fails if another server was faster.
+            // Ignore errors, because another server may have pruned the member first.
             let _ = gossip.force_leave(&member.name, true).await;
         }
     }

@@ -1,7 +1,7 @@
-//! A server's reservation for one first membership, which prevents two overlapping ones.
+//! Reservations for cluster formation.
 //!
-//! Owns: the rule that a server takes part in one first membership at a time (ADR 2).
-//! Never: reserves a server that belongs to a cluster.
+//! A server takes part in only one formation at a time, which prevents two clusters with overlapping members (ADR 2). A
+//! server that already belongs to a cluster cannot be reserved.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use weft_proto::v1;
 
 use super::Membership;
 
-/// How long a server reserves itself for one coordinator's first membership.
+/// Time for which a server remains reserved for one coordinator.
 const RESERVATION_TTL: Duration = Duration::from_secs(6);
 
-/// This server's reservation for the first membership of one coordinator.
+/// The reservation that this server has granted to a coordinator that is forming a cluster.
 #[derive(Default)]
 pub(crate) struct FormationReservation(Mutex<Option<ReservedFormation>>);
 
@@ -24,7 +24,7 @@ struct ReservedFormation {
 }
 
 impl FormationReservation {
-    /// Reserves this server for `set`. Errors: why it is not free.
+    /// Reserves this server for the initial members `set`. Fails if the server is reserved for a different formation.
     fn reserve_for(&self, coordinator: &str, set: &[String], now: Duration) -> Result<(), String> {
         let mut promised = self.0.lock();
         if let Some(other) = promised
@@ -46,9 +46,8 @@ impl FormationReservation {
 }
 
 impl Membership {
-    /// Reserves this server for the first membership that another server, or this one, is forming.
-    ///
-    /// Errors: why it is not free.
+    /// Reserves this server for the cluster that the requesting coordinator is forming. The error explains why the
+    /// server is unavailable.
     pub(crate) fn reserve(&self, request: &v1::ReserveRequest) -> Result<(), String> {
         let server = &self.server;
         if server.raft.is_initialized() {
@@ -76,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_promises_itself_to_one_set_at_a_time() {
+    fn server_grants_only_one_reservation_at_a_time() {
         let reservation = FormationReservation::default();
         let ab = vec!["a".to_owned(), "b".to_owned()];
         let bc = vec!["b".to_owned(), "c".to_owned()];

@@ -1,4 +1,4 @@
-//! How much of its limits the server role uses. It is computed when the metrics are read.
+//! Usage of the server's capacity limits, computed when the metrics are scraped.
 
 use weft_catalog::config_entry::CONFIG_ENTRIES_MAX;
 use weft_catalog::machine::MACHINE_RECORDS_MAX;
@@ -9,7 +9,7 @@ use weft_catalog::{
 };
 use weft_cluster::{CapacityLimit, LimitUsage};
 
-/// The limits of the replicated state.
+/// Returns the usage of each capacity limit of the replicated state.
 pub(crate) fn of_state(state: &CatalogState) -> Vec<LimitUsage> {
     let counts = state.counts();
     let trace = ReadTrace::off();

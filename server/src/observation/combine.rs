@@ -1,7 +1,7 @@
-//! One reply of the replies of all servers.
+//! Merges the observation replies of all servers into one reply.
 //!
-//! Owns: which report of a node counts after it has changed its server, and adding up the traffic.
-//! Never: compares the clocks of two servers: the age of a report is measured by the server that has it.
+//! Sums up the traffic, and picks the newest report of a node that has switched servers. Clocks of different servers
+//! are never compared: each server measures the age of its own reports.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,16 +10,15 @@ use weft_proto::v1;
 
 use super::traffic::{CALLS_MAX, TrafficSum};
 
-/// What one server has replied.
+/// The reply of one server.
 pub(crate) struct ServerReply {
-    /// Name of the server.
     pub(crate) server: String,
-    /// The error is a text for the user.
+    /// The reply, or a user-facing error message.
     pub(crate) reply: Result<v1::ObserveReply, String>,
 }
 
 impl ServerReply {
-    /// The reports of the reply with their age.
+    /// Returns each report in the reply together with its age in milliseconds.
     fn reports(&self) -> impl Iterator<Item = (u64, &v1::NodeReport)> {
         let reply = self.reply.as_ref().ok().into_iter();
         reply.flat_map(|reply| {
@@ -33,7 +32,8 @@ fn age_millis(reply: &v1::ObserveReply, report: &v1::NodeReport) -> u64 {
     reply.now_millis.saturating_sub(report.server_time_millis)
 }
 
-/// Reports of nodes that another server has newer ones of, for each reply. Their traffic would be counted twice.
+/// Returns, for each reply, the reports that are superseded by a newer report on another server. Their traffic would
+/// otherwise be counted twice.
 pub(crate) fn outdated_reports(replies: &[ServerReply]) -> Vec<Vec<v1::OutdatedReport>> {
     let mut newest: HashMap<String, (u64, usize)> = HashMap::new();
     for (at, reply) in replies.iter().enumerate() {
@@ -57,7 +57,7 @@ pub(crate) fn outdated_reports(replies: &[ServerReply]) -> Vec<Vec<v1::OutdatedR
     outdated.collect()
 }
 
-/// Combines the replies. `now_millis`: this server's time, by which the reports are dated.
+/// Merges the replies. Report timestamps are converted to this server's clock, which currently reads `now_millis`.
 pub(crate) fn combine_replies(replies: Vec<ServerReply>, now_millis: u64) -> ClusterObservations {
     let mut nodes: BTreeMap<String, (u64, v1::NodeReport)> = BTreeMap::new();
     let mut traffic = TrafficSum::default();
@@ -94,7 +94,7 @@ pub(crate) fn combine_replies(replies: Vec<ServerReply>, now_millis: u64) -> Clu
 mod tests {
     use super::*;
 
-    /// A reply at `now` with a report for each node, and with its traffic.
+    /// Builds a reply at time `now` with one report per node and a single traffic series.
     fn reply(server: &str, now: u64, nodes: &[(&str, u64)], requests: u64) -> ServerReply {
         let reports = nodes.iter().map(|(node, time)| v1::NodeReport {
             node_name: (*node).to_owned(),
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_youngest_report_of_a_node_counts_whatever_the_clocks_show() {
+    fn newest_report_of_node_wins_despite_clock_skew() {
         let failed = ServerReply {
             server: "s3".to_owned(),
             reply: Err("no answer".to_owned()),

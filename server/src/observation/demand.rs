@@ -1,7 +1,6 @@
-//! What this server requests of the agents.
+//! Tracks which observations this server requests from agents (the demand), and publishes changes to it.
 //!
-//! Owns: the demand of the queries of the last 20 seconds, and its publication.
-//! Never: keeps a demand that no query renews.
+//! The demand is derived from the queries of the last 20 seconds, and expires unless a query renews it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,30 +14,30 @@ use weft_proto::v1;
 
 use super::{OBSERVATION_LIFETIME, ObservationRefusal};
 
-/// Maximum number of taps at a time. Each proxy compares every request with all of them.
+/// Maximum number of concurrent taps. Each proxy matches every request against every tap.
 const TAPS_MAX: usize = 16;
-/// Maximum number of probes at a time. A further one replaces the oldest, which has usually ended.
+/// Maximum number of concurrent probes. At the limit, a new probe replaces the oldest, which has usually finished.
 const PROBES_MAX: usize = 32;
 const PROBE_LIFETIME: Duration = Duration::from_secs(10);
 
-/// Tracks what recent queries need.
+/// Tracks the observations that recent queries have requested from agents.
 pub(crate) struct DemandTracker {
     clock: Arc<dyn Clock>,
     needs: Mutex<QueryNeeds>,
-    /// Changes only when agents have to do something else.
+    /// The current demand. Updated only when the agents must change what they report.
     published: watch::Sender<Option<Arc<v1::ObservationDemand>>>,
-    /// As `published`, and replaced every second, because it also gives the time.
+    /// Like `published`, but includes the server time and is therefore updated every second.
     timed: watch::Sender<Option<Arc<v1::ObservationDemand>>>,
 }
 
-/// What recent queries need, each until a time on the monotonic clock.
+/// The observations requested by recent queries, each with an expiry time on the monotonic clock.
 #[derive(Default)]
 struct QueryNeeds {
     reports_until: Duration,
     settle_index: u64,
     settle_until: Duration,
     taps: BTreeMap<String, (v1::RequestTap, Duration)>,
-    /// Oldest first.
+    /// Active probes, oldest first.
     probes: Vec<(v1::ProbeRequest, Duration)>,
 }
 
@@ -51,7 +50,7 @@ impl QueryNeeds {
         }
     }
 
-    /// The demand without a time; `None`: there was no query.
+    /// Returns the demand without the server time, or `None` if there was no recent query.
     fn demand(&self, now: Duration) -> Option<v1::ObservationDemand> {
         (self.reports_until > now).then(|| v1::ObservationDemand {
             server_time_millis: 0,
@@ -64,7 +63,7 @@ impl QueryNeeds {
 }
 
 impl DemandTracker {
-    /// Starts without a demand.
+    /// Creates a tracker with no active demand.
     pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
         Self {
             clock,
@@ -74,7 +73,7 @@ impl DemandTracker {
         }
     }
 
-    /// Requests what `query` needs for the next 20 seconds.
+    /// Requests the observations that `query` needs from the agents for the next 20 seconds.
     pub(super) fn renew(&self, query: &v1::ObserveRequest) -> Result<(), ObservationRefusal> {
         let now = self.clock.monotonic();
         let until = now + OBSERVATION_LIFETIME;
@@ -103,7 +102,7 @@ impl DemandTracker {
         Ok(())
     }
 
-    /// Ends what no query has renewed, and publishes the time. Returns whether there is still a demand.
+    /// Removes expired requests and publishes the current time. Returns `true` if the demand is still active.
     pub(super) fn refresh(&self) -> bool {
         let now = self.clock.monotonic();
         let mut needs = self.needs.lock();
@@ -115,7 +114,7 @@ impl DemandTracker {
         is_active
     }
 
-    /// Called with the needs locked, so that demands are published in order.
+    /// Publishes `demand` if it changed. Must be called with `needs` locked, so that updates are published in order.
     fn publish(&self, demand: Option<v1::ObservationDemand>) {
         let is_changed = self.published.send_if_modified(|published| {
             let is_changed = published.as_deref() != demand.as_ref();
@@ -129,7 +128,7 @@ impl DemandTracker {
         }
     }
 
-    /// The demand with the current time.
+    /// Returns the current demand, including the server time.
     pub(crate) fn current(&self) -> Option<v1::ObservationDemand> {
         let published = self.published.borrow().clone()?;
         Some(v1::ObservationDemand {
@@ -142,12 +141,12 @@ impl DemandTracker {
         self.published.borrow().is_some()
     }
 
-    /// Changes of the demand, without the time.
+    /// Subscribes to changes of the demand. The values do not include the server time.
     pub(crate) fn subscribe(&self) -> ObservationDemands {
         self.published.subscribe()
     }
 
-    /// Changes of the demand, and the time every second.
+    /// Subscribes to changes of the demand, with an updated server time every second.
     pub(crate) fn subscribe_with_time(&self) -> ObservationDemands {
         self.timed.subscribe()
     }
@@ -176,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_demand_lasts_for_twenty_seconds_after_the_last_query() {
+    fn demand_expires_twenty_seconds_after_last_query() {
         let clock = Arc::new(ManualClock::default());
         let tracker = DemandTracker::new(clock.clone());
         let mut demands = tracker.subscribe();
@@ -199,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_time_is_published_even_without_another_demand() {
+    fn server_time_is_published_even_when_demand_is_unchanged() {
         let clock = Arc::new(ManualClock::default());
         let tracker = DemandTracker::new(clock.clone());
         let mut timed = tracker.subscribe_with_time();
@@ -213,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn taps_end_by_themselves_and_are_limited() {
+    fn taps_expire_and_are_limited_in_number() {
         let clock = Arc::new(ManualClock::default());
         let tracker = DemandTracker::new(clock.clone());
         for n in 0..TAPS_MAX {

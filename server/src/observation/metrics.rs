@@ -1,4 +1,4 @@
-//! Metrics of observations.
+//! Metrics for agent observation reports and queries.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-/// Handles of the metrics. Clones share the same counters.
+/// Observation metrics. Clones share the same counters.
 #[derive(Clone)]
 pub(crate) struct ObservationMetrics {
     nodes: Gauge,
@@ -42,30 +42,30 @@ impl Default for ObservationMetrics {
 }
 
 impl ObservationMetrics {
-    /// Counts a report. `result`: `stored`, `refused`, `not_needed` or `omitted`.
+    /// Counts a report. `result` is `stored`, `refused`, `not_needed` or `omitted`.
     pub(crate) fn reported(&self, result: &'static str) {
         let label = ReportResultLabel { result };
         self.reports.get_or_create(&label).inc();
     }
 
-    /// Counts a query. `from`: `client` or `server`.
+    /// Counts a query. `from` is `client` or `server`.
     pub(crate) fn queried(&self, from: &'static str) {
         self.queries.get_or_create(&QueryOriginLabel { from }).inc();
     }
 
-    /// Records how long the replies of all servers took.
+    /// Records the time taken to collect the replies of all servers.
     pub(crate) fn combined(&self, took: Duration) {
         self.duration.observe(took.as_secs_f64());
     }
 
-    /// Updates how much is stored.
+    /// Updates the number and total size of the stored reports.
     pub(crate) fn stored(&self, nodes: usize, size_bytes: usize) {
         let number = |count: usize| i64::try_from(count).unwrap_or(i64::MAX);
         self.nodes.set(number(nodes));
         self.bytes.set(number(size_bytes));
     }
 
-    /// Adds the metrics to `registry`. Call it once.
+    /// Adds the metrics to `registry`. Must be called only once.
     pub(crate) fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_observation_nodes",

@@ -1,12 +1,12 @@
-//! Observations of the agents that are connected to this server, and of the agent in its own process (ADR 33).
+//! Collects observation reports from the agents connected to this server and from its local agent, and serves queries
+//! for them (ADR 33).
 //!
-//! Agents report only while there is a demand, which each query renews for 20 seconds. Nothing is replicated or stored
-//! on disk, and without a demand nothing is kept in memory.
+//! Agents report only on demand: each query enables reporting for 20 seconds. Reports are held in memory
+//! ([`ObservationStore`]) only during that time, and are never replicated or written to disk.
 //!
-//! Owns: the demand, the reports ([`ObservationStore`]), and the reply to a query of them.
-//! Never: acts on a report, because it proves nothing. An agent may report for its own node only, whose name comes from
-//! the greeting of its connection. On a server port without client certificates, any program that can connect may
-//! therefore show false observations of a node, and nothing else.
+//! Reports are untrusted, so the server only displays them. An agent can report only for the node named in its
+//! connection's greeting. If the server port does not require client certificates, any program that can connect can
+//! forge a node's observations, but this has no other effect.
 
 mod combine;
 mod demand;
@@ -26,10 +26,10 @@ pub(crate) use metrics::ObservationMetrics;
 pub(crate) use reply::build_reply;
 pub(crate) use store::ObservationStore;
 
-/// Time for which a query makes agents report, and for which a report is valid.
+/// Time for which agents keep reporting after a query, and for which a report remains valid.
 const OBSERVATION_LIFETIME: Duration = Duration::from_secs(20);
 
-/// Why a report or a query was refused. Nothing was stored.
+/// Error returned when a report or a query is rejected. Nothing is stored.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ObservationRefusal {
     #[error("this server already has reports of {0} nodes, which is its limit")]
@@ -43,7 +43,7 @@ pub(crate) enum ObservationRefusal {
 }
 
 impl ObservationRefusal {
-    /// Stable reason id.
+    /// Returns the stable reason id.
     pub(crate) const fn reason(&self) -> &'static str {
         match self {
             Self::NodeLimit(_) => "observation.too_many_nodes",

@@ -1,7 +1,6 @@
-//! What one node has reported.
+//! The accumulated observations of one node.
 //!
-//! Owns: merging its next report into it: traffic and tapped requests add up, all else is replaced.
-//! Never: knows other nodes or the limits that they share.
+//! When a new report is merged, traffic and tapped requests accumulate, and all other fields are replaced.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -14,45 +13,45 @@ use weft_proto::v1;
 use super::OBSERVATION_LIFETIME;
 use super::traffic::{STEP_SECONDS, STEPS_KEPT};
 
-/// Steps that stay when memory is short: one minute, and the current step.
+/// Minimum number of traffic steps retained under memory pressure: one minute plus the current step.
 const STEPS_KEPT_MIN: usize = 5;
-/// Maximum number of tapped requests of a node that wait to be read.
+/// Maximum number of buffered tapped requests per node.
 const TAPPED_MAX: usize = 1_000;
 
-/// The newest report of a node, and what earlier ones add to it.
+/// The newest report of a node, plus the traffic and tapped requests accumulated from earlier reports.
 #[derive(Default)]
 pub(super) struct StoredReport {
-    /// Without steps and tapped requests.
+    /// The newest report, with its steps and tapped requests removed.
     pub(super) report: Arc<v1::NodeReport>,
-    /// Encoded [`v1::TrafficStep`]s by number. Decoded, they would take several times the memory.
+    /// Encoded [`v1::TrafficStep`]s, keyed by step number. Decoded steps would use several times more memory.
     pub(super) steps: BTreeMap<u64, Bytes>,
-    /// Steps before this time were dropped, because memory was short.
+    /// Steps before this time were dropped due to memory pressure.
     steps_since_millis: u64,
     pub(super) tapped: VecDeque<TappedRequest>,
-    /// When the last report arrived, on the monotonic clock.
+    /// Arrival time of the last report, on the monotonic clock.
     pub(super) received: Duration,
-    /// Size of all of it in its encoded form.
+    /// Total encoded size of the report, steps and tapped requests.
     pub(super) size_bytes: usize,
 }
 
-/// A request that a tap has selected.
+/// A request captured by a tap.
 pub(super) struct TappedRequest {
-    /// Order in which this server received the requests of all nodes.
+    /// Arrival sequence number on this server, across all nodes.
     pub(super) sequence: u64,
     received: Duration,
     pub(super) request: Arc<v1::ObservedRequest>,
 }
 
-/// When a report has arrived.
+/// Arrival time and sequence number of a report.
 #[derive(Clone, Copy)]
 pub(super) struct ReportArrival {
     pub(super) monotonic: Duration,
     pub(super) wall_millis: u64,
-    /// Sequence number of its first tapped request.
+    /// Sequence number of the report's first tapped request.
     pub(super) sequence: u64,
 }
 
-/// The next report of a node, with its steps already encoded: other reports need not wait for that.
+/// An incoming report with its steps already encoded, so that encoding happens outside the store's lock.
 pub(super) struct EncodedReport {
     pub(super) report: v1::NodeReport,
     steps: Vec<(u64, Bytes)>,
@@ -70,11 +69,12 @@ impl EncodedReport {
 }
 
 impl StoredReport {
-    /// Merges the next report.
+    /// Merges a new report into the stored report.
     pub(super) fn merge(&mut self, next: EncodedReport, at: ReportArrival) {
         let EncodedReport { mut report, steps } = next;
         let current = at.wall_millis / 1_000 / STEP_SECONDS;
-        // The agent numbers its steps by the clock of another server, which may be slightly ahead.
+        // Accept one step in the future, because the agent may number its steps by another server's clock that is
+        // slightly ahead.
         let steps = steps
             .into_iter()
             .filter(|(number, _)| *number <= current + 1);
@@ -105,7 +105,7 @@ impl StoredReport {
         self.report.encoded_len() + steps.sum::<usize>() + tapped.sum::<usize>()
     }
 
-    /// Drops the oldest steps until at most `max_bytes` are left. Returns whether that was sufficient.
+    /// Drops the oldest steps to shrink the report to `max_bytes`. Returns `true` if the report now fits.
     pub(super) fn shorten(&mut self, max_bytes: usize) -> bool {
         while self.size_bytes > max_bytes && self.steps.len() > STEPS_KEPT_MIN {
             let Some((oldest, step)) = self.steps.pop_first() else {

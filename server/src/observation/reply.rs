@@ -1,7 +1,6 @@
-//! The reply of one server to a query of observations.
+//! Builds one server's reply to an observation query, with only the requested parts and a bounded size.
 //!
-//! Owns: which parts of the reports it has, and its maximum size.
-//! Never: waits or locks: it may take a while in a large cluster, and runs on a thread for such work.
+//! This can be slow in a large cluster, so it runs on a blocking thread and holds no locks.
 
 use std::cmp::Reverse;
 use std::collections::HashSet;
@@ -15,16 +14,18 @@ use super::store::{SelectedNode, SelectedReports};
 use super::subsets::SubsetDirectory;
 use super::traffic::{CALLS_MAX, TrafficSum};
 
-/// Maximum number of refused requests in a reply, and of tapped ones; the newest count.
+/// Maximum number of refused requests, and of tapped requests, in a reply. The newest requests are kept.
 const REQUESTS_MAX: usize = 1_000;
-/// Maximum number of pairs of services whose newest request is in a reply in addition. Each side counts as one.
+/// Maximum number of service pairs for which the newest request is kept even beyond `REQUESTS_MAX`. Inbound and
+/// outbound count as separate pairs.
 const PAIRS_MAX: usize = 1_000;
-/// Maximum size of the reports in a reply. Nodes beyond it are left out, as if they had not reported.
+/// Maximum total size of the reports in a reply. Reports that do not fit are omitted, as if their nodes had not
+/// reported.
 const REPORTS_BYTES_MAX: usize = 9 << 20;
 /// Maximum size of a reply; servers accept messages of 16 MiB.
 const REPLY_BYTES_MAX: usize = 15 << 20;
 
-/// Builds the reply to `query`. `state` has the subsets of the called instances.
+/// Builds the reply to `query`. `state` is used to look up the subset of each destination instance.
 pub(crate) fn build_reply(
     selected: SelectedReports,
     query: &v1::ObserveRequest,
@@ -39,7 +40,7 @@ pub(crate) fn build_reply(
     let mut reports = Vec::with_capacity(selected.nodes.len());
     for node in selected.nodes {
         let name = &node.report.node_name;
-        // This server has encoded the steps itself.
+        // Decoding cannot fail, because this server encoded the steps itself.
         let steps = node.steps.iter();
         let steps = steps.filter_map(|step| v1::TrafficStep::decode(step.clone()).ok());
         for step in steps {
@@ -70,7 +71,8 @@ pub(crate) fn build_reply(
     }
 }
 
-/// The report with the parts that `query` requests. The name is always there, because it shows that the node reports.
+/// Returns a copy of the report with only the parts that `query` requests. The node name is always included, to show
+/// that the node is reporting.
 fn requested_parts(node: &SelectedNode, query: &v1::ObserveRequest) -> v1::NodeReport {
     fn part<T: Clone>(is_requested: bool, list: &[T]) -> Vec<T> {
         if is_requested {
@@ -121,8 +123,8 @@ fn tapped_of(report: &mut v1::NodeReport) -> &mut Vec<v1::ObservedRequest> {
     &mut report.tapped
 }
 
-/// Keeps the newest requests of all nodes together. The newest one on each side of each pair of services stays as well, so
-/// that a service that fails on many nodes does not hide a rare failure.
+/// Retains only the newest requests across all nodes. Also retains the newest request per service pair and direction,
+/// so that a service that fails on many nodes does not hide a rare failure.
 fn keep_newest(
     reports: &mut [v1::NodeReport],
     list: fn(&mut v1::NodeReport) -> &mut Vec<v1::ObservedRequest>,
@@ -164,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_on_many_nodes_do_not_hide_a_rare_one() {
+    fn rare_failure_is_kept_despite_frequent_failures_on_many_nodes() {
         let mut reports = vec![report("noisy", 100..350); 5];
         reports.insert(2, report("rare", 1..4));
         keep_newest(&mut reports, refusals_of);

@@ -1,7 +1,6 @@
-//! The reports of the agents that are connected to this server.
+//! Stores the newest report of each agent connected to this server, subject to global size limits.
 //!
-//! Owns: the newest report of each node, and the limits of all reports together.
-//! Never: keeps a report that was not renewed for 20 seconds, or any while there is no demand.
+//! A report expires unless it is renewed within 20 seconds. All reports are dropped when there are no more queries.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -17,16 +16,16 @@ use super::metrics::ObservationMetrics;
 use super::node_report::{EncodedReport, ReportArrival, StoredReport};
 use super::{OBSERVATION_LIFETIME, ObservationRefusal};
 
-/// Maximum number of nodes. A gossip pool has no more.
+/// Maximum number of nodes, equal to the maximum size of a gossip pool.
 const NODES_MAX: usize = 32_768;
-/// Maximum size of all reports together, encoded.
+/// Maximum total encoded size of all reports.
 const REPORTS_BYTES_MAX: usize = 128 << 20;
-/// Maximum size of what one node has reported, encoded.
+/// Maximum encoded size of one node's reports.
 const NODE_BYTES_MAX: usize = 4 << 20;
-/// Maximum number of replies whose position in the tapped requests is remembered.
+/// Maximum number of stored tap positions.
 const TAP_POSITIONS_MAX: usize = 256;
 
-/// Keeps the reports while there is a demand.
+/// Stores the agents' reports while they are being queried.
 pub(crate) struct ObservationStore {
     clock: Arc<dyn Clock>,
     pub(crate) demand: DemandTracker,
@@ -36,7 +35,7 @@ pub(crate) struct ObservationStore {
 
 #[derive(Default)]
 struct StoredReports {
-    /// By node name in lower case.
+    /// Reports keyed by lowercase node name.
     nodes: BTreeMap<String, StoredReport>,
     size_bytes: usize,
     /// Sequence number of the next tapped request.
@@ -44,16 +43,16 @@ struct StoredReports {
     positions: VecDeque<TapPosition>,
 }
 
-/// Up to where a reply had the requests of a tap. The reply is known by its time, which the next query names.
+/// The position up to which a reply included a tap's requests. The next query identifies that reply by its timestamp.
 struct TapPosition {
     tap: String,
     reply_millis: u64,
     sequence: u64,
 }
 
-/// The observations that a query selects.
+/// The reports that match a query.
 pub(crate) struct SelectedReports {
-    /// This server's time.
+    /// Current time on this server.
     pub(super) now_millis: u64,
     pub(super) nodes: Vec<SelectedNode>,
 }
@@ -66,7 +65,7 @@ pub(super) struct SelectedNode {
 }
 
 impl ObservationStore {
-    /// Starts without reports and without a demand.
+    /// Creates an empty store with no active demand.
     pub(crate) fn new(clock: Arc<dyn Clock>, metrics: ObservationMetrics) -> Self {
         Self {
             demand: DemandTracker::new(clock.clone()),
@@ -76,12 +75,12 @@ impl ObservationStore {
         }
     }
 
-    /// Stores the report of a node. The reply requests a complete one if earlier steps are missing here.
+    /// Stores a node's report. If this server lacks the node's earlier steps, the reply requests a complete report.
     pub(crate) fn report(
         &self,
         report: v1::NodeReport,
     ) -> Result<v1::ReportReply, ObservationRefusal> {
-        // The last reports may arrive after the demand has ended.
+        // Reports may still arrive shortly after the demand has expired.
         if !self.demand.is_active() {
             self.metrics.reported("not_needed");
             return Ok(v1::ReportReply::default());
@@ -121,7 +120,7 @@ impl ObservationStore {
         Ok(v1::ReportReply { wants_complete })
     }
 
-    /// Renews the demand for `query`, and selects what is there.
+    /// Renews the demand for `query` and returns the matching stored reports.
     pub(crate) fn select(
         &self,
         query: &v1::ObserveRequest,
@@ -148,7 +147,7 @@ impl ObservationStore {
         })
     }
 
-    /// Ends a demand that was not renewed, and drops expired reports. Call it every second.
+    /// Expires the demand and any reports that were not renewed. Must be called every second.
     pub(crate) fn refresh(&self) {
         let is_active = self.demand.refresh();
         let mut stored = self.stored.lock();
@@ -164,7 +163,7 @@ impl ObservationStore {
     }
 }
 
-/// The node's traffic in the steps of the query; none if it is not about traffic.
+/// Returns the node's traffic steps in the queried range, or an empty list if the query does not request traffic.
 fn selected_steps(node: &StoredReport, query: Option<&v1::TrafficQuery>) -> Vec<Bytes> {
     let Some(query) = query.filter(|query| query.from_step <= query.until_step) else {
         return Vec::new();
@@ -173,7 +172,7 @@ fn selected_steps(node: &StoredReport, query: Option<&v1::TrafficQuery>) -> Vec<
     steps.map(|(_, step)| step.clone()).collect()
 }
 
-/// The node's requests of a tap, from a sequence number on.
+/// Returns the node's requests captured by `tap`, starting at sequence number `first`.
 fn selected_requests(
     node: &StoredReport,
     (tap, first): (&str, u64),
@@ -204,7 +203,7 @@ impl StoredReports {
         self.size_bytes -= freed;
     }
 
-    /// Removes the report of a node that reports to another server now, unless it has come back since.
+    /// Removes the report of a node that has switched to another server, unless the node has since reported here again.
     fn remove_outdated(&mut self, outdated: &v1::OutdatedReport) {
         let key = outdated.node_name.to_ascii_lowercase();
         let is_same =
@@ -214,7 +213,8 @@ impl StoredReports {
         }
     }
 
-    /// Sequence number of the first request of a tap that the reply of `reply_millis` did not have.
+    /// Returns the sequence number of the first tapped request that was not included in the reply sent at
+    /// `reply_millis`.
     fn position(&self, tap: &str, reply_millis: u64) -> u64 {
         let mut positions = self.positions.iter().rev();
         let position =

@@ -1,7 +1,7 @@
-//! The subset to which a called instance belongs.
+//! Determines the service subset of the instance that received a call.
 //!
-//! Owns: finding it for the proxy that has counted a call, by the service's resolver, else by `Meta.version`.
-//! Never: decides where requests go; the proxies' configuration does, by the same filters.
+//! Uses the filters of the service's resolver, which the proxies also use for routing, and falls back to
+//! `Meta.version`.
 
 use std::collections::HashMap;
 
@@ -10,10 +10,10 @@ use weft_catalog::filter::{self, RecordFilter};
 use weft_catalog::mesh::registration::ProxyRegistration;
 use weft_catalog::{InstanceHealth, StateReader};
 
-/// Finds subsets in one state, and remembers them.
+/// Looks up and caches subsets in a single snapshot of the catalog.
 pub(super) struct SubsetDirectory<'a> {
     reader: StateReader<'a>,
-    /// By node, proxy and called service.
+    /// Cached subsets, keyed by node, proxy and destination service.
     known: HashMap<[String; 3], String>,
     /// Filters of the subsets of each service.
     filters: HashMap<String, Vec<(String, RecordFilter)>>,
@@ -28,7 +28,8 @@ impl<'a> SubsetDirectory<'a> {
         }
     }
 
-    /// The subset of `service` to which the instance behind a proxy belongs; empty: none. `proxy`: its registration id.
+    /// Returns the subset of `service` that contains the instance behind a proxy, or an empty string if there is no
+    /// such subset. `proxy` is the proxy's registration id.
     pub(super) fn subset_of(&mut self, node: &str, proxy: &str, service: &str) -> String {
         let key = [node, proxy, service].map(str::to_owned);
         if let Some(subset) = self.known.get(&key) {
@@ -46,7 +47,8 @@ impl<'a> SubsetDirectory<'a> {
             let id = &registration.destination_id;
             self.reader.instance_health(node, id).rows
         });
-        // Callers select by the registration of the proxy, which usually has the tags and metadata of its instance.
+        // Check the proxy's registration first, because callers filter on it. It usually has the same tags and metadata
+        // as its instance.
         let rows = [Some(proxy), instance];
         let rows = || rows.iter().flatten();
         let filters = self
@@ -61,7 +63,7 @@ impl<'a> SubsetDirectory<'a> {
     }
 }
 
-/// The subsets of the service's resolver that select instances. Stored filters are valid.
+/// Returns the resolver's subsets that have a filter. Filters were validated when they were stored.
 fn subset_filters(reader: StateReader<'_>, service: &str) -> Vec<(String, RecordFilter)> {
     let entry = reader.config_entry(Kind::ServiceResolver, service).rows;
     let Some(ConfigEntryBody::Resolver(resolver)) = entry.map(|entry| &entry.body) else {
@@ -72,7 +74,7 @@ fn subset_filters(reader: StateReader<'_>, service: &str) -> Vec<(String, Record
         .filter(|(_, subset)| !subset.filter.is_empty())
         .filter_map(|(name, subset)| Some((name.clone(), filter::parse(&subset.filter).ok()?)));
     let mut subsets: Vec<_> = subsets.collect();
-    // An instance may be in several subsets. A canary compares two of them, which have no instance in common.
+    // An instance may match several subsets, so prefer the two disjoint subsets that a canary compares.
     let canary = reader.config_entry(Kind::Canary, service).rows;
     if let Some(ConfigEntryBody::Canary(canary)) = canary.map(|entry| &entry.body) {
         let compared = [&canary.target, &canary.baseline].map(|side| &side.service_subset);
@@ -89,7 +91,7 @@ mod tests {
 
     use super::*;
 
-    /// An instance of `db` with this version, and its proxy.
+    /// Returns an instance of `db` with the given version, and its proxy.
     fn instance(id: &str, version: &str) -> [v1::Service; 2] {
         let service = v1::Service {
             id: id.to_owned(),
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn the_resolver_names_the_subset_else_the_version_does() {
+    fn subset_comes_from_resolver_and_falls_back_to_version() {
         let services = [instance("db-1", "1.4"), instance("db-2", "2.0")];
         let services = services.into_iter().flatten().map(register);
         let json = r#"{"Kind":"service-resolver","Name":"db","Subsets":{

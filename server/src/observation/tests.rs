@@ -1,4 +1,4 @@
-//! Reports and queries on one server, with a clock that only the test advances.
+//! Tests for reports and queries on a single server, using a manual clock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use weft_proto::v1;
 
 use super::*;
 
-/// A clock that stands still between calls of [`Self::advance`].
+/// A clock that only moves when [`Self::advance`] is called.
 #[derive(Default)]
 pub(crate) struct ManualClock {
     seconds: AtomicU64,
@@ -38,7 +38,7 @@ struct World {
 }
 
 impl World {
-    /// A server whose clock shows one hour.
+    /// Creates a store with the clock set to one hour.
     fn new() -> Self {
         let clock = Arc::new(ManualClock::default());
         clock.advance(3_600);
@@ -52,7 +52,7 @@ impl World {
         build_reply(selected, query, &state, &self.store.metrics)
     }
 
-    /// Reports requests of `web` to `db` in these steps. Returns whether a complete report is requested.
+    /// Reports requests from `web` to `db` in the given steps. Returns `true` if the server requests a complete report.
     fn report(&self, node: &str, steps: &[(u64, u64)]) -> bool {
         let report = self.store.report(report(node, steps)).unwrap();
         report.wants_complete
@@ -93,7 +93,7 @@ fn traffic(from_step: u64, until_step: u64) -> v1::ObserveRequest {
     }
 }
 
-/// Number and requests of each step of the only series.
+/// Returns the step number and request count of each step in the reply's only series.
 fn steps(reply: &v1::ObserveReply) -> Vec<(u64, u64)> {
     assert_eq!(reply.calls.len(), 1, "{reply:?}");
     let steps = reply.calls[0].steps.iter();
@@ -103,7 +103,7 @@ fn steps(reply: &v1::ObserveReply) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn without_a_query_nothing_is_kept() {
+fn reports_are_stored_only_while_being_queried() {
     let world = World::new();
     assert!(!world.report("n1", &[]));
     assert!(world.nodes().is_empty(), "the first query finds nothing");
@@ -121,7 +121,7 @@ fn without_a_query_nothing_is_kept() {
 }
 
 #[test]
-fn steps_replace_earlier_ones_with_their_number() {
+fn reported_step_replaces_earlier_step_with_same_number() {
     let world = World::new();
     world.query(&traffic(0, 0));
     // An hour has 240 steps.
@@ -144,7 +144,7 @@ fn steps_replace_earlier_ones_with_their_number() {
 }
 
 #[test]
-fn a_reply_has_the_requested_parts() {
+fn reply_contains_only_requested_parts() {
     let world = World::new();
     world.query(&v1::ObserveRequest::default());
     let full = v1::NodeReport {
@@ -178,7 +178,7 @@ fn a_reply_has_the_requested_parts() {
 }
 
 #[test]
-fn each_reply_has_the_tapped_requests_since_the_previous_one() {
+fn reply_contains_tapped_requests_since_previous_reply() {
     let world = World::new();
     let query = |tap: &str, after: u64, now: u64| {
         let query = v1::ObserveRequest {
@@ -219,7 +219,7 @@ fn each_reply_has_the_tapped_requests_since_the_previous_one() {
 }
 
 #[test]
-fn a_report_is_dropped_once_its_node_reports_elsewhere() {
+fn report_is_dropped_when_node_switches_server() {
     let world = World::new();
     world.query(&v1::ObserveRequest::default());
     world.report("n1", &[]);
@@ -240,7 +240,7 @@ fn a_report_is_dropped_once_its_node_reports_elsewhere() {
 }
 
 #[test]
-fn a_large_report_loses_its_oldest_steps() {
+fn oversized_report_drops_oldest_steps() {
     let world = World::new();
     world.query(&v1::ObserveRequest::default());
     let mut large = report(

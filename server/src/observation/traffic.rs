@@ -1,8 +1,7 @@
-//! Traffic between services, added up over the proxies of many nodes.
+//! Aggregates the traffic between services across the proxies of many nodes.
 //!
-//! Owns: one series for each source, destination and side, for the called side also for each subset; and the limit of
-//! their number.
-//! Never: adds the two sides up: they count the same requests.
+//! There is one series per source, destination and direction, and inbound traffic is further split by subset. Inbound
+//! and outbound series are never summed, because they count the same requests.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
@@ -11,27 +10,27 @@ use std::ops::Range;
 use prost::Message as _;
 use weft_proto::v1;
 
-/// Length of a step.
+/// Duration of one step (time bucket) of a traffic series.
 pub(super) const STEP_SECONDS: u64 = 15;
-/// Number of steps that are kept: 15 minutes, and the current one.
+/// Number of steps to retain: 15 minutes plus the current step.
 pub(super) const STEPS_KEPT: u64 = 61;
-/// Maximum number of pairs of services with series of their own. The others are added up.
+/// Maximum number of service pairs with separate series. The remaining pairs are merged into an overflow series.
 pub(super) const CALLS_MAX: usize = 5_000;
-/// Maximum number of duration buckets. Proxies have fewer.
+/// Maximum number of duration buckets. Proxies use fewer than this.
 const DURATION_BUCKETS_MAX: usize = 32;
-/// Maximum number of different reason ids in a step; further ones are counted as `other`.
+/// Maximum number of distinct reason ids in a step. Additional reasons are counted as `other`.
 const REASONS_MAX: usize = 32;
 const OTHER_REASONS: &str = "other";
-/// An HTTP status has three digits.
+/// Range of valid three-digit HTTP status codes.
 const STATUSES: Range<u32> = 100..1_000;
 
-/// Adds up traffic.
+/// Accumulator for traffic series.
 #[derive(Default)]
 pub(super) struct TrafficSum {
     calls: HashMap<SeriesKey, BTreeMap<u64, v1::CallCounts>>,
 }
 
-/// What has a series of its own. Names are empty for the sum of calls without one.
+/// Identifies a traffic series. The names are empty for the overflow series.
 #[derive(PartialEq, Eq, Hash)]
 struct SeriesKey {
     source: String,
@@ -40,18 +39,18 @@ struct SeriesKey {
     outbound: bool,
 }
 
-/// The series of one source and destination.
+/// The series of one source and destination pair, with the totals used to rank the pair.
 struct CallRank {
     series: Range<usize>,
-    /// Failed and refused requests.
+    /// Number of failed and refused requests.
     problems: u64,
     requests: u64,
     size_bytes: usize,
 }
 
 impl TrafficSum {
-    /// Adds a step of one node. `service`: only calls from or to it; empty: all. `subset_of`: the subset behind a
-    /// proxy, by its registration id and the called service.
+    /// Adds one step of a node's traffic. If `service` is not empty, only calls from or to that service are added.
+    /// `subset_of` maps a proxy's registration id and the destination service to a subset.
     pub(super) fn add_step(
         &mut self,
         step: v1::TrafficStep,
@@ -79,7 +78,7 @@ impl TrafficSum {
         }
     }
 
-    /// Adds a series of another server.
+    /// Adds a series reported by another server.
     pub(super) fn add_series(&mut self, series: v1::CallSeries) {
         let key = SeriesKey {
             source: series.source,
@@ -100,9 +99,11 @@ impl TrafficSum {
         add_counts(steps.entry(step).or_default(), counts);
     }
 
-    /// All series, by source and destination. If there are more than `calls_max` pairs of services, or `bytes_max`
-    /// bytes when encoded, only those with the most problems and requests are listed. The others are added up in the
-    /// last rows, one for each side, with empty names.
+    /// Returns all series, sorted by source and destination.
+    ///
+    /// If the result exceeds `calls_max` service pairs or `bytes_max` encoded bytes, only the pairs with the most
+    /// failures and requests are listed. The rest are merged into trailing overflow series with empty names, one per
+    /// direction.
     pub(super) fn into_series(self, calls_max: usize, bytes_max: usize) -> Vec<v1::CallSeries> {
         let series = self.into_sorted();
         let mut calls = ranked_calls(&series);
@@ -163,7 +164,7 @@ fn sort_key(series: &v1::CallSeries) -> (&str, &str, bool, &str) {
     (source, destination, series.outbound, series.subset.as_str())
 }
 
-/// The pairs of services in sorted series.
+/// Groups sorted series by service pair and computes the totals of each pair.
 fn ranked_calls(series: &[v1::CallSeries]) -> Vec<CallRank> {
     let is_same_call = |one: &v1::CallSeries, other: &v1::CallSeries| {
         one.source == other.source && one.destination == other.destination
@@ -172,7 +173,7 @@ fn ranked_calls(series: &[v1::CallSeries]) -> Vec<CallRank> {
     let calls = series.chunk_by(is_same_call).map(|call| {
         let range = begin..begin + call.len();
         begin = range.end;
-        // The sum of calls without names is not one of the busiest calls.
+        // Rank the unnamed overflow series last, regardless of its traffic.
         let has_name = !call[0].source.is_empty() || !call[0].destination.is_empty();
         let counts = call.iter().flat_map(|series| &series.steps);
         let counts = counts.filter_map(|step| step.counts.as_ref());
@@ -192,7 +193,7 @@ fn ranked_calls(series: &[v1::CallSeries]) -> Vec<CallRank> {
     calls.collect()
 }
 
-/// Adds everything but names.
+/// Adds the counters of `counts` to `sum`, ignoring the name fields.
 fn add_counts(sum: &mut v1::CallCounts, counts: &v1::CallCounts) {
     for (sum, count) in [
         (&mut sum.requests, counts.requests),
@@ -233,7 +234,7 @@ fn add_counts(sum: &mut v1::CallCounts, counts: &v1::CallCounts) {
 mod tests {
     use super::*;
 
-    /// Counts of one call: source, destination, proxy, requests, failures. The proxy `-` is the caller's.
+    /// Builds the counts for a `(source, destination, proxy)` call. The proxy `-` marks outbound traffic.
     fn counts(call: (&str, &str, &str), requests: u64, failures: u64) -> v1::CallCounts {
         let (source, destination, instance) = call;
         v1::CallCounts {
@@ -256,13 +257,13 @@ mod tests {
         v1::TrafficStep { number, calls }
     }
 
-    /// The proxy `db-2` belongs to the subset `v2`, others to `v1`.
+    /// Maps the proxy `db-2` to subset `v2`, and all other proxies to `v1`.
     fn subset(instance: &str, _destination: &str) -> String {
         let is_second = instance.ends_with("-2");
         (if is_second { "v2" } else { "v1" }).to_owned()
     }
 
-    /// A line for each series: names, side, and requests/failures of each step.
+    /// Formats each series as a line with its names, its direction, and `requests/failures` for each step.
     fn lines(series: &[v1::CallSeries]) -> Vec<String> {
         let line = |series: &v1::CallSeries| {
             let steps = series.steps.iter().map(|step| {
@@ -279,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn both_sides_have_their_own_series_and_the_called_one_by_subset() {
+    fn series_are_split_by_direction_and_inbound_subset() {
         let mut sum = TrafficSum::default();
         let calls = vec![
             counts(("web", "db", "-"), 10, 1),
@@ -305,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_can_be_about_one_service() {
+    fn traffic_can_be_filtered_by_service() {
         let mut sum = TrafficSum::default();
         let pairs = [("web", "db"), ("api", "web"), ("api", "db")];
         let calls = pairs.map(|(source, destination)| counts((source, destination, "-"), 1, 0));
@@ -317,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn the_least_busy_calls_are_added_up() {
+    fn least_busy_pairs_are_merged_into_overflow_series() {
         let mut sum = TrafficSum::default();
         let calls = vec![
             counts(("a", "failing", "-"), 1, 1),
@@ -326,7 +327,7 @@ mod tests {
             counts(("a", "quiet", "-"), 2, 0),
             counts(("b", "quiet", "-"), 3, 0),
             counts(("b", "quiet", "quiet-1"), 3, 0),
-            // A proxy has added up calls itself.
+            // This is a proxy's own overflow series.
             counts(("", "", "-"), 900, 0),
         ];
         sum.add_step(step(1, calls), "", subset);
@@ -362,7 +363,7 @@ mod tests {
     }
 
     #[test]
-    fn one_report_cannot_make_a_step_grow_without_limit() {
+    fn step_size_is_bounded_for_oversized_report() {
         let mut sum = v1::CallCounts::default();
         let reasons = (0..100).map(|n| (format!("reason-{n:02}"), 1));
         let counts = v1::CallCounts {

@@ -7,7 +7,7 @@ use crate::config::BootstrapMode;
 use crate::server::Server;
 use crate::test_servers::start_member;
 
-/// Repeats a query until it finds what `is_expected` describes.
+/// Repeats a query until the result satisfies `is_expected`.
 async fn until(
     server: &Server,
     is_expected: impl Fn(&ClusterObservations) -> bool,
@@ -28,7 +28,7 @@ fn nodes(found: &ClusterObservations) -> Vec<&str> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn every_server_adds_its_agents_and_a_silent_one_is_named() {
+async fn query_merges_all_servers_and_lists_unreachable_server() {
     let first = start_member("s1", BootstrapMode::Alone).await;
     let second = start_member("s2", BootstrapMode::Join).await;
     first.barrier().await.unwrap();
@@ -39,7 +39,7 @@ async fn every_server_adds_its_agents_and_a_silent_one_is_named() {
     let demands = second.observation_demands();
     until(&first, |_| demands.borrow().is_some()).await;
     for server in [&first, &second] {
-        // The name is that of the server's own node, whatever the report has.
+        // The server replaces the node name in a local report with its own name.
         server.report(v1::NodeReport {
             node_name: "another".into(),
             ..v1::NodeReport::default()
@@ -49,7 +49,7 @@ async fn every_server_adds_its_agents_and_a_silent_one_is_named() {
     assert_eq!(nodes(&found), ["s1", "s2"]);
     assert!(found.unreachable.is_empty(), "{:?}", found.unreachable);
 
-    // This one accepts connections, and never replies.
+    // This listener accepts connections but never replies.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let peer = Peer {
         id: RaftId(uuid::Uuid::from_u128(3)),
@@ -67,7 +67,7 @@ async fn every_server_adds_its_agents_and_a_silent_one_is_named() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn equal_queries_share_a_round() {
+async fn identical_queries_share_one_round() {
     let server = start_member("s1", BootstrapMode::Alone).await;
     let rounds = &server.parts.observations;
     let query = v1::ObserveRequest {
@@ -86,7 +86,7 @@ async fn equal_queries_share_a_round() {
 }
 
 #[test]
-fn an_older_server_is_described_as_such() {
+fn unimplemented_status_is_reported_as_outdated_server() {
     let status = explain_older_server(Status::unimplemented(""));
     assert!(status.message().contains("upgrade it"), "{status:?}");
     let status = explain_older_server(Status::internal("why"));

@@ -5,6 +5,6 @@
 mod replay;
 
 #[test]
-fn messages() {
+fn peer_messages_fuzz_corpus_replays_without_failure() {
     replay::replay("peer_messages", super::fuzz_checks::messages);
 }

@@ -1,6 +1,6 @@
-//! Why a peering has no connection or lacks services, for `weft peering doctor`.
+//! Read-only diagnostics for `weft peering doctor`.
 //!
-//! Owns: the steps, and what to do about each. Never: changes anything.
+//! Determines why a peering is disconnected or lacks services, and suggests a remedy for each failed step.
 
 use std::time::Duration;
 
@@ -55,7 +55,8 @@ impl ServerPeerings {
         findings
     }
 
-    /// On the side that accepts: nothing can be dialled from here.
+    /// Returns the findings for the accepting side of a peering, which can only check its own port because it never
+    /// dials the peer.
     fn port_findings(&self) -> Vec<PeeringFinding> {
         let addresses = &self.core.config.peering;
         let addresses: Vec<String> = addresses.iter().map(ToString::to_string).collect();

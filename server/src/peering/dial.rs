@@ -1,7 +1,6 @@
-//! Opens connections to the servers of a peered cluster.
+//! Opens a gRPC connection to a server of a peered cluster.
 //!
-//! Owns: the steps from a name to a gRPC client, and what to do if one fails.
-//! Never: tries another address, or waits between attempts.
+//! Errors identify the failed step and suggest a remedy. The caller handles retries and failover to other addresses.
 
 use std::fmt;
 use std::io;
@@ -22,7 +21,7 @@ use weft_proto::v1::peers_client::PeersClient;
 use super::{ServerPeerings, is_through_gateways};
 use crate::transport::ServerPortConnection;
 
-/// Timeout of each step.
+/// Timeout for each step of opening a connection.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_AFTER: Duration = Duration::from_secs(10);
 const MESH_GATEWAY: &str = "mesh-gateway";
@@ -34,14 +33,14 @@ pub(super) type PeerClient = PeersClient<Channel>;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PeerServers {
     pub(super) name: PeeringPortName,
-    /// CA certificates of the peer's mesh, PEM.
+    /// CA certificates of the peer's mesh, in PEM format.
     pub(super) roots: Vec<String>,
-    /// `host:port`.
+    /// Server addresses as `host:port`.
     pub(super) addresses: Vec<String>,
 }
 
 impl PeerServers {
-    /// Those of a peering that this cluster has established; `None`: the record is not complete.
+    /// Returns the peer's servers for a peering that this cluster dials, or `None` if the record is incomplete.
     pub(super) fn of(peering: &v1::Peering) -> Option<Self> {
         Some(Self {
             name: PeeringPortName {
@@ -54,7 +53,7 @@ impl PeerServers {
     }
 }
 
-/// A step of opening a connection, in this order.
+/// The steps of opening a connection, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum DialStep {
     Gateway,
@@ -74,13 +73,13 @@ impl fmt::Display for DialStep {
     }
 }
 
-/// Why no connection was opened.
+/// Error returned when a connection to a peer cannot be opened.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{step}: {detail}")]
 pub(super) struct DialError {
     pub(super) step: DialStep,
     pub(super) detail: String,
-    /// What to do about it.
+    /// Suggested fix for the operator.
     pub(super) remedy: &'static str,
 }
 
@@ -95,8 +94,8 @@ impl DialError {
 }
 
 impl ServerPeerings {
-    /// Connects to the peer's server at `address`, or through a mesh gateway of this cluster if connections have to go
-    /// through one.
+    /// Connects to the peer's server at `address`, or through a local mesh gateway if peering through gateways is
+    /// enabled.
     pub(super) async fn dial(
         &self,
         servers: &PeerServers,
@@ -131,7 +130,7 @@ impl ServerPeerings {
     }
 }
 
-/// A gRPC client over an open connection. It never connects again.
+/// Creates a gRPC client on an existing connection. The client never reconnects.
 async fn client_over(stream: ServerPortConnection) -> Result<PeerClient, tonic::transport::Error> {
     let stream = Arc::new(Mutex::new(Some(stream)));
     // The URI is only a placeholder.
@@ -171,7 +170,7 @@ async fn connect_server(address: &str) -> Result<TcpStream, DialError> {
     Err(last)
 }
 
-/// Connects to the first mesh gateway that accepts.
+/// Connects to the first reachable mesh gateway.
 async fn connect_gateway(gateways: &[String]) -> Result<TcpStream, DialError> {
     let remedy = "start a mesh gateway in this cluster, or set Peering.PeerThroughMeshGateways to false in the config entry mesh";
     let mut last = DialError::new(
@@ -213,7 +212,7 @@ const fn tls_remedy(why: &PeeringTlsError) -> &'static str {
     }
 }
 
-/// `host:port` at which this cluster reaches its own mesh gateways, without those that are critical.
+/// Returns the `host:port` addresses of this cluster's mesh gateways, excluding gateways with a critical check.
 fn local_gateways(state: &CatalogState) -> Vec<String> {
     let trace = ReadTrace::off();
     let reader = state.read(&trace);

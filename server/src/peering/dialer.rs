@@ -1,7 +1,7 @@
-//! Keeps the connections that this cluster opens, and completes deletions. Only the leader does this.
+//! Leader task that maintains outgoing peering connections and completes the deletion of peerings.
 //!
-//! Owns: when to try again, and which address comes next.
-//! Never: gives up: a peer may be away for days, and everything imported from it stays.
+//! Connections are retried indefinitely with backoff, rotating through the peer's addresses. A peer may be unreachable
+//! for days, and its imported services are retained during that time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,16 +30,16 @@ use super::session::{OUTGOING_MAX, SessionEnd, message};
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const BACK_OFF_MIN: Duration = Duration::from_millis(250);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
-/// A connection that lasted so long was good: the next attempt follows soon.
+/// Connection lifetime after which the reconnect backoff is reset.
 const GOOD_CONNECTION: Duration = Duration::from_secs(60);
-/// Time for the reply to the greeting.
+/// Timeout for the reply to the greeting.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time to inform a peer that the peering was deleted.
+/// Timeout for notifying a peer that the peering was deleted.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Services removed by one command.
+/// Maximum number of services removed by one command.
 const REMOVED_MAX: usize = 256;
 
-/// The purpose for which the secret of a connection is sealed.
+/// Returns the purpose string used to encrypt a peering's connection secret.
 pub(super) fn secret_purpose(id: &str) -> String {
     format!("peering {id}")
 }
@@ -50,11 +50,11 @@ fn peerings_topic() -> TopicSet {
     topics
 }
 
-/// The leader's duty.
+/// Maintains the outgoing connections of all peerings while this server is the leader.
 pub(crate) async fn run(peerings: &Arc<ServerPeerings>) {
-    // Dropped with this future, which ends all connections.
+    // Dropping this future drops the `JoinSet`, which closes all connections.
     let mut connections = JoinSet::new();
-    // By id of the peering.
+    // The connection tasks are keyed by peering id.
     let mut tasks: BTreeMap<String, AbortHandle> = BTreeMap::new();
     loop {
         let changed = peerings.core.published.hub().watch(&peerings_topic());
@@ -86,7 +86,7 @@ pub(crate) async fn run(peerings: &Arc<ServerPeerings>) {
     }
 }
 
-/// Connects again and again, until the peering ends on either side.
+/// Reconnects in a loop until either side deletes the peering.
 async fn keep_connected(peerings: &ServerPeerings, id: &str) {
     let core = &peerings.core;
     let mut attempt = 0_u32;
@@ -95,7 +95,8 @@ async fn keep_connected(peerings: &ServerPeerings, id: &str) {
         let end = match peering.stage() {
             PeeringStage::Terminated => return,
             PeeringStage::Deleting => {
-                // The peer may be away. It does not learn of the deletion then, because it never connects itself.
+                // This notification is best effort. An unreachable peer never learns of the deletion, because it does
+                // not dial this cluster.
                 let informing = peerings.connect_once(&peering, attempt);
                 let _ = tokio::time::timeout(FAREWELL_TIMEOUT, informing).await;
                 return;
@@ -114,13 +115,14 @@ async fn keep_connected(peerings: &ServerPeerings, id: &str) {
         }
         let pause = back_off(attempt, core.config.seed);
         attempt = attempt.saturating_add(1);
-        // Also after a change, because a faulty peer may change the record with each connection.
+        // Always wait for the minimum backoff, even if the record changed, because a faulty peer could change the
+        // record on every connection.
         tokio::time::sleep(BACK_OFF_MIN).await;
         let _ = tokio::time::timeout(pause, peerings.until_changed(&peering)).await;
     }
 }
 
-/// The pause after a failed attempt: doubled each time, and different on each server.
+/// Returns the delay after a failed attempt, using exponential backoff with per-server jitter.
 fn back_off(attempt: u32, seed: u64) -> Duration {
     let mut rng = rand::rngs::SmallRng::seed_from_u64(seed ^ u64::from(attempt));
     jittered(
@@ -131,7 +133,7 @@ fn back_off(attempt: u32, seed: u64) -> Duration {
 }
 
 impl ServerPeerings {
-    /// Resolves when the record differs: a deletion or a new secret must not wait for the next attempt.
+    /// Resolves when the peering record changes, so that a deletion or a new secret interrupts the backoff.
     async fn until_changed(&self, peering: &v1::Peering) {
         loop {
             let changed = self.core.published.hub().watch(&peerings_topic());
@@ -143,7 +145,7 @@ impl ServerPeerings {
         }
     }
 
-    /// Connects to one of the peer's servers, and keeps the connection until it ends.
+    /// Connects to one of the peer's servers and runs the session until the connection closes.
     async fn connect_once(&self, peering: &v1::Peering, attempt: u32) -> SessionEnd {
         let end = self.try_servers(peering, attempt).await;
         if let SessionEnd::Failed(why) = &end {
@@ -179,7 +181,8 @@ impl ServerPeerings {
             };
             match self.greet(client, peering, secret.reveal()).await {
                 Ok(end) => return end,
-                // An authenticated server of the peer has said so, after it had got the newest state.
+                // `NotFound` is authoritative: it comes from an authenticated peer server that has caught up with its
+                // leader.
                 Err(status) if status.code() == Code::NotFound => return SessionEnd::Terminated,
                 Err(status) => failures.push(format!("{address}: {}", status.message())),
             }
@@ -187,9 +190,7 @@ impl ServerPeerings {
         SessionEnd::Failed(failures.join("; "))
     }
 
-    /// Exchanges greetings, and runs the connection.
-    ///
-    /// Errors: the server refuses the connection, or could not answer.
+    /// Exchanges greetings and runs the session. Fails if the server rejects the connection or does not respond.
     async fn greet(
         &self,
         mut client: PeerClient,
@@ -198,7 +199,7 @@ impl ServerPeerings {
     ) -> Result<SessionEnd, Status> {
         let (outgoing, messages) = mpsc::channel(OUTGOING_MAX);
         let greeting = message(Message::Greeting(self.greeting(peering, secret)));
-        // The channel is new, so it has room.
+        // The channel was just created, so it cannot be full.
         let _ = outgoing.try_send(greeting);
         let late = |_| Status::deadline_exceeded("no response to the greeting");
         let answer = client.exchange(ReceiverStream::new(messages));
@@ -223,8 +224,8 @@ impl ServerPeerings {
         Ok(self.run_session(peering, incoming.boxed(), outgoing).await)
     }
 
-    /// Removes what a deleted or ended peering has left, and seals secrets for new servers. `has_task`: its connection may
-    /// still have to inform the peer.
+    /// Removes the imports of a deleted or terminated peering, or re-encrypts an active peering's secret for new
+    /// servers. `has_task` is true if the connection task is still running and may need to notify the peer.
     async fn tidy(&self, peering: &v1::Peering, has_task: bool) -> Result<(), PeeringWriteError> {
         if is_usable(peering) {
             return self.seal_again(peering).await;
@@ -251,7 +252,7 @@ impl ServerPeerings {
         Ok(())
     }
 
-    /// Seals the secret of a connection for all servers, after one has joined or left.
+    /// Re-encrypts the connection secret for all servers after a server has joined or left.
     async fn seal_again(&self, peering: &v1::Peering) -> Result<(), PeeringWriteError> {
         if !peering.dials || self.core.is_sealed_for_all(&peering.sealed_secret) {
             return Ok(());
@@ -277,7 +278,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn attempts_become_rarer_but_never_end() {
+    fn reconnect_backoff_is_bounded_and_jittered() {
         let seeds = [1, u64::MAX, 0x5eed];
         for seed in seeds {
             for attempt in 0..100 {

@@ -1,10 +1,8 @@
-//! What a peer still has to get of the services exported to it.
+//! Computes the updates that bring a peer in sync with the services exported to it, in messages of bounded size.
 //!
-//! A peer gets a service once, and then only the instances that change. A peer below cluster version 6 can only replace a
-//! service as a whole, and keeps the old one if the new one exceeds a limit. So it gets as many instances as it can store.
-//!
-//! Owns: the comparison with what the peer has, and messages of a limited size.
-//! Never: decides what is exported, or sends a message.
+//! A peer receives each service once, and after that only the changed instances. A peer below cluster version 6 can
+//! only replace a service as a whole, and keeps the old version if the new version exceeds a limit. Such a peer is
+//! therefore sent only as many instances as it can store.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -21,33 +19,34 @@ use super::import_check::check_peer_instance;
 use super::import_size::IMPORTED_BYTES_MAX;
 use super::service_change::{BATCH_BYTES, ServiceDigest, instance_status, split_change};
 
-/// Maximum size of a service that is sent as a whole. An entry of the log has at most 1 MiB.
+/// Maximum size of a service that is sent whole. A log entry is limited to 1 MiB.
 pub(super) const SERVICE_BYTES_MAX: usize = 1_000_000;
 /// Maximum number of removed services in a message.
 const REMOVED_MAX: usize = 1_000;
-/// Upper bound of what protobuf adds to an instance in a list: its tag and length.
+/// Upper bound on protobuf's overhead (tag and length) for each instance in a list.
 const FRAMING_BYTES: usize = 4;
 
-/// The exports to one peer, as far as the peer has them.
+/// Tracks which exported services one peer has received.
 #[derive(Default)]
 pub(super) struct PeerExports {
     peer: String,
     round: u64,
-    /// Each service that the peer has, or will have once it has written what was sent.
+    /// The services that the peer has, assuming that it applies all messages sent to it.
     peer_has: BTreeMap<String, SentService>,
     /// Names of services to compare again.
     changed: Vec<Arc<str>>,
     removed: Vec<String>,
-    /// Compared, but not sent yet.
+    /// Updates that have been computed but not sent yet.
     waiting_parts: VecDeque<v1::PeerServicePart>,
     waiting_services: VecDeque<v1::PeerService>,
-    /// The services that the peer gets, as of the last comparison.
+    /// The services exported to the peer at the time of the last comparison.
     exported: BTreeSet<Arc<str>>,
-    /// Sum over `peer_has`.
+    /// Total size of the services in `peer_has`.
     total: ExportSize,
-    /// Earlier versions apply routes themselves.
+    /// True if the peer runs an older version that applies routes itself.
     needs_routes: bool,
-    /// Earlier versions get only the services of `default`: they would store the others there.
+    /// True if the peer supports namespaces. Older peers receive only services in `default`, because they would store
+    /// all services there.
     has_namespaces: bool,
     accepts_parts: bool,
 }
@@ -55,9 +54,9 @@ pub(super) struct PeerExports {
 #[derive(Default)]
 struct SentService {
     hash: u64,
-    /// `None`: only the hash is known.
+    /// Per-instance hashes, or `None` if only the hash of the whole service is known.
     digest: Option<ServiceDigest>,
-    /// `None`: it must be compared.
+    /// The catalog data that the export was built from, or `None` if the service must be compared again.
     sources: Option<ExportSources>,
     size: ExportSize,
     is_partial: bool,
@@ -70,7 +69,7 @@ struct ExportSize {
 }
 
 impl PeerExports {
-    /// Begins with what the peer has.
+    /// Creates the tracker from the peer's list of already imported services.
     pub(super) fn new(peer: &str, imported: v1::PeerImported) -> Self {
         let hashes = imported.hashes.into_iter();
         Self {
@@ -94,13 +93,14 @@ impl PeerExports {
         }
     }
 
-    /// Finds what differs from `state`; [`Self::next_message`] returns it.
+    /// Compares the peer's services with `state`. Call [`Self::next_message`] to retrieve the resulting updates.
     pub(super) fn compare(&mut self, state: &CatalogState) {
         let mut exported = exported_services(state, &self.peer);
         if !self.has_namespaces {
             exported.retain(|key| name_of_key(state, key).is_in_default());
         }
-        // The config entries of a service name only others that are exported.
+        // A service's config entries may only reference exported services, so recompute all services when the exported
+        // set changes.
         if exported != self.exported {
             for sent in self.peer_has.values_mut() {
                 sent.sources = None;
@@ -109,12 +109,12 @@ impl PeerExports {
         let has = self.peer_has.keys();
         let removed = has.filter(|name| !exported.contains(name.as_str()));
         self.removed = removed.cloned().collect();
-        // Reversed, because they are taken from the end.
+        // Reverse the order, because names are popped from the end.
         self.changed = exported.iter().rev().cloned().collect();
         self.exported = exported;
     }
 
-    /// The next message; `None`: the peer has everything, once it has written the earlier ones.
+    /// Returns the next message, or `None` if all updates have been sent.
     pub(super) fn next_message(&mut self, state: &CatalogState) -> Option<v1::PeerExport> {
         let mut message = v1::PeerExport {
             round: self.round,
@@ -160,10 +160,10 @@ impl PeerExports {
         sent
     }
 
-    /// Queues what the peer lacks of a service.
+    /// Queues the updates that the peer needs for one service.
     fn compare_service(&mut self, state: &CatalogState, name: &str) {
         let sources = ExportSources::of(state, name);
-        // Other services may have made room for a partial one.
+        // Always recompute a truncated service, because other services may have shrunk and freed capacity.
         let complete = self
             .peer_has
             .get(name)
@@ -222,7 +222,7 @@ impl PeerExports {
         }
     }
 
-    /// Leaves out the instances for which the peer would refuse the service. Returns why, if there are any.
+    /// Removes the instances that would make the peer reject the service. Returns the reason if any were removed.
     fn keep_importable(&self, service: &mut v1::PeerService) -> Option<String> {
         let mut problem = None;
         service.instances.retain(|instance| {
@@ -249,12 +249,13 @@ impl PeerExports {
     }
 }
 
-/// Keeps the instances that fit, healthy ones first.
+/// Truncates the instance list to fit `room`, preferring healthy instances.
 fn shorten(service: &mut v1::PeerService, room: ExportSize) {
     let mut instances = std::mem::take(&mut service.instances);
     let mut bytes = service.encoded_len();
     if bytes > SERVICE_BYTES_MAX {
-        // Only `service-defaults`, and no instance: callers must not bypass the routes that do not fit.
+        // The routes are too large, so send only `service-defaults` and no instances. Callers must not bypass the
+        // missing routes.
         service.entries.truncate(1);
     }
     instances.sort_by_cached_key(|instance| {
@@ -269,7 +270,7 @@ fn shorten(service: &mut v1::PeerService, room: ExportSize) {
             bytes <= room.bytes
         });
     service.instances = fitting.collect();
-    // The peer computes the hash in this order.
+    // Restore the order in which the peer hashes the instances.
     service
         .instances
         .sort_by_cached_key(|instance| InstanceKey::from(instance));

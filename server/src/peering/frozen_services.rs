@@ -1,9 +1,8 @@
-//! Finds the services that a peer of version 0.1 has stopped updating.
+//! Detects imported services that a version 0.1 peer has stopped updating.
 //!
-//! That version skips a service above 1 MB without a notice, so instances that are gone would stay passing here. A probe
-//! is a round that reports wrong hashes: the peer sends all these services again, except the ones that it skips.
-//!
-//! Owns: which services are probed, and when a probe has ended. Never: writes.
+//! That version silently skips services larger than 1 MB, so removed instances would remain passing here. A probe is a
+//! sync round that deliberately reports wrong hashes. The peer then resends all probed services except those that it
+//! skips.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,18 +12,20 @@ use weft_proto::v1;
 
 use super::exports::SERVICE_BYTES_MAX;
 
-/// Never exported, so the peer answers with its removal. That shows that the peer has begun the round.
+/// Marker service name that is never exported. The peer responds by removing it, which shows that the peer has started
+/// the round.
 pub(super) const PROBE_MARKER: &str = "consul";
-/// Services of this size are probed again and again.
+/// Services of at least this size are probed continuously.
 const LARGE_BYTES: usize = SERVICE_BYTES_MAX / 4;
-/// A small service can exceed the limit in one step, so all are probed after so many heartbeats: 10 minutes.
+/// Number of heartbeats (10 minutes) between probes of all services. Small services need probing too, because a single
+/// change can push them over the limit.
 const HEARTBEATS_PER_FULL_PROBE: u32 = 40;
 
-/// The probes during one connection.
+/// Probe state for one connection.
 #[derive(Debug, Default)]
 pub(super) struct FrozenServiceProbe {
     large: BTreeSet<String>,
-    /// Probed in this round, and not received since.
+    /// Services probed in this round that have not been received yet.
     awaited: BTreeSet<String>,
     has_peer_begun: bool,
     heartbeats_until_full_probe: u32,
@@ -35,7 +36,7 @@ impl FrozenServiceProbe {
         self.awaited.is_empty() && (self.heartbeats_until_full_probe == 0 || !self.large.is_empty())
     }
 
-    /// Makes a probe of the round that begins with these hashes.
+    /// Turns a new sync round into a probe by invalidating the hashes of the probed services.
     pub(super) fn begin(&mut self, hashes: &mut BTreeMap<String, u64>) {
         self.has_peer_begun = false;
         self.awaited.append(&mut self.large);
@@ -58,14 +59,15 @@ impl FrozenServiceProbe {
         }
     }
 
-    /// Records the size in which an imported service was sent.
+    /// Records the encoded size of a received service.
     pub(super) fn note_size(&mut self, name: &str, bytes: usize) {
         if bytes >= LARGE_BYTES {
             self.large.insert(name.to_owned());
         }
     }
 
-    /// Returns the frozen services if this heartbeat ends a probe. A peer sends none while it has services to send.
+    /// Returns the frozen services if this heartbeat completes a probe. A peer sends heartbeats only when it has no
+    /// more services to send.
     pub(super) fn heartbeat(&mut self) -> BTreeSet<String> {
         self.heartbeats_until_full_probe = self.heartbeats_until_full_probe.saturating_sub(1);
         if self.has_peer_begun {
@@ -76,8 +78,8 @@ impl FrozenServiceProbe {
     }
 }
 
-/// A frozen service with `warning` instead of `passing`. Most instances probably still work, so `critical` would cause an
-/// outage.
+/// Returns a frozen service with its `passing` checks downgraded to `warning`. Most instances probably still work, so
+/// `critical` would cause an outage.
 pub(super) fn with_unknown_health(import: &CatalogState, name: &str) -> v1::PeerService {
     let mut service = imported_service(import, name);
     let checks = service

@@ -1,9 +1,8 @@
-//! Establishing a peering through the mesh gateways of this cluster.
+//! Establishes a peering through this cluster's mesh gateways.
 //!
-//! Gateways only lead to clusters that have a record, so there is a preliminary one before the first connection.
-//!
-//! Owns: this record, and that a failure leaves the peering as it was.
-//! Never: trusts the other cluster; the preliminary record has neither its roots nor a secret.
+//! Gateways only route to clusters that have a peering record, so a preliminary record is written before the first
+//! connection and rolled back on failure. That record grants no trust, because it contains neither the peer's roots nor
+//! a secret.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,19 +16,20 @@ use super::records::{peering_by_id, peering_by_name};
 use super::token::PeeringToken;
 use super::{ServerPeerings, is_through_gateways};
 
-/// Time for the gateways to learn where the other cluster is.
+/// Maximum time to wait for the gateways to receive the other cluster's addresses.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 
-/// Whether a record only exists for the gateways, until the token's secret is traded.
+/// Returns `true` if the record exists only so that gateways can route to the peer until the token's secret has been
+/// exchanged.
 pub(super) fn is_preliminary(peering: &v1::Peering) -> bool {
     peering.dials && peering.stage() == PeeringStage::Pending
 }
 
-/// The record that gateways need to find the servers of `wanted`. `before`: the present one.
+/// Returns the record that gateways need to route to the servers of `wanted`. `before` is the current record.
 fn preliminary(wanted: &v1::Peering, before: Option<&v1::Peering>) -> v1::Peering {
     if let Some(before) = before.filter(|before| before.id == wanted.id) {
-        // Its connection continues until the new token is accepted.
+        // The existing connection stays up until the new token is accepted.
         return v1::Peering {
             server_addresses: wanted.server_addresses.clone(),
             ..before.clone()
@@ -45,10 +45,10 @@ fn preliminary(wanted: &v1::Peering, before: Option<&v1::Peering>) -> v1::Peerin
 }
 
 impl ServerPeerings {
-    /// Trades the secret of `token` for `secret` at one of `servers`, those in `wanted`. If this goes through mesh gateways,
-    /// it is repeated while they do not know the way yet.
+    /// Exchanges the secret of `token` for `secret` at one of `servers`, the servers of `wanted`. When connecting
+    /// through mesh gateways, retries until the gateways have a route.
     ///
-    /// Errors: as [`Self::trade`]. The record is as before then.
+    /// Returns the same errors as [`Self::trade`]. On error, the peering record is rolled back.
     pub(super) async fn trade_token(
         &self,
         wanted: &v1::Peering,
@@ -79,7 +79,7 @@ impl ServerPeerings {
         }
     }
 
-    /// Replaces a preliminary record by the one before it.
+    /// Rolls a preliminary record back to the previous record.
     async fn withdraw(&self, id: &str, before: Option<Arc<v1::Peering>>) {
         let Some(current) = peering_by_id(&self.core.state(), id) else {
             return;
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn gateways_learn_the_way_before_the_peer_is_trusted() {
+    fn preliminary_record_has_addresses_but_no_roots_or_secret() {
         let wanted = peering("1", "new", PeeringStage::Establishing);
         let ended = peering("0", "old", PeeringStage::Terminated);
         for before in [None, Some(&ended)] {
@@ -122,7 +122,7 @@ mod tests {
             assert_eq!((&*record.id, &*record.server_addresses[0]), ("1", "new"));
             assert!(record.roots.is_empty() && record.sealed_secret.is_empty());
         }
-        // A connection that works is not given up for one that may fail.
+        // A working connection is kept, because the new connection may fail.
         let connected = peering("1", "old", PeeringStage::Active);
         let record = preliminary(&wanted, Some(&connected));
         assert_eq!(record.server_addresses, ["new"]);

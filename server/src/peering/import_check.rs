@@ -1,7 +1,7 @@
-//! Checks what a peer exports before it is imported: another cluster may be faulty or hostile.
+//! Validates a peer's exports before they are imported, because another cluster may be faulty or hostile.
 //!
-//! Owns: which names, addresses and config entries a peer may send. The state checks the rest when it imports.
-//! Never: repairs a service; a change with an error is not imported.
+//! Checks names, addresses and config entries. The state machine checks the rest when it applies the import. Invalid
+//! changes are rejected, never repaired.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -20,20 +20,20 @@ use super::token::{check_peer_name, is_host_port};
 
 const NAME_BYTES_MAX: usize = 255;
 const VALUE_BYTES_MAX: usize = 4 << 10;
-/// Maximum number of tags, or of pairs in a map, of one record.
+/// Maximum number of tags or map entries in one record.
 const ITEMS_MAX: usize = 256;
-/// Maximum number of checks of an instance. weft sends one; each gets a copy of the instance's tags.
+/// Maximum number of checks per instance, because each check stores a copy of the instance's tags. weft sends only one
+/// check.
 const CHECKS_MAX: usize = 8;
 const ROOTS_MAX: usize = 16;
 const ROOT_BYTES_MAX: usize = 16 << 10;
 pub(super) const ADDRESSES_MAX: usize = 64;
-/// Maximum size of an instance with its node and checks. It must fit into an entry of the log.
+/// Maximum size of an instance, including its node and checks. An instance must fit into one log entry.
 const INSTANCE_BYTES_MAX: usize = 1_000_000;
 
-/// Checks a command before it is proposed. `import`: what is imported so far. `has_namespaces`: services outside `default`
-/// can be stored.
+/// Validates an import command before it is proposed, and returns an error message for the log if it is invalid.
 ///
-/// Errors: what is wrong, for the log.
+/// `import` is the currently imported state. `has_namespaces` is true if services outside `default` can be stored.
 pub(super) fn check_import(
     import: &CatalogState,
     command: &v1::PeerImport,
@@ -59,8 +59,10 @@ pub(super) fn check_import(
     })
 }
 
-/// A message describes each node in one way. Every change of a node visits all its instances, so that a message that
-/// changes it back and forth would keep all servers busy. `nodes`: those of the message so far, by name in lower case.
+/// Checks that a message does not contain conflicting versions of a node.
+///
+/// Updating a node iterates over all its instances, so a message that flips a node back and forth would keep every
+/// server busy. `nodes` contains the nodes already seen in the message, keyed by lowercase name.
 fn check_same_nodes(
     service: &v1::PeerService,
     nodes: &mut BTreeMap<String, v1::Node>,
@@ -86,7 +88,8 @@ fn check_service(service: &v1::PeerService) -> Result<(), String> {
         ));
     }
     service.instances.iter().try_for_each(check_peer_instance)?;
-    // A service without instances is listed only by this entry, so that its other entries would never be removed.
+    // A service without instances is listed only through its `service-defaults` entry. Without that entry, its other
+    // entries would never be removed.
     let is_defaults = |entry: &v1::ConfigEntry| {
         entry.kind == Kind::ServiceDefaults.as_str() && entry.name == service.name
     };
@@ -95,7 +98,7 @@ fn check_service(service: &v1::PeerService) -> Result<(), String> {
     }
     for entry in &service.entries {
         let parsed = ParsedConfigEntry::from_row(entry);
-        // Stored entries are not validated again, so this one must be valid now.
+        // Validate the entry now, because stored entries are not validated again.
         let checked = parsed.and_then(|parsed| {
             ParsedConfigEntry::checked(parsed.kind, parsed.service_name().to_string(), parsed.body)
         });
@@ -104,7 +107,7 @@ fn check_service(service: &v1::PeerService) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks one instance. The exporting side does so too, and leaves out those that would be refused.
+/// Validates one instance. The exporting side also calls this, to omit instances that would be rejected.
 pub(super) fn check_peer_instance(instance: &v1::PeerInstance) -> Result<(), String> {
     let (Some(node), Some(instance_service)) = (&instance.node, &instance.service) else {
         return Err("an instance has no node or no service".to_owned());
@@ -131,7 +134,7 @@ pub(super) fn check_peer_instance(instance: &v1::PeerInstance) -> Result<(), Str
     Ok(())
 }
 
-/// All instances are in the same namespace, and have its keys as name and id.
+/// Checks that all instances are in the same namespace, and that their names and ids are qualified with that namespace.
 fn check_namespace(service: &v1::PeerService, has_namespaces: bool) -> Result<(), String> {
     let mut instances = service
         .instances
@@ -167,7 +170,7 @@ fn check_instance(service: &v1::Service) -> Result<(), String> {
             service.id
         ));
     }
-    // It would be a file of this cluster's hosts.
+    // A socket path would refer to a file on this cluster's hosts.
     if !service.socket_path.is_empty() {
         return Err(format!("the instance {:?} is at a unix socket", service.id));
     }
@@ -215,7 +218,7 @@ fn check_value(what: &str, value: &str) -> Result<(), String> {
         .ok_or_else(|| format!("{what} is longer than {VALUE_BYTES_MAX} bytes"))
 }
 
-/// Checks text that responses of the API contain as it is: a JSON object, or nothing.
+/// Checks that `json` is empty or a JSON object, because API responses embed it verbatim.
 fn check_object(what: &str, json: &str) -> Result<(), String> {
     check_value(what, json)?;
     let is_object = json.is_empty() || serde_json::from_str::<Map<String, Value>>(json).is_ok();
@@ -224,7 +227,8 @@ fn check_object(what: &str, json: &str) -> Result<(), String> {
         .ok_or_else(|| format!("{what} is not a JSON object"))
 }
 
-/// An IP address or a host name. Virtual addresses (`240.0.0.0/4`) belong to this cluster's own mesh.
+/// Validates an IP address or host name. Rejects virtual addresses (`240.0.0.0/4`), which are reserved for this
+/// cluster's mesh.
 fn check_address(address: &str) -> Result<(), String> {
     check_name("an address", address)?;
     match address.parse::<IpAddr>().map(|ip| ip.to_canonical()) {
@@ -235,9 +239,7 @@ fn check_address(address: &str) -> Result<(), String> {
     }
 }
 
-/// Checks what a peer tells about itself.
-///
-/// Errors: what is wrong, for the log and for the other cluster.
+/// Validates the metadata that a peer sends about itself. The error message is logged and returned to the peer.
 pub(super) fn check_facts(facts: &v1::PeerFacts) -> Result<(), String> {
     check_peer_name(&facts.name)?;
     check_name("the datacenter's name", &facts.datacenter)?;
@@ -293,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_contradicts_an_earlier_node_of_the_message_is_refused() {
+    fn message_with_conflicting_node_records_is_rejected() {
         let mut moved = service();
         moved.instances[0].node.as_mut().unwrap().address = "192.0.2.8".into();
         let check = |services| {
@@ -314,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_has_the_keys_of_its_namespace() {
+    fn instance_name_and_id_must_match_namespace() {
         for (namespace, name, id, has_namespaces, is_valid) in [
             ("shop", "shop/web", "shop/web-1", true, true),
             ("", "team/web", "web-1", false, true),
@@ -339,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_a_user_could_register_is_accepted() {
+    fn invalid_exported_services_are_rejected() {
         assert_eq!(check_service(&service()), Ok(()));
         type Edit = fn(&mut v1::PeerService);
         fn instance(service: &mut v1::PeerService) -> &mut v1::Service {

@@ -1,28 +1,29 @@
-//! The limit on the total size of what is imported from one peer.
+//! Limits the total size of the data imported from one peer, and detects when rejected services may fit again.
 //!
-//! It is checked before the proposal and not in the state machine, so that old logs keep their results. That is safe because
-//! the messages of a peer are written one after the other. The size is measured in the state: services share nodes, and
-//! checks get a copy of tags, so the sizes of the messages do not add up to it.
+//! The limit is checked before proposing instead of in the state machine, so that old logs replay with the same
+//! results. This is safe because a peer's messages are written sequentially.
 //!
-//! Owns: when the size is measured, and when refused services may fit. Never: writes.
+//! The size is measured in the state. Summing message sizes would be inaccurate, because services share nodes and
+//! checks copy tags.
 
 use weft_catalog::peering::imported_bytes;
 use weft_catalog::{CatalogState, PEER_SERVICES_MAX, peer_instances_max};
 
-/// Size at which an import is full: 200,000 instances of 670 bytes.
+/// Maximum total size of the import from one peer. Enough for 200,000 instances of 670 bytes.
 pub(super) const IMPORTED_BYTES_MAX: usize = 128 << 20;
-/// A measurement visits every row, so it is repeated only after messages of this fraction of the limit.
+/// Measuring iterates over every row, so the size is remeasured only after `1 / MEASUREMENTS_PER_LIMIT` of the limit
+/// has been received.
 const MEASUREMENTS_PER_LIMIT: usize = 128;
 
-/// The size of the import from one peer, during one round.
+/// Tracks the size of the import from one peer during one sync round.
 #[derive(Debug)]
 pub(super) struct ImportSizeLimit {
     bytes_max: usize,
-    /// Bytes that were admitted since the import was last found to have room; `None`: it must be measured.
+    /// Bytes admitted since the last measurement, or `None` if a measurement is needed.
     unmeasured_bytes: Option<usize>,
-    /// It stays full until the next round.
+    /// True if the import is full. Reset when the next round starts.
     is_full: bool,
-    /// Most rows that the import had when a change was refused near a limit on their number.
+    /// Highest row count at which a change was rejected close to a row limit.
     rows_at_refusal: Option<usize>,
 }
 
@@ -36,12 +37,12 @@ impl ImportSizeLimit {
         }
     }
 
-    /// Begins a round, in which the peer sends the refused services again.
+    /// Resets the tracker for a new round, in which the peer resends the rejected services.
     pub(super) const fn reset(&mut self) {
         *self = Self::new(self.bytes_max);
     }
 
-    /// Whether the import has room for a command of this size.
+    /// Returns `true` if the import has room for a command of this size.
     pub(super) fn admit(&mut self, state: &CatalogState, peer: &str, bytes: usize) -> bool {
         if self.is_full {
             return false;
@@ -54,7 +55,8 @@ impl ImportSizeLimit {
         !self.is_full
     }
 
-    /// Records that a change was refused. Far from the limits it was invalid, and a new round would not help.
+    /// Records a rejected change. Rejections far below the row limits are ignored, because the change was invalid and a
+    /// new round would not help.
     pub(super) fn note_refusal(&mut self, state: &CatalogState, peer: &str) {
         let counts = state.imported(peer).counts();
         if counts.instances > peer_instances_max(state) / 2
@@ -64,7 +66,7 @@ impl ImportSizeLimit {
         }
     }
 
-    /// Whether services were refused that may fit now.
+    /// Returns `true` if previously rejected services may fit now.
     pub(super) fn has_room_again(&self, state: &CatalogState, peer: &str) -> bool {
         let has_shrunk = self
             .rows_at_refusal

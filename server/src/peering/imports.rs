@@ -1,13 +1,10 @@
-//! Writes what a peer exports to the replicated state.
+//! Writes a peer's exports to the replicated state, one write at a time.
 //!
-//! After any failure, and when the state differs from what the peer has sent, a new round begins: the peer gets the hashes
-//! of what is imported, and sends the rest again. So an import that another server has written late, or an old archive that
-//! an operator has restored, is corrected.
+//! A new sync round starts after any failure, and whenever the state differs from what the peer has sent. The peer then
+//! receives the hashes of the imported services and resends the services that differ. This repairs a delayed write by
+//! another server, or the restore of an old archive.
 //!
-//! If a change is refused, for any reason, its removals and changes of health are still written.
-//!
-//! Owns: one write after the other, and finding out that a new round is needed.
-//! Never: reads from the connection.
+//! If a change is rejected for any reason, its removals and health updates are still written.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,7 +25,7 @@ use super::service_change::{batches, changed_service, changes_nothing, split_cha
 use super::service_update::{ServiceUpdate, health_and_removals};
 use crate::error::WriteFailure;
 
-/// The replicated state, as imports use it. Tests use a catalog without a server.
+/// Access to the replicated state for imports. Tests implement this with a plain catalog.
 pub(super) trait ImportStore: Sync {
     fn state(&self) -> std::sync::Arc<CatalogState>;
 
@@ -48,26 +45,26 @@ impl ImportStore for ServerPeerings {
     }
 }
 
-/// The imports from one peer during one connection.
+/// Import state for one connection to a peer.
 #[derive(Debug)]
 pub(super) struct PeerImports {
     /// Name and id of the peering.
     name: String,
     id: String,
     round: u64,
-    /// Hash of each service, as the state should have it.
+    /// Expected hash of each imported service.
     expected: BTreeMap<String, u64>,
-    /// Imported services of which something was refused in this round, so that their hashes differ.
+    /// Services that were partially rejected in this round, so their hashes are expected to differ.
     incomplete: BTreeSet<String>,
     /// State hash of the import when it was last compared with `expected`.
     compared: Option<u64>,
-    /// The last difference that led to a new round.
+    /// The service hashes that last triggered a new round.
     difference: Option<BTreeMap<String, u64>>,
     arriving: ServiceUpdate,
     size_limit: ImportSizeLimit,
-    /// Whether this round began at a cluster version with namespaces and with changes of single instances.
+    /// True if the cluster version supported namespaces and per-instance updates when this round started.
     is_upgraded: bool,
-    /// Only for a peer of version 0.1.
+    /// Detects frozen services. Set only if the peer runs version 0.1.
     probe: Option<FrozenServiceProbe>,
 }
 
@@ -88,14 +85,14 @@ impl PeerImports {
         }
     }
 
-    /// Records the peer's version, which the start of its own round shows.
+    /// Detects a version 0.1 peer from the message that starts the peer's sync round.
     pub(super) fn note_peer_version(&mut self, imported: &v1::PeerImported) {
         if !imported.exports_large_services {
             self.probe.get_or_insert_default();
         }
     }
 
-    /// Begins a round with what `state` has.
+    /// Starts a new sync round and returns the hashes of the services imported in `state`.
     pub(super) fn begin_round(&mut self, state: &CatalogState) -> v1::PeerImported {
         self.round += 1;
         self.size_limit.reset();
@@ -118,7 +115,8 @@ impl PeerImports {
         }
     }
 
-    /// Whether `state` differs from what was sent, or has room for refused services, so that a new round is needed.
+    /// Returns `true` if a new sync round is needed, because `state` differs from what the peer sent or has room for
+    /// rejected services.
     pub(super) fn needs_round(&mut self, state: &CatalogState) -> bool {
         if self.size_limit.has_room_again(state, &self.name)
             || self.is_upgraded != is_upgraded(state)
@@ -139,7 +137,7 @@ impl PeerImports {
             self.difference = None;
             return false;
         }
-        // Another round would not correct what the last one has not corrected.
+        // Do not start another round if the previous round failed to fix the same difference.
         if self.difference.as_ref() == Some(&current) {
             return false;
         }
@@ -147,9 +145,9 @@ impl PeerImports {
         true
     }
 
-    /// Marks the services that the peer has stopped updating. Call it for each heartbeat.
+    /// Marks the services that the peer has stopped updating. Must be called on each heartbeat.
     ///
-    /// Errors: a new round has to begin.
+    /// On error, the caller must start a new round.
     pub(super) async fn mark_frozen(
         &mut self,
         store: &impl ImportStore,
@@ -164,9 +162,9 @@ impl PeerImports {
         Ok(())
     }
 
-    /// Writes a message of the peer.
+    /// Applies an export message from the peer.
     ///
-    /// Errors: a new round has to begin.
+    /// On error, the caller must start a new round.
     pub(super) async fn write(
         &mut self,
         store: &impl ImportStore,
@@ -214,7 +212,8 @@ impl PeerImports {
         let mut changes = Vec::new();
         for update in updates {
             let name = update.change.name.clone();
-            // No peer repeats a service in a message, and each repetition would visit all its instances.
+            // Skip duplicates. A correct peer never repeats a service in one message, and each repeat would iterate
+            // over all of its instances.
             if sizes
                 .insert(name.clone(), update.change.encoded_len())
                 .is_some()
@@ -227,13 +226,13 @@ impl PeerImports {
             self.expected.insert(name, update.hash);
             changes.extend(self.parts_of(update.into_change(&import)));
         }
-        // Whole services are larger than their changes; `write_batch` divides a command that is too large.
+        // Whole services are larger than their changes, so a batch may be too large. `write_batch` splits such a batch.
         for batch in batches(changes) {
             self.write_batch(store, batch).await?;
         }
         let import = store.state().imported(&self.name);
         for (name, bytes) in sizes {
-            // Only imported names are kept, because their number has a limit.
+            // Track only services that were actually imported, so that these maps remain bounded.
             if imported_entries(&import, &name).is_empty() {
                 self.expected.remove(&name);
                 self.incomplete.remove(&name);
@@ -262,7 +261,7 @@ impl PeerImports {
         if changes.len() > 1 && self.try_write(store, &changes).await?.is_none() {
             return Ok(());
         }
-        // If one of them is at fault, the others must not wait for it.
+        // Write the changes individually, so that one invalid change does not block the rest.
         for change in changes {
             let Some(refusal) = self.try_write(store, std::slice::from_ref(&change)).await? else {
                 continue;
@@ -280,7 +279,7 @@ impl PeerImports {
         Ok(())
     }
 
-    /// Writes changes in one command, or returns why none of them is written.
+    /// Writes the changes atomically in one command. Returns the reason if they were rejected.
     async fn try_write(
         &mut self,
         store: &impl ImportStore,

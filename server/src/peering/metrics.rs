@@ -1,7 +1,7 @@
-//! Metrics of peerings.
+//! Per-peer metrics for peerings.
 //!
-//! Owns: one value for each peer. Unlike other labels, the names of peers are chosen by users: an alert has to name the
-//! peer, and there are few. Metrics of deleted peerings are removed.
+//! Unlike other labels, peer names are chosen by users. This is acceptable because there are few peers and alerts must
+//! identify the peer. The metrics of deleted peerings are removed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -21,7 +21,8 @@ use super::records::{all_peerings, imported_names};
 use super::status::status_from_reply;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-/// Measuring an import visits every row, so only one of so many updates does it, unless the number of services has changed.
+/// Number of metric updates between measurements of the import size, which iterate over every row. A change in the
+/// number of services also triggers a measurement.
 const UPDATES_PER_MEASUREMENT: u32 = 12;
 
 #[derive(Clone, Debug, Hash, PartialEq, Eq, EncodeLabelSet)]
@@ -29,7 +30,7 @@ struct PeerLabel {
     peer: String,
 }
 
-/// The values, by peer.
+/// Peering metrics, labeled by peer.
 #[derive(Default)]
 pub(super) struct PeeringMetrics {
     connected: Family<PeerLabel, Gauge>,
@@ -37,7 +38,7 @@ pub(super) struct PeeringMetrics {
     imported: Family<PeerLabel, Gauge>,
     imported_bytes: Family<PeerLabel, Gauge>,
     exported: Family<PeerLabel, Gauge>,
-    /// Peers that have values.
+    /// Peers that currently have metrics.
     peers: Mutex<BTreeSet<String>>,
 }
 
@@ -87,7 +88,7 @@ impl PeeringMetrics {
 }
 
 impl ServerPeerings {
-    /// How much of its limits the import from each peer uses.
+    /// Returns the usage of the import limits for each peer.
     pub(crate) fn limit_usage(&self) -> Vec<LimitUsage> {
         let state = self.core.state();
         let of_peers = all_peerings(&state).into_iter().flat_map(|peering| {
@@ -115,7 +116,7 @@ impl ServerPeerings {
     }
 }
 
-/// Updates the metrics until the role stops.
+/// Updates the metrics until the server stops.
 pub(super) async fn refresh(peerings: &ServerPeerings) {
     let mut stop = peerings.core.stop.subscribe();
     for number in (0..UPDATES_PER_MEASUREMENT).cycle() {

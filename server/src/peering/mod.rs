@@ -1,12 +1,12 @@
-//! Peered clusters: two clusters that trust each other, and have what the other one exports.
+//! Cluster peering, in which two clusters trust each other and import each other's exported services.
 //!
-//! One cluster makes a token ([`operator`]); the other one trades its secret for a lasting one and then keeps a connection:
-//! its leader dials ([`dialer`]), and any server of the first cluster accepts ([`port`], [`service`]). Both ends of the
-//! connection run the same [`session`]. It sends what is exported ([`exports`]) and writes what arrives to the replicated
-//! state, after a check ([`imports`]). What was imported stays while the peer is away.
+//! The accepting cluster generates a token ([`operator`]). The dialing cluster exchanges the token's secret for a
+//! long-lived secret and then maintains a connection. Its leader dials ([`dialer`]), and any server of the accepting
+//! cluster serves the connection ([`port`], [`service`]).
 //!
-//! Owns: tokens, secrets and connections of peerings.
-//! Never: decides what is exported, or keeps an import itself; the catalog does.
+//! Both ends run the same [`session`], which sends exports ([`exports`]) and writes validated imports to the replicated
+//! state ([`imports`]). Imports are retained while the peer is unreachable. The catalog decides what is exported and
+//! stores the imports.
 
 #[cfg(test)]
 mod corpora;
@@ -54,7 +54,7 @@ pub use port::EnvoyConnections;
 use port::PeeringPort;
 use status::StreamStatuses;
 
-/// The peerings of this cluster, as one server handles them.
+/// Manages the cluster's peerings on this server.
 pub(crate) struct ServerPeerings {
     core: Arc<ServerCore>,
     ca: Arc<CertificateAuthority>,
@@ -74,7 +74,7 @@ impl ServerPeerings {
         }
     }
 
-    /// The connections that this server has.
+    /// Returns the status of this server's peering connections.
     pub(crate) fn own_streams(&self) -> v1::PeeringStreamsReply {
         self.streams.reply()
     }
@@ -83,12 +83,12 @@ impl ServerPeerings {
         self.metrics.register(registry);
     }
 
-    /// Sets what receives the connections of Envoys at the peering port. Call it once.
+    /// Sets the handler for Envoy connections on the peering port. Must be called only once.
     pub(crate) fn attach_envoys(&self, envoys: EnvoyConnections) {
         self.port.attach_envoys(envoys);
     }
 
-    /// Accepts peers and updates the metrics, until the role stops.
+    /// Accepts peer connections and updates the metrics until the server stops.
     pub(crate) async fn run(self: Arc<Self>) {
         tokio::join!(
             port::serve(&self),
@@ -97,7 +97,7 @@ impl ServerPeerings {
         );
     }
 
-    /// The name of this cluster's peering port; `None`: the mesh has no CA yet.
+    /// Returns the TLS server name of this cluster's peering port, or `None` if the mesh has no CA yet.
     fn port_name(&self, state: &CatalogState) -> Option<PeeringPortName> {
         let trace = ReadTrace::off();
         let ca = state.read(&trace).mesh_ca().rows?;
@@ -107,7 +107,7 @@ impl ServerPeerings {
         })
     }
 
-    /// What this cluster tells a peer about itself.
+    /// Builds the metadata about this cluster that is sent to a peer.
     fn facts_for(&self, peer: &v1::Peering, state: &CatalogState) -> v1::PeerFacts {
         let trace = ReadTrace::off();
         let ca = state.read(&trace).mesh_ca().rows;
@@ -127,7 +127,8 @@ impl ServerPeerings {
         }
     }
 
-    /// `host:port` at which peers reach the servers: their own peering ports, or mesh gateways that lead there.
+    /// Returns the `host:port` addresses that peers dial: either the servers' peering ports or the mesh gateways that
+    /// route to them.
     fn server_addresses(&self, state: &CatalogState) -> Vec<String> {
         if is_through_gateways(state) {
             return announced_gateways(state);
@@ -152,12 +153,12 @@ impl ServerPeerings {
             };
             Some(std::net::SocketAddr::new(host, port).to_string())
         });
-        // In a fixed order, because a difference is sent to the peer.
+        // Sort the addresses, because any change to the list is sent to the peer.
         addresses.collect::<BTreeSet<_>>().into_iter().collect()
     }
 }
 
-/// Whether connections between the servers of peered clusters go through mesh gateways.
+/// Returns `true` if connections between the servers of peered clusters are routed through mesh gateways.
 fn is_through_gateways(state: &CatalogState) -> bool {
     let trace = ReadTrace::off();
     let entry = state.read(&trace).config_entry(Kind::Mesh, "mesh").rows;
@@ -170,7 +171,8 @@ fn is_through_gateways(state: &CatalogState) -> bool {
     }
 }
 
-/// The mesh gateways for a peer. It would end the connection if it got more.
+/// Returns the mesh gateway addresses to announce to a peer. The list is truncated, because the peer closes the
+/// connection if it is too long.
 fn announced_gateways(state: &CatalogState) -> Vec<String> {
     let mut gateways = weft_catalog::peering::mesh_gateways(state);
     gateways.truncate(import_check::ADDRESSES_MAX);

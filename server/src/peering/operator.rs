@@ -1,7 +1,6 @@
-//! Requests of operators: make a token, establish and delete a peering, and its status.
+//! Operator requests for peerings: generating a token, establishing or deleting a peering, and reading its status.
 //!
-//! Owns: their checks and order. Nothing is written before everything that can fail has succeeded.
-//! Never: authorizes a request; the HTTP API does.
+//! Nothing is written until all fallible steps have succeeded. The HTTP API authorizes the requests.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -33,7 +32,7 @@ use super::token::{PeeringToken, TokenRemote, check_peer_name, is_host_port};
 use crate::error::{ReadFailure, WriteFailure};
 use crate::forward::PeerCallError;
 
-/// Time for the deletion of an earlier peering with the same name.
+/// Maximum time to wait for the deletion of an earlier peering with the same name.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(15);
 const DELETION_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// Timeout of a call to a peer's server, or to another server of this cluster.
@@ -85,7 +84,7 @@ impl PeeringOperator for ServerPeerings {
         token.peer_id.clone_from(&record.id);
         token.establishment_secret.clone_from(secret.reveal());
         self.write(Change::Put(record), Some(expected)).await?;
-        // The port opens with the first peering, and a script may use the token at once.
+        // Wait for the port, because it only opens with the first peering and a script may use the token immediately.
         self.port.until_open().await;
         tracing::info!(peering.peer = %request.peer, "generated a peering token");
         Ok(token.text())
@@ -139,7 +138,8 @@ impl PeeringOperator for ServerPeerings {
             addresses: record.server_addresses.clone(),
         };
         self.trade_token(&record, &servers, &token, &secret).await?;
-        // Unconditional: the trade has voided the earlier secret, so this record has the only valid one.
+        // Write unconditionally. The exchange has invalidated the previous secret, so this record contains the only
+        // valid secret.
         let written = self.write(Change::Put(record), None).await;
         written.map_err(|why| {
             PeeringError::Failed(format!(
@@ -207,7 +207,7 @@ impl PeeringOperator for ServerPeerings {
 }
 
 impl ServerPeerings {
-    /// The connections that another server has; none if it does not answer.
+    /// Returns another server's peering connections, or an empty list if it does not respond.
     async fn streams_of(
         &self,
         server: String,
@@ -227,7 +227,8 @@ impl ServerPeerings {
         (server, reply)
     }
 
-    /// Gets the newest state, and returns the peering with this name. Waits for the end of one that is being deleted.
+    /// Catches up with the leader and returns the peering with this name. If the peering is being deleted, waits for
+    /// the deletion to finish.
     async fn prepare(&self, peer: &str) -> Result<Option<v1::Peering>, PeeringError> {
         check_peer_name(peer).map_err(PeeringError::Invalid)?;
         self.newest().await?;
@@ -257,7 +258,7 @@ impl ServerPeerings {
         }
     }
 
-    /// A token with everything but its secret and the id of the peering.
+    /// Builds a token without the secret and the peering id.
     fn token_without_secret(&self) -> Result<PeeringToken, PeeringError> {
         let state = self.core.state();
         let trace = ReadTrace::off();
@@ -281,7 +282,7 @@ impl ServerPeerings {
         })
     }
 
-    /// Trades the token's secret for `secret`, at the first server that can be reached.
+    /// Exchanges the token's secret for `secret` at the first reachable server.
     pub(super) async fn trade(
         &self,
         servers: &PeerServers,
@@ -316,7 +317,7 @@ impl ServerPeerings {
                     continue;
                 }
             };
-            // All servers of that cluster would say the same.
+            // Do not try other servers, because they would all return the same error.
             if matches!(
                 status.code(),
                 Code::PermissionDenied | Code::FailedPrecondition | Code::NotFound
@@ -337,7 +338,7 @@ impl ServerPeerings {
     }
 }
 
-/// The secret of a token or a connection.
+/// Generates a random secret for a token or a connection.
 fn connection_secret() -> Result<Secret<String>, PeeringError> {
     let secret = new_secret().ok_or_else(|| {
         PeeringError::Failed(
@@ -347,7 +348,8 @@ fn connection_secret() -> Result<Secret<String>, PeeringError> {
     Ok(Secret::new(URL_SAFE_NO_PAD.encode(secret)))
 }
 
-/// The record to change. Another id ends everything that belongs to a peering that the peer has ended.
+/// Returns the existing record if it is usable, or a new record. The new id invalidates everything left over from a
+/// peering that the peer terminated.
 fn usable_or_new(known: Option<v1::Peering>, name: &str) -> v1::Peering {
     let usable = known.filter(is_usable);
     usable.unwrap_or_else(|| {

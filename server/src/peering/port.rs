@@ -1,10 +1,11 @@
-//! The peering port: accepts the servers of peered clusters, with a certificate of this mesh's CA.
+//! The peering port, which accepts connections from the servers of peered clusters using a certificate from the mesh
+//! CA.
 //!
-//! Envoys that get their configuration over TLS connect to the same port (`ports.grpc_tls`), as in Consul. They request
-//! another server name.
+//! As in Consul, Envoy proxies that fetch their configuration over TLS use the same port (`ports.grpc_tls`), with a
+//! different TLS server name.
 //!
-//! Owns: the listeners, which open with the first peering, the certificate and its renewal.
-//! Never: authenticates a peer; [`super::service`] does, by its secret.
+//! The listeners open when the first peering is created, and the certificate is renewed automatically.
+//! [`super::service`] authenticates peers by their secret.
 
 use std::io;
 use std::net::SocketAddr;
@@ -30,18 +31,18 @@ use crate::transport::{
     AddressPermit, ConnectionsByAddress, PermittedConnection, ServerPortConnection,
 };
 
-/// Open connections, of peers and Envoys. Further ones are closed.
+/// Maximum number of open peer and Envoy connections. Additional connections are closed.
 const CONNECTIONS_MAX: usize = 1_024;
-/// Those of one address: a single machine cannot keep the peers out.
+/// Maximum number of connections per remote address, so that a single machine cannot lock out the peers.
 const ADDRESS_CONNECTIONS_MAX: usize = CONNECTIONS_MAX / 4;
 /// Minimum time between two log messages about refused connections.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
 const BACKLOG: usize = 64;
-/// Longest time that the first token waits for the port.
+/// Maximum time that token generation waits for the port to open.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(2);
-/// Concurrent calls of one connection. A peer needs two.
+/// Maximum number of concurrent RPCs per connection. A peer needs two.
 const CALLS_MAX: usize = 16;
-/// Pause before another attempt to listen, or to get a certificate.
+/// Delay before retrying to bind the port or to request a certificate.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 /// Pause after a failed accept (too many open files), to avoid a busy loop.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
@@ -49,11 +50,11 @@ const PING_AFTER: Duration = Duration::from_secs(10);
 /// Maximum time between two checks of the certificate.
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Receives the connections of Envoys at the peering port.
+/// Handler for Envoy connections on the peering port.
 pub struct EnvoyConnections {
     /// Provides the TLS configuration for each handshake.
     pub tls: Arc<dyn Fn() -> ServerTls + Send + Sync>,
-    /// Where Envoys may connect: this port may listen on more addresses, for peers.
+    /// Addresses on which Envoy connections are accepted. The port may listen on additional addresses for peers.
     pub addresses: Vec<SocketAddr>,
     /// Receives each connection with the certificate that its client has presented.
     pub accepted: mpsc::Sender<(ServerPortConnection, Option<CertificateDer<'static>>)>,
@@ -70,7 +71,7 @@ impl EnvoyConnections {
     }
 }
 
-/// The certificate of the port, and what receives other connections.
+/// Shared state of the peering port: its certificate and the handler for Envoy connections.
 pub(super) struct PeeringPort {
     certificate: watch::Sender<Option<ServerTls>>,
     envoys: watch::Sender<Option<Arc<EnvoyConnections>>>,
@@ -92,27 +93,27 @@ impl PeeringPort {
         self.envoys.send_replace(Some(Arc::new(envoys)));
     }
 
-    /// Waits until peers can connect, but not for long: another program may have the port.
+    /// Waits until peers can connect. Times out quickly, because another program may be using the port.
     pub(super) async fn until_open(&self) {
         let mut is_open = self.is_open.subscribe();
         let opened = is_open.wait_for(|is_open| *is_open);
         let _ = tokio::time::timeout(OPEN_TIMEOUT, opened).await;
     }
 
-    /// Whether there is a certificate for peers.
+    /// Returns `true` if the port has a certificate for peer connections.
     pub(super) fn has_certificate(&self) -> bool {
         self.certificate.borrow().is_some()
     }
 
-    /// The Envoys' part of the port, if they may connect to this address.
+    /// Returns the Envoy handler if Envoy connections are allowed on this address.
     fn envoys_at(&self, address: SocketAddr) -> Option<Arc<EnvoyConnections>> {
         let envoys = self.envoys.borrow().clone();
         envoys.filter(|envoys| envoys.is_served_at(address))
     }
 }
 
-/// Resolves once peers or Envoys may connect to `address`. Until then the port stays free for other programs: most clusters
-/// have neither.
+/// Resolves once peers or Envoy proxies may connect to `address`. Most clusters have neither, so the port is left free
+/// for other programs until then.
 async fn until_used(peerings: &ServerPeerings, address: SocketAddr) {
     let mut topics = TopicSet::default();
     topics.add(WatchTopic::Table(TableTopic::Peerings));
@@ -133,12 +134,12 @@ async fn until_used(peerings: &ServerPeerings, address: SocketAddr) {
     }
 }
 
-/// Whether a token was made for a peer, which then connects to this cluster.
+/// Returns `true` if this cluster is the accepting side of any peering.
 fn accepts_peers(state: &CatalogState) -> bool {
     all_peerings(state).iter().any(|peering| !peering.dials)
 }
 
-/// Accepts connections until the role stops.
+/// Accepts connections until the server stops.
 pub(super) async fn serve(peerings: &Arc<ServerPeerings>) {
     let (accepted, connections) = mpsc::channel(BACKLOG);
     let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
@@ -159,13 +160,13 @@ pub(super) async fn serve(peerings: &Arc<ServerPeerings>) {
     if let Err(cause) = served.await {
         tracing::error!(error = %cause, "the service for peered clusters ended");
     }
-    // Kept until here: without a sender, the service would end before the role does.
+    // Keep the sender alive until now, because the gRPC service would exit early if all senders were dropped.
     drop(accepted);
 }
 
 type AcceptedPeers = mpsc::Sender<io::Result<PermittedConnection>>;
 
-/// Accepts connections at one address until the role stops.
+/// Accepts connections on one address until the server stops.
 async fn listen_until_stopped(
     peerings: Arc<ServerPeerings>,
     address: SocketAddr,
@@ -225,7 +226,7 @@ async fn accept_all(
     }
 }
 
-/// Listens, as soon as the port is free. The rest of the server works without it.
+/// Binds the port, retrying until it is free. The rest of the server keeps working in the meantime.
 async fn listen(address: SocketAddr) -> TcpListener {
     let mut is_logged = false;
     loop {
@@ -241,7 +242,7 @@ async fn listen(address: SocketAddr) -> TcpListener {
     }
 }
 
-/// Performs the TLS handshake, and passes the connection on.
+/// Performs the TLS handshake and hands the connection to the peer service or the Envoy handler.
 async fn open(
     peerings: &ServerPeerings,
     tcp: TcpStream,
@@ -254,7 +255,8 @@ async fn open(
     let handshake = StartedHandshake::read(tcp).await?;
     let port = &peerings.port;
     if PeeringPortName::parse(handshake.server_name()).is_some() {
-        // The first peering is made just before the peer connects, and the certificate just after that.
+        // Wait for the certificate. It is requested when the first peering is created, and the peer may connect before
+        // it is issued.
         let mut certificate = port.certificate.subscribe();
         let known = certificate.wait_for(Option::is_some).await;
         let tls = known.ok().and_then(|known| known.clone());
@@ -265,7 +267,7 @@ async fn open(
             of_address,
             Some(of_port),
         );
-        // An error means that the server stops.
+        // Sending fails only if the server is shutting down.
         let _ = accepted.send(Ok(connection)).await;
         return Ok(());
     }
@@ -286,7 +288,7 @@ async fn open(
     Ok(())
 }
 
-/// Keeps a valid certificate while there are peerings.
+/// Obtains and renews the port's certificate while this cluster accepts peers.
 pub(super) async fn renew_certificate(peerings: &ServerPeerings) {
     let core = &peerings.core;
     let mut topics = TopicSet::default();
@@ -321,11 +323,12 @@ pub(super) async fn renew_certificate(peerings: &ServerPeerings) {
 /// The certificate in use.
 struct PortCertificate {
     root_id: String,
-    /// Unix time in seconds at which it is renewed: after half of its lifetime.
+    /// Renewal time in Unix seconds, at half of the certificate's lifetime.
     renew_at: u64,
 }
 
-/// Whether there are peers, and no current certificate of the active root.
+/// Returns `true` if this cluster accepts peers and the certificate is missing, due for renewal or not from the active
+/// root.
 fn needs_certificate(peerings: &ServerPeerings, current: Option<&PortCertificate>) -> bool {
     let state = peerings.core.state();
     let trace = ReadTrace::off();
@@ -343,7 +346,7 @@ fn needs_certificate(peerings: &ServerPeerings, current: Option<&PortCertificate
 async fn request_certificate(
     peerings: &ServerPeerings,
 ) -> Result<(ServerTls, PortCertificate), String> {
-    // The CA decides about names; this one is only part of the form.
+    // The URI is a placeholder, because the CA chooses the certificate's names.
     let request = create_request("spiffe://peering").map_err(|why| why.to_string())?;
     let sign = v1::CaSignPeeringPort {
         csr: request.request.into(),
@@ -362,5 +365,5 @@ async fn request_certificate(
     Ok((tls, certificate))
 }
 
-/// Permits of one connection: among all, and among those of its address.
+/// A connection's permits for the global limit and the per-address limit.
 type PeerPermit = (OwnedSemaphorePermit, AddressPermit);

@@ -1,7 +1,7 @@
-//! The records of peerings in the replicated state.
+//! Reads and updates peering records in the replicated state.
 //!
-//! Owns: reading and changing them, so that changes of two servers at the same time do not overwrite each other.
-//! Never: waits for the newest state; callers that need it do that first.
+//! Updates use compare-and-swap, so that concurrent changes by two servers do not overwrite each other. Reads use the
+//! local state, so callers that need the latest state must run a barrier first.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,18 +16,18 @@ use weft_proto::v1::{PeeringStage, outcome};
 use super::ServerPeerings;
 use crate::error::WriteFailure;
 
-/// Attempts to change a record that others change at the same time.
+/// Maximum number of compare-and-swap attempts when updating a record.
 const ATTEMPTS_MAX: usize = 8;
 
-/// Why a peering, or what is imported from it, was not written.
+/// Error returned when a peering record or an import cannot be written.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PeeringWriteError {
-    /// Another request has changed the record at the same time.
+    /// Another request modified the record concurrently.
     #[error("the peering was changed at the same time; retry")]
     Changed,
     #[error("the peering does not exist any more")]
     Deleted,
-    /// The state does not accept the change; a retry cannot succeed.
+    /// The state machine rejected the change. A retry cannot succeed.
     #[error("{0}")]
     Refused(String),
     #[error(
@@ -39,26 +39,26 @@ pub(super) enum PeeringWriteError {
     NotWritten(#[from] WriteFailure),
 }
 
-/// All peerings.
+/// Returns all peerings.
 pub(super) fn all_peerings(state: &CatalogState) -> Vec<Arc<v1::Peering>> {
     let trace = ReadTrace::off();
     let rows = state.read(&trace).peerings().rows;
     rows.into_iter().cloned().collect()
 }
 
-/// The peering with this name.
+/// Returns the peering with the given name.
 pub(super) fn peering_by_name(state: &CatalogState, name: &str) -> Option<Arc<v1::Peering>> {
     let trace = ReadTrace::off();
     state.read(&trace).peering(name).rows.cloned()
 }
 
-/// The peering with this id, which the peer knows.
+/// Returns the peering with the given id. Peers refer to a peering by its id.
 pub(super) fn peering_by_id(state: &CatalogState, id: &str) -> Option<Arc<v1::Peering>> {
     let mut all = all_peerings(state).into_iter();
     all.find(|peering| !id.is_empty() && peering.id == id)
 }
 
-/// Names of the services imported from a peer, with or without instances.
+/// Returns the names of the services imported from a peer, including services without instances.
 pub(super) fn imported_names(state: &CatalogState, peer: &str) -> BTreeSet<String> {
     let import = state.imported(peer);
     let trace = ReadTrace::off();
@@ -70,7 +70,7 @@ pub(super) fn imported_names(state: &CatalogState, peer: &str) -> BTreeSet<Strin
     defined.chain(registered).collect()
 }
 
-/// Whether the peering can have a connection.
+/// Returns `true` unless the peering is terminated or being deleted.
 pub(super) fn is_usable(peering: &v1::Peering) -> bool {
     !matches!(
         peering.stage(),
@@ -79,7 +79,8 @@ pub(super) fn is_usable(peering: &v1::Peering) -> bool {
 }
 
 impl ServerPeerings {
-    /// Writes a change. `expected`: the modify index that the record must have; 0: it must not exist.
+    /// Writes a change. If `expected` is set, the record must have that modify index, where 0 means that the record
+    /// must not exist.
     pub(super) async fn write(
         &self,
         change: Change,
@@ -103,7 +104,7 @@ impl ServerPeerings {
         }
     }
 
-    /// Changes the record with this id. `edit` runs again if another server has changed the record at the same time.
+    /// Updates the record with this id. Calls `edit` again if another server modifies the record concurrently.
     pub(super) async fn update<E: From<PeeringWriteError>>(
         &self,
         id: &str,

@@ -1,7 +1,8 @@
-//! gRPC service for the servers of peered clusters, on the side that has made the token.
+//! gRPC service that the accepting side of a peering (the cluster that generated the token) provides to the peer's
+//! servers.
 //!
-//! Owns: the check of secrets. Never: reveals whether a peering exists to a caller without its secret, except to one that
-//! has lost it: a deleted peering must end there, too.
+//! Callers are authenticated by their secret. The service does not reveal whether a peering exists to unauthenticated
+//! callers, except that it reports a deleted peering so that the peer terminates it too.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,14 +21,14 @@ use super::ServerPeerings;
 use super::records::{PeeringWriteError, is_usable, peering_by_id};
 use super::session::{OUTGOING_MAX, RETRY_PAUSE, SessionEnd, message};
 
-/// Time for the first message of a connection.
+/// Timeout for the first message on a connection.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 const TOKEN_USED: &str = "the token was already used, or a newer token has replaced it: generate a new token with `weft peering generate-token`";
 
-/// The service that peers call.
+/// The gRPC service that peers call.
 pub(super) struct PeerRpcService(pub(super) Arc<ServerPeerings>);
 
-/// Why a caller is refused.
+/// Error returned when a peer's request is rejected.
 #[derive(Debug)]
 enum PeeringRefusal {
     Secret(&'static str),
@@ -48,7 +49,7 @@ impl From<PeeringRefusal> for Status {
                 Self::failed_precondition(why)
             }
             PeeringRefusal::Write(PeeringWriteError::Deleted) => Self::not_found(DELETED),
-            // Another server may be able to do it.
+            // Return `Unavailable` so that the peer tries another server.
             PeeringRefusal::Write(why) => Self::unavailable(why.to_string()),
         }
     }
@@ -57,7 +58,8 @@ impl From<PeeringRefusal> for Status {
 const DELETED: &str = "the peering does not exist in this cluster any more";
 
 impl ServerPeerings {
-    /// The usable peering that a peer has connected to. If this server does not know it, it first gets the newest state.
+    /// Authenticates a peer and returns its peering. Catches up with the leader before rejecting an unknown peering or
+    /// secret.
     async fn accepting_peering(&self, id: &str, secret: &str) -> Result<v1::Peering, Status> {
         let hash = secret_hash(secret.as_bytes());
         let find = || {
@@ -84,7 +86,7 @@ impl ServerPeerings {
             .map_err(|why| Status::unavailable(why.to_string()))
     }
 
-    /// Trades the secret of a token for that of the connection.
+    /// Exchanges a token's one-time secret for the connection secret.
     async fn trade_secret(&self, request: &v1::PeerEstablishRequest) -> Result<(), PeeringRefusal> {
         let [token, connection] = [&request.token_secret, &request.connection_secret]
             .map(|secret| secret_hash(secret.as_bytes()));
@@ -100,7 +102,7 @@ impl ServerPeerings {
             if peering.dials || !is_usable(peering) {
                 return Err(PeeringRefusal::Secret(TOKEN_USED));
             }
-            // A repetition: the reply was lost.
+            // This is a retry after a lost reply, so there is nothing to change.
             if peering.secret_hash == connection && peering.peer_id == request.id {
                 return Ok(());
             }
@@ -117,7 +119,7 @@ impl ServerPeerings {
         .await
     }
 
-    /// Runs a connection that a peer has opened.
+    /// Runs the session for an incoming peer connection.
     async fn serve_peer(
         self: Arc<Self>,
         peering: v1::Peering,
@@ -145,7 +147,7 @@ impl ServerPeerings {
         });
         match marked.await {
             Ok(()) | Err(PeeringWriteError::Deleted) => {}
-            // The next attempt to connect has the same result.
+            // The next connection attempt detects the deletion again and retries this write.
             Err(why) => {
                 tracing::warn!(peering.id = %id, error = %why, "could not record that a peer has deleted the peering");
                 tokio::time::sleep(RETRY_PAUSE).await;
@@ -196,7 +198,7 @@ impl v1::peers_server::Peers for PeerRpcService {
         };
         let (outgoing, messages) = mpsc::channel(OUTGOING_MAX);
         let greeting = message(Message::Greeting(peerings.greeting(&peering, "")));
-        // The channel is new, so it has room.
+        // The channel was just created, so it cannot be full.
         let _ = outgoing.try_send(greeting);
         tokio::spawn(peerings.clone().serve_peer(peering, incoming, outgoing));
         Ok(Response::new(ReceiverStream::new(messages).map(Ok).boxed()))

@@ -1,7 +1,5 @@
-//! Changes of an exported service, instance by instance. Both ends of a connection use these functions.
-//!
-//! Owns: the difference between two versions of a service, and its division into parts of a limited size.
-//! Never: reads the state.
+//! Computes per-instance diffs of an exported service and splits them into parts of bounded size. Both ends of a
+//! peering connection use these functions.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +7,7 @@ use prost::Message as _;
 use weft_catalog::peering::{InstanceKey, message_hash};
 use weft_proto::v1;
 
-/// Size at which a part of a change, a message or a command is full. An entry of the log has at most 1 MiB.
+/// Target size of a change part, a message or a command. A log entry is limited to 1 MiB.
 pub(super) const BATCH_BYTES: usize = 256 << 10;
 
 /// The hashes of a service's instances and config entries.
@@ -30,7 +28,7 @@ impl ServiceDigest {
         }
     }
 
-    /// Becomes the digest of `service`, and returns what has changed.
+    /// Replaces this digest with the digest of `service` and returns the difference.
     pub(super) fn update(&mut self, mut service: v1::PeerService) -> v1::PeerServiceChange {
         let before = std::mem::replace(self, Self::of(&service));
         service.instances.retain(|instance| {
@@ -57,8 +55,8 @@ pub(super) const fn changes_nothing(change: &v1::PeerServiceChange) -> bool {
     change.instances.is_empty() && change.removed.is_empty() && change.entries.is_empty()
 }
 
-/// Divides a change into one or more parts. Removals come last, so that a service whose instances are replaced is never
-/// smaller in between.
+/// Splits a change into one or more parts. Removals are placed last, so that a service never temporarily shrinks while
+/// its instances are being replaced.
 pub(super) fn split_change(change: v1::PeerServiceChange) -> Vec<v1::PeerServiceChange> {
     if change.encoded_len() <= BATCH_BYTES {
         return vec![change];
@@ -83,7 +81,8 @@ pub(super) fn split_change(change: v1::PeerServiceChange) -> Vec<v1::PeerService
     parts
 }
 
-/// Groups items in their order. A batch is larger than [`BATCH_BYTES`] only if it has a single item.
+/// Groups items into batches, preserving their order. A batch exceeds [`BATCH_BYTES`] only if it contains a single
+/// item.
 pub(super) fn batches<M: prost::Message>(items: Vec<M>) -> impl Iterator<Item = Vec<M>> {
     let mut items = items.into_iter().peekable();
     std::iter::from_fn(move || {
@@ -98,7 +97,7 @@ pub(super) fn batches<M: prost::Message>(items: Vec<M>) -> impl Iterator<Item = 
     })
 }
 
-/// The whole service after a change.
+/// Applies a change and returns the resulting service.
 pub(super) fn changed_service(
     service: v1::PeerService,
     change: &v1::PeerServiceChange,
@@ -123,7 +122,7 @@ pub(super) fn changed_service(
     }
 }
 
-/// The worst status of an instance's checks.
+/// Returns the worst status of an instance's checks.
 pub(super) fn instance_status(instance: &v1::PeerInstance) -> &'static str {
     let all_are = |statuses: &[&str]| {
         instance

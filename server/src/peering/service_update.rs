@@ -1,7 +1,6 @@
-//! What a peer has sent about one service, and the change of the import that follows from it.
+//! Reassembles a peer's update of one service from its parts, and converts it into a change to the import.
 //!
-//! Owns: joining the parts of an update, and what remains of a change that cannot be imported.
-//! Never: writes.
+//! Also extracts the health updates and removals from a change that cannot be imported.
 
 use prost::Message as _;
 use weft_catalog::CatalogState;
@@ -11,15 +10,15 @@ use weft_proto::v1;
 use super::import_size::IMPORTED_BYTES_MAX;
 use super::service_change::{ServiceDigest, instance_status};
 
-/// An update of a service, as far as its parts have arrived.
+/// A service update, assembled from the parts that have arrived.
 #[derive(Debug, Default)]
 pub(super) struct ServiceUpdate {
     pub(super) change: v1::PeerServiceChange,
-    /// The change lists all instances.
+    /// True if `change` lists all instances of the service.
     is_whole: bool,
     /// Hash of the service after the update.
     pub(super) hash: u64,
-    /// Approximate memory of the parts.
+    /// Approximate memory used by the parts.
     bytes: usize,
 }
 
@@ -40,7 +39,7 @@ impl From<v1::PeerService> for ServiceUpdate {
 }
 
 impl ServiceUpdate {
-    /// Adds a part. After the last one, returns the update and begins the next.
+    /// Adds a part. After the last part, returns the complete update and resets `self`.
     pub(super) fn add(&mut self, part: v1::PeerServicePart) -> Option<Self> {
         let change = part.change.unwrap_or_default();
         if change.name != self.change.name {
@@ -50,7 +49,8 @@ impl ServiceUpdate {
             change.encoded_len() + size_of_val(&*change.instances) + size_of_val(&*change.removed);
         self.change.name = change.name;
         self.hash = part.hash;
-        // The instances in dropped parts are unknown, so only those that have arrived may stay.
+        // If parts were dropped, their contents are unknown. Treat the update as complete, so that only the received
+        // instances are kept.
         self.is_whole = part.is_whole || self.is_truncated();
         if !self.is_truncated() {
             self.change.instances.extend(change.instances);
@@ -62,12 +62,12 @@ impl ServiceUpdate {
         part.is_last.then(|| std::mem::take(self))
     }
 
-    /// Whether parts were dropped, because they are more than an import can have.
+    /// Returns `true` if parts were dropped because the update far exceeds the import size limit.
     pub(super) const fn is_truncated(&self) -> bool {
         self.bytes > 2 * IMPORTED_BYTES_MAX
     }
 
-    /// What has to change in `import`.
+    /// Converts the update into a change relative to `import`.
     pub(super) fn into_change(self, import: &CatalogState) -> v1::PeerServiceChange {
         if !self.is_whole {
             return self.change;
@@ -86,8 +86,10 @@ impl ServiceUpdate {
     }
 }
 
-/// The part of a change that needs no room and no validation, so that no limit leaves callers with an instance that has
-/// failed or is gone. An instance that has moved to another address is removed.
+/// Extracts the health updates and removals from a change.
+///
+/// These need no extra capacity or validation, so hitting a limit never leaves callers with a failed or removed
+/// instance. An instance that moved to another address is removed.
 pub(super) fn health_and_removals(
     import: &CatalogState,
     change: v1::PeerServiceChange,

@@ -1,8 +1,7 @@
-//! The connection between two clusters, after both ends have greeted each other. Both run this code.
+//! A peering session, which starts after both ends have exchanged greetings. Both ends run this code.
 //!
-//! Owns: what is sent when, and when the connection ends. One part receives and writes imports; the other one sends. The
-//! first never waits for the second, so that two ends that are both busy cannot block each other.
-//! Never: opens a connection, or checks a secret.
+//! The receiving half writes imports, and the sending half sends exports. The receiving half never waits for the
+//! sending half, so two busy peers cannot deadlock.
 
 use std::time::Duration;
 
@@ -24,55 +23,56 @@ use super::records::{PeeringWriteError, all_peerings, is_usable, peering_by_id};
 use super::status::StreamEvent;
 
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(15);
-/// A peer that is silent for three heartbeats is gone.
+/// Time without any message (three heartbeats) after which the connection is considered dead.
 const SILENCE_MAX: Duration = Duration::from_secs(45);
-/// A server that has lost its leader for so long ends the connection, so that the peer finds another server.
+/// Time without a leader after which this server closes the connection, so that the peer reconnects to another server.
 const LEADER_SILENCE_MAX: Duration = Duration::from_secs(10);
-/// Pause after a failed write.
+/// Delay before retrying after a failed write.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// Time for the peer to read that the peering was deleted.
+/// Timeout for notifying the peer that the peering was deleted.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The pause after a comparison of the exports is this many times as long as the comparison took, within the limits.
+/// Throttles export comparisons. After each comparison, the session sleeps for this multiple of its duration, clamped
+/// to `PAUSE_MIN..=PAUSE_MAX`.
 const PAUSE_FACTOR: u32 = 9;
 const PAUSE_MIN: Duration = Duration::from_millis(20);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// Messages that wait to be sent.
+/// Capacity of the outgoing message queue.
 pub(super) const OUTGOING_MAX: usize = 4;
 
-/// Messages of the peer.
+/// Stream of messages from the peer.
 pub(super) type IncomingMessages = BoxStream<'static, Result<v1::PeerMessage, Status>>;
 
-/// Why a connection has ended.
+/// The reason why a peering session ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum SessionEnd {
     /// The peer has deleted the peering.
     Terminated,
-    /// This cluster has deleted the peering, and the peer was informed.
+    /// This cluster has deleted the peering and notified the peer.
     Deleted,
     /// The connection failed, or was replaced.
     Failed(String),
 }
 
-/// One end of the connection.
+/// One end of a peering connection.
 pub(super) struct PeerSession<'a> {
     peerings: &'a ServerPeerings,
-    /// The peering when the connection began.
+    /// Snapshot of the peering record from the start of the session.
     peering: v1::Peering,
     number: u64,
     requests: SendRequests,
 }
 
-/// What the receiving part lets the sending part do.
+/// Work that the receiving half passes to the sending half.
 #[derive(Default)]
 struct SendRequests {
-    /// What this side has imported, to be sent.
+    /// Hashes of the locally imported services, waiting to be sent to the peer.
     imported: Mutex<Option<v1::PeerImported>>,
-    /// What the peer has imported: everything else is sent.
+    /// Hashes of the services that the peer has imported. The sending half sends every service that differs.
     peer_has: Mutex<Option<v1::PeerImported>>,
     added: Notify,
 }
 
-/// The message for one content.
+/// Wraps a payload in a `PeerMessage`.
 pub(super) fn message(message: Message) -> v1::PeerMessage {
     v1::PeerMessage {
         message: Some(message),
@@ -80,7 +80,7 @@ pub(super) fn message(message: Message) -> v1::PeerMessage {
 }
 
 impl ServerPeerings {
-    /// The first message of either end. `secret`: only from the side that dials.
+    /// Builds the first message that each end sends. Only the dialing side sets `secret`.
     pub(super) fn greeting(&self, peering: &v1::Peering, secret: &str) -> v1::PeerGreeting {
         v1::PeerGreeting {
             id: peering.id.clone(),
@@ -90,9 +90,10 @@ impl ServerPeerings {
         }
     }
 
-    /// Stores what the peer tells about itself. The peering is active then. `peer_id`: of the peering on the other side.
+    /// Stores the peer's metadata and marks the peering as active. `peer_id` is the id of the peering in the other
+    /// cluster.
     ///
-    /// Errors: the facts are invalid or contradict earlier ones, or they could not be written.
+    /// Fails if the metadata is invalid, conflicts with the stored record, or cannot be written.
     pub(super) async fn accept_facts(
         &self,
         id: &str,
@@ -118,7 +119,8 @@ impl ServerPeerings {
             peering.roots.clone_from(&facts.roots);
             peering.gateways.clone_from(&facts.gateways);
             peering.cut_offs.clone_from(&facts.cut_offs);
-            // The side that dials has the datacenter from the token, and checks certificates for it.
+            // The dialing side keeps the datacenter from the token, because it verifies server certificates against
+            // that name.
             if peering.dials {
                 peering.server_roots.clone_from(&facts.roots);
                 if !facts.server_addresses.is_empty() && !peering.has_external_addresses {
@@ -133,8 +135,8 @@ impl ServerPeerings {
         .await
     }
 
-    /// Refuses the trust domain of this cluster, and that of a cluster with another peering: certificates would not show
-    /// where a caller is from.
+    /// Rejects a trust domain that belongs to this cluster or to another peering, because certificates would no longer
+    /// identify a caller's cluster.
     pub(super) fn check_trust_domain(
         &self,
         id: &str,
@@ -158,7 +160,7 @@ impl ServerPeerings {
         }
     }
 
-    /// Runs a connection after the greetings, until it ends.
+    /// Runs a session after the greetings have been exchanged, until the connection closes.
     pub(super) async fn run_session(
         &self,
         peering: v1::Peering,
@@ -196,7 +198,7 @@ impl ServerPeerings {
 }
 
 impl PeerSession<'_> {
-    /// Reads messages, and writes imports one after the other.
+    /// Reads the peer's messages and writes the imports sequentially.
     async fn receive(&self, incoming: &mut IncomingMessages) -> SessionEnd {
         let peerings = self.peerings;
         let name = &self.peering.name;
@@ -237,7 +239,7 @@ impl PeerSession<'_> {
                     self.requests.added.notify_one();
                     Ok(())
                 }
-                // An older connection must not write what a newer one has replaced.
+                // A superseded connection must not overwrite data written by the newer connection.
                 Some(_) if !peerings.streams.is_newest(name, self.number) => return replaced(),
                 Some(Message::Export(export)) => imports.write(peerings, export).await,
                 Some(Message::Heartbeat(_)) => {
@@ -247,7 +249,7 @@ impl PeerSession<'_> {
                     }
                     marked
                 }
-                // From a newer version.
+                // Ignore unknown messages from newer versions.
                 None => Ok(()),
             };
             if let Err(why) = result {
@@ -258,25 +260,25 @@ impl PeerSession<'_> {
         }
     }
 
-    /// Lets the peer send everything that is missing here.
+    /// Starts a new sync round, in which the peer sends everything that is missing locally.
     fn request_round(&self, imports: &mut PeerImports) {
         let imported = imports.begin_round(&self.peerings.core.state());
         *self.requests.imported.lock() = Some(imported);
         self.requests.added.notify_one();
     }
 
-    /// Sends changes of the exports and of this cluster's facts, and heartbeats.
+    /// Sends heartbeats, export updates and changes to this cluster's metadata.
     async fn send(&self, outgoing: &mpsc::Sender<v1::PeerMessage>) -> SessionEnd {
         let core = &self.peerings.core;
         let name = &self.peering.name;
         let topics = exported_topics();
         let mut stop = core.stop.subscribe();
-        // Those of the greeting may have changed before the other end answered, so they are sent once more.
+        // Start empty so that the facts are sent again. They may have changed since the greeting was sent.
         let mut facts = v1::PeerFacts::default();
         let mut exports: Option<PeerExports> = None;
         let mut heartbeat_at = core.clock.monotonic();
         loop {
-            // Created before the state is read, so that no change is missed.
+            // Register the watch before reading the state, so that no change is missed.
             let changed = core.published.hub().watch(&topics);
             let begun = core.clock.monotonic();
             let state = core.state();
@@ -331,7 +333,7 @@ impl PeerSession<'_> {
         }
     }
 
-    /// Returns `false` if the connection is closed.
+    /// Sends a message. Returns `false` if the connection is closed.
     async fn transmit(&self, outgoing: &mpsc::Sender<v1::PeerMessage>, content: Message) -> bool {
         let is_sent = outgoing.send(message(content)).await.is_ok();
         let streams = &self.peerings.streams;
@@ -340,7 +342,7 @@ impl PeerSession<'_> {
         is_sent
     }
 
-    /// Why the connection has to end now.
+    /// Returns the reason for closing the session, or `None` if it should continue.
     fn end_of(&self, state: &CatalogState) -> Option<SessionEnd> {
         let peerings = self.peerings;
         let current = peering_by_id(state, &self.peering.id);
@@ -360,7 +362,7 @@ impl PeerSession<'_> {
     }
 }
 
-/// The tables that decide what is exported, and what a cluster tells about itself.
+/// Returns the watch topics that affect the exports and the metadata sent to a peer.
 fn exported_topics() -> TopicSet {
     let mut topics = TopicSet::default();
     for table in [

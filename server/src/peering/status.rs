@@ -1,7 +1,6 @@
-//! The connections to peers that this server has or had.
+//! Tracks the status of this server's current and past peering connections.
 //!
-//! Owns: their status, and which connection to a peer is the newest one. Never: closes a connection; it ends itself when it
-//! is no longer the newest.
+//! Also identifies the newest connection to each peer. A connection closes itself when it is no longer the newest.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +11,7 @@ use weft_cluster::PeeringStreamStatus;
 use weft_proto::clock::Clock;
 use weft_proto::v1;
 
-/// An event of a connection.
+/// An event on a peering connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum StreamEvent {
     Received,
@@ -20,16 +19,16 @@ pub(super) enum StreamEvent {
     Sent,
 }
 
-/// By name of the peer. Entries of deleted peerings are removed by [`Self::retain`].
+/// Connection statuses, keyed by peer name. Entries of deleted peerings are removed by [`Self::retain`].
 pub(super) struct StreamStatuses {
     clock: Arc<dyn Clock>,
     streams: Mutex<BTreeMap<String, StreamStatus>>,
 }
 
-/// The connection to a peer. Times are on the monotonic clock.
+/// Status of the connection to a peer. Times are on the monotonic clock.
 #[derive(Clone, Debug, Default)]
 struct StreamStatus {
-    /// Number of the newest connection.
+    /// Sequence number of the newest connection.
     number: u64,
     is_connected: bool,
     heartbeat: Option<Duration>,
@@ -46,7 +45,7 @@ impl StreamStatuses {
         }
     }
 
-    /// Records a new connection, which replaces an earlier one.
+    /// Records a new connection, which supersedes any earlier connection to the peer.
     pub(super) fn connected(&self, peer: &str) -> OpenStream<'_> {
         let now = self.clock.monotonic();
         let mut streams = self.streams.lock();
@@ -63,7 +62,7 @@ impl StreamStatuses {
         }
     }
 
-    /// Whether this is the newest connection to the peer.
+    /// Returns `true` if `number` identifies the newest connection to the peer.
     pub(super) fn is_newest(&self, peer: &str, number: u64) -> bool {
         let streams = self.streams.lock();
         streams
@@ -75,7 +74,7 @@ impl StreamStatuses {
         let now = self.clock.monotonic();
         if let Some(stream) = self.streams.lock().get_mut(peer) {
             match event {
-                // During a long transfer there are no heartbeats, but the peer is alive.
+                // Any message counts as a heartbeat, because the peer sends no heartbeats during a long transfer.
                 StreamEvent::Received => {
                     stream.received = Some(now);
                     stream.heartbeat = Some(now);
@@ -86,7 +85,7 @@ impl StreamStatuses {
         }
     }
 
-    /// Records the end of a connection, unless a newer one has replaced it.
+    /// Records that a connection has closed, unless a newer connection has replaced it.
     fn ended(&self, peer: &str, number: u64, why: &str) {
         if let Some(stream) = self.streams.lock().get_mut(peer)
             && stream.number == number
@@ -103,12 +102,12 @@ impl StreamStatuses {
         streams.entry(peer.to_owned()).or_default().error = Some(why.to_owned());
     }
 
-    /// Forgets all peers but these.
+    /// Removes the peers for which `is_known` returns `false`.
     pub(super) fn retain(&self, is_known: impl Fn(&str) -> bool) {
         self.streams.lock().retain(|peer, _| is_known(peer));
     }
 
-    /// The statuses as another server gets them.
+    /// Builds the reply to another server's status request.
     pub(super) fn reply(&self) -> v1::PeeringStreamsReply {
         let now = self.clock.monotonic();
         let age = |at: Option<Duration>| {
@@ -132,7 +131,7 @@ impl StreamStatuses {
     }
 }
 
-/// An open connection. It counts as ended when this is dropped.
+/// Guard for an open connection. Dropping it marks the connection as closed.
 pub(super) struct OpenStream<'a> {
     statuses: &'a StreamStatuses,
     peer: String,
@@ -140,7 +139,7 @@ pub(super) struct OpenStream<'a> {
 }
 
 impl OpenStream<'_> {
-    /// The number by which [`StreamStatuses::is_newest`] knows it.
+    /// Returns the sequence number to pass to [`StreamStatuses::is_newest`].
     pub(super) fn number(&self) -> u64 {
         self.number
     }
@@ -152,13 +151,13 @@ impl OpenStream<'_> {
 
 impl Drop for OpenStream<'_> {
     fn drop(&mut self) {
-        // Only a leader drops a connection before its end.
+        // A session is dropped early only when this server loses leadership.
         let why = "the server does not lead the cluster any more";
         self.statuses.ended(&self.peer, self.number, why);
     }
 }
 
-/// The status that `server` has sent. Names of services are added by the caller.
+/// Converts a connection status reported by `server`. The caller fills in the service names.
 pub(super) fn status_from_reply(server: &str, stream: v1::PeeringStream) -> PeeringStreamStatus {
     let age = |millis: u64| millis.checked_sub(1).map(Duration::from_millis);
     PeeringStreamStatus {
@@ -172,7 +171,7 @@ pub(super) fn status_from_reply(server: &str, stream: v1::PeeringStream) -> Peer
     }
 }
 
-/// The better informed of two servers' statuses: the connected one, else the one with the newer heartbeat.
+/// Returns the more current of two servers' statuses. Prefers a connected status, then the more recent heartbeat.
 pub(super) fn newer_status(
     one: PeeringStreamStatus,
     other: PeeringStreamStatus,
@@ -195,7 +194,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_an_older_connection_does_not_count() {
+    fn closing_superseded_connection_does_not_change_status() {
         let statuses = StreamStatuses::new(Arc::new(SystemClock::new()));
         let first = statuses.connected("east");
         let second = statuses.connected("east");
@@ -212,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn the_server_with_the_connection_is_queried_first() {
+    fn newer_status_prefers_connected_server() {
         let status = |is_connected, age: Option<u64>| PeeringStreamStatus {
             is_connected,
             last_heartbeat: age.map(Duration::from_secs),

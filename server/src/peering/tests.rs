@@ -1,4 +1,4 @@
-//! Two clusters of one server each, which peer with each other over loopback.
+//! Tests with two single-server clusters that peer over loopback.
 
 use std::time::Duration;
 
@@ -105,7 +105,7 @@ async fn export(server: &Server, services: &[&str], peer: &str) {
     set(server, entry).await;
 }
 
-/// Name and port of each instance that is imported from a peer.
+/// Returns the name and port of each instance imported from a peer.
 fn imported(server: &Server, peer: &str) -> Vec<(String, u32)> {
     let import = server.state().imported(peer);
     let trace = ReadTrace::off();
@@ -126,7 +126,7 @@ async fn status(server: &Server, peer: &str) -> PeeringStreamStatus {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn exported_services_stay_until_either_side_ends_the_peering() {
+async fn exported_services_are_imported_until_peering_is_deleted() {
     let east = started("dc1").await;
     let west = started("dc2").await;
     register(&east, "orders", 80).await;
@@ -141,7 +141,7 @@ async fn exported_services_stay_until_either_side_ends_the_peering() {
         imported(west, "east") == orders(80)
     })
     .await;
-    // Both directions use the one connection.
+    // Exports in both directions share a single connection.
     let shop = vec![("shop".to_owned(), 90)];
     until(&east, "the import on the other side", |east| {
         imported(east, "west") == shop
@@ -162,7 +162,7 @@ async fn exported_services_stay_until_either_side_ends_the_peering() {
         "{findings:?}"
     );
 
-    // Changes follow, and what is no longer exported goes.
+    // Updates are propagated, and services that are no longer exported are removed.
     register(&east, "orders", 82).await;
     until(&west, "a change", |west| {
         imported(west, "east") == orders(82)
@@ -176,14 +176,14 @@ async fn exported_services_stay_until_either_side_ends_the_peering() {
     })
     .await;
 
-    // The exporter deletes the peering: the other side keeps the record.
+    // When the exporter deletes the peering, the importer keeps its record as terminated.
     east.peerings().delete("west").await.unwrap();
     until(&east, "the deletion", |east| stage(east, "west").is_none()).await;
     until(&west, "the end of the peering", |west| {
         stage(west, "east") == Some(PeeringStage::Terminated) && imported(west, "east").is_empty()
     })
     .await;
-    // A new token revives it. This time the importer deletes it.
+    // Re-establish the peering with a new token, then delete it from the importer's side.
     let second = token(&east, "west").await.unwrap();
     establish(&west, "east", &second).await.unwrap();
     until(&west, "the import again", |west| {
@@ -205,7 +205,7 @@ async fn exported_services_stay_until_either_side_ends_the_peering() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn addresses_that_an_operator_has_set_stay() {
+async fn external_server_addresses_are_not_overwritten() {
     let east = started("dc1").await;
     let west = started("dc2").await;
     let port = east.parts.core.config.peering[0].port();
@@ -229,7 +229,7 @@ async fn addresses_that_an_operator_has_set_stay() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refused_requests_have_a_reason_and_change_nothing() {
+async fn rejected_requests_report_reason_and_change_nothing() {
     let east = started("dc1").await;
     let west = started("dc2").await;
     let old = token(&east, "west").await.unwrap();
@@ -265,7 +265,7 @@ async fn refused_requests_have_a_reason_and_change_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_full_import_follows_only_health_and_removals_until_it_has_room() {
+async fn import_at_size_limit_applies_only_health_updates_and_removals() {
     let server = started("dc1").await;
     token(&server, "east").await.unwrap();
     let peering = peering_by_name(&server.state(), "east").unwrap();
@@ -314,7 +314,7 @@ async fn a_full_import_follows_only_health_and_removals_until_it_has_room() {
     send(&mut imports, round, vec![shop.clone(), orders.clone()], &[]).await;
     let hashes = imported_services(&server.state(), "east");
     assert_eq!(hashes["orders"], service_hash(&orders));
-    // The old port must not stay.
+    // An instance that changes its port is removed instead of keeping the stale port.
     let orders = service("orders", 4).await;
     assert_eq!(
         send(&mut imports, round, vec![orders], &[]).await,
@@ -333,7 +333,7 @@ async fn a_full_import_follows_only_health_and_removals_until_it_has_room() {
 }
 
 #[test]
-fn only_a_peer_with_namespaces_gets_their_services() {
+fn namespaced_services_are_exported_only_to_peers_with_namespaces() {
     let mut catalog = weft_catalog::Catalog::new();
     let services =
         ["db", "shop/db"].map(|name| json!({"Name": name, "Consumers": [{"Peer": "west"}]}));

@@ -1,15 +1,15 @@
-//! Peering tokens, in Consul's form: base64 of JSON.
+//! Peering tokens in Consul's format (base64-encoded JSON), and validation of peer names.
 //!
-//! Owns: the token's text, and which names a peering may have.
-//! Never: decides whether a token is still valid; the cluster that has made it does.
-//! Source: Consul docs, "Cluster peering", `/v1/peering/token`.
+//! Only the cluster that generated a token can determine whether it is still valid.
+//!
+//! See the Consul docs, "Cluster peering", `/v1/peering/token`.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::{Deserialize, Deserializer, Serialize};
 use weft_identity::peering::PeeringPortName;
 
-/// Maximum length of a token. Most of it are CA certificates.
+/// Maximum size of a token. CA certificates make up most of it.
 const TOKEN_BYTES_MAX: usize = 256 << 10;
 const NAME_BYTES_MAX: usize = 63;
 const COPY_ALL: &str = "copy all of the output of `weft peering generate-token`";
@@ -31,7 +31,7 @@ pub(super) struct PeeringToken {
     pub(super) remote: TokenRemote,
 }
 
-/// Where a token was made.
+/// The partition and datacenter that generated a token.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct TokenRemote {
@@ -39,20 +39,21 @@ pub(super) struct TokenRemote {
     pub(super) datacenter: String,
 }
 
-/// Go writes an empty list as `null`.
+/// Deserializes `null` as an empty list, because Go encodes empty lists as `null`.
 fn null_as_empty<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<String>, D::Error> {
     Ok(Option::deserialize(from)?.unwrap_or_default())
 }
 
 impl PeeringToken {
     pub(super) fn text(&self) -> String {
-        // Cannot fail: there are only texts and lists of them.
+        // Serialization cannot fail, because the token contains only strings and lists of strings.
         STANDARD.encode(serde_json::to_vec(self).unwrap_or_default())
     }
 
-    /// Parses a token and the name of the peering port in it. White space is ignored, because terminals wrap long lines.
+    /// Parses a token and the peering port name that it contains. Whitespace is ignored, because terminals wrap long
+    /// lines.
     ///
-    /// Errors: what is wrong, and what to do.
+    /// The error message describes the problem and the remedy.
     pub(super) fn parse(text: &str) -> Result<(Self, PeeringPortName), String> {
         let text: String = text.split_ascii_whitespace().collect();
         if text.is_empty() {
@@ -84,7 +85,8 @@ impl PeeringToken {
         Ok((token, name))
     }
 
-    /// Where to connect: the addresses that an operator has set, else those of the servers.
+    /// Returns the addresses to dial: the operator-specified addresses if there are any, or else the servers'
+    /// addresses.
     pub(super) fn addresses(&self) -> &[String] {
         if self.manual_server_addresses.is_empty() {
             &self.server_addresses
@@ -94,9 +96,7 @@ impl PeeringToken {
     }
 }
 
-/// Checks the name of a peering.
-///
-/// Errors: the rule, for users.
+/// Validates the name of a peering. The error message explains the naming rule to the user.
 pub(super) fn check_peer_name(name: &str) -> Result<(), String> {
     let is_plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-';
     let ends_plain = !name.starts_with('-') && !name.ends_with('-');
@@ -108,7 +108,7 @@ pub(super) fn check_peer_name(name: &str) -> Result<(), String> {
     ))
 }
 
-/// Whether the text is `host:port`, as `[::1]:8503` or `peer.example.com:8503`.
+/// Returns `true` if `text` has the form `host:port`, such as `[::1]:8503` or `peer.example.com:8503`.
 pub(super) fn is_host_port(text: &str) -> bool {
     if text.parse::<std::net::SocketAddr>().is_ok() {
         return true;
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_has_consuls_fields_and_survives_a_wrapped_line() {
+    fn token_uses_consul_fields_and_parses_with_line_breaks() {
         let text = token().text();
         let json: serde_json::Value =
             serde_json::from_slice(&STANDARD.decode(&text).unwrap()).unwrap();
@@ -161,14 +161,14 @@ mod tests {
         let (parsed, name) = PeeringToken::parse(&format!(" {begin}\n{end}\n")).unwrap();
         assert!(parsed == token());
         assert_eq!(name.datacenter, "dc1");
-        // As Consul writes a token without manual addresses.
+        // Consul writes `null` for a token without manual addresses.
         let null = STANDARD.decode(&text).unwrap();
         let null = String::from_utf8(null).unwrap().replace("[],", "null,");
         assert!(PeeringToken::parse(&STANDARD.encode(null)).is_ok());
     }
 
     #[test]
-    fn an_invalid_peering_token_gets_its_error() {
+    fn invalid_token_is_rejected_with_specific_error() {
         let without = |edit: fn(&mut PeeringToken)| {
             let mut token = token();
             edit(&mut token);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_addresses_follow_their_rules() {
+    fn peer_names_and_addresses_are_validated() {
         let long = "a".repeat(NAME_BYTES_MAX + 1);
         for (name, is_valid) in [
             ("east", true),

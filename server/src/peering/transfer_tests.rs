@@ -1,4 +1,4 @@
-//! Large services on their way from one catalog to another, without servers or a network.
+//! Tests for transferring large services between two catalogs, without servers or a network.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl ImportStore for Mutex<ImportingCluster> {
     }
 }
 
-/// `east` exports `orders` to `west`.
+/// Two peered catalogs, where `east` exports `orders` to `west`.
 struct PeeredCatalogs {
     east: Catalog,
     west: Mutex<ImportingCluster>,
@@ -154,7 +154,7 @@ impl PeeredCatalogs {
         }
     }
 
-    /// Returns the bytes on the wire.
+    /// Delivers all pending updates and returns the number of bytes sent.
     fn transfer(&mut self) -> usize {
         let messages = self.messages();
         let bytes = messages.iter().map(v1::PeerExport::encoded_len).sum();
@@ -190,7 +190,7 @@ fn peering_command(change: Change) -> Command {
 }
 
 #[test]
-fn a_change_of_a_large_service_costs_its_own_size() {
+fn small_change_to_large_service_sends_only_the_diff() {
     let mut pair = PeeredCatalogs::new(6, IMPORTED_BYTES_MAX);
     pair.register_with_tag(0..10_000, "passing", 100);
     assert!(pair.transfer() > 3_000_000);
@@ -203,7 +203,7 @@ fn a_change_of_a_large_service_costs_its_own_size() {
 }
 
 #[test]
-fn changes_of_sidecars_and_config_entries_are_sent() {
+fn sidecar_and_config_entry_changes_are_exported() {
     let mut pair = PeeredCatalogs::new(6, IMPORTED_BYTES_MAX);
     pair.register(0..2, "passing");
     for status in ["passing", "critical"] {
@@ -237,7 +237,7 @@ fn changes_of_sidecars_and_config_entries_are_sent() {
 }
 
 #[test]
-fn no_instance_is_missing_during_a_transfer() {
+fn instance_count_never_drops_during_transfer() {
     let mut pair = PeeredCatalogs::new(6, IMPORTED_BYTES_MAX);
     pair.register(0..400, "passing");
     pair.transfer();
@@ -257,7 +257,7 @@ fn no_instance_is_missing_during_a_transfer() {
 }
 
 #[test]
-fn a_peer_before_its_upgrade_gets_the_healthy_instances_that_fit() {
+fn old_peer_receives_only_healthy_instances_within_size_limit() {
     let mut pair = PeeredCatalogs::new(5, IMPORTED_BYTES_MAX);
     pair.register(0..400, "passing");
     pair.transfer();
@@ -277,7 +277,7 @@ fn a_peer_before_its_upgrade_gets_the_healthy_instances_that_fit() {
 }
 
 #[test]
-fn a_full_import_follows_removals_that_come_with_additions() {
+fn import_at_size_limit_applies_removals_from_mixed_change() {
     for version in [5, 6] {
         let mut pair = PeeredCatalogs::new(version, 10_000);
         pair.register(0..5, "passing");
@@ -302,14 +302,14 @@ fn a_full_import_follows_removals_that_come_with_additions() {
 }
 
 #[test]
-fn an_invalid_instance_does_not_keep_a_removed_one() {
+fn invalid_instance_does_not_block_removal_of_other_instance() {
     let mut pair = PeeredCatalogs::new(6, IMPORTED_BYTES_MAX);
     pair.register(0..2, "passing");
     pair.register_with_tag(2..3, "passing", 5_000);
     pair.transfer();
     assert_eq!([0, 2].map(|node| pair.status(node)), ["passing", "absent"]);
 
-    // Version 0.1 sends invalid instances too.
+    // Simulate a version 0.1 peer, which does not filter out invalid instances.
     pair.deregister(0..1);
     let services = vec![exported_service(
         pair.east.state(),
@@ -329,7 +329,7 @@ fn an_invalid_instance_does_not_keep_a_removed_one() {
 }
 
 #[test]
-fn a_service_that_an_old_peer_skips_is_not_shown_as_passing() {
+fn service_skipped_by_old_peer_is_marked_warning() {
     for version in [5, 6] {
         let mut pair = PeeredCatalogs::new(version, IMPORTED_BYTES_MAX);
         pair.register(0..100, "passing");

@@ -1,7 +1,6 @@
-//! Checks whether the other members are really gone.
+//! Checks whether the other members are really down by sending a `hello` call to each.
 //!
-//! Owns: one `hello` call to each, and the meaning of its reply or silence.
-//! Never: takes silence for proof; only the operator knows the reason for it.
+//! A missing reply does not prove that a member is permanently lost. Only the operator can decide that.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,16 +14,17 @@ use crate::transport::{RpcTls, ServerTransport};
 
 const CONNECT_WITHIN: Duration = Duration::from_secs(2);
 
-/// What was found at a member's address.
+/// The result of probing a member's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberPresence {
-    /// The member itself: it answers with its Raft id.
+    /// The member is running and responded with its Raft id.
     Alive,
-    /// Another server: a new one, or the member without its old log. It has no vote in the old membership.
+    /// A different server responded, either a new server or the member after losing its log. It has no vote in the old
+    /// membership.
     Replaced,
-    /// No server answers.
+    /// No server is reachable at the address.
     Silent(String),
-    /// A server listens there, but could not be identified.
+    /// A server is listening, but could not be identified.
     Unclear(String),
 }
 

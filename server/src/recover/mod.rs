@@ -1,10 +1,11 @@
-//! Recovery of a stopped server whose quorum is lost permanently: its data, and how it continues alone.
+//! Offline recovery of a server after its cluster has permanently lost quorum.
 //!
-//! Owns: reading the whole data directory, giving the server a new Raft id and a membership of itself alone, and the
-//! file `raft/recover.json`, with which an interrupted recovery is completed.
-//! Never: runs while the server does (the caller holds the data directory's lock), or prompts the operator; `weft
-//! recover` does.
-//! Source: Consul docs, "Outage recovery".
+//! Reads the whole data directory, then assigns the server a new Raft id and makes it the only member. The file
+//! `raft/recover.json` allows an interrupted recovery to be completed.
+//!
+//! The server must be stopped, and the caller must hold the data directory's lock. `weft recover` prompts the operator.
+//!
+//! See the Consul docs, "Outage recovery".
 
 mod member_check;
 pub(crate) mod peers_file;
@@ -30,7 +31,7 @@ use crate::state_machine::published::PublishedState;
 use crate::state_machine::state_hashes::StateHashes;
 use crate::time::cluster_time::ClusterTime;
 
-/// Exists while a recovery is in progress; the server refuses to start then.
+/// Marker file that exists while a recovery is in progress. The server refuses to start if it is present.
 const INTENT_FILE: &str = "recover.json";
 
 /// A stopped server, with its log, snapshots and state.
@@ -42,7 +43,7 @@ pub struct SurvivingServer {
     intent: Option<RecoveryIntent>,
 }
 
-/// A recovery in progress, or one that was interrupted.
+/// Persistent record of a recovery that is in progress or was interrupted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct RecoveryIntent {
     /// The server's new Raft id.
@@ -54,15 +55,15 @@ struct RecoveryIntent {
 pub struct RecoveryResult {
     /// The server's new Raft id.
     pub raft_id: RaftId,
-    /// Index of the last log entry; the log continues after it.
+    /// Index of the last log entry at the time of the recovery.
     pub last_index: u64,
 }
 
 impl SurvivingServer {
-    /// Reads log, snapshots and state of the server that `config` describes. Returns `None` if it was never part of a
-    /// cluster.
+    /// Reads the log, snapshots and state of the server that `config` describes. Returns `None` if the server was never
+    /// part of a cluster.
     ///
-    /// Errors: unreadable files, each with the remedy. Nothing was changed.
+    /// Fails without changing anything if a file is unreadable. The error includes the remedy.
     pub fn open(config: &ServerConfig, clock: Arc<dyn Clock>) -> Result<Option<Self>, ServerError> {
         let dir = config.data_dir.as_deref().map(|dir| dir.join("raft"));
         let Some(raft_dir) = dir.filter(|dir| dir.join("raft-id").exists()) else {
@@ -83,44 +84,44 @@ impl SurvivingServer {
         }))
     }
 
-    /// The server's Raft id before the recovery.
+    /// Returns the server's Raft id before the recovery.
     #[must_use]
     pub const fn raft_id(&self) -> RaftId {
         self.raft_id
     }
 
-    /// Summary of its log, with the last known membership.
+    /// Returns a summary of the server's log, including the last known membership.
     #[must_use]
     pub const fn survey(&self) -> &OfflineSurvey {
         &self.survey
     }
 
-    /// The id of its cluster; empty if unknown.
+    /// Returns the cluster id, or an empty string if it is unknown.
     #[must_use]
     pub fn cluster_id(&self) -> &str {
         self.offline.machine().state().cluster_id()
     }
 
-    /// The catalog index after applying the whole log.
+    /// Returns the catalog index after applying the whole log.
     #[must_use]
     pub fn index(&self) -> u64 {
         self.offline.machine().state().index().get()
     }
 
-    /// Number of earlier recoveries.
+    /// Returns the number of earlier recoveries.
     #[must_use]
     pub fn recoveries(&self) -> u64 {
         self.offline.machine().state().recoveries()
     }
 
-    /// Number of rows in its catalog.
+    /// Returns the row counts of the server's catalog.
     #[must_use]
     pub fn counts(&self) -> RowCounts {
         self.offline.machine().state().counts()
     }
 
-    /// This server's entry in the last known membership, under its current id or the one that an interrupted recovery
-    /// chose.
+    /// Returns this server's entry in the last known membership. Matches either its current id or the id chosen by an
+    /// interrupted recovery.
     #[must_use]
     pub fn own_member(&self) -> Option<&SurveyedMember> {
         let planned = self.intent.as_ref().map(|intent| intent.raft_id);
@@ -130,17 +131,17 @@ impl SurvivingServer {
         self.survey.members.iter().find(mine)
     }
 
-    /// Whether an earlier recovery of this server was not completed.
+    /// Returns `true` if an earlier recovery of this server was interrupted.
     #[must_use]
     pub const fn is_recovery_incomplete(&self) -> bool {
         self.intent.is_some()
     }
 
-    /// Makes this server the only member of its cluster, under a new Raft id. If the other members come back after all,
-    /// they cannot elect this server, nor can it elect them.
+    /// Makes this server the only member of its cluster, under a new Raft id. If the other members return, they and
+    /// this server cannot vote for each other.
     ///
-    /// Idempotent: may be repeated after any interruption. Errors name the file; the server does not start until the
-    /// recovery is complete.
+    /// This is idempotent and may be repeated after any interruption. Errors name the affected file. The server does
+    /// not start until the recovery is complete.
     pub fn recover_alone(mut self) -> Result<RecoveryResult, ServerError> {
         let Some(me) = self.own_member().cloned() else {
             return Err(ServerError::Invalid(format!(
@@ -180,7 +181,7 @@ impl SurvivingServer {
     }
 }
 
-/// Refuses to start while a recovery is incomplete: the Raft id and the membership may not match.
+/// Fails if a recovery is incomplete, because the Raft id and the membership may not match.
 pub(crate) fn refuse_incomplete_recovery(raft_dir: &Path) -> Result<(), ServerError> {
     if read_intent(raft_dir)?.is_none() {
         return Ok(());
@@ -205,7 +206,7 @@ fn read_intent(raft_dir: &Path) -> Result<Option<RecoveryIntent>, ServerError> {
     }
 }
 
-/// Applies snapshots and log to a private catalog.
+/// Applies the snapshots and the log to a private catalog.
 fn open_offline(
     store: Arc<dyn LogStore>,
     snapshots: Option<PathBuf>,

@@ -1,8 +1,8 @@
-//! `raft/peers.json`: a manually written membership, applied at the next start as in Consul.
+//! Manual recovery with `raft/peers.json`. As in Consul, the membership in this file is applied at the next start.
 //!
-//! Owns: parsing both of Consul's formats, and validating the content.
-//! Never: keeps the file; it is removed once the membership is in force.
-//! Source: Consul docs, "Outage recovery: manual recovery using peers.json".
+//! Both of Consul's formats are supported. The file is removed once the membership has been applied.
+//!
+//! See the Consul docs, "Outage recovery: manual recovery using peers.json".
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -20,9 +20,9 @@ const FILE: &str = "peers.json";
 #[derive(Debug, PartialEq, Eq, Deserialize)]
 #[serde(untagged)]
 enum PeersFileEntry {
-    /// Raft protocol 2: only the address.
+    /// Format of Raft protocol 2, which contains only the address.
     Address(String),
-    /// Raft protocol 3.
+    /// Format of Raft protocol 3.
     Server {
         id: String,
         address: String,
@@ -33,7 +33,7 @@ enum PeersFileEntry {
 
 /// Applies the membership in `raft/peers.json`, if the file exists.
 ///
-/// Errors: what is wrong with the file. Nothing was changed then, and the server must not start.
+/// If the file is invalid, returns an error without changing anything, and the server must not start.
 pub(crate) fn apply_peers_file(
     raft_dir: &Path,
     me: RaftId,
@@ -68,8 +68,8 @@ pub(crate) fn apply_peers_file(
     let known = offline.survey().map_err(super::failed)?.members;
     let members = members(entries, &known, me).map_err(wrong)?;
     let names: Vec<_> = members.iter().map(|m| m.peer.name.clone()).collect();
-    // The membership is in force already if an earlier start was interrupted before it removed the file. Counting the
-    // recovery again would make it look later than that of the other surviving servers, and their states would differ.
+    // The membership is already applied if an earlier start was interrupted before removing the file. Counting the
+    // recovery twice would make this server's state diverge from the other surviving servers.
     if !is_same_membership(&members, &known) {
         offline.machine_mut().recover();
     }
@@ -80,7 +80,7 @@ pub(crate) fn apply_peers_file(
     Ok(())
 }
 
-/// Whether two memberships have the same servers with the same addresses and votes.
+/// Returns `true` if two memberships contain the same servers, with the same addresses and voter status.
 fn is_same_membership(one: &[SurveyedMember], other: &[SurveyedMember]) -> bool {
     one.len() == other.len() && one.iter().all(|member| other.contains(member))
 }
@@ -110,7 +110,7 @@ fn members(
             }
         };
         let Some(found) = found else {
-            // With an id, only the id was compared: the address may be that of a member.
+            // Include the id in the message if the entry has an id, because its address may belong to a known member.
             let named = match &entry {
                 PeersFileEntry::Address(address) => address.clone(),
                 PeersFileEntry::Server { id, address, .. } => format!("{id} ({address})"),
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn both_forms_of_consul_are_read() {
+    fn parses_both_consul_file_formats() {
         let id = |n: u128| uuid::Uuid::from_u128(n).to_string();
         let text = format!(
             r#"[{{"id":"{}","address":"10.0.0.9:8300","non_voter":false}},{{"id":"{}","address":"10.0.0.2:8300","non_voter":true}}]"#,
@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_peers_file_is_refused_with_the_reason() {
+    fn invalid_peers_file_is_rejected_with_reason() {
         let id = |n: u128| uuid::Uuid::from_u128(n).to_string();
         for (text, expected) in [
             (r#"["10.0.0.7:8300"]"#.to_owned(), "not a known member"),

@@ -1,8 +1,9 @@
-//! Snapshot archives in Consul's format: a gzip'd tar of `meta.json`, `state.bin` and `SHA256SUMS`.
+//! Reads, writes and verifies snapshot archives in Consul's format: a gzipped tar of `meta.json`, `state.bin` and
+//! `SHA256SUMS`.
 //!
-//! Owns: writing, verifying and describing an archive.
-//! Never: touches the running state; `restore` stages what was verified here.
-//! Source: Consul docs, "Snapshot".
+//! This module does not touch the running state. The `restore` module stages a verified archive.
+//!
+//! See the Consul docs, "Snapshot".
 
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -15,11 +16,11 @@ use weft_base::platform::{memory_file, unnamed_file};
 const META: &str = "meta.json";
 const STATE: &str = "state.bin";
 const SUMS: &str = "SHA256SUMS";
-/// Maximum size of `state.bin`; a larger one is refused.
+/// Maximum size of `state.bin`. Larger files are rejected.
 const STATE_MAX_BYTES: u64 = 64 << 30;
-/// Maximum padding after the last member.
+/// Maximum padding after the last file in the archive.
 const TRAILER_MAX_BYTES: u64 = 1 << 20;
-/// `meta.json` and `SHA256SUMS` are read into memory up to this size.
+/// Maximum size of `meta.json` and `SHA256SUMS`, which are read into memory.
 const SMALL_MAX_BYTES: u64 = 1 << 20;
 
 /// Contents of `meta.json`, with Consul's field names.
@@ -43,7 +44,7 @@ pub struct ArchiveMeta {
     pub configuration_index: u64,
     /// Size of `state.bin` in bytes.
     pub size: u64,
-    /// The gossip keys, sealed for the recovery key. Consul has no such field.
+    /// The gossip keys, encrypted with the recovery key. This field does not exist in Consul.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub gossip_keys: Option<String>,
 }
@@ -76,15 +77,15 @@ pub struct ArchiveConfiguration {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct ArchiveServer {
-    /// 0 voter, 1 non-voter.
+    /// 0 for a voter, 1 for a non-voter.
     pub suffrage: u8,
     #[serde(rename = "ID")]
     pub id: String,
-    /// `host:port`.
+    /// Server address as `host:port`.
     pub address: String,
 }
 
-/// Why an archive was refused. Nothing was changed.
+/// Error returned when an archive is rejected. No state is changed.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiveError {
     /// The file could not be read, or is not a gzip'd tar.
@@ -92,7 +93,7 @@ pub enum ArchiveError {
     Unreadable(#[from] io::Error),
     #[error("the archive has no {0}; is it complete?")]
     Missing(&'static str),
-    /// A member is larger than any valid snapshot.
+    /// A file in the archive exceeds its size limit.
     #[error("{member} claims {bytes} bytes, more than the {max} allowed")]
     TooLarge {
         member: &'static str,
@@ -105,7 +106,7 @@ pub enum ArchiveError {
     /// The state is damaged, or was written by a newer weft.
     #[error("state.bin: {0}")]
     State(#[from] weft_catalog::snapshot::SnapshotError),
-    /// A server would refuse to restore it.
+    /// A server would refuse to restore the snapshot.
     #[error("{0}")]
     Refused(String),
     /// The content does not match its checksum.
@@ -121,7 +122,7 @@ pub enum ArchiveError {
     },
 }
 
-/// An archive whose checksums were verified, with `state.bin` in a file of its own.
+/// An archive with verified checksums, with `state.bin` extracted to a temporary file.
 #[derive(Debug)]
 pub(crate) struct VerifiedArchive {
     pub(crate) state: File,
@@ -129,7 +130,7 @@ pub(crate) struct VerifiedArchive {
     pub(crate) state_sha256: String,
 }
 
-/// Writes an archive of `state`, from its beginning.
+/// Writes an archive that contains the whole `state` file, regardless of its current position.
 pub(crate) fn write(mut meta: ArchiveMeta, state: &mut File, to: impl Write) -> io::Result<()> {
     meta.size = state.seek(SeekFrom::End(0))?;
     let meta_json = serde_json::to_vec(&meta).map_err(io::Error::other)?;
@@ -141,7 +142,8 @@ pub(crate) fn write(mut meta: ArchiveMeta, state: &mut File, to: impl Write) -> 
         sha256_hex(&meta_json[..])?
     );
 
-    // Level 1: state frames are compressed already; gzip only serves Consul's format.
+    // Use the fastest level, because the state frames are already compressed. gzip is only needed for compatibility
+    // with Consul.
     let mut tar = tar::Builder::new(flate2::write::GzEncoder::new(
         to,
         flate2::Compression::fast(),
@@ -165,12 +167,12 @@ fn append(
     tar.append_data(&mut header, name, from)
 }
 
-/// Like [`read_with`], for a command that was given a file.
+/// Like [`read_with`], but reads the archive from a file. Used by CLI commands.
 pub(crate) fn read_file(path: &Path) -> Result<(ArchiveMeta, VerifiedArchive), ArchiveError> {
     read_with(File::open(path)?, &scratch_file)
 }
 
-/// Reads an archive, copies `state.bin` into a file from `new_file`, and verifies the checksums.
+/// Reads an archive, extracts `state.bin` into a file created by `new_file`, and verifies the checksums.
 pub(crate) fn read_with(
     from: impl Read,
     new_file: &dyn Fn() -> io::Result<File>,
@@ -192,7 +194,7 @@ pub(crate) fn read_with(
             ),
         }
     }
-    // Read to the end, where gzip stores its own checksum: it shows whether the archive is complete.
+    // Read to the end so that gzip verifies its trailing checksum, which detects a truncated archive.
     io::copy(
         &mut tar.into_inner().take(TRAILER_MAX_BYTES),
         &mut io::sink(),
@@ -205,18 +207,19 @@ pub(crate) fn read_with(
     Ok((serde_json::from_slice(&meta_json)?, state))
 }
 
-/// Verifies the archive at `path` and returns its metadata; `size` is the actual size of the state.
+/// Verifies the archive at `path` and returns its metadata, with `size` set to the actual size of the state.
 ///
-/// Errors: [`ArchiveError`]; no temporary file is left behind.
+/// Returns [`ArchiveError`] if the archive is invalid. No temporary file is left behind.
 pub fn inspect(path: &Path) -> Result<ArchiveMeta, ArchiveError> {
     let (mut meta, verified) = read_file(path)?;
     meta.size = verified.state_bytes;
     Ok(meta)
 }
 
-/// Creates a temporary file for a command. It is in memory if there is no writable temporary directory, as in many containers.
+/// Creates a temporary file for a CLI command. Falls back to an in-memory file if there is no writable temporary
+/// directory, as in many containers.
 ///
-/// Errors: neither kind of file can be created.
+/// Fails if neither kind of file can be created.
 pub fn scratch_file() -> io::Result<File> {
     unnamed_file(&std::env::temp_dir()).or_else(|_| memory_file("weft-snapshot"))
 }
@@ -333,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_written_archive_reads_back() {
+    fn archive_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let (meta, mut verified) = read(&archive(b"the state")[..], dir.path()).unwrap();
         let mut state = String::new();
@@ -345,13 +348,14 @@ mod tests {
     }
 
     #[test]
-    fn every_damaged_byte_is_noticed() {
+    fn single_byte_corruption_never_yields_wrong_content() {
         let dir = tempfile::tempdir().unwrap();
         let good = archive(b"the state");
         for at in 0..good.len() {
             let mut bad = good.clone();
             bad[at] ^= 0x10;
-            // Bytes in the gzip header and the tar padding carry no data, so a changed one may leave the content equal.
+            // The gzip header and the tar padding carry no data, so reading may succeed, but the content must be
+            // intact.
             if let Ok((meta, mut verified)) = read(&bad[..], dir.path()) {
                 let mut state = String::new();
                 verified.state.read_to_string(&mut state).unwrap();
@@ -365,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_no_archive_gets_its_error() {
+    fn non_archive_input_is_rejected_with_specific_error() {
         let dir = tempfile::tempdir().unwrap();
         let text = read(&b"hello"[..], dir.path()).unwrap_err().to_string();
         assert!(text.contains("gzip'd tar expected"), "{text}");

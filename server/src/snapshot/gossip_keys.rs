@@ -1,8 +1,8 @@
-//! The gossip keys in an archive. Servers that are rebuilt from their configuration have only the key that the cluster began
-//! with, which its client agents may have replaced since.
+//! Saves the LAN gossip keys in an archive, encrypted with the recovery key, and restores them on new servers.
 //!
-//! Owns: sealing the keys of the LAN pool for the recovery key, and giving them to new servers.
-//! Never: changes the keys of a pool with client agents: an older archive must not bring back a key that was replaced.
+//! Servers rebuilt from their configuration only have the cluster's original key, which may have been rotated since.
+//! The keys of a pool that contains client agents are never changed, so an old archive cannot reintroduce a rotated
+//! key.
 
 use weft_gossip::{Gossip, GossipMemberStatus, KeyAction};
 use weft_identity::sealed_text::SealedText;
@@ -11,7 +11,7 @@ use crate::server_core::ServerCore;
 
 const PURPOSE: &str = "gossip keys";
 
-/// The keys with the primary one first; `None` without encryption or without a recovery key.
+/// Encrypts the gossip keys, primary key first. Returns `None` if gossip is not encrypted or there is no recovery key.
 pub(super) fn seal(server: &ServerCore) -> Option<String> {
     let ring = server.gossip.load_full()?.keyring()?;
     let keys: Vec<_> = ring.list().iter().map(|key| key.reveal()).collect();
@@ -23,9 +23,9 @@ pub(super) fn seal(server: &ServerCore) -> Option<String> {
     Some(sealed.ok()?.to_string())
 }
 
-/// Replaces the keys of all members by the `sealed` ones, if there are only servers.
+/// Replaces the gossip keys of all members with the keys in `sealed`, provided that the pool contains only servers.
 ///
-/// Errors: a sentence for the operator.
+/// On failure, returns a message for the operator.
 pub(super) async fn restore(
     server: &ServerCore,
     gossip: &Gossip,

@@ -1,7 +1,6 @@
-//! Snapshot archives, which operators save and restore: save, verify, describe and restore the whole state.
+//! Saves, verifies, inspects and restores snapshot archives ([`archive`]) of the whole state for operators.
 //!
-//! Owns: the archive format ([`archive`]), and everything that reads or writes it.
-//! Never: takes or restores the snapshots that keep Raft's log short; `weft-raft` does. Both contain the same bytes
+//! The snapshots used for Raft log compaction are managed by `weft-raft`. Both kinds use the same state encoding
 //! ([`weft_catalog::snapshot`]).
 
 mod archive;
@@ -28,10 +27,11 @@ pub use stats::{
 };
 pub use verify::verify_restorable;
 
-/// Stream of an archive's pieces.
+/// An archive as a stream of byte chunks.
 pub(crate) type ArchiveStream = mpsc::Receiver<io::Result<Bytes>>;
 
-/// Creates a temporary file as large as the state. Only a server in development mode has no data directory.
+/// Creates a temporary file for the serialized state in the data directory. In development mode there is no data
+/// directory, so `scratch_file` is used.
 fn create_scratch_file(data_dir: Option<&Path>) -> io::Result<File> {
     data_dir.map_or_else(scratch_file, weft_base::platform::unnamed_file)
 }

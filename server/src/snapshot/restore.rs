@@ -1,8 +1,7 @@
-//! Restores the whole state of the cluster from an archive.
+//! Restores the whole cluster state from an archive.
 //!
-//! Owns: staging a restore through the log in bounded entries. One commit entry replaces the state on every replica, or
-//! nothing changes.
-//! Never: changes state outside the log.
+//! The state is staged through the log in entries of bounded size. A single commit entry then replaces the state
+//! atomically on every replica.
 
 use std::io::{self, Read, Seek};
 use std::net::SocketAddr;
@@ -20,20 +19,21 @@ use super::{ArchiveStream, archive, create_scratch_file};
 use crate::error::{ServerError, WriteFailure};
 use crate::server_core::ServerCore;
 
-/// Bytes of state in one log entry of a restore.
+/// Number of state bytes in each log entry of a restore.
 const CHUNK_BYTES: usize = 512 << 10;
-/// Attempts to write a step of a restore while its outcome is unknown. Each attempt waits for a leader.
+/// Maximum number of attempts for a restore step with an unknown outcome. Each attempt waits for a leader.
 const STEP_TRIES: usize = 3;
 
-/// Number of restored nodes that are told of this cluster if the archive is of another one. They tell the others.
+/// Number of nodes to contact after restoring another cluster's archive. They spread the new cluster id to the other
+/// nodes through gossip.
 const INVITED_NODES_MAX: usize = 16;
 const TOKENS_REPLACED: &str = "The tokens of this cluster no longer work. With a management token of the snapshot's cluster, create a token for each server, and set it with `weft acl set-agent-token` as agent and as dns.";
 
 /// Verifies an archive as it arrives, stages it through the log and commits it.
 ///
-/// Continues if the caller disconnects: a complete archive is restored, an incomplete one is refused. Returns a sentence
-/// for each secret that could not be restored, and for what the operator has to check about machines. `without_keys`:
-/// accepts lost secrets although a recovery key would prevent the loss.
+/// The restore continues if the caller disconnects, provided that the complete archive was received. Returns warnings
+/// about secrets that could not be restored and machines that the operator should check. If `without_keys` is true, the
+/// restore proceeds even if a missing recovery key causes secrets to be lost.
 pub(crate) async fn restore(
     server: Arc<ServerCore>,
     source: ArchiveStream,
@@ -61,7 +61,7 @@ async fn restore_archive(
             &|| create_scratch_file(data_dir.as_deref()),
         )
         .map_err(|cause| ServerError::Invalid(cause.to_string()))?;
-        // An unreadable archive must be refused before the first log entry.
+        // Parse the state up front, so that an unreadable archive is rejected before anything is written to the log.
         let read =
             weft_catalog::Catalog::read_snapshot(&mut io::BufReader::new(&mut verified.state));
         let refused =
@@ -150,7 +150,7 @@ async fn restore_archive(
     Ok(warnings)
 }
 
-/// Addresses of some nodes whose agents were alive when the state was saved.
+/// Returns the addresses of up to `INVITED_NODES_MAX` nodes that were alive when the state was saved.
 fn agent_addresses(state: &CatalogState) -> Vec<std::net::IpAddr> {
     let trace = ReadTrace::off();
     let reader = state.read(&trace);
@@ -168,7 +168,8 @@ fn agent_addresses(state: &CatalogState) -> Vec<std::net::IpAddr> {
         .collect()
 }
 
-/// Tells the client agents of the archive's cluster that this one replaces it. They follow if their servers are gone.
+/// Notifies the client agents of the archived cluster that this cluster replaces it. The agents switch over if their
+/// old servers are unreachable.
 async fn invite_agents(
     server: &ServerCore,
     gossip: &Arc<weft_gossip::Gossip>,
@@ -238,8 +239,10 @@ async fn stage_restore(
     Ok(())
 }
 
-/// Writes a step before the commit. These steps are idempotent, so one with an unknown outcome is written again,
-/// which lets a restore continue after a change of leader. If it fails, nothing was restored.
+/// Writes a staging step of a restore. If this fails, nothing was restored.
+///
+/// Staging steps are idempotent, so a step with an unknown outcome is retried. This lets a restore continue across a
+/// leader change.
 async fn write_restore_step(server: &ServerCore, step: Command) -> Result<(), ServerError> {
     let mut tries = 1;
     let outcome = loop {
@@ -265,8 +268,8 @@ async fn write_restore_step(server: &ServerCore, step: Command) -> Result<(), Se
 
 /// Commits the staged state. `epoch` is the restore epoch before the commit.
 ///
-/// If the leader fails during the commit, the outcome is unknown, and the commit is written again: it either
-/// restores the data that is still staged, or is refused because the first one was applied.
+/// If the leader fails during the commit, the outcome is unknown and the commit is retried. The retry either restores
+/// the staged data, or is rejected because the first commit was applied.
 async fn commit_restore(
     server: &ServerCore,
     commit: &v1::RestoreCommit,
@@ -296,7 +299,7 @@ async fn commit_restore(
     Err(ServerError::Unknown(open.unwrap_or_default()))
 }
 
-/// Refuses an index that `apply` would refuse, before anything is staged.
+/// Rejects a snapshot index that the state machine would reject, before anything is staged.
 fn check_restored_index(index: u64) -> Result<(), ServerError> {
     if index > weft_catalog::RESTORED_INDEX_MAX {
         return Err(ServerError::Invalid(format!(
@@ -351,7 +354,7 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-    async fn a_restore_goes_on_without_its_caller() {
+    async fn restore_continues_after_caller_disconnects() {
         let server = server().await;
         let (_, mut pieces) = server.snapshot_save().unwrap();
         let (to, source) = mpsc::channel(64);
@@ -371,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn an_implausible_index_is_refused() {
+    fn snapshot_index_above_maximum_is_rejected() {
         assert!(check_restored_index(weft_catalog::RESTORED_INDEX_MAX).is_ok());
         let refused = check_restored_index(weft_catalog::RESTORED_INDEX_MAX + 1).unwrap_err();
         assert!(refused.to_string().contains("restore.index"));

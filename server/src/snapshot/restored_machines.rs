@@ -1,4 +1,4 @@
-//! Reports what a restore has done with join tokens and revocations, and what is left to the operator.
+//! Builds operator warnings about how a restore affected join tokens and machine revocations.
 
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use weft_proto::clock::rfc3339;
 use weft_proto::ids::UnixMillis;
 use weft_proto::v1;
 
-/// Maximum number of tokens or machines that one sentence names.
+/// Maximum number of tokens or machines listed in one warning.
 const NAMED_MAX: usize = 20;
 
-/// How the machines of an archive differ from those of this cluster, before the restore.
+/// Differences between the machines in an archive and in this cluster before the restore.
 pub(super) struct RestoredMachines {
-    /// These servers replace those of a cluster that may have had client agents. The time is that of the archive.
+    /// The archive's timestamp. Set only if these servers replace a cluster that may have had client agents.
     replaces_cluster_as_of: Option<UnixMillis>,
-    /// The archive's join tokens that were open, and that this cluster does not have.
+    /// Unused, unexpired join tokens in the archive that this cluster does not have.
     missing_tokens: Vec<Arc<v1::JoinToken>>,
-    /// Machines that the archive revokes and this cluster does not.
+    /// Machines that are revoked in the archive but not in this cluster.
     revoked_by_archive: Vec<String>,
-    /// Machines that this cluster has revoked and that are nodes in the archive.
+    /// Machines that are revoked in this cluster but registered as nodes in the archive.
     revoked_since: Vec<String>,
 }
 
@@ -32,12 +32,12 @@ impl RestoredMachines {
                 && ours.cluster_time().get() < token.expires_millis
                 && ours.join_token(&token.secret_hash).is_none()
         };
-        // In its own cluster, a missing token was revoked or used up.
+        // If the archive is from this cluster, a missing token was revoked or used up, so it is not reported.
         let is_foreign = archive.cluster_id() != ours.cluster_id();
         let tokens = archived.join_tokens().rows.into_iter();
         let revoked = archived.revoked_nodes().rows.into_iter();
         let nodes = archived.nodes().rows;
-        // The first machine may have joined after the archive was saved.
+        // Also consider ACLs and join tokens, because the first machine may have joined after the archive was saved.
         let may_have_machines = nodes.len() > archived.service_instances("consul").rows.len()
             || archive.machine_records() > 0
             || archive.acl_index() > 0
@@ -61,7 +61,7 @@ impl RestoredMachines {
         }
     }
 
-    /// A sentence for each fact that the operator should know, given the state after the restore.
+    /// Returns the warnings for the operator, given the state after the restore.
     pub(super) fn warnings(&self, restored: &CatalogState) -> Vec<String> {
         let mut warnings = Vec::new();
         if let Some(saved) = self.replaces_cluster_as_of {

@@ -1,7 +1,7 @@
-//! What becomes of the CA and the sealed secrets of an archive in this cluster (ADR 48).
+//! Determines how a restore affects the CA and the encrypted secrets (ADR 48).
 //!
-//! Owns: whether the archive's CA replaces the one here, and which secrets no server here can open.
-//! Never: opens a secret, or changes the state.
+//! Decides whether the archive's CA replaces this cluster's CA, and finds the secrets that no current server can
+//! decrypt. Nothing is decrypted or modified here.
 
 use weft_catalog::config_entry::Kind;
 use weft_catalog::{CatalogState, ReadTrace};
@@ -10,20 +10,21 @@ use weft_proto::v1;
 
 use crate::sealed_secrets::KINDS_WITH_SECRET;
 
-/// The secrets of an archive, as seen from this cluster.
+/// The effect of restoring an archive's secrets into this cluster.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RestoredSecrets {
     pub(super) takes_ca: bool,
-    /// No token of this cluster is among those of the archive.
+    /// True if the archive contains none of this cluster's ACL tokens.
     pub(super) replaces_all_tokens: bool,
-    /// For each secret that cannot be opened here, a sentence with the consequence.
+    /// A warning for each secret that this cluster cannot decrypt.
     pub(super) lost: Vec<String>,
-    /// Fingerprint of the key that would open them; empty: there was none.
+    /// Fingerprint of the archive's recovery key, or empty if it had no recovery key.
     recovery_key: String,
 }
 
 impl RestoredSecrets {
-    /// `recipients`: the public keys of this cluster.
+    /// Compares the archive with this cluster's state. `recipients` are the public keys that this cluster can decrypt
+    /// with.
     pub(super) fn of(
         archive: &CatalogState,
         ours: &CatalogState,
@@ -33,7 +34,7 @@ impl RestoredSecrets {
         let theirs = archive.read(&trace);
         let own = ours.read(&trace);
         let ca = theirs.mesh_ca().rows;
-        // An older archive of this mesh must not undo a rotation.
+        // Keep the current CA if the archive is from the same mesh, so that an older archive cannot undo a rotation.
         let is_our_mesh = |ca: &v1::MeshCa| {
             own.mesh_ca().rows.is_some_and(|own| {
                 own.trust_domain == ca.trust_domain
@@ -98,7 +99,8 @@ impl RestoredSecrets {
                 "The secrets of tokens stay valid, but can no longer be read back.".to_owned(),
             );
         }
-        // Peers learn of a new root only over a connection that they trust.
+        // A new root breaks existing peerings, because peers only accept root updates over a connection they already
+        // trust.
         let has_new_root = ca.is_some_and(|ca| {
             takes_ca
                 && ca.provider != "vault"
@@ -131,7 +133,8 @@ impl RestoredSecrets {
         }
     }
 
-    /// Why the archive is refused unless the operator accepts the loss: there is a key that would prevent it.
+    /// Returns an error message if secrets would be lost that the archive's recovery key could decrypt. The operator
+    /// can override this and accept the loss.
     pub(super) fn missing_key(&self, own_key: Option<&str>) -> Option<String> {
         if self.lost.is_empty() || self.recovery_key.is_empty() {
             return None;

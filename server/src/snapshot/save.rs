@@ -1,7 +1,7 @@
-//! Saves the whole state of this server as an archive.
+//! Saves this server's whole state as an archive.
 //!
-//! Owns: the thread that writes the archive, as fast as its reader consumes it.
-//! Never: waits for the leader; callers do if the snapshot must not be stale.
+//! A dedicated thread writes the archive as fast as the reader consumes it. Callers must run a barrier first if the
+//! snapshot must not be stale.
 
 use std::io::{self, Write};
 
@@ -13,9 +13,9 @@ use super::{ArchiveStream, create_scratch_file};
 use crate::error::ServerError;
 use crate::server_core::ServerCore;
 
-/// Size of a piece of an archive that is sent to a client.
+/// Size of each archive chunk sent to a client.
 const PIECE_BYTES: usize = 64 << 10;
-/// Maximum number of pieces that wait for the client.
+/// Maximum number of chunks buffered for the client.
 const PIECES_WAITING_MAX: usize = 16;
 
 /// Takes a snapshot of this server's newest state. The archive is produced as fast as the reader consumes it.

@@ -1,8 +1,8 @@
-//! Statistics of a snapshot archive: the number of records of each kind, and their size.
+//! Computes the number and size of each kind of record in a snapshot archive.
 //!
-//! Owns: the counts, and the grouping of keys.
-//! Never: keeps records in memory; archives may be larger than that.
-//! Source: Consul docs, "Commands: Snapshot Inspect".
+//! Records are streamed, because an archive may be larger than the available memory.
+//!
+//! See the Consul docs, "Commands: Snapshot Inspect".
 
 use std::collections::BTreeMap;
 use std::io::BufReader;
@@ -21,7 +21,7 @@ pub const OTHER_KEYS: &str = "(others)";
 /// Metadata and record statistics of a snapshot archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SnapshotStats {
-    /// From `meta.json`; `size` is the actual size.
+    /// Contents of `meta.json`, with `size` set to the actual size of the state.
     pub meta: ArchiveMeta,
     /// Statistics by kind of record.
     pub kinds: BTreeMap<&'static str, RecordStats>,
@@ -29,7 +29,7 @@ pub struct SnapshotStats {
     pub keys: BTreeMap<String, RecordStats>,
 }
 
-/// Number and size of some records.
+/// Count and total size of a group of records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RecordStats {
     /// Number of records.
@@ -45,10 +45,10 @@ impl RecordStats {
     }
 }
 
-/// How keys are grouped.
+/// Options for grouping KV keys in the statistics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyGrouping {
-    /// Number of slash-separated parts of a key that name its group.
+    /// Number of leading slash-separated segments that identify a key's group.
     pub depth: usize,
     /// Count only keys with this prefix.
     pub prefix: String,
@@ -65,9 +65,9 @@ impl KeyGrouping {
     }
 }
 
-/// Verifies the archive at `path`, checksums and frames, and counts its records.
+/// Verifies the checksums and frames of the archive at `path`, and counts its records.
 ///
-/// Errors: [`ArchiveError`]; no temporary file is left behind.
+/// Returns [`ArchiveError`] if the archive is invalid. No temporary file is left behind.
 pub fn collect_snapshot_stats(
     path: &Path,
     grouping: Option<&KeyGrouping>,
@@ -106,7 +106,7 @@ impl SnapshotStats {
     }
 }
 
-/// Consul's name of the record's kind, where it has one.
+/// Returns the name of the record's kind, using Consul's name where it exists.
 const fn kind(record: &SnapshotRecord) -> &'static str {
     match record {
         SnapshotRecord::Meta(_) => "Meta",
@@ -149,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_grouped_by_their_first_parts() {
+    fn keys_are_grouped_by_leading_path_segments() {
         let of = |depth, prefix: &str, key| {
             let grouping = KeyGrouping {
                 depth,

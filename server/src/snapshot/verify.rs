@@ -1,7 +1,5 @@
-//! Verifies that an archive can be restored, by restoring it into a separate state.
-//!
-//! Owns: using the same code as a server's restore.
-//! Never: touches a running server, or keeps the state.
+//! Verifies that an archive can be restored, by restoring it into a temporary state with the same code that a server
+//! uses.
 
 use std::path::Path;
 
@@ -13,7 +11,7 @@ use crate::state_machine::fsm;
 /// Verifies the archive at `path` and builds its whole state in memory, as a restoring server does. Returns the
 /// archive's metadata and the number of restored rows.
 ///
-/// Errors: [`ArchiveError`]; no temporary file is left behind.
+/// Returns [`ArchiveError`] if the archive cannot be restored. No temporary file is left behind.
 pub fn verify_restorable(path: &Path) -> Result<(ArchiveMeta, RowCounts), ArchiveError> {
     let (mut meta, mut verified) = archive::read_file(path)?;
     meta.size = verified.state_bytes;

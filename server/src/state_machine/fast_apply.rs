@@ -1,6 +1,4 @@
-//! Recognizes commands that take only microseconds to apply, by their first bytes.
-//!
-//! Owns: the list of such commands. Never: decodes a command; `fsm` does that once, when it applies it.
+//! Recognizes commands that take only microseconds to apply by inspecting their first bytes, without decoding them.
 
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use weft_proto::v1::KvVerb;
@@ -12,17 +10,18 @@ const SESSION_RENEW: u32 = 15;
 /// Field number of `KvCommand.verb`.
 const VERB: u32 = 1;
 
-/// Maximum number of watches for which the Raft thread may notify: all of them may watch one key.
+/// Maximum number of registered watches at which a command may still be applied on the Raft thread. In the worst case,
+/// all watches are on the changed key.
 const WATCHES_MAX: u64 = 256;
 
-/// Whether applying `stamped`, an encoded `Stamped`, takes only microseconds: it changes one key or one session, and
-/// notifies few of the `watches`.
+/// Returns `true` if applying the encoded `Stamped` takes only microseconds, because it changes a single key or session
+/// and there are few `watches` to notify.
 pub(crate) fn is_fast_to_apply(stamped: &[u8], watches: u64) -> bool {
     watches <= WATCHES_MAX && changes_one_row(stamped)
 }
 
-/// Whether `stamped` changes only one key or one session, at a cost that does not depend on the size of the state.
-/// `false` for anything unrecognized.
+/// Returns `true` if `stamped` changes only one key or session, at a cost independent of the state's size. Returns
+/// `false` for unrecognized input.
 fn changes_one_row(mut stamped: &[u8]) -> bool {
     let body = &mut stamped;
     while let Ok((field, wire)) = decode_key(body) {
@@ -39,7 +38,8 @@ fn changes_one_row(mut stamped: &[u8]) -> bool {
     false
 }
 
-/// Whether the `KvCommand` at `body` changes a single key. `body` starts at its length; weft encodes the verb first.
+/// Returns `true` if the encoded `KvCommand` changes a single key. `body` starts at the length prefix. Relies on weft
+/// encoding the verb first.
 fn changes_one_key(body: &mut &[u8]) -> bool {
     if decode_varint(body).is_err() {
         return false;
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn one_key_or_one_session_is_light() {
+    fn single_key_and_session_renew_commands_are_fast() {
         for verb in [
             KvVerb::Set,
             KvVerb::Cas,
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_may_touch_many_rows_are_not_light() {
+    fn multi_row_commands_are_not_fast() {
         for verb in [KvVerb::DeleteTree, KvVerb::GetTree, KvVerb::Unspecified] {
             assert!(!light(kv(verb)), "{verb:?}");
         }
@@ -128,14 +128,14 @@ mod tests {
     }
 
     #[test]
-    fn nonsense_is_not_light() {
+    fn malformed_input_is_not_fast() {
         for bytes in [&b""[..], b"\xff", b"\x62", b"\x62\x02", b"\x62\x02\x10\x01"] {
             assert!(!changes_one_row(bytes), "{bytes:?}");
         }
     }
 
     #[test]
-    fn a_key_that_many_may_watch_is_not_light() {
+    fn kv_write_is_not_fast_when_there_are_many_watches() {
         let put = v1::Stamped {
             command: Some(kv(KvVerb::Set)),
             ..v1::Stamped::default()

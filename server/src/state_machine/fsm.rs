@@ -1,7 +1,7 @@
-//! The replicated state machine: the only file that knows both Raft and the catalog.
+//! The replicated state machine, which connects Raft to the catalog.
 //!
-//! Owns: decoding committed entries, publishing once per applied batch, and freezing the state for snapshots.
-//! Never: bases a decision on a clock; the one clock reading only anchors cluster time.
+//! It decodes committed entries, publishes the state once per applied batch, and freezes the state for snapshots.
+//! Results never depend on a clock: the only clock reading is used to anchor cluster time.
 
 use std::io;
 use std::sync::Arc;
@@ -54,12 +54,12 @@ impl CatalogStateMachine {
         }
     }
 
-    /// The state as applied so far.
+    /// Returns the state after the last applied entry.
     pub(crate) const fn state(&self) -> &CatalogState {
         self.catalog.state()
     }
 
-    /// See [`Catalog::recover`]. Only for a server that is stopped.
+    /// See [`Catalog::recover`]. Must only be called while the server is stopped.
     pub(crate) fn recover(&mut self) {
         self.catalog.recover();
     }
@@ -102,7 +102,7 @@ impl CatalogStateMachine {
     }
 }
 
-/// Changes the next value that is written, once.
+/// Corrupts the next KV value that is written, if a test has requested it.
 #[cfg(test)]
 fn tamper(hashes: &StateHashes, stamped: &mut v1::Stamped) {
     use std::sync::atomic::Ordering;
@@ -147,7 +147,7 @@ impl StateMachine for CatalogStateMachine {
             .record_applied(term, cluster, self.clock.monotonic());
         let (state, touched) = self.catalog.publish_everything();
         self.published.store(state, &touched);
-        // Freeing a large tree takes long, so it does not happen on the apply thread.
+        // Freeing a large tree is slow, so do it off the apply thread.
         std::thread::spawn(move || drop(old));
         Ok(())
     }
@@ -155,7 +155,7 @@ impl StateMachine for CatalogStateMachine {
 
 /// Builds the catalog that replaces `old` from a snapshot.
 ///
-/// Errors: why no server of this version can use it.
+/// Fails if the snapshot is corrupt or requires a newer version.
 pub(crate) fn catalog_from_snapshot(
     from: &mut dyn io::Read,
     old: &CatalogState,

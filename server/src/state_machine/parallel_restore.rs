@@ -1,7 +1,6 @@
-//! Restores a snapshot with two threads: one reads and decodes its records while the other inserts them.
+//! Restores a snapshot with two threads. One thread reads and decodes the records while the other inserts them.
 //!
-//! Owns: the second thread, and the queue between the two.
-//! Never: gives another result than [`Catalog::read_snapshot`], or reads beyond the last record.
+//! The result is identical to [`Catalog::read_snapshot`], and no input is read past the last record.
 
 use std::io::Read;
 use std::sync::mpsc;
@@ -11,15 +10,15 @@ use weft_catalog::snapshot::{self, SnapshotError};
 use weft_catalog::{Catalog, SnapshotRecord};
 use weft_catalog::{CatalogState, ReadTrace};
 
-/// Number of records that are handed over at once. A snapshot with fewer needs no second thread.
+/// Number of records passed between the threads at once. Smaller snapshots are restored on a single thread.
 const BATCH_RECORDS: usize = 512;
-/// Maximum number of batches that wait to be inserted.
+/// Maximum number of batches queued for insertion.
 const QUEUED_BATCHES_MAX: usize = 16;
 
-/// Reads a snapshot into a new catalog. Values that are unchanged share their memory with `old`, which serves reads
-/// until the new one is complete.
+/// Reads a snapshot into a new catalog. Unchanged values share their memory with `old`, which serves reads until the
+/// new catalog is complete.
 ///
-/// Errors: those of [`Catalog::read_snapshot`].
+/// Returns the same errors as [`Catalog::read_snapshot`].
 pub(crate) fn read_snapshot(
     from: &mut impl Read,
     old: &CatalogState,
@@ -47,10 +46,10 @@ pub(crate) fn read_snapshot(
         .name("weft-restore".to_owned())
         .spawn(move || Catalog::from_records(receiver.into_iter().flatten()));
     let Ok(inserting) = inserting else {
-        // The process may start no more threads.
+        // Spawning failed, probably due to a thread limit, so restore on this thread.
         return Catalog::from_records(batch.into_iter().chain(records));
     };
-    // The queue is closed if the other thread has found an error, which it returns.
+    // Sending fails if the inserting thread hit an error. `join` returns that error below.
     while !batch.is_empty() && sender.send(batch).is_ok() {
         batch = next_batch();
     }
@@ -83,7 +82,7 @@ mod tests {
         bytes
     }
 
-    /// The state hash or the error, which must be the same with one thread and with two.
+    /// Restores with one thread and with two, asserts that the results match, and returns the state hash or the error.
     fn restore(bytes: &[u8]) -> Result<u64, String> {
         let [parallel, plain] = [
             read_snapshot(&mut &bytes[..], &CatalogState::default()),
@@ -98,8 +97,8 @@ mod tests {
     }
 
     #[test]
-    fn snapshots_of_any_size_are_restored() {
-        // A snapshot has two more records than keys.
+    fn restore_succeeds_around_batch_and_queue_boundaries() {
+        // A snapshot contains one record per key, plus two extra records.
         let around_a_batch = BATCH_RECORDS - 3..=BATCH_RECORDS;
         let more_than_the_queue = BATCH_RECORDS * (QUEUED_BATCHES_MAX + 4);
         for count in around_a_batch.chain([0, more_than_the_queue]) {
@@ -108,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_keeps_no_frame_in_memory_and_shares_an_unchanged_value() {
+    fn restored_value_is_not_frame_backed_and_is_shared_if_unchanged() {
         let bytes = snapshot_with_keys(2);
         let trace = ReadTrace::off();
         let row = |catalog: &Catalog| {
@@ -127,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_after_the_first_batch_is_reported() {
+    fn corruption_after_first_batch_is_reported() {
         let mut bytes = snapshot_with_keys(BATCH_RECORDS * 6);
         let late = bytes.len() - 1_000;
         assert!(restore(&bytes[..late]).unwrap_err().contains("truncated"));
@@ -136,9 +135,9 @@ mod tests {
     }
 
     #[test]
-    fn reading_ends_when_a_record_cannot_be_inserted() {
+    fn reading_stops_when_record_cannot_be_inserted() {
         let bytes = snapshot_with_keys(BATCH_RECORDS * (QUEUED_BATCHES_MAX + 8));
-        // Without its first frame, the snapshot lacks the record that must come first.
+        // Remove the first frame, which contains the mandatory first record.
         let first_frame = 8 + u32::from_le_bytes(bytes[12..16].try_into().unwrap()) as usize;
         let bytes = [&bytes[..12], &bytes[12 + first_frame..]].concat();
         assert!(restore(&bytes).unwrap_err().contains("does not begin"));

@@ -1,8 +1,7 @@
-//! The published state that all readers use: one `Arc<CatalogState>`, replaced per applied batch, and the hub that
-//! wakes blocking queries and other watchers.
+//! The published state that all readers use.
 //!
-//! Owns: the order "store, then notify".
-//! Never: changes a state.
+//! An `Arc<CatalogState>` is replaced after each applied batch. The hub then wakes blocking queries and other watchers,
+//! always after the new state has been stored.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +9,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 use weft_catalog::{CatalogState, TouchedTopics, WatchHub};
 
-/// The newest applied state, and the watchers of later ones.
+/// The latest applied state, and the hub that notifies watchers of changes.
 pub struct PublishedState {
     state: ArcSwap<CatalogState>,
     hub: WatchHub,
@@ -18,7 +17,7 @@ pub struct PublishedState {
 }
 
 impl PublishedState {
-    /// Starts with `state` and without watchers.
+    /// Creates a published state from `state`, with no watchers.
     #[must_use]
     pub fn new(state: Arc<CatalogState>) -> Self {
         Self {
@@ -28,26 +27,26 @@ impl PublishedState {
         }
     }
 
-    /// The newest state. O(1), never blocks.
+    /// Returns the latest state. Runs in O(1) and never blocks.
     #[must_use]
     pub fn load(&self) -> Arc<CatalogState> {
         self.state.load_full()
     }
 
-    /// The hub that notifies readers of changes.
+    /// Returns the hub that notifies readers of changes.
     #[must_use]
     pub fn hub(&self) -> &WatchHub {
         &self.hub
     }
 
-    /// Index up to which all watchers have been notified.
+    /// Returns the index up to which all watchers have been notified.
     #[must_use]
     pub fn notified_index(&self) -> u64 {
         self.notified_index.load(Ordering::SeqCst)
     }
 
-    /// Publishes `state`, then wakes the watchers of what changed. Because the state is readable before the watchers
-    /// wake, a reader that registers, reads and then sleeps misses no change.
+    /// Publishes `state`, then wakes the watchers of the `touched` topics. Because the state is stored first, a reader
+    /// that registers a watch, reads and then sleeps cannot miss a change.
     pub fn store(&self, state: Arc<CatalogState>, touched: &TouchedTopics) {
         let index = state.index().get();
         let old = self.state.swap(state);
@@ -59,7 +58,7 @@ impl PublishedState {
 
 /// Drops the previous state. This is cheap on the apply path.
 fn drop_previous_state(old: Arc<CatalogState>) {
-    // Successive states share nearly all of their nodes, so usually only a few are freed. Only a restore replaces the
-    // whole state, and `CatalogStateMachine::restore` drops that one on another thread.
+    // Successive states share nearly all tree nodes, so usually only a few are freed. Only a restore replaces the whole
+    // state, and `CatalogStateMachine::restore` drops the old state on another thread.
     drop(old);
 }

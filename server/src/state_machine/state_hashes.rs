@@ -1,7 +1,6 @@
-//! This server's newest state hashes, which the leader compares.
+//! A bounded window of this server's most recent state hashes.
 //!
-//! Owns: a bounded window of hashes, filled by the apply thread.
-//! Never: compares them; `leader::agreement` does.
+//! The apply thread records the hashes, and `leader::agreement` compares them across servers.
 
 use std::collections::VecDeque;
 
@@ -12,7 +11,7 @@ use weft_catalog::{Catalog, HASHES_KEPT_MAX};
 #[derive(Default)]
 pub(crate) struct StateHashes {
     newest: Mutex<VecDeque<(u64, u64)>>,
-    /// Changes the next written value on this server, so that a test can corrupt a replica.
+    /// Set by tests to corrupt the next value written on this replica.
     #[cfg(test)]
     pub(crate) tamper: std::sync::atomic::AtomicBool,
 }
@@ -32,7 +31,8 @@ impl StateHashes {
         self.newest.lock().clear();
     }
 
-    /// The hash at `index`, if a command was applied there and its hash is still in the window.
+    /// Returns the state hash at `index`, or `None` if no command was applied at that index or the hash has left the
+    /// window.
     pub(crate) fn at(&self, index: u64) -> Option<u64> {
         let newest = self.newest.lock();
         let at = newest.binary_search_by_key(&index, |(at, _)| *at).ok()?;

@@ -6,7 +6,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Handles of the metrics. Clones share the same counters.
+/// Metrics of the view streams. Clones share the same counters.
 #[derive(Clone, Default)]
 pub struct SubscribeMetrics {
     pub(crate) streams: Gauge,
@@ -34,12 +34,12 @@ impl SubscribeMetrics {
             .inc();
     }
 
-    /// `what`: `whole`, `change` or `unchanged`.
+    /// Counts a topic update. `what` is `whole`, `change` or `unchanged`.
     pub(super) fn sent(&self, what: &'static str) {
         self.sent.get_or_create(&UpdateKindLabel { what }).inc();
     }
 
-    /// Adds the metrics to `registry`. Call it once.
+    /// Adds the metrics to `registry`. Must be called only once.
     pub fn register(&self, registry: &mut Registry) {
         registry.register(
             "weft_subscribe_streams",

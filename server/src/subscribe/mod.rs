@@ -1,8 +1,7 @@
 //! Streams that keep the catalog views of client agents up to date.
 //!
-//! Owns: one feed per topic, shared by all agents; one stream per agent with all its topics; admission and limits.
-//! Never: delays a write, runs on Raft's threads, or queues more for a slow agent than the list of topics that have
-//! news (ADR 16).
+//! Each topic has one feed that all agents share, and each agent has one stream for all its topics. For a slow agent,
+//! the server queues only the list of changed topics (ADR 16). Streams never delay a write or run on Raft's threads.
 
 mod metrics;
 mod stream;
@@ -42,7 +41,7 @@ use crate::state_machine::published::PublishedState;
 use crate::time::agent_ticks::AgentTicks;
 use crate::token_permissions::{TokenDelegation, TokenPermissionReader};
 
-/// Maximum number of replies that wait to be sent on a stream.
+/// Maximum number of replies queued on a stream.
 const REPLIES_WAITING_MAX: usize = 4;
 
 /// Limits of the view streams.
@@ -50,13 +49,13 @@ const REPLIES_WAITING_MAX: usize = 4;
 pub struct SubscribeLimits {
     /// Maximum number of streams, one per agent (`views.server_agents`).
     pub streams: usize,
-    /// Maximum number of topics of a stream (`views.server_per_agent`).
+    /// Maximum number of topics per stream (`views.server_per_agent`).
     pub topics_per_stream: usize,
-    /// Maximum number of distinct topics of all streams (`views.server_max`).
+    /// Maximum number of distinct topics across all streams (`views.server_max`).
     pub topics: usize,
     /// Maximum number of new streams per second, on average (`views.server_begins_per_second`).
     pub opens_per_second: u32,
-    /// Maximum number of new streams at once (`views.server_begins_burst`).
+    /// Maximum burst of new streams (`views.server_begins_burst`).
     pub opens_burst: u32,
 }
 
@@ -72,13 +71,14 @@ impl Default for SubscribeLimits {
     }
 }
 
-/// The server's contact with its leader, as far as the streams need it.
+/// Provides the view streams with read barriers and information about leader contact.
 pub trait ServerFreshness: Send + Sync + 'static {
-    /// Freshness of this server's state.
+    /// Returns the freshness of this server's state.
     fn meta(&self) -> LeaderContactInfo;
-    /// Waits until the published state includes every write that completed before this call. Errors: why it does not.
+    /// Waits until the published state includes every write that completed before this call. Returns an error message
+    /// on failure.
     fn barrier(&self) -> BoxFuture<'static, Result<(), String>>;
-    /// As [`Self::barrier`]; in a new cluster, also waits for the first tokens.
+    /// Like [`Self::barrier`], but in a new cluster also waits for the initial tokens.
     fn token_barrier(&self) -> BoxFuture<'static, Result<(), String>>;
 }
 
@@ -86,34 +86,34 @@ pub trait ServerFreshness: Send + Sync + 'static {
 #[derive(Clone)]
 pub struct Subscriptions {
     shared: Arc<SubscriptionsInner>,
-    /// Address of the agent whose streams this handle serves, if it is known.
+    /// Address of the agent that this handle serves, if known.
     agent: Option<IpAddr>,
     delegation: Option<Arc<TokenDelegation>>,
 }
 
-/// This server, as described to the agents.
+/// Identity of this server, used when an agent opens a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SubscribeServerInfo {
     pub node_name: String,
-    /// Agents of other datacenters are refused.
+    /// This server's datacenter. Agents from other datacenters are rejected.
     pub datacenter: String,
-    /// Agents with the views of another cluster are refused until a snapshot is restored.
+    /// If true, agents with views from another cluster are rejected until a snapshot is restored.
     pub awaits_restore: bool,
 }
 
-/// What the view streams need of the server.
+/// The server components that the view streams depend on.
 pub(crate) struct SubscriptionDependencies {
     pub(crate) identity: SubscribeServerInfo,
     pub(crate) published: Arc<PublishedState>,
     pub(crate) freshness: Arc<dyn ServerFreshness>,
     /// Permissions of the agents' tokens.
     pub(crate) tokens: Arc<TokenPermissionReader>,
-    /// What the agents are to observe; it is part of the bookmarks.
+    /// Source of the observation demand, which is sent to agents in bookmarks.
     pub(crate) observations: Arc<ObservationStore>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) limits: SubscribeLimits,
     pub(crate) metrics: SubscribeMetrics,
-    /// All streams end when this becomes true.
+    /// Shutdown signal. All streams close when it becomes `true`.
     pub(crate) stop: watch::Receiver<bool>,
 }
 
@@ -135,7 +135,7 @@ struct SubscriptionsInner {
 }
 
 impl Subscriptions {
-    /// Starts without subscribers.
+    /// Creates the view service with no subscribers.
     pub(crate) fn new(server: SubscriptionDependencies) -> Self {
         let limits = server.limits;
         let bucket = StreamTokenBucket::new(limits.opens_per_second, limits.opens_burst);
@@ -161,7 +161,7 @@ impl Subscriptions {
         }
     }
 
-    /// A handle for the connection of the agent at `address`.
+    /// Returns a handle for the connection of the agent at `address`.
     pub(crate) fn for_agent(self, address: IpAddr, delegation: Option<TokenDelegation>) -> Self {
         Self {
             agent: Some(address),
@@ -171,10 +171,10 @@ impl Subscriptions {
     }
 }
 
-/// Why a stream or a topic is refused.
+/// The reason for rejecting a stream or a topic.
 #[derive(Debug)]
 struct SubscribeRefusal {
-    /// Id of the topic; 0 for the whole stream.
+    /// Id of the rejected topic, or 0 if the whole stream is rejected.
     id: u64,
     reason: &'static str,
     message: String,
@@ -231,7 +231,7 @@ impl v1::views_server::Views for Subscriptions {
     }
 }
 
-/// Permit for one stream; dropping it releases it.
+/// Permit for one stream, released on drop.
 struct StreamPermit {
     shared: Arc<SubscriptionsInner>,
 }
@@ -298,7 +298,7 @@ impl SubscriptionsInner {
         Ok(material)
     }
 
-    /// Drops a feed without subscribers. Returns `false` if it has some.
+    /// Removes a feed if it has no subscribers. Returns `true` if it was removed.
     fn drop_unused_feed(&self, material: &TopicFeed) -> bool {
         let mut topics = self.topics.lock();
         if material.has_subscribers() {

@@ -1,7 +1,7 @@
-//! The view stream of one agent: receives its topics and sends their changes.
+//! The view stream of one agent, which receives topic subscriptions and sends topic updates.
 //!
-//! Owns: the agent's version of each topic, and what is sent next.
-//! Never: queues changes. A topic that is behind is brought up to date when there is room to send.
+//! The stream tracks the agent's version of each topic instead of queueing changes. An outdated topic is brought up to
+//! date when the stream has capacity to send.
 
 use std::collections::BTreeSet;
 use std::collections::{BTreeMap, VecDeque};
@@ -30,21 +30,22 @@ use super::{StreamPermit, SubscribeRefusal};
 use crate::state_machine::published::PublishedState;
 use crate::token_permissions::{AclVersion, TokenDelegation, TokenPermissions};
 
-/// Interval at which an agent is sent the index up to which its views are complete.
+/// Interval between bookmarks, which report the index up to which an agent's views are complete.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for the opening request of a new stream.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum wait until this server reaches the index of an agent that is ahead of it.
+/// Maximum time to wait for this server to catch up with an agent that has seen a newer index.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum number of concurrent sync requests on a stream.
 const SYNCS_MAX: usize = 256;
-/// Maximum number of tokens of an agent besides its own.
+/// Maximum number of additional tokens per agent, besides the agent token.
 const FURTHER_TOKENS_MAX: usize = 1_024;
-/// Pause before an agent requests a refused topic again.
+/// Delay before an agent may retry a rejected topic.
 const REFUSED_TOPIC_PAUSE: Duration = Duration::from_secs(30);
-/// Shortest time between two checks of an agent's topics against its token. Logins change the ACL tables often.
+/// Minimum interval between permission checks of an agent's topics. Throttled because logins change the ACL tables
+/// frequently.
 const PERMISSION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// Pause before checking again a subscriber that is almost complete.
+/// Delay before retrying a bookmark that is waiting for a topic to catch up.
 const ALMOST_COMPLETE_PAUSE: Duration = Duration::from_millis(2);
 
 pub(super) struct SubscriberStream {
@@ -55,29 +56,30 @@ pub(super) struct SubscriberStream {
     out: mpsc::Sender<SubscribeReply>,
     notifier: Arc<TopicNotifier>,
     topics: BTreeMap<u64, SubscribedTopic>,
-    /// Present if the agent is a machine of another datacenter.
+    /// Delegated token, set if the agent belongs to another datacenter.
     delegation: Option<Arc<TokenDelegation>>,
     /// Secret of the agent's token.
     token: Secret<String>,
-    /// Secrets of the other tokens in whose name the agent reads.
+    /// Secrets of the additional tokens that the agent reads on behalf of.
     further_tokens: Vec<Secret<String>>,
-    /// Topics that no token of the agent allowed.
+    /// Topics that were denied for all of the agent's tokens.
     denied: BTreeSet<ViewTopic>,
-    /// One of them is allowed now, and the next bookmark says so.
+    /// True if a previously denied topic is now allowed. The next bookmark signals the agent to retry.
     is_retry_due: bool,
     schema: RecordSchema,
     /// Restore epoch when the stream was opened.
     restore_epoch: u64,
-    /// When the topics were last checked against the token, on the monotonic clock, and for which ACL tables and namespaces.
+    /// Monotonic time of the last permission check, with the ACL and namespace versions it used.
     permissions_checked: (Duration, (AclVersion, u64)),
-    /// A topic that only the default policy allows was reported. One for each stream is enough.
+    /// True if a topic allowed only by the default policy was already reported. Each stream reports at most once.
     is_default_noted: bool,
     /// Replies that have not been handed to the transport yet.
     pending: VecDeque<SubscribeReply>,
     bookmark_due: bool,
-    /// Changes of what the agent is to observe.
+    /// Receives changes to the observations that the agent must report.
     demands: ObservationDemands,
-    /// Sync requests by number and index, answered when all topics are complete up to that index.
+    /// Pending sync requests as `(request id, index)`. Each is acknowledged once all topics are complete up to its
+    /// index.
     syncs: Vec<(u64, u64)>,
     barriers: FuturesUnordered<BoxFuture<'static, (u64, Result<(), String>)>>,
 }
@@ -163,7 +165,7 @@ impl SubscriberStream {
                 Ok(()) = self.demands.changed() => self.bookmark_due = true,
                 () = &mut tick => {
                     tick.set(tokio::time::sleep(ticks.until_next(BOOKMARK_INTERVAL)));
-                    // With a new stream, the agent learns of the restore and requests all views again.
+                    // After a restore, close the stream so that the agent reconnects and requests all views again.
                     if self.permit.shared.published.load().restore_epoch() != self.restore_epoch {
                         return;
                     }
@@ -175,7 +177,7 @@ impl SubscriberStream {
         }
     }
 
-    /// Handles the opening request: the agent's identity, and how current its views are.
+    /// Handles the opening request, which contains the agent's identity and the index of its views.
     async fn open(&mut self) -> Result<(), Option<SubscribeRefusal>> {
         let refused = |reason, message: String, retry_after| SubscribeRefusal {
             id: 0,
@@ -220,7 +222,8 @@ impl SubscriberStream {
             );
             return Err(Some(refused("subscribe.behind", message, CATCH_UP_TIMEOUT)));
         }
-        // A server that has just started may not have applied its log yet.
+        // Catch up before comparing cluster ids, because a server that has just started may not have applied its log
+        // yet.
         if open.cluster_id != shared.published.load().cluster_id()
             && !open.cluster_id.is_empty()
             && let Err(why) = shared.freshness.barrier().await
@@ -230,7 +233,8 @@ impl SubscriberStream {
             );
             return Err(Some(refused("subscribe.behind", message, CATCH_UP_TIMEOUT)));
         }
-        // A token may be newer than this server's state. If it is really unknown, each topic is refused.
+        // The token may be newer than this server's state, so catch up first. If it is still unknown, each topic is
+        // rejected later.
         if self.permissions(&open.token).is_unknown()
             && let Err(why) = shared.freshness.token_barrier().await
         {
@@ -238,7 +242,8 @@ impl SubscriberStream {
             return Err(Some(refused("subscribe.behind", message, CATCH_UP_TIMEOUT)));
         }
         let state = shared.published.load();
-        // New servers that do not know the agent's token have nothing to give it, and would only empty its views.
+        // Reject the stream if this is a new cluster that awaits a restore or lacks the agent's token, because it would
+        // only clear the agent's views.
         let is_new_cluster = !open.cluster_id.is_empty()
             && open.cluster_id != state.cluster_id()
             && state.restore_epoch() == 0;
@@ -265,7 +270,7 @@ impl SubscriberStream {
                 index: state.index().get(),
                 node_name: self.permit.shared.identity.node_name.clone(),
             })));
-        // Not complete up to any index yet, but it reports whether there is a leader.
+        // Send an initial bookmark with index 0 to report whether there is a leader.
         let bookmark = self.bookmark(0);
         self.pending.push_back(reply(Reply::Bookmark(bookmark)));
         self.schema = RecordSchema::of_agent(&open.last_fields);
@@ -274,7 +279,7 @@ impl SubscriberStream {
         Ok(())
     }
 
-    /// Checks the topics again if the ACL tables, the namespaces or a prepared query have changed.
+    /// Rechecks the topic permissions if the ACL tables, the namespaces or a prepared query have changed.
     fn check_permissions(&mut self) {
         let shared = &self.permit.shared;
         let now = shared.clock.monotonic();
@@ -297,7 +302,8 @@ impl SubscriberStream {
         tokens.permissions_or_delegated(secret, self.delegation.as_deref())
     }
 
-    /// The schema of the view that the agent's tokens allow. Errors: the refusal for its own token.
+    /// Returns the view schema that the agent's tokens allow for a topic. If all tokens are denied, returns the error
+    /// for the agent token.
     fn check_topic(&self, topic: &ViewTopic) -> Result<RecordSchema, String> {
         let shared = &self.permit.shared;
         let secrets = [&self.token].into_iter().chain(&self.further_tokens);
@@ -309,7 +315,8 @@ impl SubscriberStream {
         permitted_schema(tokens, &state, topic, &self.schema, of_query.as_deref())
     }
 
-    /// Whether the view of a prepared query needs other namespaces now, because the query's service or token has changed.
+    /// Returns `true` if the view of a prepared query now needs different namespaces, because the query's service or
+    /// token has changed.
     fn has_outdated_query(&self) -> bool {
         let feeds = self.topics.values().map(|seat| &seat.feed);
         let mut queries = feeds.filter(|feed| matches!(feed.topic, ViewTopic::Query(_)));
@@ -319,7 +326,8 @@ impl SubscriberStream {
         })
     }
 
-    /// Ends the topics that the agent's tokens no longer allow, and tells it if they allow others now.
+    /// Closes the topics that the agent's tokens no longer allow, and notifies the agent if previously denied topics
+    /// are now allowed.
     fn apply_permissions(&mut self) {
         if self
             .denied
@@ -339,7 +347,8 @@ impl SubscriberStream {
             topic: Some(seat.feed.topic.to_wire()),
             ..v1::SubscribeTopic::default()
         });
-        // As a new request, each is refused, or gets the whole view with the namespaces that are allowed now.
+        // Resubscribe each affected topic. It is either rejected or resent in full with the namespaces that are now
+        // allowed.
         for request in changed.collect::<Vec<_>>() {
             self.end_topic(request.id);
             self.handle_request(v1::SubscribeRequest {
@@ -393,7 +402,7 @@ impl SubscriberStream {
                 let error = format!("{SYNCS_MAX} sync requests are in progress already");
                 self.finish_sync(sync, Err(error));
             }
-            // A repeated opening, or a request of a newer version: no reply is expected.
+            // Ignore a duplicate open request or an unknown request from a newer version. Neither expects a reply.
             Some(Request::Open(_)) | None => {}
         }
     }
@@ -476,8 +485,8 @@ impl SubscriberStream {
         }
     }
 
-    /// Prepares the next replies once all earlier ones are sent. Returns `true` if it should be called again in a
-    /// moment.
+    /// Prepares the next replies once all earlier replies have been sent. Returns `true` if it should be called again
+    /// shortly.
     fn prepare_replies(&mut self) -> bool {
         while self.pending.is_empty() {
             let Some(id) = self.notifier.take() else {
@@ -540,8 +549,8 @@ impl SubscriberStream {
         }
     }
 
-    /// Sends the index up to which all topics are complete, if that is due. Returns `true` if a topic is almost
-    /// complete.
+    /// Queues a bookmark, if one is due, with the index up to which all topics are complete. Returns `true` if a topic
+    /// is still catching up and the call should be retried.
     fn prepare_bookmark(&mut self) -> bool {
         if !self.bookmark_due && self.syncs.is_empty() {
             return false;

@@ -1,4 +1,4 @@
-//! Streams over a real gRPC connection in memory.
+//! Tests for view streams over an in-memory gRPC connection.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +51,7 @@ impl super::ServerFreshness for Standing {
     }
 }
 
-/// Time passes 100 times as fast.
+/// A clock that runs 100 times faster than real time.
 struct HurriedClock(SystemClock);
 
 impl Clock for HurriedClock {
@@ -79,7 +79,7 @@ impl World {
         Self::open(limits, None, Arc::new(SystemClock::new()))
     }
 
-    /// A server with ACLs. `allow`: its default policy. Its clock runs 100 times as fast.
+    /// Creates a server with ACLs enabled and a clock that runs 100 times faster. `allow` is the default policy.
     fn with_acls(allow: bool) -> Self {
         let defaults = AclDefaults {
             allow,
@@ -230,7 +230,7 @@ impl Agent {
         reply.await.unwrap().unwrap().unwrap().reply.unwrap()
     }
 
-    /// The next reply that is not a bookmark.
+    /// Returns the next reply that is not a bookmark.
     async fn next_update(&mut self) -> Reply {
         loop {
             match self.reply().await {
@@ -254,7 +254,7 @@ impl Agent {
         .await;
     }
 
-    /// Reads parts until a complete view or change has arrived; returns its kind.
+    /// Reads parts until a complete update has arrived. Returns the topic id and whether the update was a full view.
     async fn update(&mut self) -> (u64, bool) {
         loop {
             let Reply::Part(part) = self.next_update().await else {
@@ -298,7 +298,7 @@ fn refused(reply: Reply) -> v1::SubscribeRefused {
 }
 
 #[tokio::test]
-async fn a_topic_comes_whole_then_in_changes_with_bookmarks() {
+async fn topic_sends_full_view_then_changes_and_bookmarks() {
     let mut world = World::new(SubscribeLimits::default());
     world.register("n1", "web", "t1");
     let mut agent = world.connect().await;
@@ -309,7 +309,7 @@ async fn a_topic_comes_whole_then_in_changes_with_bookmarks() {
     world.register("n2", "web", "t2");
     assert_eq!(agent.update().await, (1, false));
     assert_eq!(agent.tags("web"), ["t1", "t2"]);
-    // A change outside the topic raises its index, but sends nothing.
+    // A change outside the topic advances the bookmark index but sends no update.
     world.register("n3", "other", "t3");
     let at = world.published.load().index().get();
     let bookmark = agent.complete(at).await;
@@ -318,7 +318,7 @@ async fn a_topic_comes_whole_then_in_changes_with_bookmarks() {
 }
 
 #[tokio::test]
-async fn a_current_agent_gets_nothing_and_one_behind_only_the_changes() {
+async fn resubscribing_agent_receives_only_missed_changes() {
     let mut world = World::new(SubscribeLimits::default());
     world.register("n1", "web", "t1");
     let topic = ViewTopic::service("web");
@@ -345,20 +345,20 @@ async fn a_current_agent_gets_nothing_and_one_behind_only_the_changes() {
     };
     let frame = ViewFrame::decode(part.frame).unwrap();
     assert!(!frame.whole && frame.base == known);
-    // The server does not know this version, so it sends the whole view.
+    // The server does not recognize this fingerprint, so it sends the whole view.
     third.topic(4, &topic, 12345).await;
     assert_eq!(third.update().await, (4, true));
 }
 
 #[tokio::test]
-async fn a_slow_reader_skips_to_the_newest() {
+async fn slow_subscriber_skips_to_latest_version() {
     let mut world = World::new(SubscribeLimits::default());
     world.register("n1", "web", "t0");
     let mut agent = world.connect().await;
     agent.next_update().await;
     agent.topic(1, &ViewTopic::service("web"), 0).await;
     agent.update().await;
-    // The client reads nothing meanwhile, and there are far more changes than the server keeps for slow subscribers.
+    // While the client is not reading, make far more changes than the server retains for slow subscribers.
     let big = "x".repeat(8 << 10);
     for round in 0..400 {
         world.register("n1", "web", &format!("{big}{round}"));
@@ -378,7 +378,7 @@ async fn a_slow_reader_skips_to_the_newest() {
 }
 
 #[tokio::test]
-async fn a_sync_is_answered_as_of_now_or_with_the_reason() {
+async fn sync_returns_current_index_or_barrier_error() {
     let mut world = World::new(SubscribeLimits::default());
     let mut agent = world.connect().await;
     agent.next_update().await;
@@ -409,7 +409,7 @@ async fn a_sync_is_answered_as_of_now_or_with_the_reason() {
 }
 
 #[tokio::test]
-async fn a_changed_demand_for_observations_is_sent_at_once() {
+async fn observation_demand_change_is_sent_immediately() {
     let world = World::new(SubscribeLimits::default());
     let mut agent = world.connect().await;
     assert_eq!(agent.complete(0).await.demand, None);
@@ -435,7 +435,7 @@ async fn a_changed_demand_for_observations_is_sent_at_once() {
 }
 
 #[tokio::test]
-async fn subscriptions_beyond_a_limit_are_refused_with_a_reason_and_counted() {
+async fn subscriptions_over_limit_are_rejected_with_reason() {
     let limits = SubscribeLimits {
         streams: 2,
         topics_per_stream: 2,
@@ -491,7 +491,7 @@ async fn subscriptions_beyond_a_limit_are_refused_with_a_reason_and_counted() {
     while world.metrics.streams.get() > 1 {
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    // The third stream is accepted, the fourth within the same second is not.
+    // The third stream passes the rate limit, but the fourth stream within the same second does not.
     let other = world.connect_as("dc2", 0).await.next_update().await;
     assert_eq!(refused(other).reason, "subscribe.datacenter");
     while world.metrics.streams.get() > 1 {
@@ -503,7 +503,7 @@ async fn subscriptions_beyond_a_limit_are_refused_with_a_reason_and_counted() {
 }
 
 #[tokio::test]
-async fn a_server_behind_the_agent_reports_it() {
+async fn stream_is_rejected_when_server_is_behind_agent() {
     let mut world = World::new(SubscribeLimits::default());
     world.register("n1", "web", "t1");
     let index = world.published.load().index().get();
@@ -515,7 +515,7 @@ async fn a_server_behind_the_agent_reports_it() {
     assert!(matches!(ahead.next_update().await, Reply::Opened(_)));
 }
 
-/// The policy of the agents in these tests, which allows to read one service.
+/// Returns a policy that grants read access to one service.
 fn policy(service: &str) -> v1::AclPolicy {
     v1::AclPolicy {
         id: "11111111-2222-4333-8444-555555555555".into(),
@@ -532,7 +532,7 @@ fn policy(service: &str) -> v1::AclPolicy {
 }
 
 #[tokio::test]
-async fn a_token_decides_on_each_topic_and_a_lost_right_ends_it() {
+async fn topics_require_permission_and_close_when_it_is_revoked() {
     let mut world = World::with_acls(false);
     world.register("n1", "web", "t1");
     world.change_acl(Op::PolicySet(policy("web")), false);
@@ -582,7 +582,7 @@ async fn a_token_decides_on_each_topic_and_a_lost_right_ends_it() {
 }
 
 #[tokio::test]
-async fn a_stream_that_depends_on_the_default_policy_is_reported_once() {
+async fn stream_allowed_only_by_default_policy_is_reported_once() {
     let mut world = World::with_acls(true);
     let address = IpAddr::from([10, 0, 0, 7]);
     world.subscriptions = world.subscriptions.clone().for_agent(address, None);

@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_passes_then_the_rate() {
+    fn bucket_allows_burst_then_limits_to_rate() {
         let mut bucket = StreamTokenBucket::new(10, 3);
         let at = Duration::from_millis;
         for _ in 0..3 {
@@ -48,7 +48,7 @@ mod tests {
         assert_eq!(bucket.take(at(50)), Err(at(300)));
         assert_eq!(bucket.take(at(100)), Ok(()));
         assert!(bucket.take(at(150)).is_err());
-        // A long pause does not collect more than one burst.
+        // Tokens never accumulate beyond the burst size.
         for _ in 0..3 {
             assert_eq!(bucket.take(at(60_000)), Ok(()));
         }

@@ -1,8 +1,7 @@
-//! The feed of one topic, shared by all agents that subscribe to it: its current content, its latest changes in encoded
-//! form, and its subscribers.
+//! The feed of one topic, shared by all agents that subscribe to it.
 //!
-//! Owns: reading the topic again when something it depends on has changed, but not too often.
-//! Never: knows a stream; it notifies subscribers through their mailboxes.
+//! A feed stores the topic's current content, its recent changes in encoded form, and its subscribers. It rereads the
+//! topic at a limited rate when a dependency changes, and wakes subscribers through their `TopicNotifier`.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Weak};
@@ -17,22 +16,26 @@ use weft_proto::schema::RecordSchema;
 
 use super::SubscriptionsInner;
 
-/// Number of changes kept for subscribers that are behind. A large topic keeps more, because its whole content is costly to send.
+/// Minimum number of changes retained for lagging subscribers. Large topics retain more, because resending their full
+/// content is expensive.
 const CHANGES_KEPT: usize = 128;
 const ROWS_FOR_A_KEPT_CHANGE: usize = 8;
-/// Size of the kept changes on average, and in total. One change is one message, which agents limit to 16 MiB.
+/// Average size budget per retained change. `CHANGES_BYTES_MAX` caps the total, because each change is sent as one
+/// message and agents limit messages to 16 MiB.
 const KEPT_CHANGE_BYTES: usize = 2 << 10;
 const CHANGES_BYTES_MAX: usize = 8 << 20;
-/// Time for which a topic without subscribers is kept: agents disconnect and come back.
+/// Time for which a topic without subscribers is retained, in case agents reconnect.
 const IDLE_TTL: Duration = Duration::from_secs(30);
-/// The pause after a read is this many times as long as the read took, so that large topics do not occupy a core.
+/// Throttles rereads. After each read, the feed sleeps for this multiple of the read's duration, so that a large topic
+/// cannot saturate a core.
 const PAUSE_FACTOR: u32 = 9;
-/// The pause also covers the time that sending a change takes, so that a burst of changes reaches many agents as one.
+/// Additional delay per subscriber between reads. It covers the cost of sending, so that a burst of changes is
+/// coalesced when there are many agents.
 const PAUSE_FOR_A_SUBSCRIBER: Duration = Duration::from_micros(100);
-/// Maximum pause after a read.
+/// Maximum delay between reads of a changing topic.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// The topics of a stream that have news.
+/// The set of a stream's topics that have pending updates.
 #[derive(Debug, Default)]
 pub(super) struct TopicNotifier {
     topics: Mutex<BTreeSet<u64>>,
@@ -57,26 +60,26 @@ impl TopicNotifier {
 /// The subscriber's version of the topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SubscriberPosition {
-    /// As reported by the agent: a fingerprint (0: no content) and its restore epoch.
+    /// The version reported by the agent, as a content fingerprint (0 if it has no content) and a restore epoch.
     Reported { fingerprint: u64, epoch: u64 },
-    /// The version that was sent to it last.
+    /// The version most recently sent to the subscriber.
     Sent(u64),
 }
 
-/// What to send to a subscriber next.
+/// The next update to send to a subscriber.
 #[derive(Debug)]
 pub(super) enum NextUpdate {
-    /// The topic has not been read yet, or nothing is new.
+    /// There is nothing to send, because the topic has not been read yet or has not changed.
     Nothing,
-    /// The subscriber has the newest content, as of this index.
+    /// The subscriber already has the latest content, as of this index.
     Unchanged { version: u64, index: u64 },
-    /// These changes, in order.
+    /// Incremental changes, in order.
     Changes {
         version: u64,
         frames: Vec<Bytes>,
         changed_millis: u64,
     },
-    /// The whole content.
+    /// The topic's full content.
     Full { version: u64, parts: Arc<[Bytes]> },
     /// The topic depends on too many other rows.
     TooWide,
@@ -85,7 +88,7 @@ pub(super) enum NextUpdate {
 /// A topic with subscribers.
 pub(super) struct TopicFeed {
     pub(super) topic: ViewTopic,
-    /// The fields that its subscribers know.
+    /// The record fields that this feed's subscribers support.
     pub(super) schema: RecordSchema,
     state: Mutex<TopicState>,
 }
@@ -101,7 +104,7 @@ struct TopicState {
     /// Unix time of the newest change.
     changed_millis: u64,
     full: Option<Arc<[Bytes]>>,
-    /// Tells whether a dependency has changed since the last read.
+    /// Detects whether a dependency has changed since the last read.
     probe: Option<WatchProbe>,
     subscribers: Vec<(u64, Weak<TopicNotifier>)>,
     /// Number of streams that are about to subscribe.
@@ -117,7 +120,7 @@ impl TopicFeed {
         }
     }
 
-    /// Announces a new subscriber, so that the feed is not dropped meanwhile.
+    /// Registers a pending subscriber, so that the feed is not dropped before it subscribes.
     pub(super) fn announce_subscriber(&self) {
         self.state.lock().pending_subscribers += 1;
     }
@@ -145,7 +148,7 @@ impl TopicFeed {
         now.pending_subscribers > 0 || !now.subscribers.is_empty()
     }
 
-    /// What to send to a subscriber with `has`.
+    /// Returns the next update for a subscriber at position `has`.
     pub(super) fn next_update(&self, has: SubscriberPosition) -> NextUpdate {
         let mut now = self.state.lock();
         if now.too_wide {
@@ -187,14 +190,14 @@ impl TopicFeed {
             };
         }
         let slice = slice.clone();
-        // Encoded once for all subscribers that need it at this version.
+        // Encode the full content once per version and share it between subscribers.
         let whole = now.full.get_or_insert_with(|| slice.encode_parts().into());
         let parts = whole.clone();
         NextUpdate::Full { version, parts }
     }
 
-    /// The index up to which a subscriber with `version` is complete; `None` if it lacks the newest version.
-    /// `announced`: all watchers of changes up to this index have been notified.
+    /// Returns the index up to which a subscriber at `version` is complete, or `None` if the subscriber may be out of
+    /// date. `announced` is the index up to which all watchers have been notified.
     pub(super) fn complete_until(&self, version: u64, announced: u64) -> Option<u64> {
         let now = self.state.lock();
         let slice = now.slice.as_ref().filter(|_| now.version == version)?;
@@ -211,7 +214,7 @@ impl TopicFeed {
             None => None,
             Some(before) => match slice.change_from(before) {
                 None => {
-                    // Unchanged content: only the index and the references are newer.
+                    // The content is unchanged, so only store the newer index and references.
                     now.slice = Some(slice);
                     return;
                 }
@@ -265,7 +268,7 @@ impl TopicState {
     }
 }
 
-/// Reads the topic again whenever something it depends on has changed, until it has no subscribers.
+/// Rereads the topic whenever a dependency changes, until the topic has no subscribers.
 pub(super) async fn run(material: Arc<TopicFeed>, shared: Arc<SubscriptionsInner>) {
     let mut topics = TopicSet::default();
     let mut stop = shared.stop.clone();
@@ -307,7 +310,7 @@ async fn retire_when_idle(material: &Arc<TopicFeed>, shared: &Arc<SubscriptionsI
     }
 }
 
-/// Reads the topic once; `None` if it depends on too much. The watch is registered before the read.
+/// Reads the topic once, registering the watch before the read. Returns `None` if the topic has too many dependencies.
 fn read_topic(
     material: &TopicFeed,
     shared: &SubscriptionsInner,

@@ -1,11 +1,10 @@
-//! Which views an agent may have.
+//! Determines which topics an agent may subscribe to, and which namespaces its views contain.
 //!
-//! What users may see of a view is decided on the agent, by their own tokens. Here only the agent's token counts. Its
-//! node identity has to be enough for DNS and for the proxies of its node: it allows to read all services, and with
-//! them their intentions.
+//! Only the agent's tokens are checked here. The agent filters views for its users, based on their tokens. A node
+//! identity must be sufficient for DNS and for the node's proxies: it grants read access to all services and their
+//! intentions.
 //!
-//! Owns: the right that each topic needs, and which namespaces a view contains.
-//! Never: removes single rows from a view, because agents with the same namespaces share its content.
+//! Individual rows are never filtered out, because agents with the same namespaces share a view's content.
 
 use std::collections::BTreeSet;
 
@@ -19,9 +18,9 @@ use weft_proto::service_name::{ServiceName, WILDCARD};
 
 use crate::token_permissions::TokenPermissions;
 
-/// The schema of the view that an agent with these tokens gets of a topic. `of_query`: see [`namespace_of_query`].
+/// Returns the schema of the view of `topic` that these tokens allow. For `of_query`, see [`namespace_of_query`].
 ///
-/// Errors: the refusal for the first token.
+/// If all tokens are denied, returns the error for the first token.
 pub(super) fn permitted_schema(
     tokens: impl Iterator<Item = TokenPermissions> + Clone,
     state: &CatalogState,
@@ -35,11 +34,13 @@ pub(super) fn permitted_schema(
         first.or_else(|why| results.find(Result::is_ok).unwrap_or(Err(why)))
     };
     if let Err(why) = check(topic) {
-        // An empty view of a service in a namespace would look as if it had no instances and no intentions.
+        // Deny a service in an unreadable namespace instead of sending an empty view, which would suggest that it has
+        // no instances or intentions.
         let in_default = as_name_in_default(topic, state).ok_or(why)?;
         return check(&in_default).map(|()| known.only_namespaces(BTreeSet::new()));
     }
-    // The right on the name covers these, and the namespaces of a peer are not those that rules name.
+    // These topics need no namespace filter. The permission on the name already covers them, and ACL rules do not apply
+    // to a peer's namespaces.
     let is_named = matches!(
         topic,
         ViewTopic::Service(_)
@@ -64,13 +65,14 @@ pub(super) fn permitted_schema(
     let readable = namespaces
         .map(|row| row.name.as_str())
         .filter(|name| reads(name));
-    // The intentions for all namespaces apply to every service.
+    // Always include the wildcard namespace, because its intentions apply to every service.
     let readable = readable.chain([WILDCARD]).chain(of_query);
     Ok(known.only_namespaces(readable.map(str::to_owned).collect()))
 }
 
-/// The namespace of the service that the topic's prepared query selects, if the query's own token reads that service.
-/// Anybody may execute such a query, so the agent needs no right in the namespace to answer it by DNS.
+/// Returns the namespace of the service that a prepared query selects, if the query's own token may read that service.
+///
+/// Any client may execute such a query, so the agent needs no permission in that namespace to serve it over DNS.
 pub(super) fn namespace_of_query(
     topic: &ViewTopic,
     state: &CatalogState,
@@ -90,9 +92,10 @@ pub(super) fn namespace_of_query(
     is_readable.then(|| service.namespace().to_ascii_lowercase())
 }
 
-/// A topic about a name such as `team/api`, with the qualified name that it has if there is no such namespace.
+/// Reinterprets a service topic such as `team/api` as a name in the `default` namespace, if the namespace `team` does
+/// not exist.
 fn as_name_in_default(topic: &ViewTopic, state: &CatalogState) -> Option<ViewTopic> {
-    // Such a name cannot be in the mesh, which the other topics are for.
+    // Only service topics qualify. The other topics are for the mesh, which does not allow names with a slash.
     let ViewTopic::Service(key) = topic else {
         return None;
     };
@@ -100,7 +103,7 @@ fn as_name_in_default(topic: &ViewTopic, state: &CatalogState) -> Option<ViewTop
     is_in_default.then(|| ViewTopic::service(&ServiceName::new("", key).to_string()))
 }
 
-/// Checks whether the agent may have a view of the topic. Errors: text for the user.
+/// Checks that the agent may subscribe to the topic. The error is a user-facing message.
 fn check_topic(permissions: &TokenPermissions, topic: &ViewTopic) -> Result<(), String> {
     match missing_permission(permissions, topic) {
         None => Ok(()),
@@ -108,8 +111,8 @@ fn check_topic(permissions: &TokenPermissions, topic: &ViewTopic) -> Result<(), 
     }
 }
 
-/// What the agent would have to be allowed to read for a view of the topic; `None` if it may have it. An empty name
-/// stands for everything of the kind.
+/// Returns the read permission that the agent lacks for a topic, or `None` if the topic is allowed. An empty name
+/// represents all resources of that kind.
 pub(super) fn missing_permission(
     permissions: &TokenPermissions,
     topic: &ViewTopic,
@@ -123,7 +126,8 @@ pub(super) fn missing_permission(
         ViewTopic::Service(name) | ViewTopic::Connect(name) | ViewTopic::Ingress(name) => {
             one(AclResource::Service, name)
         }
-        // A query may select any service. It is sent without the secret of its token, and needs no right of its own.
+        // A prepared query may select any service. It is sent without its token's secret, so no separate query
+        // permission is needed.
         ViewTopic::Services
         | ViewTopic::Query(_)
         | ViewTopic::Destinations
@@ -139,7 +143,7 @@ pub(super) fn missing_permission(
                 || permissions.may_read_all(AclResource::Service);
             (is_allowed, AclResource::Node, String::new())
         }
-        // The proxies of every node verify tokens, and a provider has only public keys.
+        // JWT providers contain only public keys, and the proxies on every node need them to verify tokens.
         ViewTopic::ConfigEntry(kind, _) if **kind == *Kind::JwtProvider.as_str() => {
             all(AclResource::Service)
         }
@@ -148,7 +152,7 @@ pub(super) fn missing_permission(
             Some(resource) => one(resource, name),
             None => return None,
         },
-        // The proxies of every node must know which peers may call their services.
+        // The proxies on every node need the list of peers that may call their services.
         ViewTopic::ConfigKind(kind) if **kind == *Kind::ExportedServices.as_str() => {
             all(AclResource::Service)
         }
@@ -163,11 +167,11 @@ pub(super) fn missing_permission(
     (!is_allowed).then_some((resource, name))
 }
 
-/// The resource to which config entries of a kind belong; `None`: every agent may read them.
+/// Returns the ACL resource that protects config entries of this kind, or `None` if every agent may read them.
 fn read_resource(kind: &str) -> Option<AclResource> {
     match Kind::parse(kind) {
         Ok(kind) => kind.read_resource(),
-        // Does not occur: a topic with an unknown kind is refused before.
+        // Unreachable in practice, because topics with an unknown kind are rejected earlier.
         Err(_) => Some(AclResource::Operator),
     }
 }
@@ -203,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_identity_is_enough_for_dns_and_the_mesh() {
+    fn node_identity_allows_dns_and_mesh_topics() {
         let agent = holder_of(identity::node_rules("n1"));
         for topic in [
             ViewTopic::service("web"),
@@ -237,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_view_has_only_the_namespaces_that_the_agent_knows_and_may_read() {
+    fn view_contains_only_supported_and_readable_namespaces() {
         let mut catalog = weft_catalog::Catalog::new();
         for name in ["shop", "mail"] {
             catalog.apply_accepted(v1::stamped::Command::Namespace(v1::NamespaceCommand {
@@ -280,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn without_rights_an_agent_has_only_what_is_public() {
+    fn token_without_rules_allows_only_public_topics() {
         let narrow = holder_of(Vec::new());
         let why = check_topic(&narrow, &ViewTopic::service("web")).unwrap_err();
         assert!(

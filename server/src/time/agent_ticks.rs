@@ -1,7 +1,7 @@
-//! Times the periodic work that a server does for each of its agents.
+//! Schedules the periodic work that a server does for each connected agent.
 //!
-//! Owns: that agents are served in groups. A timer for each would wake the server all the time, and one for all would delay
-//! other requests.
+//! Agents are scheduled in groups. A timer per agent would wake the server constantly, and a single timer for all
+//! agents would delay other requests.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,7 +10,7 @@ use std::time::Duration;
 use weft_proto::clock::{Clock, until_multiple};
 
 const GROUP_SIZE: u32 = 128;
-/// Shift from one group to the next. It spreads any number of them over a second.
+/// Offset between the ticks of consecutive groups, chosen to spread any number of groups evenly over a second.
 const GROUP_SHIFT: Duration = Duration::from_millis(382);
 
 pub(crate) struct AgentTicks {
@@ -18,7 +18,7 @@ pub(crate) struct AgentTicks {
     joined: AtomicU32,
 }
 
-/// The ticks of one agent's group.
+/// The tick schedule of one group of agents.
 pub(crate) struct GroupTicks {
     clock: Arc<dyn Clock>,
     shift: Duration,

@@ -1,10 +1,7 @@
-//! A server's clock, checked against those of the other voters (ADR 59).
+//! A server's clock, checked against the clocks of the other voters (ADR 59).
 //!
-//! The others' clocks are remembered relative to the monotonic clock, so a jump of the own wall clock shows in the very next
-//! reading.
-//!
-//! Owns: the rule that the median of the voters' clocks is right.
-//! Never: calls a server, or sets the machine's clock.
+//! The median of the voters' clocks is considered correct. The other clocks are stored relative to the monotonic clock,
+//! so a jump of the local wall clock is detected on the very next reading. The system clock is never adjusted.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,24 +10,26 @@ use parking_lot::Mutex;
 use weft_proto::clock::Clock;
 use weft_proto::ids::UnixMillis;
 
-/// Largest difference at which two clocks agree: a fifth of the time by which certificates are backdated.
+/// Maximum difference at which two clocks are considered to agree. This is a fifth of the time by which certificates
+/// are backdated.
 const TOLERANCE_MILLIS: u64 = 60_000;
 
-/// Shows the machine's wall clock while it agrees with the majority, and the majority's time otherwise.
+/// A clock that reports the system time while it agrees with the majority, and the majority's time when it does not.
 pub(crate) struct AgreedClock {
     own: Arc<dyn Clock>,
-    /// `None`: too few voters have answered.
+    /// Readings of the other voters' clocks, or `None` if too few voters responded.
     others: Mutex<Option<MiddleClocks>>,
 }
 
-/// The two middle ones of the other clocks. The median of all is the own clock, clamped to these.
+/// The two middle readings of the other voters' clocks. Clamping the local clock to this range yields the overall
+/// median.
 #[derive(Clone, Copy)]
 struct MiddleClocks {
     earlier: u64,
     later: u64,
-    /// When they were read, on the monotonic clock.
+    /// Time of the readings, on the monotonic clock.
     read_at: Duration,
-    /// Number of voters then.
+    /// Number of voters at the time of the readings.
     voters: usize,
 }
 
@@ -46,12 +45,12 @@ impl AgreedClock {
         }
     }
 
-    /// The machine's wall clock, right or wrong.
+    /// Returns the uncorrected system wall-clock time.
     pub(crate) fn own_wall(&self) -> UnixMillis {
         self.own.wall()
     }
 
-    /// Records what the clocks of other voters show now. Cluster time decides a tie.
+    /// Records the current readings of the other voters' clocks. Cluster time breaks a tie.
     pub(crate) fn record(
         &self,
         voters: usize,
@@ -72,7 +71,7 @@ impl AgreedClock {
         });
     }
 
-    /// Whether the clocks of a quorum of this many voters were read within `age`.
+    /// Returns `true` if the clocks of a quorum were read within `age` and the number of voters is unchanged.
     pub(crate) fn is_compared(&self, voters: usize, age: Duration) -> bool {
         let others = *self.others.lock();
         others.is_some_and(|others| {
@@ -80,7 +79,7 @@ impl AgreedClock {
         })
     }
 
-    /// Whether the machine's clock is known to disagree with the majority.
+    /// Returns `true` if the system clock is known to disagree with the majority.
     pub(crate) fn is_wrong(&self) -> bool {
         self.correction(self.own.wall()).is_some()
     }
@@ -115,7 +114,7 @@ mod tests {
 
     const HOUR: u64 = 3_600_000;
 
-    /// Hours on the monotonic clock and on the wall clock.
+    /// Test clock that holds the monotonic time and the wall-clock time, in hours.
     struct SetClock(Mutex<(u64, u64)>);
 
     impl Clock for SetClock {
@@ -129,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_of_the_voters_is_right() {
+    fn agreed_clock_follows_median_of_voters() {
         for (voters, own, others, expected) in [
             (3, 12, &[10, 10][..], 10),
             (3, 8, &[10, 10], 10),
@@ -151,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_is_noticed_without_another_comparison() {
+    fn wall_clock_jump_is_detected_without_new_comparison() {
         let own = Arc::new(SetClock(Mutex::new((0, 10))));
         let clock = AgreedClock::new(own.clone());
         clock.record(3, vec![UnixMillis(10 * HOUR); 2], None);

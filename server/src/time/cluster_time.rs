@@ -1,18 +1,18 @@
-//! Cluster time: the timestamp that a leader writes into an entry before it proposes it. Lock-delays, session TTLs and
-//! other deadlines of the replicated state are points in cluster time.
+//! Cluster time is the timestamp that the leader writes into each entry before proposing it. Lock delays, session TTLs
+//! and other deadlines in the replicated state use cluster time.
 //!
-//! Owns: the rule that cluster time never runs faster than real time, across all leaders. A server continues from the
-//! newest entry it has applied, by its own monotonic clock.
-//! Never: reads the wall clock after a cluster's first entry. `leader::real_time` adds time that no server has counted,
-//! because all were down.
-//! Source: docs/adr/0028-cluster-time-never-runs-fast.md.
+//! Cluster time never runs faster than real time, even across leader changes. Each server extrapolates it from the
+//! newest applied entry using its monotonic clock, and the wall clock is read only for a cluster's first entry.
+//! `leader::real_time` accounts for periods in which all servers were down.
+//!
+//! See docs/adr/0028-cluster-time-never-runs-fast.md.
 
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use weft_proto::ids::UnixMillis;
 
-/// Cluster time as this server continues it.
+/// This server's estimate of cluster time, extrapolated from the applied entries.
 #[derive(Debug, Default)]
 pub(crate) struct ClusterTime {
     anchor: Mutex<Option<ClusterTimeAnchor>>,
@@ -31,9 +31,9 @@ impl ClusterTime {
     /// Records that cluster time was `cluster` after an entry of `term`, which was applied at `monotonic`.
     pub(crate) fn record_applied(&self, term: u64, cluster: UnixMillis, monotonic: Duration) {
         let mut anchor = self.anchor.lock();
-        // All entries of one leader carry one clock; the entry with the shortest delay shows it best. A new leader's
-        // clock may be behind the previous one's, by what it could not count while it was down. It still takes effect:
-        // deadlines are written by it, and time must not jump ahead when this server becomes leader.
+        // Within a term, all entries use the same leader's clock, so keep the anchor with the least replication delay.
+        // Always adopt a new leader's clock, even if it is behind because that leader was down. Deadlines are written
+        // with that clock, and time must not jump ahead when this server becomes leader.
         let keeps = anchor.is_some_and(|old| old.term == term && old.now(monotonic) >= cluster);
         if !keeps {
             *anchor = Some(ClusterTimeAnchor {
@@ -44,12 +44,12 @@ impl ClusterTime {
         }
     }
 
-    /// Cluster time at `monotonic`; `None` before the cluster's first entry.
+    /// Returns the cluster time at `monotonic`, or `None` before the cluster's first entry.
     pub(crate) fn known(&self, monotonic: Duration) -> Option<UnixMillis> {
         self.anchor.lock().map(|anchor| anchor.now(monotonic))
     }
 
-    /// Cluster time at `monotonic`. Starts at `first` if no entry was ever applied.
+    /// Returns the cluster time at `monotonic`. Starts at `first` if no entry was ever applied.
     pub(crate) fn now(&self, monotonic: Duration, first: UnixMillis) -> UnixMillis {
         let mut anchor = self.anchor.lock();
         anchor
@@ -82,14 +82,14 @@ mod tests {
     }
 
     #[test]
-    fn advances_by_monotonic_time_from_what_was_applied() {
+    fn time_advances_with_monotonic_clock_from_last_applied_entry() {
         let time = ClusterTime::default();
         time.record_applied(1, UnixMillis(5_000), s(10));
         assert_eq!(time.now(s(12), UnixMillis(99_000)), UnixMillis(7_000));
     }
 
     #[test]
-    fn an_older_entry_of_the_same_leader_never_runs_time_back() {
+    fn older_entry_in_same_term_does_not_move_time_backwards() {
         let time = ClusterTime::default();
         time.record_applied(1, UnixMillis(5_000), s(10));
         time.record_applied(1, UnixMillis(1_000), s(11));
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn the_clock_of_another_leader_counts_even_if_it_is_behind() {
+    fn new_leader_clock_is_adopted_even_if_behind() {
         let time = ClusterTime::default();
         time.record_applied(1, UnixMillis(5_000), s(10));
         time.record_applied(2, UnixMillis(5_001), s(70));
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn the_wall_clock_is_read_once() {
+    fn wall_clock_is_used_only_for_first_reading() {
         let time = ClusterTime::default();
         assert_eq!(time.now(s(1), UnixMillis(40_000)), UnixMillis(40_000));
         assert_eq!(time.now(s(2), UnixMillis(1)), UnixMillis(41_000));
@@ -171,7 +171,7 @@ mod tests {
         }
     }
 
-    /// Random numbers that only depend on the seed.
+    /// Deterministic pseudo-random number generator.
     struct Random(u64);
 
     impl Random {
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn no_deadline_comes_early_across_restarts_and_elections() {
+    fn cluster_time_never_outruns_real_time_across_restarts_and_elections() {
         for seed in 1..=200 {
             let mut cluster = Cluster::new();
             let mut random = Random(seed);
@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_that_stay_up_lose_no_time_over_leader_changes() {
+    fn leader_changes_lose_no_time_when_servers_stay_up() {
         let mut cluster = Cluster::new();
         let mut random = Random(7);
         cluster.write();

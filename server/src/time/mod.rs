@@ -1,4 +1,4 @@
-//! What a server knows about time: its own clock, that of the log, and when it had a quorum.
+//! Timekeeping: the server's validated clock, cluster time, and the history of quorum outages.
 
 pub(crate) mod agent_ticks;
 pub(crate) mod agreed_clock;

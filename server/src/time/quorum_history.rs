@@ -1,24 +1,24 @@
-//! When this server was without a quorum. Silence of nodes and sessions in that time says nothing about them (ADR 59).
+//! Tracks this server's quorum outages (ADR 59).
 //!
-//! Owns: how long the others get to come back afterwards.
-//! Never: reads a clock.
+//! Nodes and sessions that were unresponsive during an outage may still be healthy, so they are given time to reconnect
+//! afterwards. The caller passes in the current time.
 
 use std::time::Duration;
 
-/// Longest time that members need to find the servers again: 17 s in a pool of 3,000.
+/// Maximum time allowed for members to reconnect after an outage. A pool of 3,000 members takes 17 s.
 const RETURN_TIME_MAX: Duration = Duration::from_secs(30);
 
-/// Times are on the monotonic clock.
+/// History of this server's quorum outages. Times are on the monotonic clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct QuorumHistory {
     lost_at: Option<Duration>,
-    /// When all members that are alive have had the time to return.
+    /// Time by which all live members should have reconnected after the last outage.
     settled_at: Duration,
     outages: u64,
 }
 
 impl QuorumHistory {
-    /// Records whether this server is in contact with a leader, or as the leader with a quorum.
+    /// Records whether this server currently has a quorum, either as the leader or through contact with a leader.
     pub(crate) fn observe(&mut self, now: Duration, has_quorum: bool) {
         if !has_quorum {
             self.lost_at.get_or_insert(now);
@@ -27,18 +27,19 @@ impl QuorumHistory {
         }
     }
 
-    /// Records an outage that has just ended. An ordinary election is so short that it delays nothing.
+    /// Records an outage that has just ended. The grace period is proportional to its length, so a normal election adds
+    /// almost no delay.
     pub(crate) fn record_outage(&mut self, now: Duration, length: Duration) {
         self.settled_at = self.settled_at.max(now + (length * 2).min(RETURN_TIME_MAX));
         self.outages += 1;
     }
 
-    /// A number that changes with each outage; `None` during one.
+    /// Returns a counter that is incremented by each outage, or `None` during an outage.
     pub(crate) fn period(&self) -> Option<u64> {
         self.lost_at.is_none().then_some(self.outages)
     }
 
-    /// Whether a member that gossip counts as failed cannot blame an outage for it.
+    /// Returns `true` if there is a quorum and members have had time to reconnect since the last outage.
     pub(crate) fn is_settled(&self, now: Duration) -> bool {
         self.lost_at.is_none() && now >= self.settled_at
     }

@@ -1,7 +1,7 @@
-//! Accepts connections on the server port and passes each to the service of its protocol.
+//! Accepts connections on the server port, performs the TLS handshake, and dispatches each connection by its protocol
+//! byte.
 //!
-//! Owns: the TLS handshake, the type byte, and the choice of the runtime that serves a connection.
-//! Never: opens connections of unknown hosts on Raft's runtime: the handshakes of a thousand agents must not delay a
+//! Handshakes with unknown hosts never run on the Raft runtime, so that a thousand connecting agents cannot delay a
 //! heartbeat.
 
 use std::io;
@@ -30,25 +30,26 @@ use super::{AgentAdmission, AgentCredential};
 /// Accepts connections on the server port and dispatches them by protocol.
 pub(crate) struct ServerPortAcceptor {
     pub(crate) listener: TcpListener,
-    /// Knows the servers to which connections may be forwarded.
+    /// Provides the addresses of the servers to which connections may be forwarded.
     transport: Arc<ServerTransport>,
     pub(crate) tls: Option<Arc<dyn RpcTls>>,
     pub(crate) handshake_timeout: Duration,
     pub(crate) max_conns_per_client: Arc<MaxConns>,
-    /// This server's greeting for client agents, which must be in its datacenter.
+    /// The welcome message that this server sends to client agents of its datacenter.
     pub(crate) us: v1::AgentWelcome,
     /// Runtime for all connections that do not come from servers.
     pub(crate) general: Handle,
-    /// Whether a server is known at an address. Unknown ones are served as well, but API load may delay them.
+    /// Checks whether an address belongs to a known server. Unknown servers are still served, but API load may delay
+    /// them.
     pub(crate) is_server: IsServer,
     admission: AgentAdmission,
 }
 
-/// Returns whether a server is known at an address.
+/// Returns `true` if the address belongs to a known server.
 pub(crate) type IsServer = Box<dyn Fn(IpAddr) -> bool + Send + Sync>;
 
 impl ServerTransport {
-    /// Creates an acceptor with this transport's TLS. `general` is the current runtime.
+    /// Creates an acceptor that uses this transport's TLS settings. Non-server connections run on the current runtime.
     pub(crate) fn acceptor(
         &self,
         listener: TcpListener,
@@ -73,8 +74,11 @@ impl ServerTransport {
 }
 
 impl ServerPortAcceptor {
-    /// Runs until `stop` resolves: Raft connections go to `raft`, RPC connections to `rpc`, those of client agents to
-    /// `agents`, and requests for a certificate to `enrol`. `agents` closes a connection when the future that it gets resolves.
+    /// Accepts connections until `stop` resolves.
+    ///
+    /// Raft connections are passed to `raft`, RPC connections to `rpc`, client agent connections to `agents`, and
+    /// certificate requests to `enrol`. `agents` also receives a future, and must close the connection when it
+    /// resolves.
     pub(crate) async fn run(
         self,
         raft: impl Fn(ServerPortConnection) + Clone + Send + 'static,
@@ -91,7 +95,7 @@ impl ServerPortAcceptor {
             &self.max_conns_per_client.clock,
         )));
         tokio::pin!(stop);
-        // Created here, so that it belongs to the current runtime.
+        // Convert the listener here, so that it is registered with the current runtime.
         let listener = match tokio::net::TcpListener::from_std(self.listener) {
             Ok(listener) => listener,
             Err(cause) => {
@@ -145,12 +149,12 @@ impl ServerPortAcceptor {
                 };
                 match tokio::time::timeout(limit, opening).await {
                     Ok(Ok((kind, stream))) => {
-                        // Some services use another runtime than this one.
+                        // Re-register the socket on its next use, because the service may run on a different runtime.
                         moves.request();
                         let seated = PermittedConnection::new(stream, from, seat, None);
                         match kind {
                             ConnectionKind::Raft => raft(Box::new(seated)),
-                            // If the RPC service has ended, the connection closes, too.
+                            // If the RPC service has stopped, the connection is dropped and closed.
                             ConnectionKind::Rpc => drop(rpc.send(Ok(seated)).await),
                             ConnectionKind::Agent(greeting, credential) => {
                                 let refused = admission.until_refused(greeting.clone(), credential);
@@ -174,7 +178,7 @@ impl ServerPortAcceptor {
                             }
                         }
                     }
-                    // Not refused: the client found another route, or only checked whether the port is open.
+                    // This is not a rejection. The client found another route or was only probing the port.
                     Ok(Err(cause)) if cause.kind() == io::ErrorKind::UnexpectedEof => {
                         tracing::debug!(peer.addr = %from, "a client closed its connection to the server port without a request");
                     }
@@ -195,12 +199,12 @@ enum ConnectionKind {
     Raft,
     Rpc,
     Agent(v1::AgentGreeting, AgentCredential),
-    /// A server of another datacenter, for itself or for one of its agents.
+    /// A server of another datacenter, connecting for itself or on behalf of an agent.
     RemoteServer(v1::AgentGreeting),
-    /// An agent that is connected to a server of another datacenter.
+    /// A local agent to be forwarded to a server of another datacenter.
     Datacenter(v1::AgentGreeting, AgentCredential),
     Enrol,
-    /// Forwarded to the server at this address.
+    /// A connection to be relayed to the server at address `to`.
     Detour {
         to: String,
         is_rpc: bool,
@@ -309,9 +313,9 @@ impl RefusalLog {
         }
     }
 
-    /// Whether this address was not refused for the same reason recently.
+    /// Returns `true` unless this address was recently refused for the same reason.
     fn is_first(&self, from: SocketAddr, why: &str) -> bool {
-        // The client's port differs each time.
+        // Strip the address from the message, because the client's port differs on each attempt.
         let subject = (from.ip(), why.replace(&from.to_string(), ""));
         let mut throttle = self.throttle.lock();
         throttle.should_log(self.clock.monotonic(), subject)
@@ -331,7 +335,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_repeated_refusal_is_logged_once() {
+    fn repeated_refusal_is_logged_once() {
         let unfit = RefusalLog::new(Arc::new(weft_proto::clock::SystemClock::new()));
         let is_first = |from: &str, why: &str| unfit.is_first(from.parse().unwrap(), why);
         assert!(is_first(
@@ -346,7 +350,7 @@ mod tests {
         assert!(is_first("10.0.0.2:4000", "clear text"));
     }
 
-    /// TLS that only records the thread on which it was called.
+    /// Mock TLS implementation that only records the thread on which it was called.
     struct Noting(std::sync::mpsc::Sender<std::thread::ThreadId>);
 
     impl RpcTls for Noting {
@@ -383,7 +387,7 @@ mod tests {
     }
 
     #[test]
-    fn handshakes_of_unknown_peers_stay_off_rafts_runtime() {
+    fn handshakes_of_unknown_peers_do_not_run_on_raft_runtime() {
         let single = || {
             let mut builder = tokio::runtime::Builder::new_multi_thread();
             builder.worker_threads(1).enable_all().build().unwrap()
@@ -430,7 +434,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn vanished_machines_are_noticed_on_either_side() {
+    async fn tcp_keepalive_is_enabled_on_both_ends() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (dialed, accepted) = tokio::join!(connect(&address), listener.accept());

@@ -1,8 +1,8 @@
-//! Decides which client agents this server serves, for new connections and for open ones.
+//! Admission control for client agents, applied to both new and open connections.
 //!
-//! It refuses agents of another cluster, revoked and replaced machines, certificates that were issued for another node or
-//! datacenter, and agents without a certificate or a token that stands in for one. TLS has already verified the certificate,
-//! and each request is authorized separately.
+//! Rejects agents of another cluster, revoked and replaced machines, certificates issued for another node or
+//! datacenter, and agents that have neither a certificate nor a suitable ACL token. TLS has already verified the
+//! certificate, and each request is authorized separately.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,34 +18,34 @@ use crate::state_machine::published::PublishedState;
 use crate::time::agent_ticks::AgentTicks;
 use crate::token_permissions::TokenPermissionReader;
 
-/// Reason id with which a revoked machine is refused.
+/// Reason id for rejecting a revoked machine.
 pub const REVOKED_REASON: &str = "rpc.revoked";
-/// Reason id with which an agent is refused that uses the certificate of another node or datacenter.
+/// Reason id for rejecting an agent that uses the certificate of another node or datacenter.
 pub const WRONG_NODE_REASON: &str = "rpc.wrong_node";
-/// Reason id with which an agent is refused whose token cannot replace a certificate.
+/// Reason id for rejecting an agent that has no certificate and an insufficient ACL token.
 pub const AGENT_TOKEN_REASON: &str = "rpc.agent_token";
 
-/// Pause between two checks of an open connection.
+/// Interval at which the admission of an open connection is rechecked.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What authenticates a client agent.
+/// The credential that authenticates a client agent.
 #[derive(Clone, Debug, Default)]
 pub enum AgentCredential {
-    /// Nothing: the port does not verify its clients.
+    /// No credential is required, because the port does not verify clients.
     #[default]
     NotRequired,
-    /// A verified certificate that a join token has issued for one node.
+    /// A verified certificate that was issued to one node in exchange for a join token.
     Machine(MachineCertificate),
     /// A verified certificate without a node name.
     Certificate {
-        /// SHA-256 of its public key.
+        /// SHA-256 hash of the certificate's public key.
         key_hash: Vec<u8>,
     },
-    /// The ACL token in its greeting, which must have write access to its node (`auto_encrypt`).
+    /// The ACL token in the agent's greeting, which must have write access to the agent's node (`auto_encrypt`).
     Token,
 }
 
-/// Decides by the newest state.
+/// Decides whether to admit a client agent, based on the latest state.
 #[derive(Clone)]
 pub(crate) struct AgentAdmission {
     published: Arc<PublishedState>,
@@ -66,7 +66,7 @@ impl AgentAdmission {
         }
     }
 
-    /// Reason id and text, if the agent is refused.
+    /// Returns the reason id and error message if the agent must be rejected.
     pub(super) fn refusal(
         &self,
         greeting: &v1::AgentGreeting,
@@ -103,7 +103,7 @@ impl AgentAdmission {
                 None
             }
         };
-        // The name in the greeting proves nothing, but this agent has no other.
+        // The node name in the greeting is unauthenticated, but it is the only name available for this agent.
         let node = &greeting.node_name;
         state.is_revoked(node, key_hash).then(|| revoked(node))
     }
@@ -133,7 +133,8 @@ impl AgentAdmission {
         if state.is_revoked(claimed_node, Some(key_hash)) {
             return Some(revoked(claimed_node));
         }
-        // Earlier versions admitted such agents. They keep running until the upgrade is finalized.
+        // Older versions admitted agents with a mismatched certificate, so keep admitting them until the upgrade is
+        // finalized.
         (state.cluster_version() >= CREDENTIALS_MIN_VERSION)
             .then_some((WRONG_NODE_REASON, mismatch))
     }
@@ -144,7 +145,8 @@ impl AgentAdmission {
             .eq_ignore_ascii_case(self.tokens.datacenter())
     }
 
-    /// Only the datacenter and the name in a certificate can revoke or renew it.
+    /// Returns an error message if the certificate was issued for another node or datacenter. They must match, because
+    /// revocation and renewal are based on the names in the certificate.
     fn name_mismatch(
         &self,
         claimed_node: &str,
@@ -163,7 +165,8 @@ impl AgentAdmission {
         })
     }
 
-    /// What this datacenter delegates to the datacenter in the greeting, for the agent's local token.
+    /// Returns the token that this datacenter delegates to the greeting's target datacenter in place of the agent's
+    /// local token.
     pub(super) fn delegated_token(
         &self,
         greeting: &v1::AgentGreeting,
@@ -180,8 +183,8 @@ impl AgentAdmission {
         )
     }
 
-    /// Resolves when the result of [`Self::delegated_token`] differs from that in the greeting. The agent then has to connect
-    /// again, so that the other datacenter learns of the change.
+    /// Resolves when [`Self::delegated_token`] no longer matches the token in the greeting. The agent must then
+    /// reconnect, so that the other datacenter receives the new token.
     pub(super) async fn until_delegation_changes(
         self,
         greeting: v1::AgentGreeting,
@@ -201,13 +204,14 @@ impl AgentAdmission {
         }
     }
 
-    /// Resolves when an agent that was admitted no longer is.
+    /// Resolves when a connected agent is no longer allowed, for example after a revocation.
     pub(super) async fn until_refused(
         self,
         greeting: v1::AgentGreeting,
         credential: AgentCredential,
     ) {
-        // A revocation must not wait for the next check: the agent would register again, and replace its leaf certificates.
+        // Watch for revocations instead of waiting for the next check. Otherwise the agent could register again and
+        // renew its leaf certificates.
         let mut revocations = TopicSet::default();
         revocations.add(WatchTopic::Table(TableTopic::Operator));
         if let AgentCredential::Machine(certificate) = &credential

@@ -1,7 +1,6 @@
-//! Limits the connections per address to the server port.
+//! Limits the number of connections per remote address on the server port.
 //!
-//! Owns: the limit, the count of refused connections, and the permits, which connections release when they close.
-//! Never: closes an open connection.
+//! Each connection holds a permit until it closes. The limit only affects new connections.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,10 +17,10 @@ use weft_proto::clock::Clock;
 
 use super::ServerPortConnection;
 
-/// Limit of the connections per address (`limits.rpc_max_conns_per_client`), and the count of refused ones.
+/// The per-address connection limit (`limits.rpc_max_conns_per_client`) and a counter of refused connections.
 pub(crate) struct MaxConns {
     max: AtomicUsize,
-    /// Without the servers of other datacenters, which have a higher limit.
+    /// Open connections by address. Excludes servers of other datacenters, which have a higher limit.
     pub(super) open: ConnectionsByAddress,
     refused: Counter,
     last_logged: Mutex<Option<Duration>>,
@@ -50,7 +49,7 @@ impl MaxConns {
         );
     }
 
-    /// The use of the address with the most connections.
+    /// Returns the limit usage of the address with the most connections.
     pub(crate) fn usage(&self) -> LimitUsage {
         let most = self.open.lock().values().copied().max();
         CapacityLimit::AddressConnections.usage(most.unwrap_or_default(), self.get())
@@ -79,7 +78,7 @@ impl MaxConns {
 /// Open connections by address.
 pub(crate) type ConnectionsByAddress = Arc<Mutex<BTreeMap<IpAddr, usize>>>;
 
-/// Permit for one connection of an address; dropping it releases it.
+/// Permit for one connection from an address, released on drop.
 pub(crate) struct AddressPermit {
     counts: ConnectionsByAddress,
     ip: IpAddr,
@@ -163,7 +162,7 @@ impl tokio::io::AsyncWrite for PermittedConnection {
 }
 
 impl PermittedConnection {
-    /// `port_permit`: at a port that also limits the connections of all addresses together.
+    /// Wraps a connection. `port_permit` is set for ports that also limit the total number of connections.
     pub(crate) fn new(
         stream: ServerPortConnection,
         from: SocketAddr,
@@ -178,7 +177,7 @@ impl PermittedConnection {
         }
     }
 
-    /// Address of the client.
+    /// Returns the client's address.
     pub(crate) fn from(&self) -> SocketAddr {
         self.from
     }

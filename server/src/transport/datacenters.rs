@@ -1,7 +1,6 @@
-//! Connects agents of this datacenter to servers of others.
+//! Relays connections from agents of this datacenter to servers of other datacenters.
 //!
-//! Owns: choosing a server of the other datacenter, and forwarding the bytes.
-//! Never: reads what it forwards, or connects to anything but a server of the pool of all datacenters.
+//! Bytes are forwarded without being inspected, and only to servers in the WAN gossip pool.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,16 +16,17 @@ use weft_proto::v1;
 use super::connection_limit::PermittedConnection;
 use super::{ServerPortConnection, ServerTransport, greeting, is_at};
 
-/// Limit of all attempts to reach a datacenter. Agents wait a little longer for a connection.
+/// Total timeout for all attempts to reach a datacenter. Slightly shorter than the agents' connect timeout.
 const REACH_LIMIT: Duration = Duration::from_secs(4);
-/// Limit of the connections of one server of another datacenter, which come from many agents there.
+/// Maximum number of connections from one server of another datacenter, which relays for many agents.
 const REMOTE_SERVER_CONNS_MAX: usize = 16_384;
 
-/// Addresses (`host:port`) of the servers of another datacenter, by their status in gossip.
+/// Addresses (`host:port`) of another datacenter's servers, grouped by gossip status.
 #[derive(Clone, Debug)]
 pub struct DatacenterServers {
     pub alive: Vec<String>,
-    /// Tried last: gossip has its own ports and timers, so such a server may work.
+    /// Servers that gossip reports as failed. They are tried last, and may still work because gossip uses separate
+    /// ports and timers.
     pub failed: Vec<String>,
 }
 
@@ -34,12 +34,12 @@ pub struct DatacenterServers {
 #[derive(Default)]
 pub(super) struct RemoteServers {
     addresses: ArcSwap<BTreeMap<String, DatacenterServers>>,
-    /// Spreads connections over the servers.
+    /// Round-robin counter that spreads connections over the servers.
     turn: AtomicUsize,
 }
 
 impl RemoteServers {
-    /// The servers of a datacenter, in the order in which to try them; `None`: there is no such datacenter.
+    /// Returns a datacenter's servers in the order in which to try them, or `None` if the datacenter is unknown.
     fn of(&self, datacenter: &str) -> Option<Vec<String>> {
         let DatacenterServers { mut alive, failed } =
             self.addresses.load().get(datacenter)?.clone();
@@ -52,12 +52,13 @@ impl RemoteServers {
 }
 
 impl ServerTransport {
-    /// Replaces the servers of other datacenters, by datacenter.
+    /// Replaces the known server addresses of other datacenters.
     pub(crate) fn set_remote_servers(&self, servers: BTreeMap<String, DatacenterServers>) {
         self.remote.addresses.store(Arc::new(servers));
     }
 
-    /// Maximum number of connections from `ip`, if it is allowed `limit` as an agent.
+    /// Returns the connection limit for `ip`. This is `limit` unless the address belongs to a server of another
+    /// datacenter.
     pub(super) fn connection_limit(&self, ip: IpAddr, limit: usize) -> usize {
         let remote = self.remote.addresses.load();
         let is_remote_server = remote
@@ -109,13 +110,13 @@ impl ServerTransport {
     }
 }
 
-/// Why an agent cannot be connected to a datacenter.
+/// Error returned when an agent cannot be connected to another datacenter.
 struct DatacenterRefusal {
     reason: &'static str,
     text: String,
 }
 
-/// Connects an agent to the datacenter that its greeting names, and forwards until either side closes.
+/// Connects an agent to the datacenter named in its greeting, and relays bytes until either side closes.
 pub(super) async fn forward(
     transport: &ServerTransport,
     mut agent: PermittedConnection,
@@ -143,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn connections_spread_over_live_servers_and_try_failed_ones_last() {
+    fn remote_servers_use_round_robin_with_failed_servers_last() {
         let transport = ServerTransport::new(None, Duration::from_secs(1));
         let servers = ["10.0.0.1:8300", "10.0.0.2:8300"].map(str::to_owned);
         let remote = DatacenterServers {

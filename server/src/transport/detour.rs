@@ -1,8 +1,7 @@
-//! Reaches a server through another one if the direct route is blocked, so that a broken route or a firewall rule
-//! between two servers does not cost the cluster one of them.
+//! Relays a connection through a third server when the direct route is blocked, so that a broken route or firewall rule
+//! between two servers does not take either out of the cluster.
 //!
-//! Owns: choosing the servers that forward, and forwarding the bytes.
-//! Never: reads what it forwards (TLS is end to end), or forwards to anything but a server of the gossip pool.
+//! TLS is end to end, so the relay cannot read the traffic. It forwards only to servers in the gossip pool.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,22 +18,22 @@ use super::{
     detect_dead_peer_soon,
 };
 
-/// Head start of the direct connection before others are attempted in parallel.
+/// Head start for the direct connection before relayed connections are attempted in parallel.
 const DIRECT_HEAD_START: Duration = Duration::from_millis(200);
-/// Timeout of the forwarding server's connection to the destination.
+/// Timeout for the relay's connection to the destination.
 const FORWARD_LIMIT: Duration = Duration::from_secs(2);
-/// Reply of the forwarding server when it has reached the destination.
+/// Status byte that the relay sends when it has connected to the destination.
 const REACHED: u8 = 1;
 const NOT_REACHED: u8 = 0;
 
 /// A connection to a server, before TLS.
 pub(super) enum ServerRoute {
     Direct(TcpStream),
-    /// Through another server.
+    /// A connection relayed through another server.
     Detour(ServerPortConnection),
 }
 
-/// Servers that are currently reached through another one, for the log.
+/// Servers that are currently reached through a relay, mapped to the relay's address.
 #[derive(Default)]
 pub(super) struct ActiveDetours(Mutex<BTreeMap<String, String>>);
 
@@ -57,10 +56,10 @@ impl ActiveDetours {
 }
 
 impl ServerTransport {
-    /// Connects to the server at `address` by the fastest route. The direct one has a head start, unless it was blocked
-    /// the last time. `is_rpc`: it is not for Raft.
+    /// Connects to the server at `address` by the fastest route. The direct route gets a head start unless it was
+    /// blocked last time. `is_rpc` is true for RPC connections and false for Raft connections.
     ///
-    /// Errors: those of the direct connection.
+    /// If all routes fail, returns the error of the direct connection.
     pub(super) async fn fastest_route(
         &self,
         address: &str,
@@ -120,7 +119,7 @@ impl ServerTransport {
         dialed.map(ServerRoute::Direct)
     }
 
-    /// The other servers of the pool, or none if `address` is not one of the pool.
+    /// Returns the servers that can relay to `address`, or an empty list if `address` is not a server in the pool.
     fn other_servers(&self, address: &str) -> Vec<String> {
         if !self.is_pool_server(address) {
             return Vec::new();
@@ -138,7 +137,7 @@ impl ServerTransport {
     ) -> io::Result<ServerPortConnection> {
         let kind = if is_rpc { RPC_DETOUR } else { DETOUR };
         match self.request_detour(other, address, kind, is_rpc).await {
-            // That is how an earlier version refuses the type byte.
+            // Older versions reject `RPC_DETOUR` by closing the connection, so retry with `DETOUR`.
             Err(cause) if is_rpc && is_closed_by_peer(&cause) => {
                 self.request_detour(other, address, DETOUR, is_rpc).await
             }
@@ -155,11 +154,12 @@ impl ServerTransport {
     ) -> io::Result<ServerPortConnection> {
         let tcp = connect(other).await?;
         if tcp.local_addr()?.ip() == tcp.peer_addr()?.ip() {
-            // This server itself, which has no better route.
+            // The relay is this server itself, so it has no better route.
             return Err(io::ErrorKind::HostUnreachable.into());
         }
         if is_rpc {
-            // Either part of the detour may fail. TCP would then wait twice as long after each lost packet.
+            // Detect a failure of either hop quickly, instead of waiting through TCP's exponential retransmission
+            // backoff.
             detect_dead_peer_soon(&tcp, SERVER_TCP_USER_TIMEOUT)?;
         }
         let mut stream = self.with_tls(tcp).await?;
@@ -174,15 +174,15 @@ impl ServerTransport {
         }
     }
 
-    /// Whether gossip shows a server at `address`.
+    /// Returns `true` if gossip lists a server at `address`.
     fn is_pool_server(&self, address: &str) -> bool {
         let pool = self.directory.load();
         pool.values().any(|known| known == address)
     }
 }
 
-/// Whether the server may be alive although the direct connection failed. A refused connection means that the host is
-/// reachable.
+/// Returns `true` if the error suggests a blocked route to a server that may be alive. A refused connection does not
+/// count, because the host is reachable.
 fn is_route_blocked(cause: &io::Error) -> bool {
     matches!(
         cause.kind(),
@@ -242,8 +242,8 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_server_of_an_earlier_version_forwards_rpc_too() {
-        // Connections to it come from 127.0.0.1, so it is another server.
+    async fn rpc_relay_falls_back_to_old_protocol_for_older_server() {
+        // Listen on 127.0.0.2 so that the relay is not mistaken for this server, which connects from 127.0.0.1.
         let listener = TcpListener::bind("127.0.0.2:0").await.unwrap();
         let other = listener.local_addr().unwrap().to_string();
         let earlier_version = async {

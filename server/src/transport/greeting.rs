@@ -1,7 +1,7 @@
-//! The greeting that opens a client agent's connection: node name, and the datacenter that it wants to reach.
+//! The greeting that opens a client agent's connection. It contains the node name and the target datacenter.
 //!
-//! Owns: the frames (length, then protobuf) and their size limit, and which datacenters' callers are served.
-//! Never: trusts a name in the greeting; the TLS certificate or an ACL token identifies the agent.
+//! Messages are length-prefixed protobuf frames of limited size. Names in the greeting are not trusted: the TLS
+//! certificate or an ACL token authenticates the agent.
 
 use std::io;
 
@@ -11,13 +11,14 @@ use weft_proto::v1;
 
 /// Maximum length of a greeting.
 const FRAME_MAX_BYTES: u32 = 4_096;
-/// Bytes that are read and dropped after a refusal, so that the client can read why it was refused.
+/// Maximum number of bytes drained after a rejection, so that the client can read the reason before the connection is
+/// reset.
 const UNREAD_MAX_BYTES: u64 = 8_192;
 
-/// The client agent's side of the greeting.
+/// Sends a client agent's greeting and returns the server's welcome.
 ///
-/// Errors: `PermissionDenied` with the server's reason; `ConnectionAborted` when the server closed the connection
-/// without one.
+/// Fails with `PermissionDenied` if the server sends a rejection, or with `ConnectionAborted` if it closes the
+/// connection without a reason.
 pub(crate) async fn send_greeting<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     greeting: &v1::AgentGreeting,
@@ -36,7 +37,7 @@ pub(crate) async fn send_greeting<S: AsyncRead + AsyncWrite + Unpin>(
     }
 }
 
-/// Whether a server accepts a greeting of this size.
+/// Returns `true` if the greeting is within the size limit that servers accept.
 pub(super) fn fits(greeting: &v1::AgentGreeting) -> bool {
     greeting.encoded_len() <= FRAME_MAX_BYTES as usize
 }
@@ -56,12 +57,14 @@ fn connection_closed(cause: io::Error) -> io::Error {
     )
 }
 
-/// The server's side of the greeting. An agent of this datacenter may want to reach another one: then it still waits for
-/// the welcome of a server there ([`send_welcome`]).
+/// Reads and validates a greeting on the server side. If a local agent wants to reach another datacenter, no welcome is
+/// sent yet: the caller relays the remote server's welcome with [`send_welcome`].
 ///
-/// `server_of`: the datacenters to whose servers the client's certificate belongs; `None`: it needs no certificate.
-/// `refusal`: reason id and text if an agent of this datacenter is not served.
-/// Errors: that, or the client is in another datacenter and no server of it; the refusal has been sent.
+/// `server_of` lists the datacenters for which the client has a server certificate, or is `None` if no certificate is
+/// required. `refusal` returns the reason id and message for rejecting a local agent.
+///
+/// Fails if a local agent is rejected, or if a client from another datacenter is not a server. The rejection has
+/// already been sent to the client.
 pub(crate) async fn accept_greeting<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     us: &v1::AgentWelcome,
@@ -70,7 +73,7 @@ pub(crate) async fn accept_greeting<S: AsyncRead + AsyncWrite + Unpin>(
 ) -> io::Result<v1::AgentGreeting> {
     let greeting: v1::AgentGreeting = read(stream).await?;
     let is_ours = greeting.origin.is_empty() || greeting.origin == us.datacenter;
-    // An agent that has reached the wrong datacenter learns that below.
+    // An agent that connected to the wrong datacenter is rejected further below, with a specific error.
     let is_from_here =
         greeting.origin == us.datacenter || (is_ours && greeting.datacenter == us.datacenter);
     if is_from_here && let Some((reason, text)) = refusal(&greeting) {
@@ -90,7 +93,7 @@ pub(crate) async fn accept_greeting<S: AsyncRead + AsyncWrite + Unpin>(
         refuse_greeting(stream, "rpc.remote_agent", &text).await;
         return Err(io::Error::new(io::ErrorKind::InvalidData, text));
     }
-    // If another datacenter's server has been replaced by one of ours, connections must not go in circles.
+    // Never forward a connection twice. That could loop if a remote server's address now belongs to a local server.
     if greeting.origin == us.datacenter && !greeting.forwarded {
         return Ok(greeting);
     }
@@ -102,7 +105,7 @@ pub(crate) async fn accept_greeting<S: AsyncRead + AsyncWrite + Unpin>(
     Err(io::Error::new(io::ErrorKind::InvalidData, text))
 }
 
-/// Completes the greeting of an agent that a server of another datacenter has accepted.
+/// Sends a remote server's welcome to the agent, which completes the agent's greeting.
 pub(crate) async fn send_welcome<S: AsyncWrite + Unpin>(
     stream: &mut S,
     welcome: &v1::AgentWelcome,
@@ -110,7 +113,7 @@ pub(crate) async fn send_welcome<S: AsyncWrite + Unpin>(
     write(stream, welcome).await
 }
 
-/// Sends the reason why the connection ends, if the agent still reads.
+/// Sends the rejection reason to the agent on a best-effort basis, and shuts down the connection.
 pub(crate) async fn refuse_greeting<S: AsyncRead + AsyncWrite + Unpin>(
     stream: &mut S,
     reason: &str,
@@ -169,7 +172,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn both_sides_learn_the_identity_of_the_other() {
+    async fn greeting_exchanges_node_names() {
         let (mut near, mut far) = tokio::io::duplex(64);
         let greeting = caller("dc1");
         let us = server();
@@ -182,7 +185,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_peer_of_another_datacenter_gets_the_reason() {
+    async fn agent_from_other_datacenter_is_rejected_with_reason() {
         let (mut near, mut far) = tokio::io::duplex(64);
         let ours = tokio::spawn(async move {
             let refused = accept_greeting(&mut far, &server(), None, |_| None).await;
@@ -200,13 +203,13 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn datacenters_are_connected_by_their_servers() {
+    async fn only_servers_may_connect_across_datacenters() {
         let server_of = |names: &[&str]| {
             let names = names.iter().map(|name| (*name).to_owned());
             Some(names.collect::<Vec<_>>())
         };
-        // (datacenter to reach, own datacenter, whether a server has forwarded it, datacenters in the certificate, whether it
-        // is accepted)
+        // Columns: target datacenter, origin datacenter, forwarded by a server, datacenters in the certificate,
+        // accepted.
         for (datacenter, origin, forwarded, certified, accepted) in [
             ("dc1", "dc2", true, server_of(&["dc2"]), true),
             ("dc1", "dc2", true, server_of(&["dc3"]), false),
@@ -235,7 +238,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_silent_peer_and_a_malformed_greeting_have_different_errors() {
+    async fn closed_connection_and_malformed_reply_return_different_errors() {
         let (mut near, far) = tokio::io::duplex(64);
         drop(far);
         let refused = send_greeting(&mut near, &caller("dc1")).await.unwrap_err();

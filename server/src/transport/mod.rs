@@ -1,8 +1,7 @@
-//! The server port: one listener, TLS if configured, a type byte, and several protocols.
+//! The server port, which multiplexes several protocols on one listener using a protocol byte and optional TLS.
 //!
-//! Owns: opening connections to servers, accepting those of servers and client agents ([`accept`]), and the current
-//! address of each Raft id.
-//! Never: interprets the payload; addresses come from gossip, identities from certificates.
+//! This module dials servers, accepts connections from servers and client agents ([`accept`]), and tracks the current
+//! address of each Raft id. Addresses come from gossip and identities from certificates.
 
 mod accept;
 mod admission;
@@ -37,25 +36,25 @@ use detour::{ActiveDetours, ServerRoute};
 pub use movable_socket::MovableSocket;
 use weft_base::platform;
 
-/// Protocol of a connection, in its first byte after TLS.
+/// Protocol byte for Raft connections. The protocol byte is the first byte after the TLS handshake.
 const RAFT: u8 = 0x01;
 const RPC: u8 = 0x02;
-/// A client agent: a greeting ([`greeting`]), then HTTP/2.
+/// Protocol byte for client agents, followed by a greeting ([`greeting`]) and then HTTP/2.
 const AGENT: u8 = 0x03;
-/// An agent that has no certificate yet, or renews its certificate. This byte comes before TLS, because the other
+/// Protocol byte for an agent that requests or renews its certificate. It is sent before TLS, because the other
 /// protocols require a client certificate.
 const ENROL: u8 = 0x04;
-/// A server that reaches another one through this server ([`detour`]).
+/// Protocol byte for a connection that this server relays to another server ([`detour`]).
 const DETOUR: u8 = 0x05;
-/// As [`DETOUR`], for a connection of [`RPC`]. Earlier versions refuse it.
+/// Like [`DETOUR`], but for an [`RPC`] connection. Older versions reject it.
 const RPC_DETOUR: u8 = 0x06;
-/// First byte of a TLS record of type handshake (RFC 8446 §5.1): a TLS peer on a clear-text port.
+/// First byte of a TLS handshake record (RFC 8446 §5.1). Used to distinguish TLS clients from plaintext clients.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// A connection of any protocol, after TLS and the type byte.
+/// A connection of any protocol, after the TLS handshake and the protocol byte.
 pub type ServerPortConnection = Box<dyn RaftStream>;
 
-/// TLS of the server port, supplied by the binary from `identity`.
+/// TLS implementation for the server port, which the binary supplies from the `identity` crate.
 pub trait RpcTls: Send + Sync + 'static {
     /// Wraps an accepted connection. Refuses a client that does not authenticate as configured.
     fn accept(&self, tcp: MovableSocket) -> BoxFuture<'static, io::Result<AcceptedTls>>;
@@ -67,15 +66,15 @@ pub trait RpcTls: Send + Sync + 'static {
         tcp: TcpStream,
         datacenter: &str,
     ) -> BoxFuture<'static, io::Result<Box<dyn RaftStream>>>;
-    /// Wraps a connection that another server forwards to the one at `address` (`host:port`).
+    /// Wraps a connection that is relayed through another server to the server at `address` (`host:port`).
     fn connect_over(
         &self,
         stream: Box<dyn RaftStream>,
         address: &str,
     ) -> BoxFuture<'static, io::Result<Box<dyn RaftStream>>>;
-    /// Whether incoming connections without TLS are refused (`verify_incoming`).
+    /// Returns `true` if incoming connections must use TLS (`verify_incoming`).
     fn required(&self) -> bool;
-    /// Whether outgoing connections use TLS (`verify_outgoing`).
+    /// Returns `true` if outgoing connections use TLS (`verify_outgoing`).
     fn outgoing(&self) -> bool;
 }
 
@@ -83,11 +82,11 @@ pub trait RpcTls: Send + Sync + 'static {
 pub struct AcceptedTls {
     /// The decrypted connection.
     pub stream: Box<dyn RaftStream>,
-    /// Why the client does not count as a server, if its certificate is not a server's. It may only use the protocols
-    /// of agents then.
+    /// Set if the client's certificate is not a server certificate, in which case the client may only use the agent
+    /// protocols.
     pub not_a_server: Option<io::Error>,
-    /// The datacenters to whose servers the client's certificate belongs. `None`: clients need no certificate, so their
-    /// greeting counts.
+    /// The datacenters for which the client has a server certificate. `None` if client certificates are not required,
+    /// in which case the greeting is trusted.
     pub server_of: Option<Vec<String>>,
     pub credential: AgentCredential,
 }
@@ -103,7 +102,8 @@ pub struct ServerTransport {
 }
 
 impl ServerTransport {
-    /// Without `tls`, connections are not encrypted; the configuration allows that on loopback only.
+    /// Creates a transport. Without `tls`, connections are unencrypted, which the configuration allows only on
+    /// loopback.
     #[must_use]
     pub fn new(tls: Option<Arc<dyn RpcTls>>, timeout: Duration) -> Self {
         Self {
@@ -122,12 +122,12 @@ impl ServerTransport {
         }
     }
 
-    /// Whether gossip shows a server at `ip`.
+    /// Returns `true` if gossip lists a server at `ip`.
     pub(crate) fn knows(&self, ip: IpAddr) -> bool {
         self.directory.load().values().any(|at| is_at(at, ip))
     }
 
-    /// The address of `peer` in gossip, otherwise the one in the membership.
+    /// Returns the address of `peer` from gossip, falling back to its address in the Raft membership.
     pub(crate) fn address_of(&self, peer: &Peer) -> String {
         self.directory
             .load()
@@ -141,9 +141,9 @@ impl ServerTransport {
         self.dial_protocol(address, RPC).await
     }
 
-    /// Opens a connection for requesting a certificate. TLS must still be established on it.
+    /// Opens a connection for requesting a certificate. The caller must still perform the TLS handshake.
     ///
-    /// Errors: the connection failed or took longer than `limit`.
+    /// Fails if the connection cannot be opened within `limit`.
     pub async fn dial_enrolment(address: &str, limit: Duration) -> io::Result<TcpStream> {
         let dialing = async {
             let mut tcp = connect(address).await?;
@@ -153,9 +153,10 @@ impl ServerTransport {
         dial_with_timeout(limit, address, dialing).await
     }
 
-    /// Opens a client agent's connection, with the greeting done and ready for HTTP/2.
+    /// Opens a client agent's connection and completes the greeting, so that it is ready for HTTP/2.
     ///
-    /// Errors: `PermissionDenied` with the server's reason if it refused; otherwise the error of the system or of TLS.
+    /// Fails with `PermissionDenied` and the server's reason if the server rejects the agent, or with the underlying
+    /// I/O or TLS error.
     pub async fn dial_agent(
         &self,
         address: &str,
@@ -169,9 +170,8 @@ impl ServerTransport {
         dial_with_timeout(self.timeout, address, dialing).await
     }
 
-    /// As [`Self::dial_agent`], to a server of another datacenter: that of `greeting.datacenter`.
-    ///
-    /// Errors: as [`Self::dial_agent`].
+    /// Like [`Self::dial_agent`], but connects to a server in the remote datacenter `greeting.datacenter`. Returns the
+    /// same errors.
     pub async fn dial_datacenter(
         &self,
         address: &str,
@@ -195,8 +195,8 @@ impl ServerTransport {
         let dialing = async {
             let mut stream = match self.fastest_route(address, kind == RPC).await? {
                 ServerRoute::Direct(tcp) => {
-                    // Not for Raft: it detects dead connections itself, and a follower that writes a snapshot may stop
-                    // reading for long.
+                    // Raft connections skip this timeout. Raft detects dead connections itself, and a follower that is
+                    // writing a snapshot may stop reading for a long time.
                     if kind == RPC {
                         detect_dead_peer_soon(&tcp, SERVER_TCP_USER_TIMEOUT)?;
                     }
@@ -223,7 +223,7 @@ impl ServerTransport {
     }
 }
 
-/// Opens the protocol of agents on a connection.
+/// Sends the agent protocol byte and the greeting, and returns the server's welcome.
 async fn greet(
     mut stream: ServerPortConnection,
     greeting: &v1::AgentGreeting,
@@ -234,7 +234,7 @@ async fn greet(
     Ok((stream, welcome))
 }
 
-/// Whether `address` (`host:port`) is at `ip`.
+/// Returns `true` if the host of `address` (`host:port`) is `ip`.
 pub(crate) fn is_at(address: &str, ip: IpAddr) -> bool {
     let at = address.parse::<SocketAddr>();
     at.is_ok_and(|at| at.ip().to_canonical() == ip.to_canonical())
@@ -263,16 +263,17 @@ impl RaftDialer for ServerTransport {
     }
 }
 
-/// Keepalive of idle connections: either side notices within a minute that the other machine is gone.
+/// TCP keepalive settings for idle connections. Either side detects a dead peer within a minute.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// Maximum time without a TCP acknowledgement. The other machine's kernel sends it, however busy the server is.
+/// Maximum time without a TCP acknowledgement. The peer's kernel sends acknowledgements even if the server process is
+/// busy.
 const TCP_USER_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// Maximum time without a TCP acknowledgement between servers, which are close to each other.
+/// Maximum time without a TCP acknowledgement between servers, where latency is low.
 const SERVER_TCP_USER_TIMEOUT: Duration = Duration::from_secs(1);
-/// Maximum time without a TCP acknowledgement between datacenters, where lost packets take longer to be repeated.
+/// Maximum time without a TCP acknowledgement between datacenters, where retransmissions take longer.
 const REMOTE_TCP_USER_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Closes the connection soon after the other machine becomes unreachable, so that callers can retry elsewhere.

@@ -1,7 +1,7 @@
-//! TCP connections that are passed to another runtime after they were accepted.
+//! TCP connections that can move to another runtime after they are accepted.
 //!
-//! Owns: registering the socket with the runtime that uses it. Otherwise a thread of the first runtime would have to wake
-//! up for each message, and wake the other one.
+//! The socket is re-registered with the runtime that uses it. Without that, every message would wake a thread of the
+//! original runtime just to wake the other runtime.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,7 +20,7 @@ pub struct MovableSocket {
     moves: SocketMove,
 }
 
-/// Requests that a socket is registered with the runtime that uses it next.
+/// Handle for requesting that a socket be re-registered with the next runtime that polls it.
 #[derive(Clone, Default)]
 pub(super) struct SocketMove(Arc<AtomicBool>);
 
@@ -35,15 +35,16 @@ impl MovableSocket {
         Self { tcp, moves }
     }
 
-    /// Address of the client.
+    /// Returns the client's address.
     ///
     /// # Errors
-    /// The connection is closed.
+    ///
+    /// Fails if the connection is closed.
     pub fn peer_addr(&self) -> io::Result<SocketAddr> {
         self.tcp.peer_addr()
     }
 
-    /// The socket, registered with the current runtime if a move was requested.
+    /// Returns the socket, after re-registering it with the current runtime if a move was requested.
     fn here(&mut self) -> io::Result<Pin<&mut TcpStream>> {
         if self.moves.0.load(Ordering::Relaxed) {
             self.moves.0.store(false, Ordering::Relaxed);
@@ -55,7 +56,7 @@ impl MovableSocket {
 }
 
 impl From<TcpStream> for MovableSocket {
-    /// A socket that stays with its runtime.
+    /// Wraps a socket that never moves to another runtime.
     fn from(tcp: TcpStream) -> Self {
         Self::new(tcp, SocketMove::default())
     }
@@ -110,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moved_connection_outlives_the_runtime_that_accepted_it() {
+    fn moved_socket_outlives_accepting_runtime() {
         let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
         let first = runtime();
         let second = runtime();

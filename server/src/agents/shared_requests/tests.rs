@@ -1,4 +1,4 @@
-//! Shared reads on an in-memory server with an HTTP API that answers by size.
+//! Tests for batched requests, using an in-memory server and a mock HTTP API.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,8 @@ use crate::server_core::ServerCore;
 
 const TIME_LIMIT: Duration = Duration::from_secs(30);
 
-/// Answers with as many bytes as the path says, or panics. Other reads run until they are cancelled, and hold a reference.
+/// Mock API that responds with the number of bytes given in the path, or panics for `/panic`. Any other request holds a
+/// clone of the `Arc` and hangs until it is cancelled.
 struct SizedResponses(Arc<()>);
 
 impl AgentApi for SizedResponses {
@@ -43,7 +44,7 @@ impl AgentApi for SizedResponses {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn each_read_has_its_own_end() {
+async fn batched_requests_complete_independently() {
     let server = open_server().await;
     let running = Arc::new(());
     server.attach_api(Arc::new(SizedResponses(running.clone())));
@@ -80,7 +81,7 @@ async fn each_read_has_its_own_end() {
             answered.insert(reply.id, (reply.status, reply.body.len()));
         }
     }
-    // The third one is too large to share a message.
+    // Response 3 is too large to be batched.
     let reads = [(2, (200, 10)), (3, (0, 0)), (4, (200, 20)), (5, (0, 0))];
     let failed_write = answered.remove(&6).unwrap().0;
     assert!(failed_write >= 500, "it must not be sent again");
@@ -92,7 +93,7 @@ async fn each_read_has_its_own_end() {
     };
     messages.send(Ok(message)).unwrap();
     drop(messages);
-    // The stream ends after its last read, which is the cancelled one.
+    // The stream ends once the last outstanding read has been cancelled.
     let end = tokio::time::timeout(TIME_LIMIT, stream.next()).await;
     assert!(end.unwrap().unwrap().unwrap().is_last);
     assert!(stream.next().await.is_none());
@@ -100,7 +101,7 @@ async fn each_read_has_its_own_end() {
     server.shutdown().await;
 }
 
-/// Answers with the time in seconds since the last contact with the leader, as two barriers have returned it.
+/// Mock API that runs two barriers and responds with the `last_contact` of each, in seconds.
 struct BarrierResponses(Arc<ServerCore>);
 
 impl AgentApi for BarrierResponses {
@@ -128,7 +129,7 @@ fn empty_reads(ids: impl Iterator<Item = u64>) -> Vec<v1::RelayedRequest> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_of_a_message_share_their_first_barrier() {
+async fn reads_in_same_message_share_first_barrier() {
     let server = open_server().await;
     let core = server.parts.core.clone();
     server.attach_api(Arc::new(BarrierResponses(core)));
@@ -168,7 +169,7 @@ async fn reads_of_a_message_share_their_first_barrier() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn reads_at_once_are_bounded() {
+async fn number_of_concurrent_reads_is_bounded() {
     let server = open_server().await;
     server.attach_api(Arc::new(SizedResponses(Arc::default())));
     let agent = SocketAddr::from(([10, 0, 0, 1], 4000));

@@ -1,7 +1,7 @@
-//! Accounts at certificate authorities.
+//! Manages ACME accounts.
 //!
-//! Owns: that certificates with the same settings share an account, because authorities limit how many are created.
-//! Never: stores the key of an account in clear text.
+//! Certificates with the same settings share an account, because CAs limit account creation. Account keys are only
+//! stored encrypted.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -18,11 +18,12 @@ use super::failure::{AcmeFailure, KeptProgress, REFUSED_ACCOUNT};
 use super::record::CertificateRecord;
 use crate::sealed_secrets::secret_purpose;
 
-/// Purpose of the sealed credentials.
+/// Purpose string used to encrypt the account credentials.
 pub(super) const ACCOUNT: &str = "acme account";
 
 impl CertificateOrders<'_> {
-    /// The account for a certificate: its own, that of another certificate, or a new one.
+    /// Returns the ACME account for a certificate. Uses the certificate's existing account, shares another
+    /// certificate's account, or creates a new account.
     pub(super) async fn account(
         &self,
         settings: &AcmeCertificate,
@@ -30,7 +31,8 @@ impl CertificateOrders<'_> {
         record: &mut CertificateRecord<'_>,
     ) -> Result<Account, AcmeFailure> {
         if let Some(account) = self.known_account(settings, client, &record.state).await? {
-            // RFC 8555, 7.3.2. A new account could need the external one, which may have been removed from the entry.
+            // Update the contacts in place (RFC 8555, 7.3.2). Creating a new account could require the external account
+            // binding, which may have been removed from the entry.
             if let Some(known) = record
                 .state
                 .account
@@ -44,10 +46,11 @@ impl CertificateOrders<'_> {
             }
             return Ok(account);
         }
-        // Only one account is created at a time, so that the next certificate finds it.
+        // Create only one account at a time, so that the next certificate can share it.
         let _creating = self.creating_account.lock().await;
         record.state.order = None;
-        // After the authority has refused an account, that of another certificate may be the same.
+        // Do not share an account after the CA has rejected this one, because another certificate may use the same
+        // rejected account.
         let is_refused = record.state.reason == REFUSED_ACCOUNT;
         let shared = self.shared_account(settings).filter(|_| !is_refused);
         record.state.account = shared;
@@ -86,7 +89,8 @@ impl CertificateOrders<'_> {
         Ok(account)
     }
 
-    /// The account in the state of a certificate; `None`: there is none for these settings, or this server cannot open it.
+    /// Loads the account stored in a certificate's state. Returns `None` if no account matches these settings or this
+    /// server cannot decrypt it.
     pub(super) async fn known_account(
         &self,
         settings: &AcmeCertificate,
@@ -105,7 +109,7 @@ impl CertificateOrders<'_> {
         Ok(Some(builder.from_credentials(credentials).await?))
     }
 
-    /// The account of another certificate with these settings.
+    /// Returns the account of another certificate with the same settings.
     fn shared_account(&self, settings: &AcmeCertificate) -> Option<v1::AcmeAccount> {
         let state = self.server.state();
         let trace = ReadTrace::off();
@@ -135,7 +139,7 @@ impl CertificateOrders<'_> {
         let opened = opened.ok_or_else(|| {
             refuse("EAB.HMACKey is sealed for servers that no longer exist: write the entry again")
         })?;
-        // Some authorities show it in the other alphabet, or with padding.
+        // Some CAs display the key in standard base64 or with padding.
         let text = opened.reveal().trim_end_matches('=');
         let text = text.replace('+', "-").replace('/', "_");
         let key = URL_SAFE_NO_PAD.decode(text).map(Secret::new);
@@ -149,8 +153,8 @@ impl CertificateOrders<'_> {
     }
 }
 
-/// Whether an account belongs to these settings. The external account is needed only to create one, and may be removed
-/// from the entry afterwards.
+/// Returns `true` if the account matches these settings. The external account binding is only needed to create an
+/// account, so it may be removed from the entry afterwards.
 fn fits(settings: &AcmeCertificate, account: &v1::AcmeAccount) -> bool {
     let external = external_id(settings);
     account.directory == settings.directory

@@ -1,8 +1,7 @@
-//! How the servers reach certificate authorities.
+//! HTTP client for ACME CAs.
 //!
-//! Owns: the rules for requests to them: HTTPS only, a time limit, and the time after which a busy authority accepts the
-//! next request.
-//! Never: opens a connection; the transport does, which the agent supplies.
+//! Enforces HTTPS, a request timeout and the CA's `Retry-After` header. Connections are opened by a transport that the
+//! agent supplies.
 
 use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
@@ -22,18 +21,18 @@ use weft_proto::ids::UnixMillis;
 
 use super::metrics::AcmeMetrics;
 
-/// Time for a response.
+/// Timeout for a request to the CA.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// Longest pause that an authority can impose. The rate limits of Let's Encrypt cover up to seven days.
+/// Maximum `Retry-After` value that is honored. The rate limits of Let's Encrypt span up to seven days.
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30 * 24 * 3_600);
 
 /// Sends requests to certificate authorities.
 #[async_trait]
 pub trait AcmeTransport: Send + Sync {
-    /// Sends one request, and follows no redirect. `ca_certificates`: those that verify the server, as PEM; empty: those
-    /// of the operating system.
+    /// Sends one request without following redirects. `ca_certificates` contains the PEM roots used to verify the
+    /// server, or is empty to use the system roots.
     ///
-    /// Errors: why there is no response, for people.
+    /// Returns a human-readable error message if no response is received.
     async fn send(
         &self,
         request: Request<Bytes>,
@@ -41,20 +40,20 @@ pub trait AcmeTransport: Send + Sync {
     ) -> Result<Response<Bytes>, String>;
 }
 
-/// What the leader needs to order certificates.
+/// The transport and metrics that the leader uses to order certificates.
 #[derive(Default)]
 pub(crate) struct AcmeClient {
     pub(crate) transport: OnceLock<Arc<dyn AcmeTransport>>,
     pub(crate) metrics: AcmeMetrics,
 }
 
-/// Calls one certificate authority during one attempt.
+/// HTTP client for one CA, used for a single attempt.
 #[derive(Clone)]
 pub(super) struct DirectoryClient {
     transport: Arc<dyn AcmeTransport>,
     clock: Arc<dyn Clock>,
     ca_certificates: Arc<str>,
-    /// `None`: the last request got no response.
+    /// The response to the last request, or `None` if no response was received.
     last_response: Arc<Mutex<Option<LastResponse>>>,
 }
 
@@ -78,7 +77,7 @@ impl DirectoryClient {
         }
     }
 
-    /// The pause that the authority requested when it refused the last request because of a rate limit or an outage.
+    /// Returns the `Retry-After` delay if the CA rejected the last request because of a rate limit or an outage.
     pub(super) fn retry_after(&self) -> Option<Duration> {
         let last = (*self.last_response.lock())?;
         let is_busy = matches!(
@@ -88,7 +87,7 @@ impl DirectoryClient {
         last.retry_after.filter(|_| is_busy)
     }
 
-    /// `None`: the last request got no response.
+    /// Returns the status of the last response, or `None` if the last request received no response.
     pub(super) fn last_status(&self) -> Option<StatusCode> {
         self.last_response.lock().map(|last| last.status)
     }
@@ -96,7 +95,8 @@ impl DirectoryClient {
     async fn send(&self, request: Request<BodyWrapper<Bytes>>) -> Result<BytesResponse, Error> {
         let failed = |why: String| Error::Other(why.into());
         let (head, body) = request.into_parts();
-        // The directory names the other URLs. None of them may lead to a service without TLS in the servers' network.
+        // The URLs come from the CA's directory. Require HTTPS so that they cannot point at a plaintext service in the
+        // servers' network.
         if head.uri.scheme() != Some(&Scheme::HTTPS) {
             return Err(failed(format!("{} is not an https:// URL", head.uri)));
         }
@@ -105,7 +105,7 @@ impl DirectoryClient {
             Err(never) => match never {},
         };
         let host = head.uri.host().unwrap_or_default().to_owned();
-        // Some steps fall back to another request after an error. That request must respect the pause, too.
+        // Some steps send a fallback request after an error. That request must also respect `Retry-After`.
         if self.retry_after().is_some() {
             return Err(failed(format!(
                 "{host} is busy, and has asked for a pause with Retry-After"
@@ -145,7 +145,7 @@ impl HttpClient for DirectoryClient {
     }
 }
 
-/// `Retry-After` as seconds or as a date (RFC 9110 §10.2.3), limited to [`RETRY_AFTER_MAX`].
+/// Parses `Retry-After` as seconds or as a date (RFC 9110 §10.2.3), capped at [`RETRY_AFTER_MAX`].
 fn parse_retry_after(headers: &HeaderMap, now: UnixMillis) -> Option<Duration> {
     let pause = retry_after(headers, UNIX_EPOCH + Duration::from_millis(now.get()))?;
     Some(pause.min(RETRY_AFTER_MAX))
@@ -163,7 +163,7 @@ mod tests {
     const HOUR: u64 = 3_600;
 
     #[test]
-    fn retry_after_may_be_days_in_seconds_or_as_a_date() {
+    fn retry_after_parses_long_delays_as_seconds_or_date() {
         let in_two_days = "Sat, 03 Jan 1970 00:00:00 GMT";
         for (value, date, expected) in [
             ("122400", None, Some(34 * HOUR)),
@@ -187,7 +187,7 @@ mod tests {
         }
     }
 
-    /// Counts requests, and refuses them with the largest `Retry-After` that fits into 64 bits.
+    /// Mock CA that counts requests and rejects them with a `Retry-After` of `u64::MAX`.
     #[derive(Default)]
     struct BusyAuthority(AtomicUsize);
 
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_busy_authority_gets_no_further_request() {
+    async fn client_sends_no_further_requests_after_retry_after() {
         let authority = Arc::new(BusyAuthority::default());
         let client = DirectoryClient::new(authority.clone(), Arc::new(SystemClock::new()), "");
         let request = || {

@@ -1,7 +1,7 @@
-//! Why a certificate could not be ordered.
+//! Errors that occur while ordering a certificate.
 //!
-//! Owns: the reason ids, and what of an unfinished order is still useful after each failure.
-//! Never: decides when the next attempt is; `schedule` does.
+//! Defines the reason ids, and which parts of an unfinished order can be reused after each failure. The `schedule`
+//! module decides when to retry.
 
 use std::time::Duration;
 
@@ -11,34 +11,34 @@ use crate::ca::CaError;
 
 /// Prefix of the error types of RFC 8555 §6.7.
 const ERROR_TYPE: &str = "urn:ietf:params:acme:error:";
-/// Reason id: the authority has refused the account.
+/// Reason id used when the CA rejects the account.
 pub(super) const REFUSED_ACCOUNT: &str = "acme.account";
 /// Maximum length of a stored message.
 const MESSAGE_CHARS_MAX: usize = 500;
 
-/// Why an attempt ended without a certificate.
+/// A failed attempt to obtain a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct AcmeFailure {
     /// Stable reason id.
     pub(super) reason: &'static str,
     pub(super) message: String,
     pub(super) kept: KeptProgress,
-    /// Time after which the authority accepts another request.
+    /// Time after which the CA accepts another request.
     pub(super) retry_after: Option<Duration>,
 }
 
-/// What the next attempt continues with.
+/// The progress that the next attempt can reuse after a failure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum KeptProgress {
-    /// The open order.
+    /// The open order can be resumed.
     Order,
-    /// The account. The order has failed for good.
+    /// Only the account can be reused. The order has failed permanently.
     Account,
-    /// Nothing: the authority does not know the account.
+    /// Nothing can be reused, because the CA does not recognize the account.
     Nothing,
-    /// Everything, and it is no failed attempt: a condition on this side is missing.
+    /// A local precondition is not met. All progress is kept, and the attempt does not count as failed.
     Waiting,
-    /// The state was changed at the same time, or this server does not lead any more. Nothing is recorded.
+    /// The state was modified concurrently, or this server is no longer the leader. The failure is not recorded.
     Elsewhere,
 }
 
@@ -107,13 +107,13 @@ impl From<CaError> for AcmeFailure {
     }
 }
 
-/// Whether the authority accepts no more requests for now.
+/// Returns `true` if the problem is a rate limit error.
 pub(super) fn is_rate_limit(problem: &Problem) -> bool {
     let kind = problem.r#type.as_deref();
     kind.and_then(|kind| kind.strip_prefix(ERROR_TYPE)) == Some("rateLimited")
 }
 
-/// The explanation of the authority, with those about single host names.
+/// Returns the CA's error message, including the subproblems for individual host names.
 pub(super) fn text_of(problem: &Problem) -> String {
     let own = problem.detail.clone().or_else(|| problem.r#type.clone());
     let parts = problem.subproblems.iter().map(ToString::to_string);
@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_authoritys_error_decides_what_is_retried() {
+    fn acme_error_type_determines_reason_and_kept_progress() {
         for (kind, reason, kept) in [
             ("rateLimited", "acme.rate_limited", KeptProgress::Order),
             ("accountDoesNotExist", "acme.account", KeptProgress::Nothing),

@@ -1,8 +1,7 @@
-//! How a certificate authority can check host names at the gateways.
+//! Selects the ACME challenge type based on the registered gateways.
 //!
-//! Owns: finding a gateway that can answer before an order is begun, because failed checks count against the limits of the
-//! authority.
-//! Never: answers a check; the proxies do.
+//! An order is started only if a gateway can respond to the challenge, because failed validations count against the
+//! CA's rate limits. The proxies serve the challenge responses.
 
 use std::sync::Arc;
 
@@ -10,12 +9,12 @@ use instant_acme::ChallengeType;
 use weft_catalog::StateReader;
 use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 
-/// How host names are checked.
+/// The ACME challenge type used to validate host names.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum HostnameCheck {
-    /// By a request to port 80 (`http-01`).
+    /// HTTP request to port 80 (`http-01`).
     Http,
-    /// In a TLS handshake at port 443 (`tls-alpn-01`).
+    /// TLS handshake on port 443 (`tls-alpn-01`).
     Tls,
 }
 
@@ -28,8 +27,8 @@ impl HostnameCheck {
     }
 }
 
-/// The check that a registered gateway can answer for the `acme-certificate` with this name; `None`: there is no such
-/// gateway. `failures`: of the attempts since the last certificate.
+/// Returns a challenge type that a registered gateway can serve for the named `acme-certificate`, or `None` if there is
+/// no such gateway. `failures` is the number of failed attempts since the last certificate was issued.
 pub(super) fn possible_check(
     reader: &StateReader<'_>,
     certificate: &str,
@@ -49,7 +48,8 @@ pub(super) fn possible_check(
     let is_plain = |gateways: &[&Arc<ParsedConfigEntry>]| {
         gateways.iter().any(|gateway| has_plain_listener(gateway))
     };
-    // The host name leads to the gateway that serves the certificate. Another one may be on its machine, or internal.
+    // Prefer the gateway that serves the certificate, because the host name resolves to it. Another gateway may run on
+    // the same machine, but may also be internal.
     let checks = [
         (is_plain(&serving), HostnameCheck::Http),
         (!serving.is_empty(), HostnameCheck::Tls),
@@ -62,7 +62,7 @@ pub(super) fn possible_check(
         .into_iter()
         .filter_map(|(is_possible, check)| is_possible.then_some(check))
         .collect();
-    // Which ports the authority can reach is not known here, so they take turns.
+    // It is unknown which ports the CA can reach, so switch to the next challenge type after each failure.
     possible
         .get(failures as usize % possible.len().max(1))
         .copied()
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_internal_gateway_does_not_take_the_check_from_the_one_with_the_certificate() {
+    fn challenge_prefers_gateway_serving_certificate_over_internal_gateway() {
         let mut catalog = Catalog::new();
         let version = weft_catalog::CLUSTER_VERSION_MAX;
         catalog.apply_accepted(Command::ClusterVersion(v1::ClusterVersion { version }));

@@ -10,7 +10,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
 use prometheus_client::registry::Registry;
 
-/// Handles of the metrics; only the leader sets them.
+/// ACME metrics. Only the leader updates them.
 #[derive(Default)]
 pub(crate) struct AcmeMetrics {
     expires: Family<CertificateLabel, Gauge>,
@@ -60,7 +60,7 @@ impl AcmeMetrics {
         self.attempts.get_or_create(&AttemptLabel { result }).inc();
     }
 
-    /// Sets the gauges of these certificates, and removes those of all others.
+    /// Sets the gauges for these certificates and removes the gauges of all other certificates.
     pub(super) fn set_certificates(&self, all: Vec<CertificateTimes>) {
         let seconds = |time: Duration| i64::try_from(time.as_secs()).unwrap_or(i64::MAX);
         let mut known = self.known.lock();

@@ -1,13 +1,14 @@
-//! Certificates of gateways from public certificate authorities.
+//! Leader task that obtains and renews gateway certificates from public CAs using ACME.
 //!
-//! An authority checks each host name by a request to port 80, which any gateway answers: the answer depends only on the
-//! path and on the key of the account, so that all agents know it beforehand. Without such a port, it checks them in a TLS
-//! handshake, and each answer is replicated first. Every step that must not be repeated is
-//! stored before it begins; a new leader continues from there.
+//! The CA validates each host name with a request to port 80. Any gateway can respond, because the response depends
+//! only on the path and the account key, which all agents already have. If no gateway serves plain HTTP, the CA
+//! validates through a TLS handshake instead, and each challenge response is replicated first. The proxies serve both
+//! the challenge responses and the certificates.
 //!
-//! Owns: which certificates are due, and that a failed renewal keeps the current one.
-//! Never: serves a certificate or answers a check; the proxies do.
-//! Source: RFC 8555 (ACME), RFC 9773 (renewal information).
+//! Every step that must not be repeated is persisted before it starts, so a new leader can resume the order. A failed
+//! renewal leaves the current certificate in place.
+//!
+//! See RFC 8555 (ACME) and RFC 9773 (renewal information).
 
 mod account;
 mod client;
@@ -48,29 +49,29 @@ use metrics::CertificateTimes;
 use record::CertificateRecord;
 use tracked::TrackedCertificate;
 
-/// Pause between two looks at all certificates.
+/// Interval between scans of all certificates.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of certificates that are ordered at the same time.
 const ORDERS_MAX: usize = 8;
 /// Maximum size of a file with CA certificates.
 const CA_FILE_BYTES_MAX: usize = 1 << 20;
 
-/// The duty, while this server leads.
+/// State of the ACME task while this server is the leader.
 struct CertificateOrders<'a> {
     server: &'a ServerCore,
     ca: &'a CertificateAuthority,
     client: &'a AcmeClient,
     creating_account: tokio::sync::Mutex<()>,
-    /// By the name of the entry.
+    /// In-memory state of each certificate, keyed by config entry name.
     tracked: Mutex<BTreeMap<String, TrackedCertificate>>,
 }
 
-/// What there is to do for a certificate.
+/// The next action to perform for a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CertificateTask {
-    /// Order or renew it.
+    /// Order or renew the certificate.
     Order,
-    /// Seal its keys for the current servers.
+    /// Re-encrypt the certificate's keys for the current servers.
     Seal,
     /// Add the profile to a record from before cluster version 7.
     RecordProfile,
@@ -139,7 +140,7 @@ impl CertificateOrders<'_> {
         found.rows.into_iter().cloned().collect()
     }
 
-    /// Brings `tracked` and the metrics in line with the entries.
+    /// Synchronizes `tracked` and the metrics with the config entries.
     fn track(&self, entries: &[Arc<ParsedConfigEntry>]) {
         let now = self.server.clock.wall().get();
         let no_state = v1::AcmeState::default();
@@ -185,7 +186,8 @@ impl CertificateOrders<'_> {
         if issued.profile.is_none() && self.can_record_profiles() {
             return Some(CertificateTask::RecordProfile);
         }
-        // Only the issuer has renewal information, and only until the expiry (RFC 9773 §4.3).
+        // Renewal information is only available from the issuing CA, and only until the certificate expires (RFC 9773
+        // §4.3).
         let has_renewal_info =
             issued.directory == settings.directory && now < issued.not_after_millis;
         let timer = self.tracked.lock().get(&entry.name)?.renewal_info;
@@ -200,12 +202,13 @@ impl CertificateOrders<'_> {
         assumed.unwrap_or(&settings.profile).clone()
     }
 
-    /// Servers of an earlier release would drop the field, and their state would differ.
+    /// Returns `true` if all servers support the `profile` field. Older servers would drop the field, and their state
+    /// would diverge.
     fn can_record_profiles(&self) -> bool {
         self.server.state().cluster_version() >= ACME_PROFILE_MIN_VERSION
     }
 
-    /// The value of the field `profile` for a new order or certificate.
+    /// Returns the value of the `profile` field for a new order or certificate.
     fn profile_field(&self, settings: &AcmeCertificate) -> Option<String> {
         self.can_record_profiles().then(|| settings.profile.clone())
     }
@@ -237,7 +240,7 @@ impl CertificateOrders<'_> {
         name
     }
 
-    /// Orders a certificate, and stores it or the reason of the failure.
+    /// Orders a certificate and stores either the certificate or the failure reason.
     async fn renew(&self, settings: &AcmeCertificate, record: &mut CertificateRecord<'_>) {
         let failure = match self.obtain(settings, record).await {
             Ok(until) => {
@@ -263,7 +266,7 @@ impl CertificateOrders<'_> {
         tracing::warn!(acme.certificate = %name, reason = failure.reason, error = %failure.message, next_attempt = %next, "no certificate was issued; the current one stays in use");
     }
 
-    /// Returns until when the new certificate is valid.
+    /// Obtains and stores a certificate, and returns its expiry time.
     async fn obtain(
         &self,
         settings: &AcmeCertificate,
@@ -325,7 +328,7 @@ impl CertificateOrders<'_> {
         Ok(DirectoryClient::new(transport, clock, &certificates))
     }
 
-    /// Seals all keys again after servers have joined or left.
+    /// Re-encrypts all keys after servers have joined or left.
     async fn seal_again(&self, record: &mut CertificateRecord<'_>) -> Result<(), AcmeFailure> {
         let state = &mut record.state;
         let account = state.account.as_mut();
@@ -338,9 +341,10 @@ impl CertificateOrders<'_> {
         for (purpose, keys) in [account, order, issued].into_iter().flatten() {
             match self.ca.open_secret(purpose, keys) {
                 Some(secret) => *keys = self.ca.seal_secret(purpose, secret.reveal())?,
-                // Another server can open them when it leads.
+                // Another server can decrypt the keys once it becomes leader.
                 None if self.ca.is_sealed_for_any_server(keys) => continue,
-                // They come from another cluster, or all servers that could open them are gone.
+                // The keys are unrecoverable: they come from another cluster, or every server that could decrypt them
+                // has left.
                 None => keys.clear(),
             }
             is_changed = true;
@@ -353,7 +357,7 @@ impl CertificateOrders<'_> {
     }
 }
 
-/// The sealed keys of a certificate with their purposes.
+/// Returns the encrypted keys of a certificate, each with its purpose string.
 fn sealed(state: &v1::AcmeState) -> impl Iterator<Item = (&'static str, &[v1::SealedKey])> {
     let account = state.account.iter();
     let account = account.map(|account| (ACCOUNT, &account.credentials[..]));

@@ -1,8 +1,7 @@
-//! One order, from the first request to the certificate.
+//! Runs a single ACME order, following the steps of RFC 8555 §7.4.
 //!
-//! Owns: the steps of RFC 8555 §7.4. Each begins with what the authority knows about the order, so that another leader can
-//! continue it.
-//! Never: stores anything in clear text, or repeats a failed step; the next attempt does.
+//! Each step starts from the order status reported by the CA, so that another leader can resume the order. Secrets are
+//! only stored encrypted. A failed step is not retried until the next attempt.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -25,16 +24,16 @@ use super::failure::{AcmeFailure, KeptProgress, is_rate_limit, text_of};
 use super::gateways::HostnameCheck;
 use super::record::CertificateRecord;
 
-/// Time for the agents of the gateways to receive the answer to a check. An authority does not repeat a failed one.
+/// Time for the challenge response to reach the gateways' agents. The CA does not retry a failed challenge.
 const SETTLE_TIME: Duration = Duration::from_secs(3);
-/// How an order is followed while the authority works on it.
+/// Policy for polling an order while the CA processes it.
 const POLLING: RetryPolicy = RetryPolicy::new()
     .initial_delay(Duration::from_millis(500))
     .backoff(1.5)
     .timeout(Duration::from_secs(90));
 
 impl CertificateOrders<'_> {
-    /// Continues the open order or begins one, and returns the certificate.
+    /// Resumes the open order or starts a new order, and returns the certificate.
     pub(super) async fn order(
         &self,
         settings: &AcmeCertificate,
@@ -63,8 +62,8 @@ impl CertificateOrders<'_> {
         })
     }
 
-    /// The order that this or an earlier leader has begun, with the key of its certificate; `None`: there is none that can
-    /// be continued.
+    /// Returns the open order started by this or an earlier leader, with the certificate's private key. Returns `None`
+    /// if there is no order that can be resumed.
     async fn open_order(
         &self,
         settings: &AcmeCertificate,
@@ -113,29 +112,29 @@ impl CertificateOrders<'_> {
         if let Some(open) = &mut record.state.order {
             order.url().clone_into(&mut open.url);
         }
-        // Another leader continues at once.
+        // Clear the retry time so that a new leader resumes the order immediately.
         record.state.retry_at_millis = 0;
         record.save().await?;
         Ok((order, key))
     }
 }
 
-/// The certificate that the order renews, if it comes from the same authority.
+/// Returns the certificate that the order renews, if the same CA issued it.
 fn replaced(settings: &AcmeCertificate, state: &v1::AcmeState) -> Option<String> {
     let issued = state.certificate.as_ref();
     let issued = issued.filter(|issued| issued.directory == settings.directory);
     issued.map(|issued| issued.chain.clone())
 }
 
-/// The id of a certificate for the authority that has issued it (RFC 9773 §4.1).
+/// Returns the identifier that the issuing CA uses for a certificate (RFC 9773 §4.1).
 pub(super) fn certificate_id(chain: &str) -> Option<CertificateIdentifier<'static>> {
     let der = CertificateDer::from_pem_slice(chain.as_bytes()).ok()?;
     let id = CertificateIdentifier::try_from(&der).ok()?;
     Some(id.into_owned())
 }
 
-/// Authorities that know which certificate is renewed do not count the order against their limits. Others refuse such an
-/// order.
+/// Creates an order that names the certificate it replaces, which exempts it from the CA's rate limits. Falls back to a
+/// plain order if the CA rejects that.
 async fn new_order(
     account: &Account,
     names: &[Identifier],
@@ -158,7 +157,7 @@ async fn new_order(
     account.new_order(&order()).await
 }
 
-/// Lets the authority check all host names.
+/// Completes the CA's challenges for all host names.
 async fn check_hostnames(
     order: &mut Order,
     check: HostnameCheck,
@@ -208,7 +207,8 @@ fn no_challenge(check: HostnameCheck) -> AcmeFailure {
     AcmeFailure::new("acme.validation", why, KeptProgress::Account)
 }
 
-/// Why the authority has not accepted a host name. `general`: the reason for the whole order.
+/// Builds the failure for a rejected host name. `general` is the order-level message, used if no challenge reports an
+/// error.
 async fn failed_check(order: &mut Order, general: String) -> AcmeFailure {
     let mut reasons = Vec::new();
     let mut authorizations = order.authorizations();
@@ -229,7 +229,7 @@ async fn failed_check(order: &mut Order, general: String) -> AcmeFailure {
     AcmeFailure::new("acme.validation", message, KeptProgress::Account)
 }
 
-/// Checks what the authority has issued.
+/// Validates the certificate that the CA has issued.
 fn issued(
     settings: &AcmeCertificate,
     chain: &str,

@@ -1,7 +1,6 @@
-//! The replicated state of one certificate, as the leader changes it.
+//! The leader's handle to the replicated state of one certificate.
 //!
-//! Owns: that each change is based on the newest state, so that two leaders never continue the same order.
-//! Never: talks to a certificate authority.
+//! Every update is a compare-and-swap, so two leaders never continue the same order.
 
 use std::time::Duration;
 
@@ -57,15 +56,15 @@ impl<'a> CertificateRecord<'a> {
         }
     }
 
-    /// Reserves the next attempt: if this server fails before the outcome is stored, the next leader waits as after a
-    /// failure. So accounts and orders are not created without end.
+    /// Stores the next retry time before an attempt starts. If this server crashes before storing the outcome, the next
+    /// leader backs off as if the attempt had failed. This prevents creating accounts and orders in a tight loop.
     pub(super) async fn reserve(&mut self) -> Result<(), AcmeFailure> {
         let failures = self.state.failures.saturating_add(1);
         self.state.retry_at_millis = self.after_pause(failures, None);
         self.save().await
     }
 
-    /// Stores a new certificate; the order is complete.
+    /// Stores a new certificate and clears the completed order.
     pub(super) async fn complete(
         &mut self,
         certificate: v1::AcmeIssuedCertificate,
@@ -83,7 +82,7 @@ impl<'a> CertificateRecord<'a> {
         self.save().await
     }
 
-    /// Stores why an attempt has failed, and when the next one is. Returns whether this is new.
+    /// Stores the failure and the time of the next attempt. Returns `false` if nothing new was recorded.
     pub(super) async fn fail(&mut self, failure: &AcmeFailure) -> Result<bool, AcmeFailure> {
         let state = &mut self.state;
         match failure.kept {

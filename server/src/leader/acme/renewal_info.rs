@@ -1,6 +1,6 @@
-//! ACME Renewal Information (ARI): the certificate authority suggests when to renew, and when to repeat the request.
+//! ACME Renewal Information (ARI), with which the CA suggests when to renew a certificate and when to poll again.
 //!
-//! Source: RFC 9773, §4.2 and §4.3.
+//! See RFC 9773, §4.2 and §4.3.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -17,21 +17,21 @@ use super::failure::{AcmeFailure, KeptProgress};
 use super::order::certificate_id;
 use super::record::CertificateRecord;
 
-/// Limits of the interval that an authority can set with `Retry-After` (§4.3.2).
+/// Bounds on the polling interval that the CA can set with `Retry-After` (§4.3.2).
 const INTERVAL_MIN: Duration = Duration::from_secs(60);
 const INTERVAL_MAX: Duration = Duration::from_secs(24 * 3_600);
-/// Interval after a long-term error, such as an authority without renewal information (§4.3.3).
+/// Polling interval after a long-term error, such as a CA that does not support renewal information (§4.3.3).
 const INTERVAL_DEFAULT: Duration = Duration::from_secs(6 * 3_600);
 /// Number of retries after which a temporary error counts as a long-term error.
 const RETRIES_MAX: u32 = 4;
 const RETRY_BACKOFF: Backoff = Backoff::new(INTERVAL_MIN, INTERVAL_DEFAULT);
-/// A renewal is never postponed into the last tenth of the validity, which leaves time to retry and to alert.
+/// Limits postponing a renewal to the first 90 % of the validity period, which leaves time to retry and to alert.
 const VALIDITY_RESERVE_DIVISOR: u64 = 10;
 
-/// When the leader requests the renewal information of a certificate. The default is due at once.
+/// Schedules the requests for a certificate's renewal information. A default timer is due immediately.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RenewalInfoTimer {
-    /// On the monotonic clock.
+    /// Time of the next request, on the monotonic clock.
     next_request: Duration,
     retries: u32,
 }
@@ -39,7 +39,7 @@ pub(super) struct RenewalInfoTimer {
 /// The result of a request for renewal information.
 #[derive(Clone, Copy, Debug)]
 enum RenewalInfoOutcome {
-    /// With the interval in `Retry-After`.
+    /// The request succeeded. Contains the interval from `Retry-After`.
     Success(Duration),
     TemporaryError,
     LongTermError,
@@ -50,7 +50,7 @@ impl RenewalInfoTimer {
         now >= self.next_request
     }
 
-    /// `busy_for` is the pause that an overloaded authority has requested.
+    /// Schedules the next request. `busy_for` is the delay requested by an overloaded CA.
     fn restart(&mut self, outcome: RenewalInfoOutcome, busy_for: Option<Duration>, now: Duration) {
         let retries = std::mem::take(&mut self.retries);
         let interval = match outcome {
@@ -69,7 +69,7 @@ impl RenewalInfoTimer {
 }
 
 impl CertificateOrders<'_> {
-    /// Moves the renewal into the window that the authority suggests, and schedules the next request.
+    /// Moves the renewal into the window that the CA suggests, and schedules the next request.
     pub(super) async fn update_renewal_time(
         &self,
         settings: &AcmeCertificate,
@@ -133,7 +133,8 @@ impl CertificateOrders<'_> {
     }
 }
 
-/// The renewal time that replaces `planned`; `None` if the window is invalid. All times are in Unix milliseconds.
+/// Returns the renewal time that replaces `planned`, or `None` if the window is invalid. All times are in Unix
+/// milliseconds.
 fn suggested_renewal(
     issued: &v1::AcmeIssuedCertificate,
     window: Range<u64>,
@@ -147,7 +148,8 @@ fn suggested_renewal(
     if planned <= now {
         return Some(planned);
     }
-    // A hash of the certificate instead of a random number: every leader picks the same time, and certificates differ.
+    // Hash the certificate instead of using a random number, so that every leader picks the same time while renewals
+    // are still spread out.
     let hash = issued
         .chain
         .bytes()
@@ -167,7 +169,7 @@ mod tests {
 
     const DAY: u64 = 86_400_000;
 
-    /// The new renewal time of a certificate that is valid for 90 days, and whose renewal is planned for day 60.
+    /// Returns the new renewal time of a 90-day certificate that was scheduled for renewal on day 60.
     fn renewal(chain: &str, days: Range<u64>, today: u64) -> Option<u64> {
         let issued = v1::AcmeIssuedCertificate {
             chain: chain.to_owned(),
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn renewal_moves_into_an_earlier_or_later_window() {
+    fn renewal_is_moved_into_suggested_window() {
         for days in [10..12, 70..72] {
             let times = ["one", "other"].map(|chain| renewal(chain, days.clone(), 1).unwrap());
             assert!(
@@ -195,19 +197,19 @@ mod tests {
     }
 
     #[test]
-    fn renewal_is_not_postponed_when_it_is_due_or_close_to_the_expiry() {
+    fn renewal_is_not_postponed_when_due_or_close_to_expiry() {
         assert_eq!(renewal("one", 70..72, 61), Some(60 * DAY));
         assert_eq!(renewal("one", 89..200, 1), Some(81 * DAY));
     }
 
     #[test]
-    fn a_window_that_does_not_end_after_its_start_is_invalid() {
+    fn empty_renewal_window_is_rejected() {
         for end in [9, 10] {
             assert_eq!(renewal("one", 10..end, 1), None);
         }
     }
 
-    /// The seconds until the next request after each outcome.
+    /// Returns the number of seconds until the next request after each outcome.
     fn intervals(outcomes: &[RenewalInfoOutcome], busy_for: Option<Duration>) -> Vec<u64> {
         let mut timer = RenewalInfoTimer::default();
         let restart = |outcome: &RenewalInfoOutcome| {
@@ -218,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_after_sets_the_interval_within_limits() {
+    fn polling_interval_follows_retry_after_within_bounds() {
         let outcomes = [0, 600, 43_200, 900_000]
             .map(|seconds| RenewalInfoOutcome::Success(Duration::from_secs(seconds)));
         assert_eq!(intervals(&outcomes, None), [60, 600, 43_200, 86_400]);

@@ -1,21 +1,21 @@
-//! When a certificate is ordered, renewed, or tried again. All functions are pure: the caller passes in the time.
+//! Decides when a certificate is ordered, renewed or retried. All functions are pure: the caller passes in the time.
 //!
-//! Source: RFC 9773 (renewal information); rate limits of Let's Encrypt.
+//! See RFC 9773 (renewal information) and the rate limits of Let's Encrypt.
 
 use std::time::Duration;
 
 use weft_catalog::config_entry::acme::AcmeCertificate;
 use weft_proto::v1;
 
-/// Pause after the first failure. With its growth, there are at most five attempts in an hour: more failed checks of a
-/// host name are refused by Let's Encrypt.
+/// Backoff after the first failure. The backoff grows so that there are at most five attempts per hour, which is the
+/// Let's Encrypt limit on failed validations per host name.
 const FIRST_PAUSE: Duration = Duration::from_secs(60);
 const PAUSE_GROWTH: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_secs(6 * 3_600);
 
-/// Whether a new certificate is needed at `now`, in Unix milliseconds, even if the next attempt has to wait.
+/// Returns `true` if a new certificate is needed at `now` (Unix milliseconds), ignoring any retry backoff.
 ///
-/// `assumed_profile` is the profile of a certificate whose record has none.
+/// `assumed_profile` is used if the certificate's record has no profile.
 pub(super) fn needs_order(
     settings: &AcmeCertificate,
     state: &v1::AcmeState,
@@ -34,13 +34,13 @@ pub(super) fn needs_order(
         || !state.certificate.as_ref().is_some_and(matches_entry)
 }
 
-/// Pause after this number of failures in a row.
+/// Returns the backoff after the given number of consecutive failures.
 pub(super) fn pause(failures: u32) -> Duration {
     let growth = PAUSE_GROWTH.saturating_pow(failures.saturating_sub(1));
     FIRST_PAUSE.saturating_mul(growth).min(PAUSE_MAX)
 }
 
-/// The time of the renewal, when a third of the validity is left. All times are in Unix milliseconds.
+/// Returns the renewal time, at which a third of the validity period remains. All times are in Unix milliseconds.
 pub(super) const fn renewal_time(not_before: u64, not_after: u64) -> u64 {
     not_after.saturating_sub(not_after.saturating_sub(not_before) / 3)
 }
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn an_order_is_needed_for_a_missing_old_or_different_certificate() {
+    fn order_is_needed_when_certificate_is_missing_due_or_changed() {
         let settings = settings("");
         let issued = issued(Some(""));
         assert!(needs_order(&settings, &v1::AcmeState::default(), "", DAY));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_profile_needs_an_order_and_an_unrecorded_profile_does_not() {
+    fn order_is_needed_only_when_profile_changes() {
         for (recorded, assumed, wanted, expected) in [
             (Some(""), "shortlived", "shortlived", true),
             (Some("shortlived"), "", "", true),
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn an_hour_has_at_most_five_attempts() {
+    fn backoff_allows_at_most_five_attempts_per_hour() {
         let mut at = Duration::ZERO;
         let mut attempts = 1;
         for failures in 1..20 {
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn renewal_is_planned_with_a_third_of_the_validity_left() {
+    fn renewal_is_scheduled_at_two_thirds_of_validity() {
         assert_eq!(renewal_time(0, 90 * DAY), 60 * DAY);
     }
 }

@@ -1,4 +1,4 @@
-//! What the leader keeps in memory about a certificate.
+//! The leader's in-memory state for each certificate.
 
 use std::time::Duration;
 
@@ -8,13 +8,15 @@ use weft_proto::v1;
 use super::renewal_info::RenewalInfoTimer;
 use super::schedule;
 
-/// The part of a certificate's state that is not replicated. A new leader starts over.
+/// The part of a certificate's state that is not replicated. It is reset on a leader change.
 pub(super) struct TrackedCertificate {
-    /// Used if the record has no profile, as before cluster version 7. It is the entry's profile when this leader first saw
-    /// the entry or last got a certificate for it, so an upgrade orders nothing, and a later change does.
+    /// Profile to assume if the record has no profile, which is the case before cluster version 7.
+    ///
+    /// Set to the entry's profile when this leader first sees the entry or obtains a certificate for it. An upgrade
+    /// therefore triggers no order, but a later profile change does trigger one.
     pub(super) assumed_profile: String,
     pub(super) renewal_info: RenewalInfoTimer,
-    /// Since when a new certificate has been needed, in Unix milliseconds.
+    /// Time at which a new certificate was first needed, in Unix milliseconds.
     due_since_millis: Option<u64>,
 }
 
@@ -27,10 +29,10 @@ impl TrackedCertificate {
         }
     }
 
-    /// Returns for how long a new certificate has been needed at `now`; `None` if none is needed.
+    /// Returns how long a new certificate has been overdue at `now`, or `None` if no certificate is needed.
     ///
-    /// The record has the time of a scheduled renewal. A changed entry or a requested renewal counts from the first call that
-    /// sees it.
+    /// A scheduled renewal is measured from the time in the record. A changed entry or a manually requested renewal is
+    /// measured from the first call that observes it.
     pub(super) fn update_overdue(
         &mut self,
         settings: &AcmeCertificate,
@@ -53,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn overdue_time_counts_from_the_schedule_or_from_the_request() {
+    fn overdue_time_starts_at_scheduled_or_requested_renewal() {
         let settings = AcmeCertificate::default();
         let mut state = v1::AcmeState {
             certificate: Some(v1::AcmeIssuedCertificate {
@@ -61,7 +63,7 @@ mod tests {
                 ..v1::AcmeIssuedCertificate::default()
             }),
             renew_at_millis: 100_000,
-            // The pause between attempts does not hide a failing renewal.
+            // The retry backoff must not hide a failing renewal.
             retry_at_millis: u64::MAX,
             ..v1::AcmeState::default()
         };

@@ -13,7 +13,7 @@ fn id(n: u128) -> RaftId {
 }
 
 #[test]
-fn the_state_hash_of_a_quorum_wins() {
+fn verdict_follows_state_hash_of_voter_quorum() {
     let members: Vec<RaftMember> = (1..=5)
         .map(|n| RaftMember {
             peer: weft_raft::Peer {
@@ -56,7 +56,7 @@ fn the_state_hash_of_a_quorum_wins() {
 }
 
 #[tokio::test]
-async fn a_silent_member_is_not_waited_for() {
+async fn verdict_does_not_wait_for_unresponsive_member() {
     let members: Vec<RaftMember> = (1..=3)
         .map(|n| RaftMember {
             peer: weft_raft::Peer {
@@ -84,7 +84,7 @@ async fn start(name: &str, bootstrap: BootstrapMode) -> Server {
     test_servers::start(config).await
 }
 
-/// Three voters, the first of them the leader.
+/// Starts a cluster of three voters, with the first server as the leader.
 async fn cluster() -> [Server; 3] {
     let servers = [
         start("s1", BootstrapMode::Alone).await,
@@ -123,15 +123,15 @@ async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     panic!("never: {what}");
 }
 
-/// Why a server stopped: a follower because of the log, a leader because of the other servers' hashes. On a busy
-/// machine, leadership may have changed by then.
+/// Returns the reason why a server stopped. Checks both the leader's and the follower's failure path, because
+/// leadership may have changed on a busy machine.
 fn ended(server: &Server) -> Option<String> {
     let failed = server.parts.core.failed.borrow().clone();
     failed.or_else(|| server.status().fatal.clone())
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_corrupted_follower_is_noticed_and_ends() {
+async fn corrupted_follower_is_detected_and_stops() {
     let servers = cluster().await;
     let agreed = || {
         let states = servers.iter().map(Server::state);
@@ -166,7 +166,7 @@ async fn a_corrupted_follower_is_noticed_and_ends() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_corrupted_leader_stops_no_other_server() {
+async fn corrupted_leader_stops_without_stopping_followers() {
     let servers = cluster().await;
     servers[0]
         .parts
@@ -184,7 +184,7 @@ async fn a_corrupted_leader_stops_no_other_server() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn the_version_is_raised_to_what_all_follow() {
+async fn cluster_version_is_raised_to_highest_supported_version() {
     let server = start("s1", BootstrapMode::Alone).await;
     until("the version", || {
         (server.state().cluster_version() == CLUSTER_VERSION_MAX).then_some(())
