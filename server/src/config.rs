@@ -199,7 +199,7 @@ pub(crate) fn for_tests() -> ServerConfig {
 
 /// Returns ACL settings with a default policy of deny and the given management token secret.
 #[cfg(test)]
-pub(crate) fn closed_for_tests(management: &str) -> ServerAclConfig {
+pub(crate) fn default_deny_for_tests(management: &str) -> ServerAclConfig {
     ServerAclConfig {
         readable_secrets: None,
         enabled: true,

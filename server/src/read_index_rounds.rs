@@ -149,15 +149,15 @@ mod tests {
             })
         };
         let rounds = Arc::new(ReadIndexRounds::new(run));
-        let ask = || {
+        let spawn_read = || {
             let rounds = rounds.clone();
             tokio::spawn(async move { rounds.index(Duration::from_secs(60)).await })
         };
-        let first = ask();
+        let first = spawn_read();
         while begun.load(Ordering::SeqCst) == 0 {
             tokio::task::yield_now().await;
         }
-        let late: Vec<_> = (0..10).map(|_| ask()).collect();
+        let late: Vec<_> = (0..10).map(|_| spawn_read()).collect();
         tokio::task::yield_now().await;
         gate.add_permits(2);
         assert_eq!(first.await.unwrap(), Ok(1));

@@ -110,7 +110,7 @@ impl ServerCore {
         &self,
         stamped: &mut v1::Stamped,
     ) -> Result<v1::Outcome, WriteFailure> {
-        self.check_rights_are_current(stamped.rights_before_index)?;
+        self.check_permissions_are_current(stamped.rights_before_index)?;
         if let Some(command @ (Command::ConfigEntry(_) | Command::ConfigEntries(_))) =
             &stamped.command
         {
@@ -179,7 +179,7 @@ impl ServerCore {
         }
     }
 
-    fn check_rights_are_current(&self, rights_before_index: u64) -> Result<(), WriteFailure> {
+    fn check_permissions_are_current(&self, rights_before_index: u64) -> Result<(), WriteFailure> {
         if rights_before_index == 0 {
             return Ok(());
         }

@@ -19,7 +19,7 @@ use weft_proto::v1;
 use weft_proto::v1::stamped::Command;
 
 use self::registration::{
-    AuditedRegistration, RegistrationCheck, RegistrationVerdict, missing_right,
+    AuditedRegistration, RegistrationCheck, RegistrationVerdict, missing_permission,
 };
 use crate::error::{ReadFailure, WriteFailure};
 use crate::server_core::ServerCore;
@@ -147,7 +147,7 @@ impl AgentAccess {
         let tokens = &self.server.tokens;
         let write = AclAccess::Write;
         tokens.note_default(secret, agent.address, write, |permissions| {
-            let right = missing_right(permissions, &state, command)?;
+            let right = missing_permission(permissions, &state, command)?;
             Some((right.resource, right.name))
         });
     }

@@ -58,7 +58,7 @@ impl RegistrationCheck {
 }
 
 /// Returns the permission that the token lacks for a registration, or `None` if the registration is allowed.
-pub(super) fn missing_right(
+pub(super) fn missing_permission(
     permissions: &TokenPermissions,
     state: &CatalogState,
     command: &Command,

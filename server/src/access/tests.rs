@@ -10,7 +10,7 @@ use weft_proto::v1;
 use weft_proto::v1::acl_command::Op;
 use weft_proto::v1::stamped::Command;
 
-use crate::config::{ServerConfig, closed_for_tests, for_tests};
+use crate::config::{ServerConfig, default_deny_for_tests, for_tests};
 use crate::error::WriteFailure;
 use crate::server::Server;
 use crate::test_servers::start;
@@ -19,17 +19,17 @@ use crate::test_servers::start;
 pub(crate) const MANAGEMENT: &str = "management";
 
 /// Starts a server with initialized ACLs and a default policy of deny.
-pub(crate) async fn closed_server() -> Server {
+pub(crate) async fn default_deny_server() -> Server {
     server_with_default(false).await
 }
 
 /// Starts a server with initialized ACLs and a default policy of allow.
-pub(crate) async fn open_server() -> Server {
+pub(crate) async fn default_allow_server() -> Server {
     server_with_default(true).await
 }
 
 async fn server_with_default(allow: bool) -> Server {
-    let mut acl = closed_for_tests(MANAGEMENT);
+    let mut acl = default_deny_for_tests(MANAGEMENT);
     acl.defaults.allow = allow;
     let config = ServerConfig { acl, ..for_tests() };
     let server = start(config).await;
@@ -142,7 +142,7 @@ impl AuditSink for RecordedAudit {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn leader_creates_initial_tokens_and_deletes_expired_tokens() {
-    let server = closed_server().await;
+    let server = default_deny_server().await;
     let anonymous = server.resolve_token(b"").await.unwrap().unwrap();
     assert_eq!(anonymous.accessor_id, ANONYMOUS_ACCESSOR);
     assert!(server.is_acl_enabled() && server.state().acl_initialized());
@@ -165,7 +165,7 @@ async fn leader_creates_initial_tokens_and_deletes_expired_tokens() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registration_requires_token_with_write_permission() {
-    let server = closed_server().await;
+    let server = default_deny_server().await;
     let web = [(v1::AclRuleResource::Service, "web")];
     create_token(&server, "web-token", &web, 0).await;
     let denied = async |command, token| match server.register(command, token).await {
@@ -201,7 +201,7 @@ async fn registration_requires_token_with_write_permission() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn registration_allowed_only_by_default_policy_is_reported() {
-    let server = open_server().await;
+    let server = default_allow_server().await;
     let reports = collect_reports(&server);
     let node = [(v1::AclRuleResource::Node, "n1")];
     create_token(&server, "of-node", &node, 0).await;
@@ -226,7 +226,7 @@ async fn registration_allowed_only_by_default_policy_is_reported() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn allowed_and_denied_registrations_are_audited() {
-    let server = closed_server().await;
+    let server = default_deny_server().await;
     let audit = Arc::new(RecordedAudit::default());
     server.attach_audit(audit.clone());
     let written = server.register(service("w1", "web"), MANAGEMENT).await;

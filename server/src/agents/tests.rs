@@ -5,7 +5,7 @@ use weft_proto::v1::agents_server::Agents as _;
 
 use super::*;
 use crate::access::tests::{
-    MANAGEMENT, closed_server, collect_reports, create_token, open_server, service,
+    MANAGEMENT, collect_reports, create_token, default_allow_server, default_deny_server, service,
 };
 use crate::server::Server;
 
@@ -28,7 +28,7 @@ async fn rows(server: &Server, token: &str) -> Result<v1::NodeRowsReply, Status>
 }
 
 /// Registers an instance of `web` and returns `true` if the registration was allowed.
-async fn syncs(server: &Server, token: &str) -> bool {
+async fn try_register(server: &Server, token: &str) -> bool {
     let stamped = v1::Stamped {
         command: Some(service("w1", "web")),
         ..v1::Stamped::default()
@@ -58,7 +58,7 @@ async fn report_coordinate(server: &Server, token: &str) -> Option<v1::WriteFail
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_rows_requires_token_with_node_access() {
-    let server = closed_server().await;
+    let server = default_deny_server().await;
     for (id, name) in [("w1", "web"), ("d1", "db")] {
         let written = server.register(service(id, name), MANAGEMENT).await;
         assert!(written.is_ok(), "{written:?}");
@@ -88,11 +88,11 @@ async fn node_rows_requires_token_with_node_access() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_writes_are_authorized_with_request_token() {
-    let server = closed_server().await;
+    let server = default_deny_server().await;
     let written = server.register(service("w1", "web"), MANAGEMENT).await;
     assert!(written.is_ok(), "{written:?}");
     for (token, is_allowed) in [(MANAGEMENT, true), ("", false)] {
-        assert_eq!(syncs(&server, token).await, is_allowed);
+        assert_eq!(try_register(&server, token).await, is_allowed);
         let expected = (!is_allowed).then_some(v1::WriteFailureKind::Denied);
         assert_eq!(report_coordinate(&server, token).await, expected);
     }
@@ -101,13 +101,13 @@ async fn agent_writes_are_authorized_with_request_token() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn request_allowed_only_by_default_policy_is_reported_once() {
-    let server = open_server().await;
+    let server = default_allow_server().await;
     let node = (v1::AclRuleResource::Node, "n1");
     let web = (v1::AclRuleResource::Service, "web");
     create_token(&server, "of-agent", &[node, web], 0).await;
     let reports = collect_reports(&server);
     for token in ["of-agent", ""] {
-        assert!(syncs(&server, token).await);
+        assert!(try_register(&server, token).await);
         assert!(rows(&server, token).await.is_ok());
         assert_eq!(report_coordinate(&server, token).await, None);
     }
@@ -122,7 +122,7 @@ async fn request_allowed_only_by_default_policy_is_reported_once() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn agent_can_report_observations_only_for_own_node() {
-    let server = closed_server().await;
+    let server = default_deny_server().await;
     server.observe(v1::ObserveRequest::default()).await;
     let report = async || {
         let report = v1::NodeReport {

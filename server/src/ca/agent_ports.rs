@@ -23,7 +23,7 @@ impl CertificateAuthority {
             .map(str::to_owned)
             .to_vec();
         names.extend(sign.names.iter().cloned());
-        if let Some(name) = sign.names.iter().find(|name| is_of_server(name)) {
+        if let Some(name) = sign.names.iter().find(|name| is_reserved_server_name(name)) {
             return Err(invalid_request(
                 "ca.agent_certificate",
                 format!("auto_encrypt.dns_san {name:?} is reserved for servers"),
@@ -54,7 +54,7 @@ impl CertificateAuthority {
 
 /// Returns `true` if peers or agents could mistake the name for `server.<dc>.<domain>` or `server.<dc>.peering.<trust
 /// domain>`.
-fn is_of_server(name: &str) -> bool {
+fn is_reserved_server_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     name.starts_with("server.")
         || (name.starts_with("*.") && name.trim_end_matches('.').ends_with(".consul"))
@@ -70,7 +70,7 @@ mod tests {
             ("web-1.node.consul", false),
             ("*.example.org", false),
         ] {
-            assert_eq!(super::is_of_server(name), expected, "{name}");
+            assert_eq!(super::is_reserved_server_name(name), expected, "{name}");
         }
     }
 }

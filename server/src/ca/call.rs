@@ -558,7 +558,7 @@ impl CertificateAuthority {
         } else {
             "of the new root"
         };
-        let verdict = match signing.prove(self, &row.roots).await? {
+        let verdict = match signing.verify_test_leaf(self, &row.roots).await? {
             Ok(id) => format!(
                 "proven: proxies that know only the current roots accept leaf certificates {of} ({id})"
             ),

@@ -149,7 +149,7 @@ impl OpenedRoot {
 
     /// Signs a test certificate for a throwaway key, and verifies it like a proxy that trusts only `trusted`. The inner
     /// error is the reason why the proxy would reject the certificate.
-    pub(super) async fn prove(
+    pub(super) async fn verify_test_leaf(
         &self,
         ca: &CertificateAuthority,
         trusted: &[v1::MeshRoot],

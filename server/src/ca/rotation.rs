@@ -175,7 +175,9 @@ impl CertificateAuthority {
         domain: &TrustDomain,
     ) -> Result<(), CaError> {
         let opened = self.open_root(root.clone(), secret, domain.clone())?;
-        let proof = opened.prove(self, std::slice::from_ref(root)).await?;
+        let proof = opened
+            .verify_test_leaf(self, std::slice::from_ref(root))
+            .await?;
         let text = |why| format!("proxies would refuse the leaf certificates of this CA: {why}");
         proof
             .map(drop)
@@ -264,7 +266,7 @@ impl CertificateAuthority {
         if is_bridged {
             let proof = self
                 .open_root(root.clone(), secret, domain)?
-                .prove(self, &row.roots)
+                .verify_test_leaf(self, &row.roots)
                 .await?;
             proof.map_err(|why| not_cross_signed(invalid_request("ca.cross_signing", why)))?;
         }

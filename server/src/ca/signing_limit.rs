@@ -114,17 +114,29 @@ mod tests {
     fn limiter_enforces_rate_and_concurrency_limits() {
         let ms = Duration::from_millis;
         let limit = SigningLimit::default();
-        let ask = |per_second, most, at| limit.acquire(per_second, most, ms(at)).map(drop);
-        assert_eq!([ask(2.0, 0, 0), ask(2.0, 0, 0)], [Ok(()), Ok(())]);
-        assert_eq!(ask(2.0, 0, 0), Err(SigningLimitReached::Rate(ms(500))));
-        assert_eq!(ask(2.0, 0, 250), Err(SigningLimitReached::Rate(ms(250))));
-        assert_eq!([ask(2.0, 0, 500), ask(0.0, 0, 500)], [Ok(()), Ok(())]);
+        let try_acquire = |per_second, most, at| limit.acquire(per_second, most, ms(at)).map(drop);
+        assert_eq!(
+            [try_acquire(2.0, 0, 0), try_acquire(2.0, 0, 0)],
+            [Ok(()), Ok(())]
+        );
+        assert_eq!(
+            try_acquire(2.0, 0, 0),
+            Err(SigningLimitReached::Rate(ms(500)))
+        );
+        assert_eq!(
+            try_acquire(2.0, 0, 250),
+            Err(SigningLimitReached::Rate(ms(250)))
+        );
+        assert_eq!(
+            [try_acquire(2.0, 0, 500), try_acquire(0.0, 0, 500)],
+            [Ok(()), Ok(())]
+        );
         let usage = |at| limit.usage(ms(at)).map(|usage| (usage.used, usage.max));
         assert_eq!([usage(59_000), usage(60_000)], [Some((3, 120)), None]);
         let first = limit.acquire(0.0, 1, ms(0)).unwrap();
-        assert_eq!(ask(0.0, 1, 0), Err(SigningLimitReached::Concurrent));
+        assert_eq!(try_acquire(0.0, 1, 0), Err(SigningLimitReached::Concurrent));
         drop(first);
-        assert_eq!(ask(0.0, 1, 0), Ok(()));
+        assert_eq!(try_acquire(0.0, 1, 0), Ok(()));
     }
 
     #[test]

@@ -13,19 +13,19 @@ const DAY: Duration = Duration::from_secs(86_400);
 
 /// The machine's clock, plus an offset that the test sets.
 #[derive(Default)]
-pub(super) struct Ahead {
+pub(super) struct OffsetClock {
     real: SystemClock,
     millis: AtomicU64,
 }
 
-impl Ahead {
+impl OffsetClock {
     pub(super) fn advance(&self, by: Duration) {
         self.millis
             .fetch_add(weft_base::saturating_millis(by), Ordering::Relaxed);
     }
 }
 
-impl Clock for Ahead {
+impl Clock for OffsetClock {
     fn monotonic(&self) -> Duration {
         self.real.monotonic() + Duration::from_millis(self.millis.load(Ordering::Relaxed))
     }
@@ -34,15 +34,15 @@ impl Clock for Ahead {
     }
 }
 
-pub(super) async fn started(settings: serde_json::Value) -> (Server, Arc<Ahead>) {
+pub(super) async fn started(settings: serde_json::Value) -> (Server, Arc<OffsetClock>) {
     started_as(crate::config::for_tests(), settings).await
 }
 
 pub(super) async fn started_as(
     config: crate::config::ServerConfig,
     settings: serde_json::Value,
-) -> (Server, Arc<Ahead>) {
-    let clock = Arc::new(Ahead::default());
+) -> (Server, Arc<OffsetClock>) {
+    let clock = Arc::new(OffsetClock::default());
     let server = Server::start(config, None, bytes::Bytes::new(), clock.clone()).await;
     let server = server.unwrap();
     let key = Arc::new(ServerKey::ephemeral().unwrap());

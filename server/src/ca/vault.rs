@@ -132,7 +132,9 @@ impl VaultMounts {
                 let written = self
                     .write_roles(config.leaf_ttl, &signing.root.intermediate, ca.now())
                     .await;
-                let proof = signing.prove(ca, std::slice::from_ref(&signing.root)).await;
+                let proof = signing
+                    .verify_test_leaf(ca, std::slice::from_ref(&signing.root))
+                    .await;
                 proof
                     .map_err(|why| match (written, why.reason) {
                         (Err(unwritten), "vault.refused" | "ca.vault.leaf") => unwritten.into(),
@@ -246,7 +248,7 @@ impl VaultMounts {
         let wanted = WantedAuthority {
             trust_domain: domain,
             key_kind: config.key_kind,
-            lifetime: within(root, config.intermediate_ttl, now)?,
+            lifetime: cap_to_issuer(root, config.intermediate_ttl, now)?,
         };
         let key = self.intermediate_key(wanted).await?;
         let certificate = self
@@ -274,7 +276,7 @@ impl VaultMounts {
 }
 
 /// Caps `lifetime` so that a certificate does not outlive its `issuer`.
-fn within(issuer: &str, lifetime: Duration, now: UnixMillis) -> Result<Duration, CaError> {
+fn cap_to_issuer(issuer: &str, lifetime: Duration, now: UnixMillis) -> Result<Duration, CaError> {
     let left = root_facts(issuer).map_or(0, |facts| seconds_left(&facts, now));
     match Duration::from_secs(left).saturating_sub(ISSUER_MARGIN) {
         Duration::ZERO => Err(temporary_error(
@@ -313,7 +315,7 @@ impl CaProvider for VaultSigner {
         now: UnixMillis,
     ) -> Result<SignedLeafCertificate, CaError> {
         let wanted = WantedLeaf {
-            lifetime: within(&self.intermediate, wanted.lifetime, now)?,
+            lifetime: cap_to_issuer(&self.intermediate, wanted.lifetime, now)?,
             ..*wanted
         };
         self.vault.update_backdating(&self.intermediate, now).await;
@@ -346,7 +348,7 @@ impl CaProvider for VaultSigner {
         let wanted = WantedAuthority {
             trust_domain: &self.domain,
             key_kind: RootKeyKind::DEFAULT,
-            lifetime: within(&self.root, lifetime, now)?,
+            lifetime: cap_to_issuer(&self.root, lifetime, now)?,
         };
         Ok(self
             .vault

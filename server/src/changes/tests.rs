@@ -4,13 +4,13 @@ use weft_proto::ids::LogIndex;
 use super::*;
 
 #[derive(Default)]
-struct World {
+struct ChangesFixture {
     catalog: Catalog,
     log: u64,
     recent: RecentChanges,
 }
 
-impl World {
+impl ChangesFixture {
     /// Applies a command, as the state machine does. Returns its catalog index.
     fn apply(&mut self, command: Command, accessor: &str) -> u64 {
         self.log += 1;
@@ -77,7 +77,7 @@ fn all() -> ChangeQuery {
 
 #[test]
 fn catalog_changes_are_recorded_with_readable_summaries() {
-    let mut world = World::default();
+    let mut world = ChangesFixture::default();
     let start = v1::LeaderStart {
         raft_id: "r1".into(),
         node_name: "s1".into(),
@@ -119,7 +119,7 @@ fn catalog_changes_are_recorded_with_readable_summaries() {
 
 #[test]
 fn config_entry_matches_name_with_or_without_kind_prefix() {
-    let mut world = World::default();
+    let mut world = ChangesFixture::default();
     let entry = v1::ConfigEntry {
         kind: "service-defaults".into(),
         name: "db".into(),
@@ -145,7 +145,7 @@ fn config_entry_matches_name_with_or_without_kind_prefix() {
 
 #[test]
 fn history_omits_kv_writes_and_token_secrets() {
-    let mut world = World::default();
+    let mut world = ChangesFixture::default();
     let version = CLUSTER_VERSION_MAX;
     world.apply(Command::ClusterVersion(v1::ClusterVersion { version }), "");
     let entry = v1::KvEntry {
@@ -182,7 +182,7 @@ fn history_omits_kv_writes_and_token_secrets() {
 
 #[test]
 fn oldest_changes_are_evicted_at_count_and_size_limits() {
-    let mut world = World::default();
+    let mut world = ChangesFixture::default();
     let first = world.register("passing", "");
     let statuses = ["critical", "passing"];
     for round in 0..CHANGES_MAX {

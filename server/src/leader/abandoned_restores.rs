@@ -59,14 +59,15 @@ mod tests {
     #[test]
     fn restore_is_abandoned_only_when_it_makes_no_progress() {
         let mut progress = RestoreProgress::default();
-        let mut look = |seconds, staged| progress.abandoned(Duration::from_secs(seconds), staged);
-        assert_eq!(look(0, Some(("r", 10))), None);
-        assert_eq!(look(59, Some(("r", 10))), None);
-        assert_eq!(look(60, Some(("r", 11))), None, "it goes on");
-        assert_eq!(look(119, Some(("r", 11))), None);
-        assert_eq!(look(121, Some(("r", 11))), Some("r".into()));
-        assert_eq!(look(122, None), None);
-        assert_eq!(look(123, Some(("r", 11))), None, "begun anew");
-        assert_eq!(look(190, Some(("s", 11))), None, "another");
+        let mut check_at =
+            |seconds, staged| progress.abandoned(Duration::from_secs(seconds), staged);
+        assert_eq!(check_at(0, Some(("r", 10))), None);
+        assert_eq!(check_at(59, Some(("r", 10))), None);
+        assert_eq!(check_at(60, Some(("r", 11))), None, "it goes on");
+        assert_eq!(check_at(119, Some(("r", 11))), None);
+        assert_eq!(check_at(121, Some(("r", 11))), Some("r".into()));
+        assert_eq!(check_at(122, None), None);
+        assert_eq!(check_at(123, Some(("r", 11))), None, "begun anew");
+        assert_eq!(check_at(190, Some(("s", 11))), None, "another");
     }
 }

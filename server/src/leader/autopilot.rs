@@ -146,13 +146,13 @@ fn next_membership_change(
     // With an even number of voters, removing one does not reduce the failure tolerance. With an odd number, wait for
     // `LOST_AFTER`, because the server may only be paused or restarting.
     let is_spare = members.iter().filter(|m| m.voter).count().is_multiple_of(2);
-    let may_go = voters
+    let removable = voters
         .iter()
         .find(|m| is_spare || m.last_contact.is_some_and(|silence| silence >= LOST_AFTER));
-    let may_go = may_go.filter(|_| can_remove_dead_voter(status, voters.len(), config));
+    let removable = removable.filter(|_| can_remove_dead_voter(status, voters.len(), config));
     learners
         .first()
-        .or(may_go)
+        .or(removable)
         .map(|m| MembershipChange::Remove(m.peer.id))
 }
 
@@ -222,7 +222,7 @@ mod tests {
         (1..=count).map(server).collect()
     }
 
-    fn decided(
+    fn next_change(
         status: &RaftNodeStatus,
         dead: &[u128],
         min_quorum: u32,
@@ -238,10 +238,10 @@ mod tests {
     #[test]
     fn unfinished_joint_change_has_highest_priority() {
         let mut status = voters(5, &[]);
-        assert_eq!(decided(&status, &[], 0), None);
+        assert_eq!(next_change(&status, &[], 0), None);
         status.joint = true;
         assert_eq!(
-            decided(&status, &[5], 0),
+            next_change(&status, &[5], 0),
             Some(MembershipChange::CompleteJointChange)
         );
     }
@@ -280,17 +280,17 @@ mod tests {
             (5, &[5], &[3, 4, 5], 0, None, "others are silent already"),
         ] {
             let status = silent_for(voters(count, silent), LOST_AFTER);
-            assert_eq!(decided(&status, dead, min_quorum), expected, "{why}");
+            assert_eq!(next_change(&status, dead, min_quorum), expected, "{why}");
         }
     }
 
     #[test]
     fn paused_voter_is_kept_if_removal_reduces_failure_tolerance() {
         let paused = |count| silent_for(voters(count, &[count]), Duration::from_mins(9));
-        assert_eq!(decided(&paused(5), &[5], 0), None);
-        assert_eq!(decided(&paused(7), &[7], 0), None);
+        assert_eq!(next_change(&paused(5), &[5], 0), None);
+        assert_eq!(next_change(&paused(7), &[7], 0), None);
         assert_eq!(
-            decided(&paused(4), &[4], 0),
+            next_change(&paused(4), &[4], 0),
             Some(MembershipChange::Remove(id(4))),
             "three survive one failure, as four do"
         );
@@ -308,7 +308,7 @@ mod tests {
         let mut status = voters(3, &[]);
         status.members[1].peer.name = "before".into();
         assert_eq!(
-            decided(&status, &[], 0),
+            next_change(&status, &[], 0),
             Some(MembershipChange::Rename(id(2), "s2".into()))
         );
     }

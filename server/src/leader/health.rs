@@ -101,7 +101,11 @@ mod tests {
         RaftId(uuid::Uuid::from_u128(n))
     }
 
-    fn seen(silent_millis: u64, matched: u64, alive: bool) -> (RaftNodeStatus, Vec<PoolServer>) {
+    fn leader_view(
+        silent_millis: u64,
+        matched: u64,
+        alive: bool,
+    ) -> (RaftNodeStatus, Vec<PoolServer>) {
         let member = |n, silent| RaftMember {
             peer: Peer {
                 id: id(n),
@@ -135,16 +139,20 @@ mod tests {
     #[test]
     fn server_is_healthy_when_alive_in_contact_and_up_to_date() {
         let config = crate::config::for_tests();
-        for (silent, matched, alive, well) in [
+        for (silent, matched, alive, expected_healthy) in [
             (1, 1_000, true, true),
             (1, 1_000, false, false),
             (60_000, 1_000, true, false),
             (1, 1, true, false),
         ] {
             let mut health = ServerHealth::default();
-            let (status, pool) = seen(silent, matched, alive);
+            let (status, pool) = leader_view(silent, matched, alive);
             health.update(&status, &pool, &config, UnixMillis(5));
-            assert_eq!(health.is_healthy(id(2)), well, "{silent} {matched} {alive}");
+            assert_eq!(
+                health.is_healthy(id(2)),
+                expected_healthy,
+                "{silent} {matched} {alive}"
+            );
             assert!(health.is_healthy(id(1)), "the leader itself");
         }
     }
@@ -154,7 +162,7 @@ mod tests {
         let config = crate::config::for_tests();
         let mut health = ServerHealth::default();
         for (at, alive, since) in [(5, true, 5), (6, true, 5), (7, false, 7), (9, false, 7)] {
-            let (status, pool) = seen(1, 1_000, alive);
+            let (status, pool) = leader_view(1, 1_000, alive);
             health.update(&status, &pool, &config, UnixMillis(at));
             assert_eq!(health.stable_since(id(2)), UnixMillis(since), "at {at}");
         }

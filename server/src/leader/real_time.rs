@@ -119,9 +119,9 @@ mod tests {
     }
 
     /// System clock with the wall time shifted ahead by the given number of milliseconds.
-    struct Ahead(SystemClock, u64);
+    struct SkewedWallClock(SystemClock, u64);
 
-    impl Clock for Ahead {
+    impl Clock for SkewedWallClock {
         fn monotonic(&self) -> Duration {
             self.0.monotonic()
         }
@@ -131,7 +131,7 @@ mod tests {
     }
 
     async fn started(dir: &std::path::Path, ahead: u64) -> Server {
-        let clock = Arc::new(Ahead(SystemClock::new(), ahead));
+        let clock = Arc::new(SkewedWallClock(SystemClock::new(), ahead));
         for _ in 0..3_000 {
             let config = ServerConfig {
                 data_dir: Some(dir.to_owned()),

@@ -45,29 +45,29 @@ pub(crate) struct ClusterSnapshot<'a> {
 pub(crate) fn decide_admission(
     request: &v1::JoinRequest,
     id: RaftId,
-    seen: &ClusterSnapshot<'_>,
+    cluster_view: &ClusterSnapshot<'_>,
 ) -> Result<AdmissionDecision, String> {
     let name = &request.node_name;
-    if request.datacenter != seen.datacenter {
+    if request.datacenter != cluster_view.datacenter {
         return Err(format!(
             "join.datacenter: this cluster belongs to datacenter {:?}, but the server belongs to {:?}",
-            seen.datacenter, request.datacenter
+            cluster_view.datacenter, request.datacenter
         ));
     }
-    if !request.cluster_id.is_empty() && request.cluster_id != seen.cluster_id {
+    if !request.cluster_id.is_empty() && request.cluster_id != cluster_view.cluster_id {
         return Err(format!(
             "join.other_cluster: {name} holds data of another cluster ({}, this one is {}); start it with an empty data_dir to let it join",
-            request.cluster_id, seen.cluster_id
+            request.cluster_id, cluster_view.cluster_id
         ));
     }
-    if supported_version(request.cluster_version_max) < seen.cluster_version {
+    if supported_version(request.cluster_version_max) < cluster_view.cluster_version {
         return Err(format!(
             "join.version: this cluster is at version {}, {name} supports up to {}; install a newer weft there",
-            seen.cluster_version,
+            cluster_view.cluster_version,
             supported_version(request.cluster_version_max)
         ));
     }
-    if let Some(known) = seen.members.iter().find(|m| m.peer.id == id) {
+    if let Some(known) = cluster_view.members.iter().find(|m| m.peer.id == id) {
         return known_member(request, known);
     }
     if request.last_log_index > 0 && request.cluster_id.is_empty() {
@@ -76,18 +76,18 @@ pub(crate) fn decide_admission(
             request.last_log_index
         ));
     }
-    if request.last_log_index > 0 && request.recoveries < seen.recoveries {
+    if request.last_log_index > 0 && request.recoveries < cluster_view.recoveries {
         return Err(format!(
             "join.before_recovery: {name} holds data from before this cluster was recovered without it; move its raft folder away to let it join as a new server"
         ));
     }
-    let holders: Vec<&RaftMember> = seen
+    let holders: Vec<&RaftMember> = cluster_view
         .members
         .iter()
         .filter(|m| m.peer.name == *name)
         .collect();
     for holder in &holders {
-        check_replaceable(request, holder, seen)?;
+        check_replaceable(request, holder, cluster_view)?;
     }
     Ok(AdmissionDecision::NewServer(
         holders.iter().map(|m| m.peer.id).collect(),
@@ -125,7 +125,7 @@ fn known_member(
 fn check_replaceable(
     request: &v1::JoinRequest,
     holder: &RaftMember,
-    seen: &ClusterSnapshot<'_>,
+    cluster_view: &ClusterSnapshot<'_>,
 ) -> Result<(), String> {
     let clash = |why: &str| {
         Err(format!(
@@ -139,14 +139,14 @@ fn check_replaceable(
             request.node_name, request.address, holder.peer.address
         ));
     }
-    if holder.peer.id == seen.me {
+    if holder.peer.id == cluster_view.me {
         return clash("leads this cluster");
     }
     let alive = |s: &&PoolServer| s.raft_id == holder.peer.id && s.alive;
-    if seen.pool.iter().any(|s| alive(&s)) {
+    if cluster_view.pool.iter().any(|s| alive(&s)) {
         return clash("is alive in the gossip pool");
     }
-    if holder.last_contact.unwrap_or(seen.leading_for) < seen.silent_after {
+    if holder.last_contact.unwrap_or(cluster_view.leading_for) < cluster_view.silent_after {
         return clash("answered the leader a moment ago");
     }
     Ok(())
@@ -207,7 +207,7 @@ mod tests {
     }
 
     /// Builds a join request for node `name` with Raft id `n` and a unique address.
-    fn asks(n: u128, name: &str) -> (RaftId, v1::JoinRequest) {
+    fn join_request(n: u128, name: &str) -> (RaftId, v1::JoinRequest) {
         let request = v1::JoinRequest {
             node_name: name.into(),
             address: format!("127.0.0.{n}:8300"),
@@ -219,14 +219,14 @@ mod tests {
         (id(n), request)
     }
 
-    fn judged(
+    fn evaluate(
         (id, request): &(RaftId, v1::JoinRequest),
         alive: &[u128],
         leading_for: Duration,
     ) -> Result<AdmissionDecision, String> {
         let members = members();
         let pool = pool(alive);
-        let seen = ClusterSnapshot {
+        let cluster_view = ClusterSnapshot {
             me: members[0].peer.id,
             datacenter: "dc1",
             cluster_id: "ours",
@@ -237,7 +237,7 @@ mod tests {
             leading_for,
             silent_after: SILENT_AFTER,
         };
-        decide_admission(request, *id, &seen)
+        decide_admission(request, *id, &cluster_view)
     }
 
     #[test]
@@ -266,7 +266,7 @@ mod tests {
             ),
             ("s4", &[], Duration::ZERO, Err("a moment ago")),
         ] {
-            let found = judged(&asks(9, name), alive, leading_for);
+            let found = evaluate(&join_request(9, name), alive, leading_for);
             match expected {
                 Ok(expected) => assert_eq!(found, Ok(expected), "{name} {alive:?}"),
                 Err(text) => {
@@ -284,25 +284,25 @@ mod tests {
     #[test]
     fn server_with_log_is_admitted_only_if_log_is_from_this_cluster() {
         let with_log = |n, name, cluster: &str| {
-            let (id, mut request) = asks(n, name);
+            let (id, mut request) = join_request(n, name);
             request.last_log_index = 7;
             request.recoveries = 1;
             request.cluster_id = cluster.into();
-            judged(&(id, request), &[], SILENT)
+            evaluate(&(id, request), &[], SILENT)
         };
         let refused = |found: Result<AdmissionDecision, String>| found.unwrap_err();
         assert!(refused(with_log(9, "s9", "")).contains("join.log_of_unknown_cluster"));
         assert!(refused(with_log(9, "s9", "theirs")).contains("join.other_cluster"));
         assert!(refused(with_log(2, "s2", "theirs")).contains("join.other_cluster"));
         assert!(refused(with_log(9, "s3", "ours")).contains("join.replaced"));
-        let (id, mut before) = asks(9, "s9");
+        let (id, mut before) = join_request(9, "s9");
         before.last_log_index = 7;
         before.cluster_id = "ours".into();
-        let error_text = refused(judged(&(id, before.clone()), &[], SILENT));
+        let error_text = refused(evaluate(&(id, before.clone()), &[], SILENT));
         assert!(error_text.contains("join.before_recovery"), "{error_text}");
         before.last_log_index = 0;
         assert!(
-            judged(&(id, before), &[], SILENT).is_ok(),
+            evaluate(&(id, before), &[], SILENT).is_ok(),
             "an empty log is of no history"
         );
         let returned = with_log(9, "s9", "ours");
@@ -320,28 +320,28 @@ mod tests {
 
     #[test]
     fn server_with_too_old_cluster_version_is_rejected() {
-        let (id, mut request) = asks(9, "s9");
+        let (id, mut request) = join_request(9, "s9");
         for (announced, let_in) in [(0, false), (1, false), (2, true), (3, true)] {
             request.cluster_version_max = announced;
-            let found = judged(&(id, request.clone()), &[], SILENT);
+            let found = evaluate(&(id, request.clone()), &[], SILENT);
             assert_eq!(found.is_ok(), let_in, "{announced}: {found:?}");
         }
     }
 
     #[test]
     fn member_may_change_address_but_not_key() {
-        let (id, mut request) = asks(2, "s2");
+        let (id, mut request) = join_request(2, "s2");
         request.address = "127.0.0.77:8300".into();
         assert_eq!(
-            judged(&(id, request.clone()), &[2], SILENT),
+            evaluate(&(id, request.clone()), &[2], SILENT),
             Ok(AdmissionDecision::NewAddress)
         );
         request.public_key = Bytes::from_static(b"another");
-        let error_text = judged(&(id, request.clone()), &[2], SILENT).unwrap_err();
+        let error_text = evaluate(&(id, request.clone()), &[2], SILENT).unwrap_err();
         assert!(error_text.contains("join.other_key"), "{error_text}");
         request.public_key = Bytes::new();
         assert!(
-            judged(&(id, request), &[2], SILENT).is_ok(),
+            evaluate(&(id, request), &[2], SILENT).is_ok(),
             "keyless: -dev"
         );
     }

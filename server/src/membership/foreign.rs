@@ -172,27 +172,27 @@ mod tests {
             member,
             ..v1::HelloReply::default()
         };
-        let judged = |theirs: &v1::HelloReply| foreign_server(theirs, "ours", 1);
-        assert_eq!(judged(&hello("", 0, false)), None, "a new server");
+        let evaluate = |theirs: &v1::HelloReply| foreign_server(theirs, "ours", 1);
+        assert_eq!(evaluate(&hello("", 0, false)), None, "a new server");
         assert_eq!(
-            judged(&hello("ours", 1, false)),
+            evaluate(&hello("ours", 1, false)),
             None,
             "removed, same history"
         );
         assert!(matches!(
-            judged(&hello("theirs", 1, false)),
+            evaluate(&hello("theirs", 1, false)),
             Some(ForeignServer::OtherCluster(_))
         ));
         assert!(matches!(
-            judged(&hello("ours", 0, false)),
+            evaluate(&hello("ours", 0, false)),
             Some(ForeignServer::OtherCluster(_))
         ));
         assert!(matches!(
-            judged(&hello("ours", 2, false)),
+            evaluate(&hello("ours", 2, false)),
             Some(ForeignServer::RecoveredWithoutUs(_))
         ));
         assert_eq!(
-            judged(&hello("ours", 2, true)),
+            evaluate(&hello("ours", 2, true)),
             None,
             "it will get the snapshot"
         );
@@ -229,20 +229,20 @@ mod tests {
     #[test]
     fn quorum_is_established_after_delay_and_survives_elections() {
         let at = Duration::from_secs;
-        let mut standing = QuorumUptime::default();
-        assert!(!standing.is_established(at(0)));
+        let mut uptime = QuorumUptime::default();
+        assert!(!uptime.is_established(at(0)));
         for second in 1..=10 {
-            standing.note(at(second), true);
-            assert!(!standing.is_established(at(second)), "second {second}");
+            uptime.note(at(second), true);
+            assert!(!uptime.is_established(at(second)), "second {second}");
         }
-        standing.note(at(11), true);
-        assert!(standing.is_established(at(11)));
-        standing.note(at(12), false);
-        standing.note(at(14), true);
-        assert!(standing.is_established(at(14)), "an election");
-        standing.note(at(23), false);
-        assert!(!standing.is_established(at(24)), "cut off");
-        standing.note(at(25), true);
-        assert!(!standing.is_established(at(25)), "begins anew");
+        uptime.note(at(11), true);
+        assert!(uptime.is_established(at(11)));
+        uptime.note(at(12), false);
+        uptime.note(at(14), true);
+        assert!(uptime.is_established(at(14)), "an election");
+        uptime.note(at(23), false);
+        assert!(!uptime.is_established(at(24)), "cut off");
+        uptime.note(at(25), true);
+        assert!(!uptime.is_established(at(25)), "begins anew");
     }
 }

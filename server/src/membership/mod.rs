@@ -49,7 +49,7 @@ pub(crate) async fn run(membership: Arc<Membership>) {
     let server = &membership.server;
     let mut stop = server.stop.subscribe();
     let mut log = FormationLog::default();
-    let mut standing = QuorumUptime::default();
+    let mut uptime = QuorumUptime::default();
     let clock = server.clock.clone();
     loop {
         membership.refresh_directory();
@@ -62,13 +62,13 @@ pub(crate) async fn run(membership: Arc<Membership>) {
         {
             log.condition("no contact to the cluster", why);
         }
-        standing.note(clock.monotonic(), membership.has_quorum());
+        uptime.note(clock.monotonic(), membership.has_quorum());
         match membership.find_foreign_server().await {
             Some(ForeignServer::OtherCluster(why)) => log.error(why),
             // A mistaken recovery by a minority must not stop the servers of the real cluster. After a legitimate
             // recovery, returning servers detect it before their quorum counts as established.
             Some(ForeignServer::RecoveredWithoutUs(by))
-                if standing.is_established(clock.monotonic()) =>
+                if uptime.is_established(clock.monotonic()) =>
             {
                 log.error(by.warning_message());
             }

@@ -26,8 +26,8 @@ struct ReservedFormation {
 impl FormationReservation {
     /// Reserves this server for the initial members `set`. Fails if the server is reserved for a different formation.
     fn reserve_for(&self, coordinator: &str, set: &[String], now: Duration) -> Result<(), String> {
-        let mut promised = self.0.lock();
-        if let Some(other) = promised
+        let mut reserved = self.0.lock();
+        if let Some(other) = reserved
             .as_ref()
             .filter(|p| now < p.until && (p.coordinator != coordinator || p.set != set))
         {
@@ -36,7 +36,7 @@ impl FormationReservation {
                 other.coordinator
             ));
         }
-        *promised = Some(ReservedFormation {
+        *reserved = Some(ReservedFormation {
             coordinator: coordinator.to_owned(),
             set: set.to_vec(),
             until: now + RESERVATION_TTL,

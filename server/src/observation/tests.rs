@@ -32,12 +32,12 @@ impl Clock for ManualClock {
     }
 }
 
-struct World {
+struct ObservationFixture {
     clock: Arc<ManualClock>,
     store: ObservationStore,
 }
 
-impl World {
+impl ObservationFixture {
     /// Creates a store with the clock set to one hour.
     fn new() -> Self {
         let clock = Arc::new(ManualClock::default());
@@ -104,7 +104,7 @@ fn steps(reply: &v1::ObserveReply) -> Vec<(u64, u64)> {
 
 #[test]
 fn reports_are_stored_only_while_being_queried() {
-    let world = World::new();
+    let world = ObservationFixture::new();
     assert!(!world.report("n1", &[]));
     assert!(world.nodes().is_empty(), "the first query finds nothing");
     world.report("n1", &[]);
@@ -122,7 +122,7 @@ fn reports_are_stored_only_while_being_queried() {
 
 #[test]
 fn reported_step_replaces_earlier_step_with_same_number() {
-    let world = World::new();
+    let world = ObservationFixture::new();
     world.query(&traffic(0, 0));
     // An hour has 240 steps.
     assert!(world.report("n1", &[(100, 1), (238, 5), (239, 7), (999, 1)]));
@@ -145,7 +145,7 @@ fn reported_step_replaces_earlier_step_with_same_number() {
 
 #[test]
 fn reply_contains_only_requested_parts() {
-    let world = World::new();
+    let world = ObservationFixture::new();
     world.query(&v1::ObserveRequest::default());
     let full = v1::NodeReport {
         proxies: vec![v1::ObservedProxy::default()],
@@ -179,7 +179,7 @@ fn reply_contains_only_requested_parts() {
 
 #[test]
 fn reply_contains_tapped_requests_since_previous_reply() {
-    let world = World::new();
+    let world = ObservationFixture::new();
     let query = |tap: &str, after: u64, now: u64| {
         let query = v1::ObserveRequest {
             tap: Some(v1::RequestTap {
@@ -220,7 +220,7 @@ fn reply_contains_tapped_requests_since_previous_reply() {
 
 #[test]
 fn report_is_dropped_when_node_switches_server() {
-    let world = World::new();
+    let world = ObservationFixture::new();
     world.query(&v1::ObserveRequest::default());
     world.report("n1", &[]);
     let time = world.query(&v1::ObserveRequest::default()).reports[0].server_time_millis;
@@ -241,7 +241,7 @@ fn report_is_dropped_when_node_switches_server() {
 
 #[test]
 fn oversized_report_drops_oldest_steps() {
-    let world = World::new();
+    let world = ObservationFixture::new();
     world.query(&v1::ObserveRequest::default());
     let mut large = report(
         "n1",

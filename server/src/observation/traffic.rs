@@ -57,9 +57,9 @@ impl TrafficSum {
         service: &str,
         mut subset_of: impl FnMut(&str, &str) -> String,
     ) {
-        let is_meant = |name: &str| service.is_empty() || name.eq_ignore_ascii_case(service);
+        let matches_service = |name: &str| service.is_empty() || name.eq_ignore_ascii_case(service);
         for counts in step.calls {
-            if !is_meant(&counts.source) && !is_meant(&counts.destination) {
+            if !matches_service(&counts.source) && !matches_service(&counts.destination) {
                 continue;
             }
             let has_subset = !counts.outbound && !counts.destination.is_empty();

@@ -31,11 +31,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const BACK_OFF_MIN: Duration = Duration::from_millis(250);
 const BACK_OFF_MAX: Duration = Duration::from_secs(30);
 /// Connection lifetime after which the reconnect backoff is reset.
-const GOOD_CONNECTION: Duration = Duration::from_secs(60);
+const BACK_OFF_RESET_AFTER: Duration = Duration::from_secs(60);
 /// Timeout for the reply to the greeting.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for notifying a peer that the peering was deleted.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(10);
+const DELETION_NOTICE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of services removed by one command.
 const REMOVED_MAX: usize = 256;
 
@@ -74,7 +74,7 @@ pub(crate) async fn run(peerings: &Arc<ServerPeerings>) {
             }
             let task = tasks.get(&peering.id);
             let has_task = task.is_some_and(|task| !task.is_finished());
-            if let Err(why) = peerings.tidy(peering, has_task).await {
+            if let Err(why) = peerings.clean_up(peering, has_task).await {
                 tracing::debug!(peering.peer = %peering.name, error = %why, "a peering was not cleaned up; will retry");
             }
         }
@@ -98,7 +98,7 @@ async fn keep_connected(peerings: &ServerPeerings, id: &str) {
                 // This notification is best effort. An unreachable peer never learns of the deletion, because it does
                 // not dial this cluster.
                 let informing = peerings.connect_once(&peering, attempt);
-                let _ = tokio::time::timeout(FAREWELL_TIMEOUT, informing).await;
+                let _ = tokio::time::timeout(DELETION_NOTICE_TIMEOUT, informing).await;
                 return;
             }
             _ => peerings.connect_once(&peering, attempt).await,
@@ -110,7 +110,7 @@ async fn keep_connected(peerings: &ServerPeerings, id: &str) {
                 tracing::debug!(peering.peer = %peering.name, error = %why, "not connected to a peer");
             }
         }
-        if core.clock.monotonic().saturating_sub(begun) >= GOOD_CONNECTION {
+        if core.clock.monotonic().saturating_sub(begun) >= BACK_OFF_RESET_AFTER {
             attempt = 0;
         }
         let pause = back_off(attempt, core.config.seed);
@@ -226,7 +226,11 @@ impl ServerPeerings {
 
     /// Removes the imports of a deleted or terminated peering, or re-encrypts an active peering's secret for new
     /// servers. `has_task` is true if the connection task is still running and may need to notify the peer.
-    async fn tidy(&self, peering: &v1::Peering, has_task: bool) -> Result<(), PeeringWriteError> {
+    async fn clean_up(
+        &self,
+        peering: &v1::Peering,
+        has_task: bool,
+    ) -> Result<(), PeeringWriteError> {
         if is_usable(peering) {
             return self.seal_again(peering).await;
         }

@@ -72,7 +72,7 @@ impl ServerPeerings {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
                 Err(why) => {
-                    self.withdraw(&wanted.id, before).await;
+                    self.roll_back(&wanted.id, before).await;
                     return Err(why);
                 }
             }
@@ -80,7 +80,7 @@ impl ServerPeerings {
     }
 
     /// Rolls a preliminary record back to the previous record.
-    async fn withdraw(&self, id: &str, before: Option<Arc<v1::Peering>>) {
+    async fn roll_back(&self, id: &str, before: Option<Arc<v1::Peering>>) {
         let Some(current) = peering_by_id(&self.core.state(), id) else {
             return;
         };

@@ -30,7 +30,7 @@ const LEADER_SILENCE_MAX: Duration = Duration::from_secs(10);
 /// Delay before retrying after a failed write.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// Timeout for notifying the peer that the peering was deleted.
-const FAREWELL_TIMEOUT: Duration = Duration::from_secs(5);
+const DELETION_NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Throttles export comparisons. After each comparison, the session sleeps for this multiple of its duration, clamped
 /// to `PAUSE_MIN..=PAUSE_MAX`.
 const PAUSE_FACTOR: u32 = 9;
@@ -184,7 +184,7 @@ impl ServerPeerings {
             // The peer closes the connection when it has read the last message.
             drop(outgoing);
             let closed = async { while let Some(Ok(_)) = incoming.next().await {} };
-            let _ = tokio::time::timeout(FAREWELL_TIMEOUT, closed).await;
+            let _ = tokio::time::timeout(DELETION_NOTICE_TIMEOUT, closed).await;
         }
         let why = match &end {
             SessionEnd::Terminated => "the peer has deleted the peering",
@@ -285,7 +285,8 @@ impl PeerSession<'_> {
             if let Some(end) = self.end_of(&state) {
                 if end == SessionEnd::Deleted {
                     let farewell = message(Message::Terminated(v1::PeerTerminated {}));
-                    let _ = tokio::time::timeout(FAREWELL_TIMEOUT, outgoing.send(farewell)).await;
+                    let _ = tokio::time::timeout(DELETION_NOTICE_TIMEOUT, outgoing.send(farewell))
+                        .await;
                 }
                 return end;
             }

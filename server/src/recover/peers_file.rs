@@ -151,7 +151,7 @@ mod tests {
         }
     }
 
-    fn judged(text: &str) -> Result<Vec<(String, String, bool)>, String> {
+    fn parse_members(text: &str) -> Result<Vec<(String, String, bool)>, String> {
         let all: Vec<_> = (1..=3).map(known).collect();
         let entries = serde_json::from_str(text).unwrap();
         let members = members(entries, &all, all[0].peer.id)?;
@@ -170,13 +170,13 @@ mod tests {
             id(2)
         );
         assert_eq!(
-            judged(&text).unwrap(),
+            parse_members(&text).unwrap(),
             [
                 ("s1".to_owned(), "10.0.0.9:8300".to_owned(), true),
                 ("s2".to_owned(), "10.0.0.2:8300".to_owned(), false)
             ]
         );
-        let second = judged(r#"["10.0.0.1:8300", "10.0.0.3:8300"]"#).unwrap();
+        let second = parse_members(r#"["10.0.0.1:8300", "10.0.0.3:8300"]"#).unwrap();
         assert_eq!(second.len(), 2);
     }
 
@@ -206,7 +206,7 @@ mod tests {
                 "not among its voters",
             ),
         ] {
-            let error_text = judged(&text).unwrap_err();
+            let error_text = parse_members(&text).unwrap_err();
             assert!(error_text.contains(expected), "{text}: {error_text}");
         }
     }

@@ -74,16 +74,16 @@ pub fn collect_snapshot_stats(
 ) -> Result<SnapshotStats, ArchiveError> {
     let (mut meta, mut verified) = archive::read_file(path)?;
     meta.size = verified.state_bytes;
-    let mut census = SnapshotStats {
+    let mut stats = SnapshotStats {
         meta,
         kinds: BTreeMap::new(),
         keys: BTreeMap::new(),
     };
     let mut state = BufReader::new(&mut verified.state);
     for record in weft_catalog::snapshot::records(&mut state)? {
-        census.count(record?, grouping);
+        stats.count(record?, grouping);
     }
-    Ok(census)
+    Ok(stats)
 }
 
 impl SnapshotStats {

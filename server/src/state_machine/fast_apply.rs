@@ -71,7 +71,7 @@ mod tests {
 
     use super::*;
 
-    fn light(command: Command) -> bool {
+    fn is_single_row(command: Command) -> bool {
         let stamped = v1::Stamped {
             at_millis: 1_700_000_000_000,
             term: 7,
@@ -103,15 +103,17 @@ mod tests {
             KvVerb::Delete,
             KvVerb::DeleteCas,
         ] {
-            assert!(light(kv(verb)), "{verb:?}");
+            assert!(is_single_row(kv(verb)), "{verb:?}");
         }
-        assert!(light(Command::SessionRenew(v1::SessionRenew::default())));
+        assert!(is_single_row(Command::SessionRenew(
+            v1::SessionRenew::default()
+        )));
     }
 
     #[test]
     fn multi_row_commands_are_not_fast() {
         for verb in [KvVerb::DeleteTree, KvVerb::GetTree, KvVerb::Unspecified] {
-            assert!(!light(kv(verb)), "{verb:?}");
+            assert!(!is_single_row(kv(verb)), "{verb:?}");
         }
         for command in [
             Command::Register(v1::Register::default()),
@@ -123,7 +125,7 @@ mod tests {
             Command::TombstoneReap(v1::TombstoneReap::default()),
             Command::LeaderStart(v1::LeaderStart::default()),
         ] {
-            assert!(!light(command.clone()), "{command:?}");
+            assert!(!is_single_row(command.clone()), "{command:?}");
         }
     }
 

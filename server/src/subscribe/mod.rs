@@ -283,28 +283,28 @@ impl SubscriptionsInner {
     ) -> Result<Arc<TopicFeed>, &'static str> {
         let key = (topic.clone(), schema.clone());
         let mut topics = self.topics.lock();
-        if let Some(material) = topics.get(&key) {
-            material.announce_subscriber();
-            return Ok(material.clone());
+        if let Some(feed) = topics.get(&key) {
+            feed.announce_subscriber();
+            return Ok(feed.clone());
         }
         if topics.len() >= self.limits.topics {
             return Err("subscribe.too_many_topics_here");
         }
-        let material = Arc::new(TopicFeed::new(topic.clone(), schema.clone()));
-        material.announce_subscriber();
-        topics.insert(key, material.clone());
+        let feed = Arc::new(TopicFeed::new(topic.clone(), schema.clone()));
+        feed.announce_subscriber();
+        topics.insert(key, feed.clone());
         self.metrics.topics.inc();
-        tokio::spawn(topic_feed::run(material.clone(), self.clone()));
-        Ok(material)
+        tokio::spawn(topic_feed::run(feed.clone(), self.clone()));
+        Ok(feed)
     }
 
     /// Removes a feed if it has no subscribers. Returns `true` if it was removed.
-    fn drop_unused_feed(&self, material: &TopicFeed) -> bool {
+    fn drop_unused_feed(&self, feed: &TopicFeed) -> bool {
         let mut topics = self.topics.lock();
-        if material.has_subscribers() {
+        if feed.has_subscribers() {
             return false;
         }
-        topics.remove(&(material.topic.clone(), material.schema.clone()));
+        topics.remove(&(feed.topic.clone(), feed.schema.clone()));
         self.metrics.topics.dec();
         true
     }

@@ -92,8 +92,8 @@ struct SubscribedTopic {
 
 impl Drop for SubscriberStream {
     fn drop(&mut self) {
-        for (id, seat) in &self.topics {
-            seat.feed.unsubscribe(*id, &self.notifier);
+        for (id, subscription) in &self.topics {
+            subscription.feed.unsubscribe(*id, &self.notifier);
         }
     }
 }
@@ -148,7 +148,7 @@ impl SubscriberStream {
         let ticks = self.permit.shared.ticks.join();
         let mut tick = std::pin::pin!(tokio::time::sleep(Duration::ZERO));
         loop {
-            let nearly = self.prepare_replies();
+            let should_retry = self.prepare_replies();
             tokio::select! {
                 biased;
                 _ = stop.wait_for(|stop| *stop) => return,
@@ -172,7 +172,7 @@ impl SubscriberStream {
                     self.bookmark_due = true;
                     self.check_permissions();
                 }
-                () = tokio::time::sleep(ALMOST_COMPLETE_PAUSE), if nearly => {}
+                () = tokio::time::sleep(ALMOST_COMPLETE_PAUSE), if should_retry => {}
             }
         }
     }
@@ -318,7 +318,7 @@ impl SubscriberStream {
     /// Returns `true` if the view of a prepared query now needs different namespaces, because the query's service or
     /// token has changed.
     fn has_outdated_query(&self) -> bool {
-        let feeds = self.topics.values().map(|seat| &seat.feed);
+        let feeds = self.topics.values().map(|subscription| &subscription.feed);
         let mut queries = feeds.filter(|feed| matches!(feed.topic, ViewTopic::Query(_)));
         queries.any(|feed| {
             let schema = self.check_topic(&feed.topic);
@@ -338,13 +338,13 @@ impl SubscriberStream {
             self.is_retry_due = true;
             self.bookmark_due = true;
         }
-        let changed = self.topics.iter().filter(|(_, seat)| {
-            let schema = self.check_topic(&seat.feed.topic);
-            !schema.is_ok_and(|schema| schema == seat.feed.schema)
+        let changed = self.topics.iter().filter(|(_, subscription)| {
+            let schema = self.check_topic(&subscription.feed.topic);
+            !schema.is_ok_and(|schema| schema == subscription.feed.schema)
         });
-        let changed = changed.map(|(id, seat)| v1::SubscribeTopic {
+        let changed = changed.map(|(id, subscription)| v1::SubscribeTopic {
             id: *id,
-            topic: Some(seat.feed.topic.to_wire()),
+            topic: Some(subscription.feed.topic.to_wire()),
             ..v1::SubscribeTopic::default()
         });
         // Resubscribe each affected topic. It is either rejected or resent in full with the namespaces that are now
@@ -358,8 +358,8 @@ impl SubscriberStream {
     }
 
     fn end_topic(&mut self, id: u64) {
-        if let Some(seat) = self.topics.remove(&id) {
-            seat.feed.unsubscribe(id, &self.notifier);
+        if let Some(subscription) = self.topics.remove(&id) {
+            subscription.feed.unsubscribe(id, &self.notifier);
             self.notifier.forget(id);
         }
     }
@@ -434,7 +434,7 @@ impl SubscriberStream {
                 return Err(("subscribe.denied", why));
             }
         };
-        let material = shared.topic_feed(&topic, &schema).map_err(|reason| {
+        let shared_feed = shared.topic_feed(&topic, &schema).map_err(|reason| {
             let max = shared.limits.topics;
             (
                 reason,
@@ -445,11 +445,11 @@ impl SubscriberStream {
             fingerprint: request.fingerprint,
             epoch: request.restore_epoch,
         };
-        material.subscribe(request.id, &self.notifier);
+        shared_feed.subscribe(request.id, &self.notifier);
         self.topics.insert(
             request.id,
             SubscribedTopic {
-                feed: material,
+                feed: shared_feed,
                 position: has,
             },
         );
@@ -498,14 +498,14 @@ impl SubscriberStream {
     }
 
     fn prepare_topic(&mut self, id: u64) {
-        let Some(seat) = self.topics.get_mut(&id) else {
+        let Some(subscription) = self.topics.get_mut(&id) else {
             return;
         };
         let metrics = &self.permit.shared.metrics;
-        match seat.feed.next_update(seat.position) {
+        match subscription.feed.next_update(subscription.position) {
             NextUpdate::Nothing => {}
             NextUpdate::Unchanged { version, index } => {
-                seat.position = SubscriberPosition::Sent(version);
+                subscription.position = SubscriberPosition::Sent(version);
                 metrics.sent("unchanged");
                 let unchanged = v1::ViewUnchanged { id, index };
                 self.pending.push_back(reply(Reply::Unchanged(unchanged)));
@@ -515,12 +515,12 @@ impl SubscriberStream {
                 frames,
                 changed_millis,
             } => {
-                seat.position = SubscriberPosition::Sent(version);
+                subscription.position = SubscriberPosition::Sent(version);
                 metrics.sent("change");
                 self.send(id, &frames, changed_millis);
             }
             NextUpdate::Full { version, parts } => {
-                seat.position = SubscriberPosition::Sent(version);
+                subscription.position = SubscriberPosition::Sent(version);
                 metrics.sent("whole");
                 self.send(id, &parts, 0);
             }
@@ -558,9 +558,11 @@ impl SubscriberStream {
         let shared = &self.permit.shared;
         let announced = shared.published.notified_index();
         let mut index = announced;
-        for seat in self.topics.values() {
-            let complete = match seat.position {
-                SubscriberPosition::Sent(version) => seat.feed.complete_until(version, announced),
+        for subscription in self.topics.values() {
+            let complete = match subscription.position {
+                SubscriberPosition::Sent(version) => {
+                    subscription.feed.complete_until(version, announced)
+                }
                 SubscriberPosition::Reported { .. } => None,
             };
             match complete {

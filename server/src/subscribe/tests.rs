@@ -25,11 +25,11 @@ use weft_proto::v1::views_server::ViewsServer;
 use super::*;
 use crate::observation::ObservationMetrics;
 
-struct Standing {
+struct MockFreshness {
     leader: std::sync::atomic::AtomicBool,
 }
 
-impl super::ServerFreshness for Standing {
+impl super::ServerFreshness for MockFreshness {
     fn meta(&self) -> LeaderContactInfo {
         LeaderContactInfo {
             known_leader: self.leader.load(Ordering::SeqCst),
@@ -52,9 +52,9 @@ impl super::ServerFreshness for Standing {
 }
 
 /// A clock that runs 100 times faster than real time.
-struct HurriedClock(SystemClock);
+struct AcceleratedClock(SystemClock);
 
-impl Clock for HurriedClock {
+impl Clock for AcceleratedClock {
     fn monotonic(&self) -> Duration {
         self.0.monotonic() * 100
     }
@@ -64,17 +64,17 @@ impl Clock for HurriedClock {
     }
 }
 
-struct World {
+struct SubscribeFixture {
     catalog: Catalog,
     published: Arc<PublishedState>,
-    standing: Arc<Standing>,
+    mock_freshness: Arc<MockFreshness>,
     subscriptions: Subscriptions,
     metrics: SubscribeMetrics,
     observations: Arc<ObservationStore>,
     _stop: watch::Sender<bool>,
 }
 
-impl World {
+impl SubscribeFixture {
     fn new(limits: SubscribeLimits) -> Self {
         Self::open(limits, None, Arc::new(SystemClock::new()))
     }
@@ -85,7 +85,7 @@ impl World {
             allow,
             key_list_policy: false,
         };
-        let clock = Arc::new(HurriedClock(SystemClock::new()));
+        let clock = Arc::new(AcceleratedClock(SystemClock::new()));
         let mut world = Self::open(SubscribeLimits::default(), Some(defaults), clock);
         let version = CLUSTER_VERSION_MAX;
         world.apply(Command::ClusterVersion(v1::ClusterVersion { version }));
@@ -96,7 +96,7 @@ impl World {
     fn open(limits: SubscribeLimits, acl: Option<AclDefaults>, clock: Arc<dyn Clock>) -> Self {
         let mut catalog = Catalog::new();
         let published = Arc::new(PublishedState::new(catalog.publish().0));
-        let standing = Arc::new(Standing {
+        let mock_freshness = Arc::new(MockFreshness {
             leader: true.into(),
         });
         let (stop, stopping) = watch::channel(false);
@@ -113,7 +113,7 @@ impl World {
         let subscriptions = Subscriptions::new(SubscriptionDependencies {
             identity,
             published: published.clone(),
-            freshness: standing.clone(),
+            freshness: mock_freshness.clone(),
             tokens: Arc::new(tokens),
             observations: observations.clone(),
             clock,
@@ -124,7 +124,7 @@ impl World {
         Self {
             catalog,
             published,
-            standing,
+            mock_freshness,
             subscriptions,
             metrics,
             observations,
@@ -299,7 +299,7 @@ fn refused(reply: Reply) -> v1::SubscribeRefused {
 
 #[tokio::test]
 async fn topic_sends_full_view_then_changes_and_bookmarks() {
-    let mut world = World::new(SubscribeLimits::default());
+    let mut world = SubscribeFixture::new(SubscribeLimits::default());
     world.register("n1", "web", "t1");
     let mut agent = world.connect().await;
     assert!(matches!(agent.next_update().await, Reply::Opened(_)));
@@ -319,7 +319,7 @@ async fn topic_sends_full_view_then_changes_and_bookmarks() {
 
 #[tokio::test]
 async fn resubscribing_agent_receives_only_missed_changes() {
-    let mut world = World::new(SubscribeLimits::default());
+    let mut world = SubscribeFixture::new(SubscribeLimits::default());
     world.register("n1", "web", "t1");
     let topic = ViewTopic::service("web");
     let mut first = world.connect().await;
@@ -352,7 +352,7 @@ async fn resubscribing_agent_receives_only_missed_changes() {
 
 #[tokio::test]
 async fn slow_subscriber_skips_to_latest_version() {
-    let mut world = World::new(SubscribeLimits::default());
+    let mut world = SubscribeFixture::new(SubscribeLimits::default());
     world.register("n1", "web", "t0");
     let mut agent = world.connect().await;
     agent.next_update().await;
@@ -379,7 +379,7 @@ async fn slow_subscriber_skips_to_latest_version() {
 
 #[tokio::test]
 async fn sync_returns_current_index_or_barrier_error() {
-    let mut world = World::new(SubscribeLimits::default());
+    let mut world = SubscribeFixture::new(SubscribeLimits::default());
     let mut agent = world.connect().await;
     agent.next_update().await;
     agent.topic(1, &ViewTopic::service("web"), 0).await;
@@ -396,7 +396,7 @@ async fn sync_returns_current_index_or_barrier_error() {
         }
     };
     assert!(changed && bookmark.index >= world.published.load().index().get());
-    world.standing.leader.store(false, Ordering::SeqCst);
+    world.mock_freshness.leader.store(false, Ordering::SeqCst);
     agent.send(Request::Sync(6)).await;
     let failed = loop {
         match agent.reply().await {
@@ -410,7 +410,7 @@ async fn sync_returns_current_index_or_barrier_error() {
 
 #[tokio::test]
 async fn observation_demand_change_is_sent_immediately() {
-    let world = World::new(SubscribeLimits::default());
+    let world = SubscribeFixture::new(SubscribeLimits::default());
     let mut agent = world.connect().await;
     assert_eq!(agent.complete(0).await.demand, None);
     let clock = &world.subscriptions.shared.clock;
@@ -443,7 +443,7 @@ async fn subscriptions_over_limit_are_rejected_with_reason() {
         opens_per_second: 1,
         opens_burst: 3,
     };
-    let world = World::new(limits);
+    let world = SubscribeFixture::new(limits);
     let mut one = world.connect().await;
     one.next_update().await;
     for id in 1..=3 {
@@ -504,7 +504,7 @@ async fn subscriptions_over_limit_are_rejected_with_reason() {
 
 #[tokio::test]
 async fn stream_is_rejected_when_server_is_behind_agent() {
-    let mut world = World::new(SubscribeLimits::default());
+    let mut world = SubscribeFixture::new(SubscribeLimits::default());
     world.register("n1", "web", "t1");
     let index = world.published.load().index().get();
     let mut ahead = world.connect_as("dc1", index + 1).await;
@@ -533,7 +533,7 @@ fn policy(service: &str) -> v1::AclPolicy {
 
 #[tokio::test]
 async fn topics_require_permission_and_close_when_it_is_revoked() {
-    let mut world = World::with_acls(false);
+    let mut world = SubscribeFixture::with_acls(false);
     world.register("n1", "web", "t1");
     world.change_acl(Op::PolicySet(policy("web")), false);
     let token = v1::AclToken {
@@ -570,7 +570,7 @@ async fn topics_require_permission_and_close_when_it_is_revoked() {
         refused(stranger.next_update().await).message,
         "ACL not found"
     );
-    world.standing.leader.store(false, Ordering::SeqCst);
+    world.mock_freshness.leader.store(false, Ordering::SeqCst);
     let reported = refused(
         world
             .connect_with(open("another"))
@@ -583,7 +583,7 @@ async fn topics_require_permission_and_close_when_it_is_revoked() {
 
 #[tokio::test]
 async fn stream_allowed_only_by_default_policy_is_reported_once() {
-    let mut world = World::with_acls(true);
+    let mut world = SubscribeFixture::with_acls(true);
     let address = IpAddr::from([10, 0, 0, 7]);
     world.subscriptions = world.subscriptions.clone().for_agent(address, None);
     let reports = Arc::new(Mutex::new(Vec::new()));

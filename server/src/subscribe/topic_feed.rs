@@ -269,17 +269,16 @@ impl TopicState {
 }
 
 /// Rereads the topic whenever a dependency changes, until the topic has no subscribers.
-pub(super) async fn run(material: Arc<TopicFeed>, shared: Arc<SubscriptionsInner>) {
+pub(super) async fn run(feed: Arc<TopicFeed>, shared: Arc<SubscriptionsInner>) {
     let mut topics = TopicSet::default();
     let mut stop = shared.stop.clone();
     loop {
         let begun = shared.clock.monotonic();
-        let Some(watch) = read_topic(&material, &shared, &mut topics) else {
-            return retire_when_idle(&material, &shared).await;
+        let Some(watch) = read_topic(&feed, &shared, &mut topics) else {
+            return retire_when_idle(&feed, &shared).await;
         };
         let took = shared.clock.monotonic().saturating_sub(begun);
-        let subscribers =
-            u32::try_from(material.state.lock().subscribers.len()).unwrap_or(u32::MAX);
+        let subscribers = u32::try_from(feed.state.lock().subscribers.len()).unwrap_or(u32::MAX);
         let pause = took * PAUSE_FACTOR + PAUSE_FOR_A_SUBSCRIBER * subscribers;
         tokio::time::sleep(pause.min(PAUSE_MAX)).await;
         tokio::pin!(watch);
@@ -288,7 +287,7 @@ pub(super) async fn run(material: Arc<TopicFeed>, shared: Arc<SubscriptionsInner
                 biased;
                 () = &mut watch => break,
                 _ = stop.wait_for(|stop| *stop) => return,
-                () = tokio::time::sleep(IDLE_TTL) => if shared.drop_unused_feed(&material) {
+                () = tokio::time::sleep(IDLE_TTL) => if shared.drop_unused_feed(&feed) {
                     return;
                 },
             }
@@ -296,14 +295,14 @@ pub(super) async fn run(material: Arc<TopicFeed>, shared: Arc<SubscriptionsInner
     }
 }
 
-async fn retire_when_idle(material: &Arc<TopicFeed>, shared: &Arc<SubscriptionsInner>) {
+async fn retire_when_idle(feed: &Arc<TopicFeed>, shared: &Arc<SubscriptionsInner>) {
     let mut stop = shared.stop.clone();
-    material.too_wide();
+    feed.too_wide();
     loop {
         tokio::select! {
             biased;
             _ = stop.wait_for(|stop| *stop) => return,
-            () = tokio::time::sleep(IDLE_TTL) => if shared.drop_unused_feed(material) {
+            () = tokio::time::sleep(IDLE_TTL) => if shared.drop_unused_feed(feed) {
                 return;
             },
         }
@@ -312,7 +311,7 @@ async fn retire_when_idle(material: &Arc<TopicFeed>, shared: &Arc<SubscriptionsI
 
 /// Reads the topic once, registering the watch before the read. Returns `None` if the topic has too many dependencies.
 fn read_topic(
-    material: &TopicFeed,
+    feed: &TopicFeed,
     shared: &SubscriptionsInner,
     topics: &mut TopicSet,
 ) -> Option<TopicWatch> {
@@ -321,17 +320,17 @@ fn read_topic(
     loop {
         let watch = published.hub().watch(topics);
         let state = published.load();
-        let before = material.state.lock().slice.clone();
+        let before = feed.state.lock().slice.clone();
         let (slice, depends) = ViewSlice::for_schema(
             &state,
-            &material.topic,
-            &material.schema,
+            &feed.topic,
+            &feed.schema,
             before.as_deref(),
             &shared.expressions,
         )?;
         shared.metrics.looks.inc();
         if depends == *topics {
-            material.publish(slice, &watch, read_millis);
+            feed.publish(slice, &watch, read_millis);
             return Some(watch);
         }
         *topics = depends;

@@ -115,9 +115,9 @@ mod tests {
     const HOUR: u64 = 3_600_000;
 
     /// Test clock that holds the monotonic time and the wall-clock time, in hours.
-    struct SetClock(Mutex<(u64, u64)>);
+    struct ManualHourClock(Mutex<(u64, u64)>);
 
-    impl Clock for SetClock {
+    impl Clock for ManualHourClock {
         fn monotonic(&self) -> Duration {
             Duration::from_hours(self.0.lock().0)
         }
@@ -141,7 +141,7 @@ mod tests {
             (1, 12, &[], 12),
             (5, 12, &[10], 12),
         ] {
-            let clock = AgreedClock::new(Arc::new(SetClock(Mutex::new((0, own)))));
+            let clock = AgreedClock::new(Arc::new(ManualHourClock(Mutex::new((0, own)))));
             let times = others.iter().map(|hour| UnixMillis(hour * HOUR));
             clock.record(voters, times.collect(), Some(UnixMillis(10 * HOUR)));
             assert_eq!(clock.wall().get() / HOUR, expected, "{own} and {others:?}");
@@ -151,7 +151,7 @@ mod tests {
 
     #[test]
     fn wall_clock_jump_is_detected_without_new_comparison() {
-        let own = Arc::new(SetClock(Mutex::new((0, 10))));
+        let own = Arc::new(ManualHourClock(Mutex::new((0, 10))));
         let clock = AgreedClock::new(own.clone());
         clock.record(3, vec![UnixMillis(10 * HOUR); 2], None);
         *own.0.lock() = (1, 11);

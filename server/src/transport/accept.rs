@@ -91,7 +91,7 @@ impl ServerPortAcceptor {
         stop: impl Future<Output = ()>,
     ) {
         let of_remote_servers = ConnectionsByAddress::default();
-        let unfit = Arc::new(RefusalLog::new(Arc::clone(
+        let refusal_log = Arc::new(RefusalLog::new(Arc::clone(
             &self.max_conns_per_client.clock,
         )));
         tokio::pin!(stop);
@@ -120,7 +120,7 @@ impl ServerPortAcceptor {
             } else {
                 &of_remote_servers
             };
-            let Some(seat) = AddressPermit::take(counts, from.ip(), limit) else {
+            let Some(address_permit) = AddressPermit::take(counts, from.ip(), limit) else {
                 self.max_conns_per_client.refused(from, limit);
                 continue;
             };
@@ -136,7 +136,7 @@ impl ServerPortAcceptor {
             } else {
                 self.general.clone()
             };
-            let unfit = Arc::clone(&unfit);
+            let refusal_log = Arc::clone(&refusal_log);
             let admission = self.admission.clone();
             let transport = Arc::clone(&self.transport);
             // Deregister the socket here; the target runtime registers it again.
@@ -151,17 +151,17 @@ impl ServerPortAcceptor {
                     Ok(Ok((kind, stream))) => {
                         // Re-register the socket on its next use, because the service may run on a different runtime.
                         moves.request();
-                        let seated = PermittedConnection::new(stream, from, seat, None);
+                        let permitted = PermittedConnection::new(stream, from, address_permit, None);
                         match kind {
-                            ConnectionKind::Raft => raft(Box::new(seated)),
+                            ConnectionKind::Raft => raft(Box::new(permitted)),
                             // If the RPC service has stopped, the connection is dropped and closed.
-                            ConnectionKind::Rpc => drop(rpc.send(Ok(seated)).await),
+                            ConnectionKind::Rpc => drop(rpc.send(Ok(permitted)).await),
                             ConnectionKind::Agent(greeting, credential) => {
                                 let refused = admission.until_refused(greeting.clone(), credential);
-                                agents(seated, greeting, Box::pin(refused));
+                                agents(permitted, greeting, Box::pin(refused));
                             }
                             ConnectionKind::RemoteServer(greeting) => {
-                                agents(seated, greeting, Box::pin(std::future::pending()));
+                                agents(permitted, greeting, Box::pin(std::future::pending()));
                             }
                             ConnectionKind::Datacenter(mut greeting, credential) => {
                                 greeting.delegated_token = admission.delegated_token(&greeting, &credential);
@@ -169,12 +169,12 @@ impl ServerPortAcceptor {
                                 tokio::select! {
                                     () = admission.until_refused(greeting.clone(), credential) => {}
                                     () = outdated => {}
-                                    () = datacenters::forward(&transport, seated, greeting) => {}
+                                    () = datacenters::forward(&transport, permitted, greeting) => {}
                                 }
                             }
-                            ConnectionKind::Enrol => enrol(seated),
+                            ConnectionKind::Enrol => enrol(permitted),
                             ConnectionKind::Detour { to, is_rpc } => {
-                                detour::forward(&transport, Box::new(seated), &to, is_rpc).await;
+                                detour::forward(&transport, Box::new(permitted), &to, is_rpc).await;
                             }
                         }
                     }
@@ -182,8 +182,8 @@ impl ServerPortAcceptor {
                     Ok(Err(cause)) if cause.kind() == io::ErrorKind::UnexpectedEof => {
                         tracing::debug!(peer.addr = %from, "a client closed its connection to the server port without a request");
                     }
-                    Ok(Err(cause)) => unfit.refused(from, &cause.to_string()),
-                    Err(_) => unfit.refused(
+                    Ok(Err(cause)) => refusal_log.refused(from, &cause.to_string()),
+                    Err(_) => refusal_log.refused(
                         from,
                         &format!("no handshake within limits.rpc_handshake_timeout ({limit:?})"),
                     ),
@@ -336,8 +336,8 @@ mod tests {
 
     #[test]
     fn repeated_refusal_is_logged_once() {
-        let unfit = RefusalLog::new(Arc::new(weft_proto::clock::SystemClock::new()));
-        let is_first = |from: &str, why: &str| unfit.is_first(from.parse().unwrap(), why);
+        let refusal_log = RefusalLog::new(Arc::new(weft_proto::clock::SystemClock::new()));
+        let is_first = |from: &str, why: &str| refusal_log.is_first(from.parse().unwrap(), why);
         assert!(is_first(
             "10.0.0.1:4000",
             "handshake with 10.0.0.1:4000 failed"
@@ -351,9 +351,9 @@ mod tests {
     }
 
     /// Mock TLS implementation that only records the thread on which it was called.
-    struct Noting(std::sync::mpsc::Sender<std::thread::ThreadId>);
+    struct ThreadRecordingTls(std::sync::mpsc::Sender<std::thread::ThreadId>);
 
-    impl RpcTls for Noting {
+    impl RpcTls for ThreadRecordingTls {
         fn accept(&self, _: MovableSocket) -> BoxFuture<'static, io::Result<AcceptedTls>> {
             let noted = self.0.clone();
             Box::pin(async move {
@@ -398,8 +398,10 @@ mod tests {
         listener.set_nonblocking(true).unwrap();
         let at = listener.local_addr().unwrap();
         let (noted, notes) = std::sync::mpsc::channel();
-        let transport =
-            ServerTransport::new(Some(Arc::new(Noting(noted))), Duration::from_secs(30));
+        let transport = ServerTransport::new(
+            Some(Arc::new(ThreadRecordingTls(noted))),
+            Duration::from_secs(30),
+        );
         let limit = Duration::from_secs(30);
         let conns = MaxConns::new(10, Arc::new(weft_proto::clock::SystemClock::default()));
         let acceptor = {

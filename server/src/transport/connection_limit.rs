@@ -29,7 +29,7 @@ pub(crate) struct MaxConns {
 
 impl MaxConns {
     /// Minimum time between two log messages about refusals: a flood must not fill the disk with log lines.
-    const SAY_EVERY: Duration = Duration::from_secs(1);
+    const LOG_INTERVAL: Duration = Duration::from_secs(1);
 
     pub(crate) fn new(max: usize, clock: Arc<dyn Clock>) -> Arc<Self> {
         Arc::new(Self {
@@ -67,7 +67,7 @@ impl MaxConns {
         self.refused.inc();
         let now = self.clock.monotonic();
         let mut last = self.last_logged.lock();
-        if last.is_none_or(|last| now.saturating_sub(last) >= Self::SAY_EVERY) {
+        if last.is_none_or(|last| now.saturating_sub(last) >= Self::LOG_INTERVAL) {
             *last = Some(now);
             let refused = self.refused.get();
             tracing::warn!(peer.addr = %from, limit, refused, "connection refused: limits.rpc_max_conns_per_client reached");

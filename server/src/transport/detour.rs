@@ -44,7 +44,7 @@ impl ActiveDetours {
         }
     }
 
-    fn leads_to(&self, to: &str) -> bool {
+    fn is_active_for(&self, to: &str) -> bool {
         self.0.lock().contains_key(to)
     }
 
@@ -67,7 +67,7 @@ impl ServerTransport {
     ) -> io::Result<ServerRoute> {
         let direct = connect(address);
         tokio::pin!(direct);
-        let head_start = if self.detours.leads_to(address) {
+        let head_start = if self.detours.is_active_for(address) {
             Duration::ZERO
         } else {
             DIRECT_HEAD_START

@@ -45,7 +45,7 @@ impl MovableSocket {
     }
 
     /// Returns the socket, after re-registering it with the current runtime if a move was requested.
-    fn here(&mut self) -> io::Result<Pin<&mut TcpStream>> {
+    fn registered_socket(&mut self) -> io::Result<Pin<&mut TcpStream>> {
         if self.moves.0.load(Ordering::Relaxed) {
             self.moves.0.store(false, Ordering::Relaxed);
             let same = self.tcp.as_fd().try_clone_to_owned()?;
@@ -68,7 +68,7 @@ impl AsyncRead for MovableSocket {
         cx: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.here()?.poll_read(cx, into)
+        self.registered_socket()?.poll_read(cx, into)
     }
 }
 
@@ -78,7 +78,7 @@ impl AsyncWrite for MovableSocket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.here()?.poll_write(cx, bytes)
+        self.registered_socket()?.poll_write(cx, bytes)
     }
 
     fn poll_write_vectored(
@@ -86,7 +86,7 @@ impl AsyncWrite for MovableSocket {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        self.here()?.poll_write_vectored(cx, parts)
+        self.registered_socket()?.poll_write_vectored(cx, parts)
     }
 
     fn is_write_vectored(&self) -> bool {
@@ -94,11 +94,11 @@ impl AsyncWrite for MovableSocket {
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.here()?.poll_flush(cx)
+        self.registered_socket()?.poll_flush(cx)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.here()?.poll_shutdown(cx)
+        self.registered_socket()?.poll_shutdown(cx)
     }
 }
 

@@ -8,7 +8,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 
 use super::*;
-use crate::access::tests::open_server;
+use crate::access::tests::default_allow_server;
 use crate::agents::AgentApi;
 use crate::read_index_rounds::LeaderContactInfo;
 use crate::server_core::ServerCore;
@@ -45,7 +45,7 @@ impl AgentApi for SizedResponses {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn batched_requests_complete_independently() {
-    let server = open_server().await;
+    let server = default_allow_server().await;
     let running = Arc::new(());
     server.attach_api(Arc::new(SizedResponses(running.clone())));
     let (messages, received) = mpsc::unbounded_channel();
@@ -130,7 +130,7 @@ fn empty_reads(ids: impl Iterator<Item = u64>) -> Vec<v1::RelayedRequest> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn reads_in_same_message_share_first_barrier() {
-    let server = open_server().await;
+    let server = default_allow_server().await;
     let core = server.parts.core.clone();
     server.attach_api(Arc::new(BarrierResponses(core)));
     let agent = SocketAddr::from(([10, 0, 0, 1], 4000));
@@ -170,7 +170,7 @@ async fn reads_in_same_message_share_first_barrier() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn number_of_concurrent_reads_is_bounded() {
-    let server = open_server().await;
+    let server = default_allow_server().await;
     server.attach_api(Arc::new(SizedResponses(Arc::default())));
     let agent = SocketAddr::from(([10, 0, 0, 1], 4000));
     let messages = [RUNNING_REQUESTS_MAX as u64 - 1, 1, 1].map(|count| {

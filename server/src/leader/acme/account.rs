@@ -97,7 +97,10 @@ impl CertificateOrders<'_> {
         client: &DirectoryClient,
         state: &v1::AcmeState,
     ) -> Result<Option<Account>, AcmeFailure> {
-        let known = state.account.as_ref().filter(|known| fits(settings, known));
+        let known = state
+            .account
+            .as_ref()
+            .filter(|known| matches_settings(settings, known));
         let credentials = known.and_then(|known| {
             let opened = self.ca.open_secret(ACCOUNT, &known.credentials)?;
             serde_json::from_slice::<AccountCredentials>(opened.reveal()).ok()
@@ -121,7 +124,7 @@ impl CertificateOrders<'_> {
         let mut accounts = states.filter_map(|state| state.account.as_ref());
         let is_usable = |account: &&v1::AcmeAccount| {
             let sealed = &account.credentials;
-            fits(settings, account)
+            matches_settings(settings, account)
                 && account.contacts == settings.contacts
                 && self.ca.open_secret(ACCOUNT, sealed).is_some()
         };
@@ -155,7 +158,7 @@ impl CertificateOrders<'_> {
 
 /// Returns `true` if the account matches these settings. The external account binding is only needed to create an
 /// account, so it may be removed from the entry afterwards.
-fn fits(settings: &AcmeCertificate, account: &v1::AcmeAccount) -> bool {
+fn matches_settings(settings: &AcmeCertificate, account: &v1::AcmeAccount) -> bool {
     let external = external_id(settings);
     account.directory == settings.directory
         && (external.is_empty() || account.external_id == external)

@@ -26,33 +26,33 @@ fn verdict_follows_state_hash_of_voter_quorum() {
             ..RaftMember::default()
         })
         .collect();
-    let judged = |hashes: &[(u128, u64)]| {
+    let evaluate = |hashes: &[(u128, u64)]| {
         let hashes = hashes.iter().map(|(n, hash)| (id(*n), *hash)).collect();
         compare_hashes(7, &members, &hashes)
     };
     assert_eq!(
-        judged(&[(2, 7), (3, 7), (4, 7)]),
+        evaluate(&[(2, 7), (3, 7), (4, 7)]),
         StateVerdict::LeaderConfirmed
     );
     assert_eq!(
-        judged(&[(2, 7), (3, 7), (4, 8)]),
+        evaluate(&[(2, 7), (3, 7), (4, 8)]),
         StateVerdict::LeaderConfirmed
     );
     assert_eq!(
-        judged(&[(2, 8), (3, 8), (4, 8)]),
+        evaluate(&[(2, 8), (3, 8), (4, 8)]),
         StateVerdict::LeaderDiverged
     );
     assert_eq!(
-        judged(&[(2, 7), (3, 8), (4, 8)]),
+        evaluate(&[(2, 7), (3, 8), (4, 8)]),
         StateVerdict::Unknown,
         "two each"
     );
     assert_eq!(
-        judged(&[(2, 7), (5, 7)]),
+        evaluate(&[(2, 7), (5, 7)]),
         StateVerdict::Unknown,
         "a learner has no vote"
     );
-    assert_eq!(judged(&[]), StateVerdict::Unknown);
+    assert_eq!(evaluate(&[]), StateVerdict::Unknown);
 }
 
 #[tokio::test]
@@ -69,8 +69,9 @@ async fn verdict_does_not_wait_for_unresponsive_member() {
         .collect();
     let silent = futures::stream::pending();
     let answers = futures::stream::iter([(id(2), 7)]).chain(silent);
-    let judged = tokio::time::timeout(Duration::from_secs(5), first_verdict(7, &members, answers));
-    let (verdict, hashes) = judged.await.unwrap();
+    let evaluate =
+        tokio::time::timeout(Duration::from_secs(5), first_verdict(7, &members, answers));
+    let (verdict, hashes) = evaluate.await.unwrap();
     assert_eq!((verdict, hashes.len()), (StateVerdict::LeaderConfirmed, 1));
     let (verdict, _) = first_verdict(7, &members, futures::stream::iter([(id(2), 8)])).await;
     assert_eq!(verdict, StateVerdict::Unknown);
@@ -113,9 +114,9 @@ async fn put(server: &Server, value: &str) {
     server.write(Command::Kv(put)).await.unwrap();
 }
 
-async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+async fn until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     for _ in 0..3_000 {
-        if let Some(found) = look() {
+        if let Some(found) = probe() {
             return found;
         }
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -125,7 +126,7 @@ async fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 
 /// Returns the reason why a server stopped. Checks both the leader's and the follower's failure path, because
 /// leadership may have changed on a busy machine.
-fn ended(server: &Server) -> Option<String> {
+fn stop_reason(server: &Server) -> Option<String> {
     let failed = server.parts.core.failed.borrow().clone();
     failed.or_else(|| server.status().fatal.clone())
 }
@@ -149,7 +150,7 @@ async fn corrupted_follower_is_detected_and_stops() {
         .tamper
         .store(true, Ordering::SeqCst);
     put(&servers[0], "blue").await;
-    let why = until("its end", || ended(&servers[2])).await;
+    let why = until("its end", || stop_reason(&servers[2])).await;
     assert!(why.contains("at catalog index"), "{why}");
     let noticed = || {
         servers
@@ -158,7 +159,10 @@ async fn corrupted_follower_is_detected_and_stops() {
             .sum::<u64>()
     };
     assert!(noticed() >= 1);
-    assert_eq!((ended(&servers[0]), ended(&servers[1])), (None, None));
+    assert_eq!(
+        (stop_reason(&servers[0]), stop_reason(&servers[1])),
+        (None, None)
+    );
     put(&servers[0], "green").await;
     for server in &servers {
         server.shutdown().await;
@@ -175,9 +179,12 @@ async fn corrupted_leader_stops_without_stopping_followers() {
         .tamper
         .store(true, Ordering::SeqCst);
     put(&servers[0], "red").await;
-    let why = until("its end", || ended(&servers[0])).await;
+    let why = until("its end", || stop_reason(&servers[0])).await;
     assert!(why.contains("at catalog index"), "{why}");
-    assert_eq!((ended(&servers[1]), ended(&servers[2])), (None, None));
+    assert_eq!(
+        (stop_reason(&servers[1]), stop_reason(&servers[2])),
+        (None, None)
+    );
     for server in &servers {
         server.shutdown().await;
     }
