@@ -1,4 +1,4 @@
-//! Compiles the messages between agent and proxy process, without protoc.
+//! Compiles the protobuf messages exchanged between the agent and the proxy process, without requiring `protoc`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     println!("cargo:rerun-if-changed=proto/control.proto");

@@ -1,7 +1,7 @@
-//! Connections to and from applications: TCP or Unix sockets with non-blocking reads and writes, and TLS connections to
-//! and from programs outside the mesh.
+//! Non-blocking sockets for connections to and from applications: TCP, Unix sockets, and TLS for programs outside the
+//! mesh.
 //!
-//! Owns: one connected socket, and bytes that were read from it and put back. Never: buffers anything else.
+//! A socket does no buffering, except for bytes that were read and then pushed back to be replayed.
 
 use std::io::{self, IoSlice};
 use std::mem::MaybeUninit;
@@ -19,19 +19,19 @@ use weft_base::platform;
 
 use crate::tls::OutsideTlsStream;
 
-/// Maximum number of bytes that wait in the kernel for room at the peer, after [`AppSocket::limit_unsent_bytes`].
+/// Maximum number of unsent bytes that the kernel queues once [`AppSocket::limit_unsent_bytes`] has been called.
 const UNSENT_BYTES_MAX: u32 = 64 * 1024;
 
 /// A connected socket.
 #[derive(Debug)]
 pub enum AppSocket {
-    /// Usually loopback.
+    /// A TCP connection, usually over loopback.
     Tcp(TcpStream),
-    /// Consul's `local_bind_socket_path` and `socket_path`.
+    /// A Unix socket, configured with Consul's `local_bind_socket_path` or `socket_path`.
     Unix(UnixStream),
-    /// To or from a program outside the mesh.
+    /// A TLS connection to or from a program outside the mesh.
     Tls(Box<PublicTlsStream>),
-    /// A connection whose first bytes are read a second time.
+    /// A connection that replays previously read bytes before reading from the socket.
     Replayed(Box<ReplayedSocket>),
 }
 
@@ -39,7 +39,7 @@ pub enum AppSocket {
 #[derive(Debug)]
 pub struct PublicTlsStream(OutsideTlsStream<TcpStream>);
 
-/// A connection with bytes that were put back and are returned by the next reads.
+/// A connection with pushed-back bytes, which subsequent reads return first.
 #[derive(Debug)]
 pub struct ReplayedSocket {
     bytes: BytesMut,
@@ -47,7 +47,8 @@ pub struct ReplayedSocket {
 }
 
 impl ReplayedSocket {
-    /// Copies bytes that were put back, and returns their number; `None`: none are left.
+    /// Copies pushed-back bytes to `into` and returns the number of bytes copied. Returns `None` if there is nothing
+    /// left to replay.
     fn copy(&mut self, into: &mut impl BufMut) -> Option<usize> {
         if self.bytes.is_empty() {
             return None;
@@ -83,7 +84,7 @@ impl From<OutsideTlsStream<TcpStream>> for AppSocket {
 }
 
 impl AppSocket {
-    /// Puts back `bytes`, which were the last ones read: the next reads return them again.
+    /// Pushes back the most recently read `bytes`, so that subsequent reads return them again.
     pub(crate) fn replay(self, mut bytes: BytesMut) -> Self {
         match self {
             Self::Replayed(mut replayed) => {
@@ -97,14 +98,14 @@ impl AppSocket {
         }
     }
 
-    /// Appends the bytes that have arrived, up to the capacity of `into`; 0 means end of stream.
+    /// Reads available bytes into the spare capacity of `into`. Returns 0 at end of stream.
     pub(crate) fn poll_append(
         &mut self,
         cx: &mut Context<'_>,
         into: &mut impl BufMut,
     ) -> Poll<io::Result<usize>> {
-        // Unlike the `try_` methods, these clear the readiness after a short read, which saves a read that returns
-        // nothing.
+        // Unlike the `try_` methods, `poll_read_buf` clears readiness after a short read, which avoids an extra read
+        // that would return no data.
         match self {
             Self::Tcp(stream) => poll_read_buf(Pin::new(stream), cx, into),
             Self::Unix(stream) => poll_read_buf(Pin::new(stream), cx, into),
@@ -116,7 +117,7 @@ impl AppSocket {
         }
     }
 
-    /// Address of the peer; `None` for Unix sockets.
+    /// Returns the peer address, or `None` for a Unix socket.
     pub(crate) fn peer(&self) -> Option<SocketAddr> {
         self.tcp_stream()?.peer_addr().ok()
     }
@@ -138,7 +139,8 @@ impl AppSocket {
         }
     }
 
-    /// Makes writes follow the pace of a slow reader. By default, the kernel accepts megabytes at once.
+    /// Limits the unsent bytes queued in the kernel, so that a slow reader applies backpressure to writes. By default,
+    /// the kernel accepts megabytes at once.
     pub(crate) fn limit_unsent_bytes(&self) {
         if let Some(stream) = self.tcp_stream() {
             let _ = platform::limit_unsent_bytes(stream, UNSENT_BYTES_MAX);
@@ -151,7 +153,7 @@ impl AppSocket {
         weft_capture::unread_bytes(stream.local_addr().ok()?, stream.peer_addr().ok()?)
     }
 
-    /// Whether the kernel has data, the end of the stream or an error for the next read.
+    /// Returns `true` if the next read would return data, EOF or an error instead of blocking.
     pub(crate) fn has_unread_input(&self) -> bool {
         let socket = match self {
             Self::Tcp(stream) => SockRef::from(stream),
@@ -163,8 +165,8 @@ impl AppSocket {
         !peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
     }
 
-    /// Writes as much of `parts` as the socket accepts without blocking. TLS connections accept nothing here, because
-    /// they must be flushed afterwards.
+    /// Writes as much of `parts` as possible without blocking. Always returns `WouldBlock` for TLS connections, because
+    /// a TLS write must be followed by a flush.
     pub(crate) fn try_write(&self, parts: &[IoSlice<'_>]) -> io::Result<usize> {
         match (self, parts) {
             (Self::Tcp(stream), [part]) => stream.try_write(part),
@@ -175,8 +177,8 @@ impl AppSocket {
         }
     }
 
-    /// Closes the connection for writing. Errors are ignored: the peer has closed the connection already then, and needs
-    /// no notice.
+    /// Shuts down the write half of the connection. Errors are ignored, because they indicate that the peer has already
+    /// closed the connection.
     pub(crate) fn poll_finish(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let _ = match self {
             Self::Tcp(stream) => SockRef::from(&*stream).shutdown(Shutdown::Write),
@@ -187,7 +189,8 @@ impl AppSocket {
         Poll::Ready(())
     }
 
-    /// Makes closing the socket send a reset, so that the peer does not take the data for complete.
+    /// Configures the socket to send a TCP reset on close, so that the peer does not mistake truncated data for a
+    /// complete stream.
     pub(crate) fn abort_on_close(&self) {
         match self {
             Self::Tcp(stream) => {

@@ -1,11 +1,11 @@
 //! Load balancing and outlier detection.
 //!
-//! Owns: the load and the failures of each endpoint, the choice of an endpoint, passive ejection, and the slow start of new
-//! endpoints.
-//! Never: reads a clock or owns a random number generator (`now` and `rng` are parameters), or uses sockets.
-//! Source: Mitzenmacher, "The Power of Two Choices"; Envoy docs, "Outlier detection" (failure counts, ejection times
-//! that grow, maximum share of ejected endpoints), which Consul's `passive_health_check` configures; Envoy
-//! docs, "Slow start mode".
+//! Tracks the load and failures of each endpoint, selects endpoints, ejects outliers, and applies slow start to new
+//! endpoints. Performs no I/O: the caller passes in the time (`now`) and the random number generator (`rng`).
+//!
+//! See Mitzenmacher, "The Power of Two Choices", and the Envoy docs on "Slow start mode" and "Outlier detection"
+//! (failure counts, increasing ejection times, maximum ejection percentage). Consul's `passive_health_check` configures
+//! outlier detection.
 
 mod gateway_hop;
 
@@ -21,66 +21,72 @@ use weft_base::saturating_millis;
 pub use self::gateway_hop::{EndpointKey, GatewayHop};
 use crate::rendezvous;
 
-/// Time constant with which a latency measurement loses its weight.
+/// Time constant for the exponential decay of latency samples.
 const LATENCY_DECAY: Duration = Duration::from_secs(10);
 /// Weight of a new measurement in the average latency.
 const LATENCY_SAMPLE_WEIGHT: f64 = 0.25;
-/// Added to both latencies of a comparison: smaller differences come from scheduling, not from the endpoints.
+/// Offset added to both latencies before comparing them. Smaller differences are caused by scheduling noise rather than
+/// by the endpoints.
 const LATENCY_NOISE_MICROS: f64 = 5_000.0;
-/// Endpoints count as equally fast unless one takes this many times as long as the other.
+/// Latency ratio up to which two endpoints are treated as equally fast.
 const LATENCY_TOLERANCE: f64 = 2.0;
-/// Latency that a failure counts as, and the most that one measurement does.
+/// Latency recorded for a failure. Also the upper bound for a single latency sample.
 const LATENCY_FAILED: Duration = Duration::from_secs(1);
-/// Responses that an endpoint needs within [`OutlierDetection::interval`] for its failure rate to be compared (Envoy's
-/// `success_rate_request_volume`).
+/// Minimum number of responses within [`OutlierDetection::interval`] for an endpoint to be included in failure rate
+/// outlier detection (Envoy's `success_rate_request_volume`).
 const RATED_ANSWERS: u32 = 100;
-/// Endpoints with enough responses that are needed for a comparison (Envoy's `success_rate_minimum_hosts`).
+/// Minimum number of endpoints with enough responses for failure rate outlier detection to run (Envoy's
+/// `success_rate_minimum_hosts`).
 const RATED_ENDPOINTS: usize = 5;
 /// Standard deviations above the mean failure rate at which an endpoint is ejected (Envoy's
 /// `success_rate_stdev_factor`).
 const RATED_DEVIATIONS: f64 = 1.9;
-/// Smallest part of its weight that a new endpoint has during the slow start (Envoy's `min_weight_percent`).
+/// Minimum fraction of its weight that a new endpoint is given during slow start (Envoy's `min_weight_percent`).
 const WARMTH_MIN: f64 = 0.1;
-/// Maximum number of draws in favour of warm endpoints. If there are few of them, they must not get all requests.
+/// Maximum number of times to resample when the selected endpoint is still warming up. The limit prevents a few warm
+/// endpoints from receiving all requests.
 const WARM_DRAWS_MAX: u32 = 8;
-/// First ejection time of an endpoint that has never been reached.
+/// Base ejection time for an endpoint that has never accepted a connection.
 const UNKNOWN_EJECTION: Duration = Duration::from_secs(1);
 
 /// Load balancing policy. Consul's `LoadBalancer.BalancingPolicy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BalancingPolicy {
-    /// Default: of two random endpoints, the one with the lower load × latency. Idle ones that are about equally fast
-    /// get shares by weight.
+    /// Picks two random endpoints and uses the endpoint with the lower load × latency. Idle endpoints with similar
+    /// latency receive traffic in proportion to their weights. This is the default.
     #[default]
     LeastLoad,
-    /// `round_robin`, by weight.
+    /// Weighted round-robin (`round_robin`).
     RoundRobin,
-    /// `least_request`: of two random endpoints, the one with fewer connections.
+    /// Picks two random endpoints and uses the endpoint with fewer connections (`least_request`).
     LeastConnections,
-    /// `random`, by weight.
+    /// Weighted random selection (`random`).
     Random,
-    /// `ring_hash` and `maglev`: by a hash of the request, or at random if the request has nothing to hash.
+    /// Selects by request hash (`ring_hash` and `maglev`). Falls back to random selection if the request has no hash
+    /// key.
     Hash,
 }
 
 /// Outlier detection. Consul's `PassiveHealthCheck`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutlierDetection {
-    /// Consecutive failures after which an endpoint is ejected; 0: never.
+    /// Number of consecutive failures after which an endpoint is ejected. Zero disables this check.
     pub max_failures: u32,
-    /// Probability, in percent, that it is ejected then.
+    /// Probability, in percent, that an endpoint is ejected when it reaches `max_failures`.
     pub enforced_percent: u32,
-    /// Consecutive failures of the kind [`EndpointFailure::Gateway`] after which an endpoint is ejected; 0: never.
+    /// Number of consecutive [`EndpointFailure::Gateway`] failures after which an endpoint is ejected. Zero disables
+    /// this check.
     pub max_gateway_failures: u32,
-    /// Probability, in percent, that it is ejected then.
+    /// Probability, in percent, that an endpoint is ejected when it reaches `max_gateway_failures`.
     pub enforced_gateway_percent: u32,
-    /// Time of the first ejection; each further one is longer by the same amount.
+    /// Duration of the first ejection. The n-th ejection lasts n times as long.
     pub base_ejection: Duration,
-    /// Upper bound of an ejection time, unless `base_ejection` is longer.
+    /// Maximum ejection duration. If `base_ejection` is longer, it is used as the maximum instead.
     pub max_ejection: Duration,
-    /// Maximum share of endpoints that are ejected at once; one always may be.
+    /// Maximum percentage of endpoints that can be ejected at the same time. At least one endpoint can always be
+    /// ejected.
     pub max_percent: u32,
-    /// Interval at which the failure rates of endpoints are compared; zero: never.
+    /// Interval between comparisons of endpoint failure rates. Zero disables the comparison.
     pub interval: Duration,
 }
 
@@ -102,14 +108,14 @@ impl Default for OutlierDetection {
 /// A failure that counts for outlier detection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EndpointFailure {
-    /// An error of the application: status 500, or another 5xx that is not of a gateway.
+    /// An application error: any 5xx status other than 502, 503 and 504.
     Application,
     /// Status 502, 503 or 504, or no response at all.
     Gateway,
 }
 
 impl EndpointFailure {
-    /// The failure that a status stands for; `None`: it is no failure of the endpoint.
+    /// Classifies an HTTP status. Returns `None` if the status does not indicate an endpoint failure.
     #[must_use]
     pub const fn of_status(status: u16) -> Option<Self> {
         match status {
@@ -123,22 +129,22 @@ impl EndpointFailure {
 /// An instance of a service.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
-    /// Address of the instance's proxy, or of the instance itself if it needs none.
+    /// Address of the instance's proxy, or of the instance itself if it has no proxy.
     pub address: SocketAddr,
-    /// Relative weight, usually 1; endpoints with 0 are never chosen.
+    /// Relative weight, usually 1. Endpoints with weight 0 are never selected.
     pub weight: u32,
     /// Id of the proxy registration, if the endpoint is on this node.
     pub local_proxy_id: Option<Arc<str>>,
-    /// Load and failures; kept when the configuration changes.
+    /// Load and failure statistics, preserved across configuration changes.
     pub state: Arc<EndpointState>,
-    /// The mesh gateway that has the address; `None`: the instance's proxy has it.
+    /// The mesh gateway that listens on `address`, or `None` if the instance is reached directly.
     pub behind: Option<GatewayHop>,
-    /// Whether it is called without TLS.
+    /// True if connections to this endpoint do not use TLS.
     pub is_plaintext: bool,
 }
 
 impl Endpoint {
-    /// Sorts endpoints as their plans are sorted.
+    /// Returns a sort key that orders endpoints the same way as endpoint plans.
     pub(crate) fn sort_key(&self) -> (Option<&str>, &SocketAddr) {
         (
             self.behind.as_ref().map(|hop| &*hop.instance),
@@ -146,10 +152,11 @@ impl Endpoint {
         )
     }
 
-    /// Distance from a hash value; the nearest endpoint is chosen (weighted rendezvous hashing).
+    /// Returns this endpoint's distance from the hash `number`. The endpoint with the smallest distance is selected
+    /// (weighted rendezvous hashing).
     fn distance(&self, number: u64) -> f64 {
         if let Some(hop) = &self.behind {
-            // The label is a number of 16 hexadecimal digits.
+            // The instance label is a 16-digit hexadecimal number.
             let id = u64::from_str_radix(&hop.instance, 16).unwrap_or_default();
             return rendezvous::distance(number, id, self.weight);
         }
@@ -169,21 +176,21 @@ impl Endpoint {
 #[derive(Debug, Default)]
 pub struct EndpointState {
     active: AtomicU32,
-    /// Microseconds, as the bits of an `f64`; 0: nothing measured.
+    /// Average latency in microseconds, stored as the bits of an `f64`. Zero if there are no samples yet.
     latency: AtomicU64,
     measured_millis: AtomicU64,
     /// Whether a connection has ever succeeded.
     known: AtomicBool,
     failures: AtomicU32,
     gateway_failures: AtomicU32,
-    /// Time at which a balancer with a slow start has first seen the endpoint, in milliseconds of the caller's clock; 0:
-    /// not yet.
+    /// Time at which a balancer with slow start first saw the endpoint, in milliseconds on the caller's clock. Zero if
+    /// not seen yet.
     seen_millis: AtomicU64,
     /// End of the current ejection, in milliseconds of the caller's clock.
     out_until_millis: AtomicU64,
-    /// Ejections so far, reduced by one for each `base_ejection` without failures.
+    /// Number of past ejections. Decreases by one for each `base_ejection` period since the last ejection ended.
     ejections: AtomicU32,
-    /// Requests since the last comparison, and how many of them failed.
+    /// Total and failed request counts since failure rates were last compared.
     requests: AtomicU32,
     failed_requests: AtomicU32,
 }
@@ -196,24 +203,24 @@ impl EndpointState {
         ActiveConnection(self.clone())
     }
 
-    /// Number of active connections.
+    /// Returns the number of active connections.
     #[must_use]
     pub fn active(&self) -> u32 {
         self.active.load(Relaxed)
     }
 
-    /// Whether the endpoint is ejected.
+    /// Returns `true` if the endpoint is currently ejected.
     #[must_use]
     pub fn is_ejected(&self, now: Duration) -> bool {
         self.out_until_millis.load(Relaxed) > saturating_millis(now)
     }
 
-    /// Records a successful response: earlier failures are no longer consecutive.
+    /// Records a successful response, which resets the consecutive failure counts.
     pub fn record_success(&self) {
         self.reset_failures();
     }
 
-    /// Ends an ejection, and forgets earlier ones.
+    /// Ends the current ejection and resets the ejection count.
     pub fn readmit(&self) {
         self.ejections.store(0, Relaxed);
         self.out_until_millis.store(0, Relaxed);
@@ -228,14 +235,14 @@ impl EndpointState {
         self.known.load(Relaxed)
     }
 
-    /// Records a successful connection that took `took`.
+    /// Records a successful connection attempt and its latency.
     pub fn record_connection(&self, took: Duration, now: Duration) {
         self.known.store(true, Relaxed);
         self.reset_failures();
         self.record_latency(took, now);
     }
 
-    /// Records the time until a connection was made, or a response began.
+    /// Records a latency sample: the time to connect, or the time to the start of a response.
     pub fn record_latency(&self, took: Duration, now: Duration) {
         let took = took.min(LATENCY_FAILED).as_secs_f64() * 1e6;
         let old = self.latency_micros(now);
@@ -244,7 +251,8 @@ impl EndpointState {
         self.measured_millis.store(saturating_millis(now), Relaxed);
     }
 
-    /// The average latency. It fades without new measurements, so that an endpoint that was slow gets another chance.
+    /// Returns the average latency. The value decays while there are no new samples, so that a previously slow endpoint
+    /// is eventually tried again.
     fn latency_micros(&self, now: Duration) -> f64 {
         let latency = f64::from_bits(self.latency.load(Relaxed));
         match saturating_millis(now).saturating_sub(self.measured_millis.load(Relaxed)) {
@@ -253,7 +261,8 @@ impl EndpointState {
         }
     }
 
-    /// How many times slower this endpoint is than `other`, beyond the tolerance: 1 if they are about equal.
+    /// Returns the ratio of this endpoint's latency to the latency of `other`, adjusted for `LATENCY_TOLERANCE`.
+    /// Returns 1 if the ratio is within the tolerance.
     fn slowness(&self, other: &Self, now: Duration) -> f64 {
         let [own, other] =
             [self, other].map(|state| state.latency_micros(now) + LATENCY_NOISE_MICROS);
@@ -262,7 +271,7 @@ impl EndpointState {
     }
 }
 
-/// An active connection, counted as load of its endpoint until it is dropped.
+/// Guard that counts a connection towards its endpoint's load until dropped.
 #[derive(Debug)]
 pub struct ActiveConnection(Arc<EndpointState>);
 
@@ -276,26 +285,27 @@ impl Drop for ActiveConnection {
 #[derive(Clone, Debug)]
 pub struct EndpointBalancer {
     endpoints: Vec<Endpoint>,
-    /// Indexes of the endpoints, by [`Endpoint::sort_key`].
+    /// Indexes into `endpoints`, sorted by [`Endpoint::sort_key`].
     sorted: Vec<usize>,
     /// Cumulative weights.
     weights: Vec<u64>,
     policy: BalancingPolicy,
     outlier: OutlierDetection,
-    /// Time of the last comparison, in milliseconds of the caller's clock.
+    /// Time at which failure rates were last compared, in milliseconds on the caller's clock.
     compared_millis: Arc<AtomicU64>,
-    /// Time in which the share of a new endpoint grows; zero: it has its whole share at once.
+    /// Duration over which a new endpoint ramps up to its full weight. Zero disables slow start.
     slow_start: Duration,
-    /// Time at which the oldest endpoint was first seen, in milliseconds of the caller's clock; 0: not known yet.
+    /// Time at which the oldest endpoint was first seen, in milliseconds on the caller's clock. Zero if not computed
+    /// yet.
     oldest_millis: Arc<AtomicU64>,
 }
 
-/// Round-robin position; each shard has its own.
+/// Round-robin position. Each shard has a separate cursor.
 #[derive(Debug, Default)]
 pub struct RoundRobinCursor(u64);
 
 impl EndpointBalancer {
-    /// A balancer over `endpoints`; those of weight 0 are ignored.
+    /// Creates a balancer over `endpoints`. Endpoints with weight 0 are ignored.
     #[must_use]
     pub fn new(
         endpoints: Vec<Endpoint>,
@@ -322,7 +332,7 @@ impl EndpointBalancer {
         }
     }
 
-    /// Gives new endpoints a share that grows during `window`, so that they can warm up. Without effect for
+    /// Ramps up traffic to new endpoints over `window`, so that they can warm up. Has no effect with
     /// [`BalancingPolicy::Hash`].
     #[must_use]
     pub fn with_slow_start(mut self, window: Duration) -> Self {
@@ -347,14 +357,14 @@ impl EndpointBalancer {
         self.policy
     }
 
-    /// Whether any endpoint is not ejected.
+    /// Returns `true` if at least one endpoint is available, i.e. not ejected.
     #[must_use]
     pub fn has_any(&self, now: Duration) -> bool {
         self.endpoints.iter().any(|e| !e.is_out(now))
     }
 
-    /// An endpoint that is neither ejected nor in `tried`; `None`: there is none. `hashed` is the key for
-    /// [`BalancingPolicy::Hash`].
+    /// Selects an endpoint that is neither ejected nor in `tried`. Returns `None` if there is no such endpoint.
+    /// `hashed` is the key for [`BalancingPolicy::Hash`].
     pub fn pick(
         &self,
         cursor: &mut RoundRobinCursor,
@@ -368,7 +378,7 @@ impl EndpointBalancer {
         if found.is_some() || tried.iter().all(|key| key.instance.is_none()) {
             return found;
         }
-        // The same instance may be reached through another gateway.
+        // Every instance has been tried, so fall back to reaching an instance through a different gateway.
         self.pick_that(|e| !e.is_in(tried), cursor, now, hashed, rng)
     }
 
@@ -410,7 +420,8 @@ impl EndpointBalancer {
         };
         let load = |e: &Endpoint| f64::from(e.state.active() + 1) / f64::from(e.weight);
         let prefers_other = if one.state.active() == 0 && other.state.active() == 0 {
-            // With one request at a time, a comparison would always have the same loser. The first draw follows the weights.
+            // Without concurrent requests, a strict comparison would always pick the same endpoint. Prefer the first
+            // sample instead, which is distributed by weight.
             slowness > 1.0 && rng.random_range(0.0..slowness) > 1.0
         } else {
             load(other) < load(one) * slowness
@@ -418,7 +429,8 @@ impl EndpointBalancer {
         Some(if prefers_other { other } else { one })
     }
 
-    /// An ejected endpoint, for use when no other is left: trying it costs no more than an immediate error.
+    /// Returns the untried endpoint with the earliest ejection expiry. Used when all endpoints are ejected, because
+    /// trying an ejected endpoint is no worse than failing immediately.
     #[must_use]
     pub fn last_resort(&self, tried: &[EndpointKey]) -> Option<&Endpoint> {
         let untried = self.endpoints.iter();
@@ -426,7 +438,7 @@ impl EndpointBalancer {
         untried.min_by_key(|e| e.state.out_until_millis.load(Relaxed))
     }
 
-    /// Records a failed connection or request. Returns whether the endpoint is ejected now.
+    /// Records a failed connection or request. Returns `true` if this failure caused the endpoint to be ejected.
     pub fn record_failure(
         &self,
         endpoint: &Endpoint,
@@ -453,7 +465,7 @@ impl EndpointBalancer {
             }
             let is_enforced = percent >= 100 || rng.random_range(0..100) < percent;
             if !is_enforced {
-                // The next chance is after as many failures again.
+                // The ejection was not enforced, so reset the count and wait for another `limit` failures.
                 failures.store(0, Relaxed);
             }
             is_enforced
@@ -470,8 +482,10 @@ impl EndpointBalancer {
         is_out && self.eject(endpoint, now)
     }
 
-    /// Records the end of a request; `failure`: `None` if it has succeeded. Returns whether an endpoint is ejected now:
-    /// this one, or those whose failure rate is an outlier.
+    /// Records the outcome of a request. `failure` is `None` on success.
+    ///
+    /// Returns `true` if this call ejected any endpoint, either `endpoint` itself or an endpoint with an outlying
+    /// failure rate.
     pub fn record_response(
         &self,
         endpoint: &Endpoint,
@@ -523,7 +537,7 @@ impl EndpointBalancer {
         bad.fold(false, |any, (endpoint, _)| self.eject(endpoint, now) || any)
     }
 
-    /// Ejects an endpoint, unless it is ejected already or too many are.
+    /// Ejects an endpoint. Returns `false` if the endpoint is already ejected or the ejection limit has been reached.
     fn eject(&self, endpoint: &Endpoint, now: Duration) -> bool {
         let state = &endpoint.state;
         if state.is_ejected(now) {
@@ -536,10 +550,11 @@ impl EndpointBalancer {
         if out >= most {
             return false;
         }
-        // Time without failures since the last ejection reduces the next one.
+        // The longer the endpoint has been healthy since its last ejection, the shorter the next ejection.
         let ended = state.out_until_millis.load(Relaxed);
         let well = saturating_millis(now).saturating_sub(ended);
-        // An endpoint that was never reached may start soon: services are registered before their proxies listen.
+        // Eject an endpoint that has never been reached only briefly. It may be starting up, because services are
+        // registered before their proxies listen.
         let base = if state.is_known() {
             self.outlier.base_ejection
         } else {
@@ -558,7 +573,8 @@ impl EndpointBalancer {
         true
     }
 
-    /// Draws an index with `draw`, and again if the endpoint is not warm yet and has no turn.
+    /// Samples an endpoint index with `draw`. If the endpoint is still warming up, resamples with a probability that
+    /// decreases as the endpoint ages.
     fn draw<R: Rng>(
         &self,
         now: Duration,
@@ -580,7 +596,8 @@ impl EndpointBalancer {
         Some(at)
     }
 
-    /// Time at which the oldest endpoint was first seen. The first call marks all endpoints that are new.
+    /// Returns the time at which the oldest endpoint was first seen. The first call records `now` as the first-seen
+    /// time of all new endpoints.
     fn first_seen(&self, now: Duration) -> u64 {
         let known = self.oldest_millis.load(Acquire);
         if known != 0 {
@@ -595,18 +612,18 @@ impl EndpointBalancer {
             }
         });
         let oldest = seen.min().unwrap_or(now);
-        // Publishes the marks: a shard that reads this value skips the marking.
+        // `Release` publishes the `seen_millis` stores above, because a shard that reads this value skips them.
         self.oldest_millis.store(oldest, Release);
         oldest
     }
 
-    /// Part of its weight that an endpoint has at present.
+    /// Returns the slow start weight factor for an endpoint first seen at `seen_millis`.
     fn warmth(&self, seen_millis: u64, now: Duration) -> f64 {
         let age = saturating_millis(now).saturating_sub(seen_millis) as f64;
         (age / self.slow_start.as_millis().max(1) as f64).clamp(WARMTH_MIN, 1.0)
     }
 
-    /// Index of the first endpoint from `at` on, wrapping around, that satisfies `fits`.
+    /// Returns the index of the first endpoint that satisfies `fits`, starting at `at` and wrapping around.
     fn from(&self, at: usize, fits: impl Fn(&Endpoint) -> bool) -> Option<usize> {
         let count = self.endpoints.len();
         (0..count)
@@ -619,7 +636,8 @@ impl EndpointBalancer {
         Some(self.at(rng.random_range(0..sum)))
     }
 
-    /// Steps by the golden section of the total weight, so that turns of a heavy endpoint are spread evenly.
+    /// Returns the next round-robin index. The cursor advances by the golden ratio of the total weight, so that picks
+    /// of a high-weight endpoint are spread evenly.
     fn next(&self, cursor: &mut RoundRobinCursor) -> Option<usize> {
         let sum = *self.weights.last()?;
         let turn = cursor.0;
@@ -632,7 +650,8 @@ impl EndpointBalancer {
     }
 }
 
-/// A step near `sum` × 0.618 that is coprime with `sum`: every position has its turn once a round.
+/// Returns a step close to `sum` × 0.618 that is coprime with `sum`, so that every position is visited exactly once per
+/// round.
 fn stride(sum: u64) -> u64 {
     let near = (sum as f64 * 0.618_033_988_75) as u64;
     (near.max(1)..=sum)

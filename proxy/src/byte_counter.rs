@@ -1,19 +1,19 @@
-//! Counts bytes while they flow, so that the metrics have those of open connections and streams.
+//! Counts bytes as they are transferred, so that metrics include connections and streams that are still open.
 //!
-//! Owns: the numbers that connections add to. Never: knows services; the shard's recorder collects the numbers.
+//! The counters are not tied to services here. The shard's recorder collects them.
 
 use std::cell::Cell;
 use std::rc::Rc;
 
-/// Bytes from callers and bytes to them, since they were last collected.
+/// Bytes received from callers and bytes sent to callers since the last collection.
 pub(crate) type UncollectedBytes = Rc<Cell<(u64, u64)>>;
 
-/// Where a connection or a request adds its bytes. The default counts nothing.
+/// Handle for counting the bytes of a connection or request. The default value is a no-op.
 #[derive(Clone, Debug, Default)]
 pub struct ByteCounter {
-    /// A call between two services of one node counts for both.
+    /// Outbound and inbound totals. Traffic between two services on the same node is added to both.
     totals: [Option<UncollectedBytes>; 2],
-    /// Whether the local application is the called one.
+    /// True if the local application is the destination of the traffic.
     is_inbound: bool,
 }
 
@@ -27,19 +27,19 @@ impl ByteCounter {
         Self { totals, is_inbound }
     }
 
-    /// Also counts for the called service, which `inbound` belongs to.
+    /// Makes this counter also add to the destination service's totals, taken from `inbound`.
     pub(crate) fn set_inbound(&mut self, inbound: Self) {
         [_, self.totals[1]] = inbound.totals;
     }
 
-    /// Adds bytes from the caller, and bytes to it.
+    /// Adds `request` bytes received from the caller and `response` bytes sent to the caller.
     pub(crate) fn add(&self, request: u64, response: u64) {
         for total in self.totals.iter().flatten() {
             total.update(|(from, to)| (from + request, to + response));
         }
     }
 
-    /// Adds bytes from the local application, and bytes to it.
+    /// Adds the bytes `sent` and `received` by the local application.
     pub(crate) fn add_local(&self, sent: u64, received: u64) {
         if self.is_inbound {
             self.add(received, sent)
@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_counted_from_the_side_of_the_caller() {
+    fn bytes_are_counted_from_caller_perspective() {
         let outbound = UncollectedBytes::default();
         let inbound = UncollectedBytes::default();
         let mut caller = ByteCounter::new(outbound.clone(), false);

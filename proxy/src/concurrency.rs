@@ -1,10 +1,10 @@
-//! A limit for things that are open at once, shared by all threads.
+//! Concurrency limits shared by all threads.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A limit of concurrent connections or requests, shared by all shards and kept when the configuration changes.
+/// A limit on concurrent connections or requests, shared by all shards and preserved across configuration changes.
 #[derive(Clone, Debug)]
 pub struct ConcurrencyLimit {
     pub max: u32,
@@ -13,7 +13,7 @@ pub struct ConcurrencyLimit {
 }
 
 impl ConcurrencyLimit {
-    /// An empty concurrency limit of `max`.
+    /// Creates a limit of `max` permits, with no permits in use.
     #[must_use]
     pub fn new(max: u32) -> Self {
         Self {
@@ -22,7 +22,7 @@ impl ConcurrencyLimit {
         }
     }
 
-    /// Takes a permit, which is released when dropped; `None`: the limit is reached.
+    /// Acquires a permit, which is released on drop. Returns `None` if the limit has been reached.
     #[must_use]
     pub fn try_acquire(&self) -> Option<ConcurrencyPermit> {
         self.try_acquire_below(self.max)
@@ -36,7 +36,8 @@ impl ConcurrencyLimit {
         (before < max).then_some(permit)
     }
 
-    /// Takes a permit of this limit, and one of `further` if there is one; `None`: one of the limits is reached.
+    /// Acquires a permit from this limit and, if given, from `further`. Returns `None` if either limit has been
+    /// reached.
     #[must_use]
     pub fn try_acquire_with(
         &self,
@@ -50,7 +51,7 @@ impl ConcurrencyLimit {
         Some((own, further))
     }
 
-    /// Number of permits in use.
+    /// Returns the number of permits in use.
     #[must_use]
     pub fn in_use(&self) -> u32 {
         self.open.load(Relaxed)

@@ -1,8 +1,7 @@
-//! The running configuration of the proxies: immutable, and replaced as a whole.
+//! The running configuration of the proxies. A configuration is immutable and is replaced as a whole.
 //!
-//! Owns: the shape of a configuration, with its TLS settings ready for use. Parts that did not change are shared with
-//! the previous configuration through their `Arc`s.
-//! Never: reads a catalog, a certificate file or a clock.
+//! It contains ready-to-use TLS settings, and shares unchanged parts with the previous configuration through `Arc`s.
+//! This module does not read the catalog, certificate files or the clock.
 
 mod external;
 mod gateway;
@@ -58,26 +57,26 @@ pub use self::passthrough::{PassthroughGateway, PassthroughRoute};
 /// Configuration of all proxies on a node.
 #[derive(Clone, Debug, Default)]
 pub struct RunningConfig {
-    /// Highest catalog index among its parts.
+    /// Highest catalog index of any data in this configuration.
     pub index: u64,
-    /// One per proxy registered on this node.
+    /// One entry for each proxy registered on this node.
     pub services: Vec<Arc<MeshService>>,
     /// The mesh gateways registered on this node.
     pub passthroughs: Vec<Arc<PassthroughGateway>>,
-    /// Select requests to record.
+    /// Active taps, which select requests to record.
     pub taps: Arc<[ActiveTap]>,
-    /// Policy for calls to hosts outside the mesh; `None`: not known.
+    /// Policy for traffic to hosts outside the mesh, or `None` if no policy has been received.
     pub egress: Option<Arc<EgressPolicy>>,
 }
 
 impl RunningConfig {
-    /// The service with the proxy registration `id`.
+    /// Returns the service with the proxy registration ID `id`.
     #[must_use]
     pub fn service(&self, id: &str) -> Option<&Arc<MeshService>> {
         self.services.iter().find(|service| *service.id == *id)
     }
 
-    /// The container of the mesh that an address belongs to.
+    /// Returns the service running in the mesh container with the given IP address.
     pub(crate) fn container_at(&self, address: IpAddr) -> Option<&Arc<MeshService>> {
         self.services.iter().find(|service| {
             service
@@ -86,7 +85,7 @@ impl RunningConfig {
         })
     }
 
-    /// The proxies of all names of the pod in this network namespace.
+    /// Returns the proxies of all service names of the pod in the given network namespace.
     pub(crate) fn names_of_pod<'a>(
         &'a self,
         namespace: &'a Path,
@@ -110,7 +109,7 @@ impl RunningConfig {
             .find(|former| former.address == address)
     }
 
-    /// The mesh gateway with the registration `id`.
+    /// Returns the mesh gateway with the registration ID `id`.
     #[must_use]
     pub fn passthrough(&self, id: &str) -> Option<&Arc<PassthroughGateway>> {
         self.passthroughs.iter().find(|gateway| *gateway.id == *id)
@@ -120,28 +119,30 @@ impl RunningConfig {
 /// A local service with its proxy.
 #[derive(Clone, Debug)]
 pub struct MeshService {
-    /// Id of the proxy's registration.
+    /// Registration ID of the proxy.
     pub id: Arc<str>,
     /// Name of the service, not of its proxy.
     pub name: Arc<str>,
     pub identity: Arc<ServiceIdentity>,
-    /// Listener for calls to the service; `None`: it only makes calls.
+    /// Listener for inbound traffic, or `None` if the service is only a client.
     pub inbound: Option<Arc<InboundListener>>,
-    /// Upstreams of the service. One bound to port 0 has no listener: it stands for all ports of a virtual address, and
-    /// connections to it arrive at `captured`, or its requests at one of the `gateway_ports`.
+    /// Upstreams of the service.
+    ///
+    /// An upstream bound to port 0 has no listener and represents all ports of a virtual address. Its traffic arrives
+    /// at `captured` or at one of the `gateway_ports`.
     pub outbounds: Vec<Arc<OutboundListener>>,
-    /// Listener for captured connections; `None`: transparent capture is off.
+    /// Listener for captured connections, or `None` if transparent capture is disabled.
     pub captured: Option<CaptureListener>,
-    /// For gateways: the ports at which they accept connections from outside the mesh.
+    /// Ports on which a gateway accepts connections from outside the mesh. Empty for other services.
     pub gateway_ports: Vec<Arc<GatewayPort>>,
-    /// For gateways: limits for all their requests; the first one that matches applies.
+    /// Rate limits for all requests of a gateway. The first matching limit applies.
     pub gateway_rates: Vec<RequestRateLimit>,
     pub exposed: Vec<ExposedPathPlan>,
-    /// Access log; `None`: disabled.
+    /// Access log, or `None` if access logging is disabled.
     pub log: Option<Arc<AccessLog>>,
-    /// Tracing; `None`: disabled.
+    /// Request tracer, or `None` if tracing is disabled.
     pub tracer: Option<Arc<RequestTracer>>,
-    /// Longest outage of the network that connections in tunnels survive; zero: the default.
+    /// Maximum duration of a network outage that tunneled connections survive. Zero selects the default.
     pub outage_timeout: Duration,
 }
 
@@ -154,7 +155,7 @@ impl MeshService {
         self.container()?.plan.pod.as_ref()
     }
 
-    /// The virtual address at which it has called the service with this key.
+    /// Returns the virtual address that this service uses to reach the upstream with the key `service`.
     pub(crate) fn called_address(&self, service: &str) -> Option<Ipv4Addr> {
         let mut called = self
             .outbounds
@@ -168,7 +169,8 @@ impl MeshService {
         })
     }
 
-    /// Connects to another proxy. A pod does that from its own address, so that network policies apply as without the mesh.
+    /// Connects to another proxy. For a pod, the connection originates from the pod's address, so that network policies
+    /// apply as they would without the mesh.
     pub(crate) async fn connect_to_proxy(
         &self,
         to: SocketAddr,
@@ -184,16 +186,16 @@ impl MeshService {
         }
     }
 
-    /// Connects from the network of the application.
+    /// Connects to `to` from the application's network namespace.
     pub(crate) async fn connect(&self, to: SocketAddr) -> io::Result<tokio::net::TcpStream> {
         match self.container() {
-            // Boxed, so that the tasks of other services have no room for it.
+            // Box this future so that it does not increase the task size of services without a container.
             Some(container) => Box::pin(container.namespace.connect(to)).await,
             None => tokio::net::TcpStream::connect(to).await,
         }
     }
 
-    /// The balancers of all upstreams, and that of a service outside the mesh.
+    /// Returns the load balancers of all upstreams, plus the load balancer of the external service, if any.
     pub fn balancers(&self) -> impl Iterator<Item = &EndpointBalancer> {
         let targets = self.outbounds.iter().flat_map(|one| one.targets());
         let external = self.inbound.iter().filter_map(|one| one.external.as_ref());
@@ -206,9 +208,9 @@ impl MeshService {
 #[derive(Clone, Debug)]
 pub struct CaptureListener {
     pub bind: SocketAddr,
-    /// Receives addresses that match no upstream, so that the agent can look them up in the catalog.
+    /// Queue for destination addresses that match no upstream. The agent looks these addresses up in the catalog.
     pub address_requests: Arc<LineQueue>,
-    /// Shared by all proxies of a node.
+    /// Open connections to hosts outside the mesh, shared by all proxies on the node.
     pub outside_calls: Arc<OpenOutsideCalls>,
     pub container: Option<Arc<CapturedContainer>>,
 }
@@ -221,19 +223,19 @@ pub struct CapturedContainer {
     pub early_connections: Arc<EarlyConnections>,
 }
 
-/// Treatment of connections without a client certificate, which the system redirects here from the application's own
-/// port. Consul's `MutualTLSMode`.
+/// Policy for connections without a client certificate that the OS redirects to the proxy from the application's port.
+/// Corresponds to Consul's `MutualTLSMode`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum PlaintextPolicy {
-    /// Transparent capture is off.
+    /// Transparent capture is disabled.
     #[default]
     NotCaptured,
     Reject,
-    /// Accepted and counted (permissive mode).
+    /// Plaintext connections are accepted and counted (permissive mode).
     Accept,
 }
 
-/// The listener for calls to a service, and the rules for them.
+/// A service's inbound listener and the rules that apply to inbound traffic.
 #[derive(Debug)]
 pub struct InboundListener {
     /// Public address of the proxy.
@@ -246,51 +248,55 @@ pub struct InboundListener {
     pub connect_timeout: Duration,
     /// Timeout for the caller's TLS handshake.
     pub handshake_timeout: Duration,
-    /// Idle connections are closed after this time; zero: never.
+    /// Time after which idle connections are closed. Zero disables the timeout.
     pub idle_timeout: Duration,
-    /// Limit of concurrent connections.
+    /// Limit on concurrent connections.
     pub gate: ConcurrencyLimit,
     pub intentions: DestinationIntentions,
-    /// The intentions, for single requests.
+    /// The intentions, compiled for authorizing individual requests.
     pub rules: RequestRules,
-    /// HTTP settings, for services with an HTTP protocol; `None`: connections are forwarded as TCP.
+    /// HTTP settings, if the service uses an HTTP protocol. If `None`, connections are forwarded as TCP.
     pub http: Option<HttpSettings>,
-    /// Request rate limits; the first one that matches a request applies.
+    /// Request rate limits. The first limit that matches a request applies.
     pub rates: Vec<RequestRateLimit>,
-    /// Treatment of connections without a client certificate.
+    /// Policy for connections without a client certificate.
     pub plaintext: PlaintextPolicy,
     /// Verifies the tokens that the intentions require.
     pub tokens: RequestTokenVerifier,
-    /// For services that are linked to a terminating gateway of this node: they are called in place of `application`.
+    /// Set if the service is linked to a terminating gateway on this node. Traffic is then forwarded to this external
+    /// service instead of `application`.
     pub external: Option<ExternalService>,
     /// Names of the peered clusters to which the service is exported.
     pub peers: Vec<Arc<str>>,
-    /// Services that must allow each request or connection, after the intentions.
+    /// External authorization services that must approve each request or connection. Checked after the intentions.
     pub authorizers: Vec<RequestAuthorizer>,
 }
 
 impl InboundListener {
-    /// Whether this is the number of the service's own port.
+    /// Returns `true` if `number` is the application's default port.
     pub(crate) fn is_default_port(&self, number: u16) -> bool {
         matches!(self.application, TcpOrUnixAddress::Tcp(own) if own.port() == number)
     }
 
-    /// Whether services of `peer` may call at all. Which ones may, the intentions say.
+    /// Returns `true` if the service is exported to `peer`. Intentions still determine which of the peer's services are
+    /// allowed.
     #[must_use]
     pub fn is_exported_to(&self, peer: &str) -> bool {
         let mut peers = self.peers.iter();
         peers.any(|known| known.eq_ignore_ascii_case(peer))
     }
 
-    /// Whether `caller` may connect. With HTTP: whether any request of `caller` could be allowed. In audit mode, callers
-    /// that intentions deny may connect too.
+    /// Returns `true` if `caller` is allowed to connect.
+    ///
+    /// For HTTP services, this is the case if at least one request from `caller` could be allowed. In audit mode,
+    /// callers denied by intentions may also connect.
     #[must_use]
     pub fn may_connect(&self, caller: CallingService<'_>) -> bool {
         (caller.peer.is_empty() || self.is_exported_to(caller.peer))
             && self.intentions_admit(caller)
     }
 
-    /// Like [`Self::may_connect`], whether or not the service is exported.
+    /// Like [`Self::may_connect`], but does not check whether the service is exported to the caller's cluster.
     #[must_use]
     pub fn intentions_admit(&self, caller: CallingService<'_>) -> bool {
         if self.http.is_some()
@@ -304,7 +310,7 @@ impl InboundListener {
         is_allowed || self.intentions.is_audited(&decision)
     }
 
-    /// Whether `caller` may send `request`, and which tokens it needs for that.
+    /// Decides whether `caller` may send `request`, and returns the decision along with the required tokens.
     #[must_use]
     pub fn decide_request(
         &self,
@@ -329,22 +335,24 @@ impl InboundListener {
 pub struct HttpSettings {
     /// Path normalization.
     pub paths: PathNormalization,
-    /// Treatment of header names with `_`, which many applications treat like `-`.
+    /// Policy for header names that contain `_`, which many applications treat like `-`.
     pub underscores: UnderscoreHeaders,
     /// Whether the client's certificate is withheld from the application (no `x-forwarded-client-cert`).
     pub hides_caller: bool,
-    /// Time for a response to begin; zero: unlimited.
+    /// Timeout for the start of a response. Zero disables the timeout.
     pub timeout: Duration,
-    /// Whether `timeout` is only the default, which gives way to that of a route and does not apply to gRPC.
+    /// True if `timeout` was not configured explicitly. A default timeout is overridden by a route's timeout and does
+    /// not apply to gRPC.
     pub is_timeout_default: bool,
-    /// Whether the called application expects HTTP/2 (protocol `http2` or `grpc`). Callers may use either version.
+    /// True if the destination application expects HTTP/2 (protocol `http2` or `grpc`). Callers may use HTTP/1 or
+    /// HTTP/2.
     pub uses_http2: bool,
-    /// Maximum size of a request's head in bytes, without what proxies add; 0: 60 KiB.
+    /// Maximum size of a request head in bytes, excluding headers added by proxies. Zero selects the default of 60 KiB.
     pub head_bytes_max: u32,
-    /// Maximum number of open streams on a client's HTTP/2 connection; 0: 1,024.
+    /// Maximum number of concurrent streams on a client's HTTP/2 connection. Zero selects the default of 1,024.
     pub streams_max: u32,
-    /// Time for which an idle HTTP/1 connection to the application is reused; zero: never. `None`: see
-    /// [`keep_alive`](crate::http::keep_alive).
+    /// Maximum idle time after which an HTTP/1 connection to the application is still reused. Zero disables reuse. For
+    /// the default (`None`), see [`keep_alive`](crate::http::keep_alive).
     pub keep_alive_timeout: Option<Duration>,
 }
 
@@ -353,7 +361,7 @@ pub struct HttpSettings {
 pub enum UnderscoreHeaders {
     #[default]
     Allow,
-    /// Refuses the request.
+    /// Rejects the request.
     Reject,
     /// Removes the header.
     Drop,
@@ -363,7 +371,7 @@ pub enum UnderscoreHeaders {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum TcpOrUnixAddress {
     Tcp(SocketAddr),
-    /// Path of a Unix socket, and its file mode if this process creates it.
+    /// Path of a Unix socket, and the file mode to use when creating the socket.
     Unix(PathBuf, Option<u32>),
 }
 
@@ -380,7 +388,7 @@ impl LoggedAddress for TcpOrUnixAddress {
     fn write_to(&self, line: &mut Vec<u8>) {
         match self {
             Self::Tcp(address) => address.write_to(line),
-            // Writing to a vector cannot fail.
+            // Writing to a `Vec` cannot fail.
             Self::Unix(..) => drop(write!(line, "{self}")),
         }
     }
@@ -390,27 +398,28 @@ impl LoggedAddress for TcpOrUnixAddress {
     }
 }
 
-/// Reason id: the proxy has not received the intentions yet, so it denies every caller.
+/// Reason ID used when the proxy denies all callers because it has not received the intentions yet.
 pub const NO_INTENTIONS: &str = "intention.unknown";
-/// Reason id: an intention denies the connection or request, but audit mode lets it pass.
+/// Reason ID used when an intention denies a connection or request, but audit mode allows it through.
 pub const AUDITED: &str = "intention.audited";
 
 /// Intentions for one destination service.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DestinationIntentions {
-    /// The entries of the service, of its namespace and of all namespaces.
+    /// Intention entries for the service, for its namespace, and for all namespaces, in that order.
     pub entries: [Option<Arc<ParsedConfigEntry>>; 3],
-    /// Applies if no intention matches.
+    /// Policy that applies if no intention matches.
     pub default: DefaultPolicy,
-    /// Catalog index of the intentions; `None`: not known yet, and every caller is denied.
+    /// Catalog index of the intentions. `None` until the intentions are loaded, during which time every caller is
+    /// denied.
     pub index: Option<u64>,
-    /// Whether all denials are only recorded (audit mode of the mesh). An entry with `weft-mode` `audit` in its `Meta`
-    /// has this effect for its own denials.
+    /// If true, denials are recorded but not enforced (mesh-wide audit mode). A single entry can enable audit mode for
+    /// its own denials by setting `weft-mode` to `audit` in its `Meta`.
     pub audits_all: bool,
 }
 
 impl DestinationIntentions {
-    /// Every caller is denied until the intentions are known.
+    /// Decision that denies every caller until the intentions have been loaded.
     const UNKNOWN: IntentionDecision = IntentionDecision {
         allowed: false,
         reason: NO_INTENTIONS,
@@ -418,13 +427,13 @@ impl DestinationIntentions {
         index: 0,
     };
 
-    /// The entries, borrowed.
+    /// Returns references to the entries.
     #[must_use]
     pub fn entries(&self) -> IntentionEntries<'_> {
         self.entries.each_ref().map(Option::as_deref)
     }
 
-    /// Whether `caller` may connect.
+    /// Decides whether `caller` may connect.
     #[must_use]
     pub fn decide(&self, caller: CallingService<'_>) -> IntentionDecision {
         let Some(floor) = self.index else {
@@ -433,8 +442,8 @@ impl DestinationIntentions {
         intention::decide(self.entries(), caller, self.default, floor)
     }
 
-    /// Whether a denial is only recorded, and the connection or request passes. That is never so without a proven
-    /// identity, or while the intentions are unknown.
+    /// Returns `true` if `decision` is a denial that audit mode records without enforcing. Denials are always enforced
+    /// if the caller has no verified identity or the intentions are not loaded yet.
     #[must_use]
     pub fn is_audited(&self, decision: &IntentionDecision) -> bool {
         let is_of_intentions = !matches!(decision.reason, NO_INTENTIONS | "intention.caller");
@@ -453,28 +462,30 @@ impl DestinationIntentions {
 /// An upstream: a service that a local application calls.
 #[derive(Debug)]
 pub struct OutboundListener {
-    /// Unique within its service.
+    /// Name of the upstream, unique within the local service.
     pub name: Arc<str>,
-    /// Name of the called service, as used in metrics.
+    /// Name of the destination service, as used in metrics.
     pub destination: Arc<str>,
     /// Address at which the local application reaches the upstream.
     pub bind: TcpOrUnixAddress,
-    /// Sets of targets. Connections use the first, and so do requests unless a route selects another.
+    /// Groups of targets. TCP connections always use the first branch. HTTP requests use the first branch unless a
+    /// route selects a different branch.
     pub branches: Vec<UpstreamBranch>,
-    /// HTTP routes; the first that matches a request applies. Empty: all requests use the first branch.
+    /// HTTP routes. The first route that matches a request applies. If there are no routes, all requests use the first
+    /// branch.
     pub routes: Vec<RequestRoute>,
-    /// For gateways: labels for metrics by index of the branch, because each branch may be another service. Empty:
-    /// `destination` is the only one.
+    /// Metric labels for each branch of a gateway upstream, because each branch may be a different service. If empty,
+    /// `destination` is used for all branches.
     pub branch_pairs: Vec<ServicePair>,
-    /// Idle connections are closed after this time; zero: never.
+    /// Time after which idle connections are closed. Zero disables the timeout.
     pub idle_timeout: Duration,
-    /// Limit of concurrent connections, or of requests with HTTP.
+    /// Limit on concurrent connections (TCP) or concurrent requests (HTTP).
     pub gate: ConcurrencyLimit,
-    /// Limit of requests that wait for a connection.
+    /// Limit on requests waiting for a connection.
     pub pending: ConcurrencyLimit,
-    /// Limit of concurrent retries.
+    /// Limit on concurrent retries.
     pub retrying: ConcurrencyLimit,
-    /// HTTP settings; `None`: the service does not use HTTP.
+    /// HTTP settings, or `None` if the service does not use HTTP.
     pub http: Option<HttpSettings>,
 }
 
@@ -482,7 +493,8 @@ pub struct OutboundListener {
 pub const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
 
 impl OutboundListener {
-    /// The idle timeout towards a proxy that has its own; zero: none. A default must not shorten the called side's setting.
+    /// Returns the idle timeout to use when the destination proxy enforces its own idle timeout. Returns zero (no
+    /// timeout) if the default is in effect, because a default must not shorten the destination's setting.
     pub(crate) fn stated_idle_timeout(&self) -> Duration {
         if self.idle_timeout == IDLE_TIMEOUT {
             Duration::ZERO
@@ -491,7 +503,7 @@ impl OutboundListener {
         }
     }
 
-    /// An upstream with `targets` in failover order, a connect timeout of 5 s, and no other limits.
+    /// Creates an upstream with `targets` in failover order, a connect timeout of 5 s, and no other limits.
     #[must_use]
     pub fn new(name: &str, bind: TcpOrUnixAddress, targets: Vec<UpstreamTarget>) -> Self {
         let branch = UpstreamBranch {
@@ -515,13 +527,14 @@ impl OutboundListener {
         }
     }
 
-    /// Whether it leads to the port of a container that the application has called, and not to the service's.
+    /// Returns `true` if traffic is sent to the container port that the application originally connected to, rather
+    /// than to the service's registered port.
     pub(crate) fn keeps_called_port(&self) -> bool {
         self.targets()
             .any(|target| target.port.as_deref() == Some(CALLED_PORT))
     }
 
-    /// Targets of all branches.
+    /// Returns the targets of all branches.
     pub fn targets(&self) -> impl Iterator<Item = &UpstreamTarget> {
         self.branches.iter().flat_map(|branch| &branch.targets)
     }
@@ -530,20 +543,21 @@ impl OutboundListener {
 /// Targets of a service in failover order.
 #[derive(Debug, Default)]
 pub struct UpstreamBranch {
-    /// In order of preference: the next one is used only if no endpoint of the previous ones is available.
+    /// Targets in order of preference. A target is used only if no earlier target has an available endpoint.
     pub targets: Vec<UpstreamTarget>,
     /// Timeout for connecting to one endpoint, TLS handshake included.
     pub connect_timeout: Duration,
     /// Parts of a request that are hashed to choose an endpoint.
     pub hash: Vec<RequestHashPolicy>,
-    /// Limit of concurrent requests to this service of a gateway's upstream; `None`: that of the upstream applies alone.
+    /// Per-service limit on concurrent requests within a gateway's upstream. If `None`, only the upstream's limit
+    /// applies.
     pub gate: Option<ConcurrencyLimit>,
-    /// Limit of requests that wait for a connection; `None`: as for `gate`.
+    /// Per-service limit on requests waiting for a connection. If `None`, only the upstream's limit applies.
     pub pending: Option<ConcurrencyLimit>,
 }
 
 impl UpstreamBranch {
-    /// Whether one of the branch's targets is not the preferred one.
+    /// Returns `true` if `target` is a failover target rather than the branch's primary target.
     #[must_use]
     pub fn is_failover(&self, target: &UpstreamTarget) -> bool {
         self.targets
@@ -551,14 +565,15 @@ impl UpstreamBranch {
             .is_some_and(|first| !std::ptr::eq(first, target))
     }
 
-    /// Whether the service can be reached only through terminating gateways.
+    /// Returns `true` if the service is only reachable through terminating gateways.
     #[must_use]
     pub fn is_outside_mesh(&self) -> bool {
         let targets = &self.targets;
         !targets.is_empty() && targets.iter().all(|target| target.is_outside_mesh)
     }
 
-    /// Why there is no endpoint for calls to the service `name`, if no target has one.
+    /// Returns a human-readable explanation of why the service `name` has no endpoints. Intended for use when all
+    /// targets are empty.
     #[must_use]
     pub fn no_endpoint_detail(&self, name: &str) -> String {
         if self.is_outside_mesh() {
@@ -581,21 +596,21 @@ impl UpstreamBranch {
 #[derive(Clone, Debug)]
 pub struct UpstreamTarget {
     pub service: Arc<str>,
-    /// Named port to connect to; `None`: the default port.
+    /// Named port to connect to, or `None` for the default port.
     pub port: Option<Arc<str>>,
     /// SNI of the TLS handshake, see [`TargetPlan`](crate::plan::TargetPlan).
     pub server_name: ServerName<'static>,
-    /// TLS settings with our certificate and the SPIFFE ids that are accepted from an endpoint.
+    /// Client TLS config, containing the local service's certificate and the SPIFFE IDs accepted from endpoints.
     pub client: Arc<ClientConfig>,
     pub balancer: EndpointBalancer,
     /// Whether the endpoints are terminating gateways.
     pub is_outside_mesh: bool,
-    /// The peered cluster that the service belongs to; `None`: this one.
+    /// The peered cluster that hosts the service, or `None` for the local cluster.
     pub peer: Option<Arc<str>>,
 }
 
 impl UpstreamTarget {
-    /// SNI for an endpoint: a mesh gateway is asked for a certain instance.
+    /// Returns the SNI for `endpoint`. For an endpoint behind a mesh gateway, the SNI also identifies the instance.
     #[must_use]
     pub fn server_name_of(&self, endpoint: &Endpoint) -> ServerName<'static> {
         let (Some(hop), ServerName::DnsName(name)) = (&endpoint.behind, &self.server_name) else {
@@ -603,11 +618,11 @@ impl UpstreamTarget {
         };
         let name: &str = name.as_ref();
         let name = format!("{}.instance.{name}", hop.instance);
-        // A name that is too long has no instance: the gateway chooses one.
+        // If the name is too long, omit the instance label and let the gateway choose an instance.
         ServerName::try_from(name).unwrap_or_else(|_| self.server_name.clone())
     }
 
-    /// The subset of the service that the target selects; `None`: all instances.
+    /// Returns the service subset that this target selects, or `None` if the target includes all instances.
     #[must_use]
     pub fn subset(&self) -> Option<&str> {
         let ServerName::DnsName(name) = &self.server_name else {
@@ -617,7 +632,7 @@ impl UpstreamTarget {
         (*service == *self.service).then_some(subset)
     }
 
-    /// The target for people: `db`, or `subset v2 of db`.
+    /// Returns a human-readable name for the target, such as `db` or `subset v2 of db`.
     #[must_use]
     pub fn label(&self) -> String {
         match (self.subset(), &self.peer) {
@@ -663,7 +678,7 @@ impl From<control::HttpMessage> for HttpSettings {
                 escaped_slashes: match message.escaped_slashes {
                     0 => EscapedSlashes::Keep,
                     2 => EscapedSlashes::Unescape,
-                    // Unknown values of a later version get the strictest treatment.
+                    // Map unknown values from newer versions to the strictest option.
                     _ => EscapedSlashes::Reject,
                 },
                 merge_slashes: message.merge_slashes,
@@ -723,7 +738,7 @@ mod tests {
     const DENY_ALL: &str = r#"[{"Name":"*","Action":"deny"}]"#;
 
     #[test]
-    fn audit_mode_covers_what_its_intentions_deny() {
+    fn audit_mode_applies_only_to_denials_from_audited_intentions() {
         let intentions = |own: &str, any: &str, audits_all, index| DestinationIntentions {
             entries: [entry("db", DENY_WEB, own), entry("*", DENY_ALL, any), None],
             default: DefaultPolicy::Deny,

@@ -1,7 +1,7 @@
-//! The messages between agent and proxy process, generated from `proto/control.proto`.
+//! Messages between the agent and the proxy process, generated from `proto/control.proto`.
 //!
-//! Each conversion is beside the type that it makes, and builds its result with all fields, so that the compiler reports one
-//! that is forgotten. Invalid data is never repaired: errors name the value.
+//! Each conversion is defined next to the type it converts and lists every field explicitly, so that the compiler
+//! catches a forgotten field. Invalid data is never repaired. It is rejected with an error that names the value.
 
 use std::fmt::Display;
 use std::io;
@@ -30,7 +30,7 @@ pub(crate) fn spiffe(text: &str) -> io::Result<SpiffeId> {
     SpiffeId::parse(text).map_err(|why| invalid_value(text, &why))
 }
 
-/// Whether versions without namespaces can parse the id.
+/// Returns `true` if `id` can be parsed by older versions without namespace support.
 pub(crate) fn is_in_default(id: &SpiffeId) -> bool {
     id.service_name()
         .is_none_or(|key| ServiceName::parse(key).is_in_default())
@@ -48,7 +48,7 @@ pub(crate) fn invalid_value(what: &str, why: &dyn Display) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{what}: {why}"))
 }
 
-/// Empty if there is no filter.
+/// Encodes `filters` as JSON. Returns an empty string if there are no filters.
 pub(crate) fn filters_json(filters: &RouteFilters) -> String {
     if *filters == RouteFilters::default() {
         String::new()

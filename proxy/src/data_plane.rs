@@ -1,8 +1,8 @@
-//! The running proxies of a node, and the transition from one snapshot to the next.
+//! Runs the proxies of a node and applies configuration snapshots to them.
 //!
-//! Owns: the worker threads (shards), TLS settings built from leaf certificates and roots, and state that outlives a
-//! configuration change: load of endpoints, counts of open connections, tunnels of an unchanged identity.
-//! Never: decides what a snapshot contains. No thread is started before there is a service.
+//! The data plane manages the worker threads (shards) and the TLS settings built from leaf certificates and roots. It
+//! also holds state that survives configuration changes: endpoint load, open connection counts, and tunnels of
+//! unchanged identities. Snapshots are computed elsewhere. No thread is started until there is at least one service.
 
 mod endpoint_states;
 mod external;
@@ -52,17 +52,17 @@ use crate::shard::{PassedListener, ShardHandle, SharedPorts};
 use crate::tls::{ExternalAuthorities, PreparedLeaf, ProxyTls, PublicTls, ServiceIdentity};
 use crate::wire::PORT_BYTES_MAX;
 
-/// Maximum number of shards; fewer if the machine has fewer cores.
+/// Maximum number of shards. The number of CPU cores is a further upper bound.
 const SHARDS_MAX: usize = 4;
 
-/// A part of a snapshot that could not be applied; the rest was.
+/// An error in one part of a snapshot. The rest of the snapshot is still applied.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotFault {
-    /// Id of the proxy's registration; empty: all proxies.
+    /// Registration ID of the affected proxy, or empty if all proxies are affected.
     pub service: String,
     /// Stable reason id.
     pub reason: &'static str,
-    /// Description for the user.
+    /// Human-readable description of the error.
     pub detail: String,
 }
 
@@ -73,9 +73,9 @@ pub struct DataPlane {
     shards: Vec<ShardHandle>,
     shards_max: usize,
     trusted: Option<ActiveTrust>,
-    /// TLS for clients outside the mesh; `None`: there was no gateway yet.
+    /// TLS state for clients outside the mesh. Initialized when the first gateway is configured.
     public_tls: Option<PublicTls>,
-    /// Trusted authorities of services outside the mesh.
+    /// Trusted CAs for services outside the mesh.
     external_authorities: ExternalAuthorities,
     kept: HashMap<String, AppliedService>,
     endpoints: EndpointStates,
@@ -88,7 +88,7 @@ pub struct DataPlane {
     ports: SharedPorts,
     outbox: Arc<LineQueue>,
     outside_calls: Arc<OpenOutsideCalls>,
-    /// Whether `outbox` has a receiver for records of failures.
+    /// True if failure records written to `outbox` have a consumer.
     is_observed: bool,
 }
 
@@ -102,22 +102,23 @@ struct AppliedService {
     gateway: Arc<GatewayState>,
 }
 
-/// A peered cluster (`None`: the local one), the accepted SPIFFE ids, and the server name: at the one address of a
-/// terminating gateway, that selects the subset.
+/// Cache key for a client TLS config: the peered cluster (`None` for the local cluster), the accepted SPIFFE IDs, and
+/// the server name. The server name is included because a terminating gateway serves all subsets on one address and
+/// distinguishes them by SNI.
 type CalledIdentities = (Option<Arc<str>>, Vec<SpiffeId>, String);
 
-/// A leaf certificate with TLS settings for certain roots.
+/// A leaf certificate together with the TLS settings built for a specific set of roots.
 #[derive(Clone)]
 struct PreparedIdentity {
     round: u64,
     leaf: PreparedLeaf,
     identity: Arc<ServiceIdentity>,
-    /// Client settings by what is called. Tunnels are reused as long as these stay the same.
+    /// Client TLS configs, keyed by destination. Tunnels are reused as long as their config is unchanged.
     clients: BTreeMap<CalledIdentities, Arc<ClientConfig>>,
 }
 
 impl DataPlane {
-    /// A data plane without services; uses no threads until there is one.
+    /// Creates a data plane without services. No threads are spawned until a service is added.
     #[must_use]
     pub fn new(clock: Arc<dyn Clock>, seed: u64) -> Self {
         Self {
@@ -141,8 +142,7 @@ impl DataPlane {
         }
     }
 
-    /// Sends access logs, spans, requested addresses and records of failures to `outbox`; without this they are
-    /// dropped.
+    /// Sends access logs, spans, address lookup requests and failure records to `outbox`. By default, they are dropped.
     #[must_use]
     pub fn with_line_queue(mut self, outbox: Arc<LineQueue>) -> Self {
         self.outbox = outbox;
@@ -150,7 +150,7 @@ impl DataPlane {
         self
     }
 
-    /// Uses at most this many threads, and no more than the machine has cores.
+    /// Sets the maximum number of worker threads. The number of CPU cores is a further upper bound.
     #[must_use]
     pub const fn with_threads(mut self, threads: NonZeroUsize) -> Self {
         self.shards_max = threads.get();
@@ -164,8 +164,8 @@ impl DataPlane {
         self
     }
 
-    /// Applies `snapshot`. A service that cannot be configured keeps its previous configuration, if any; the faults are
-    /// returned.
+    /// Applies `snapshot` and returns any errors. A service that cannot be configured retains its previous
+    /// configuration, if any.
     pub async fn apply(&mut self, snapshot: &ProxySnapshot) -> Vec<SnapshotFault> {
         let mut faults = Vec::new();
         if let Some(trust) = &snapshot.trust
@@ -179,7 +179,8 @@ impl DataPlane {
         }
         let before = std::mem::take(&mut self.kept);
         let mut services = Vec::new();
-        // `passthroughs` builds mesh gateways. They are services too if they route requests.
+        // Skip mesh gateways, which `passthroughs` builds, unless they also route requests and therefore need a
+        // service.
         let plans = snapshot.services.iter();
         for plan in plans.filter(|plan| plan.passthrough.is_none() || plan.leaf.is_some()) {
             match self.serve(plan, before.get(&plan.id)) {
@@ -217,7 +218,8 @@ impl DataPlane {
         faults
     }
 
-    /// The previous configuration if nothing changed: shards check open connections only for a new one.
+    /// Builds the running configuration. Returns the previous `Arc` if nothing has changed, because shards re-check
+    /// their open connections whenever they receive a new configuration.
     fn config(
         &mut self,
         snapshot: &ProxySnapshot,
@@ -251,7 +253,7 @@ impl DataPlane {
         config
     }
 
-    /// The policy for a plan; the previous one if the plan is the same.
+    /// Builds the egress policy for `plan`, reusing the previous policy if the plan is unchanged.
     fn egress_policy(&self, plan: Option<&Arc<EgressPlan>>) -> Option<Arc<EgressPolicy>> {
         let plan = plan?;
         let last = self.given_last.as_ref();
@@ -260,7 +262,7 @@ impl DataPlane {
         Some(same.unwrap_or_else(|| Arc::new(EgressPolicy::new(plan.clone()))))
     }
 
-    /// Metrics of all shards.
+    /// Returns the combined metrics of all shards.
     pub async fn counted(&self) -> ProxyMetrics {
         let mut sum = ProxyMetrics::default();
         for shard in &self.shards {
@@ -274,7 +276,7 @@ impl DataPlane {
         sum
     }
 
-    /// Handles of the listening sockets, by shard.
+    /// Returns duplicates of the listening sockets, grouped by shard.
     pub async fn duplicate_listeners(&self) -> Vec<Vec<PassedListener>> {
         let mut passed_sockets = Vec::new();
         for shard in &self.shards {
@@ -283,28 +285,28 @@ impl DataPlane {
         passed_sockets
     }
 
-    /// Stops accepting connections after [`DataPlane::duplicate_listeners`]. Open connections continue and follow
-    /// further snapshots.
+    /// Stops accepting connections. Call this after [`DataPlane::duplicate_listeners`]. Existing connections remain
+    /// open, and later snapshots still apply to them.
     pub async fn retire(&self) {
         for shard in &self.shards {
             shard.retire().await;
         }
     }
 
-    /// Stops listening; open connections are closed after `within` at the latest.
+    /// Stops listening, and closes any connections that are still open after `within`.
     pub async fn close(&self, within: Duration) {
         for shard in &self.shards {
             shard.drain(within).await;
         }
     }
 
-    /// Whether no shard is running.
+    /// Returns `true` if all shards have exited.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.shards.iter().all(ShardHandle::is_over)
     }
 
-    /// Like [`DataPlane::close`], and waits until all shards have ended.
+    /// Like [`DataPlane::close`], but also waits for all shards to exit.
     pub async fn drain(self, within: Duration) {
         self.close(within).await;
         let joining = tokio::task::spawn_blocking(move || {
@@ -312,7 +314,7 @@ impl DataPlane {
                 shard.join();
             }
         });
-        // The panic of a shard was logged already.
+        // Ignore the result, because a shard panic has already been logged.
         let _ = joining.await;
     }
 
@@ -325,7 +327,8 @@ impl DataPlane {
             return Ok(());
         }
         let cores = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-        // Further shards would get no connections unless the kernel distributes them.
+        // Use a single shard unless the kernel balances connections across sockets that share a port. Additional shards
+        // would otherwise receive no connections.
         let useful_shards = if platform::BALANCES_SHARED_PORTS {
             cores
         } else {
@@ -343,7 +346,7 @@ impl DataPlane {
             )?;
             self.shards.push(shard);
         }
-        // With fewer cores than before, sockets of some shards are left over.
+        // Close leftover sockets, which exist if the previous process had more shards.
         self.given.clear();
         Ok(())
     }
@@ -450,7 +453,7 @@ impl DataPlane {
         })
     }
 
-    /// The ports of a gateway; other services have none.
+    /// Builds the ports of a gateway. Returns an empty list if the service is not a gateway.
     fn gateway(
         &mut self,
         plan: &ServicePlan,
@@ -471,8 +474,11 @@ impl DataPlane {
         Ok(GatewayBuilder::new(plan, tls, outbounds, before).build())
     }
 
-    /// The leaf certificate with the current roots; reused if neither changed. Peers that the service does not call do not
-    /// matter: callers are verified after the handshake, too.
+    /// Builds the service's TLS identity from its leaf certificate and the current roots. Reuses the previous identity
+    /// if both are unchanged.
+    ///
+    /// Root changes in peered clusters that the service does not call are ignored, because inbound callers are verified
+    /// again after the handshake.
     fn prepare_identity(
         &mut self,
         plan: &ServicePlan,
@@ -654,7 +660,8 @@ impl SnapshotFault {
     }
 }
 
-/// Keeps the spare sockets of a namespace that stays.
+/// Builds the runtime state of a container. If the network namespace is unchanged, reuses its handle so that spare
+/// sockets are preserved.
 fn captured_container(
     plan: &ContainerPlan,
     before: Option<&AppliedService>,
@@ -677,7 +684,7 @@ fn captured_container(
     })
 }
 
-/// Whether two lists share all their items.
+/// Returns `true` if both slices contain the same `Arc` pointers in the same order.
 fn are_same<T>(ours: &[Arc<T>], theirs: &[Arc<T>]) -> bool {
     let mut pairs = ours.iter().zip(theirs);
     ours.len() == theirs.len() && pairs.all(|(a, b)| Arc::ptr_eq(a, b))
@@ -700,7 +707,8 @@ fn inbound_of(plan: &InboundPlan, open: &ConcurrencyLimit) -> InboundListener {
             open: open.open.clone(),
         },
         intentions: plan.intentions.clone(),
-        // Also without HTTP: a caller on this node may hand over requests whatever the protocol here is.
+        // Build request rules even for non-HTTP services, because a caller on this node may pass in HTTP requests
+        // regardless of this service's protocol.
         rules: RequestRules::new(plan.intentions.entries()),
         http: plan.http,
         rates: plan.rates.iter().map(RequestRateLimit::new).collect(),
@@ -744,7 +752,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_changed_part_makes_a_new_configuration() {
+    fn config_is_reused_when_snapshot_is_unchanged() {
         let mut plane = DataPlane::new(Arc::new(SystemClock::new()), 1);
         let mut config = |index, taps: &[&str], denies_others| {
             let tap = |id: &&str| v1::RequestTap {
@@ -770,7 +778,7 @@ mod tests {
         let one = config(1, &["one"], false);
         assert!(!Arc::ptr_eq(&without, &one));
         assert!(Arc::ptr_eq(&one, &config(1, &["one"], false)));
-        // The limits of unchanged taps continue in the next configuration.
+        // Unchanged taps are shared with the next configuration, so their rate limit state is preserved.
         let next = config(2, &["one"], false);
         assert!(Arc::ptr_eq(&one.taps, &next.taps));
         assert_eq!(config(2, &["two"], false).taps.len(), 1);

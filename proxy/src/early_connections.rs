@@ -1,4 +1,5 @@
-//! Connections to hosts outside the mesh that were opened while a container's call was held. Any shard may accept that call.
+//! Connections to hosts outside the mesh that the proxy opened in advance, while a container's connection attempt was
+//! on hold. Shared between shards, because any shard may accept the container's connection.
 
 use std::net::SocketAddr;
 
@@ -22,14 +23,15 @@ impl EarlyConnections {
         }
     }
 
-    /// The caller's port is not compared, because the redirection may have changed it.
+    /// Removes and returns an early connection to `to`. The source address is not compared, because redirection may
+    /// have changed the source port.
     pub(crate) fn take(&self, to: SocketAddr) -> Option<TcpStream> {
         let mut all = self.0.lock();
         let at = all.iter().position(|early| early.to == to)?;
         TcpStream::from_std(all.remove(at).stream).ok()
     }
 
-    /// Closes the connection of a call that has not arrived.
+    /// Closes an early connection because the corresponding container connection never arrived.
     pub(crate) fn discard(&self, from: SocketAddr, to: SocketAddr) {
         self.0
             .lock()

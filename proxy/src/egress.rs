@@ -1,10 +1,12 @@
-//! Calls of local applications to hosts outside the mesh: which of them a service stands for, and whether others are
-//! denied.
+//! Egress policy for connections from local applications to hosts outside the mesh.
 //!
-//! Owns: the policy, the name in the first bytes of a connection, and the list of hosts that were called.
-//! Never: opens a connection, or believes a name: a connection with the name of a destination is only ever sent to that
+//! Maps external hosts to destination services, decides whether other hosts are denied, extracts the hostname from the
+//! first bytes of a connection, and records which hosts were contacted. Opens no connections.
+//!
+//! The hostname sent by a client is not trusted: a connection that names a destination is only ever forwarded to that
 //! destination.
-//! Source: Consul docs, "Mesh config entry", `MeshDestinationsOnly`; "Service defaults", `Destination`.
+//!
+//! See the Consul docs: `MeshDestinationsOnly` in "Mesh config entry", and `Destination` in "Service defaults".
 
 mod mesh_ports;
 mod open_calls;
@@ -23,29 +25,32 @@ pub use self::open_calls::OpenOutsideCalls;
 use crate::control::{self, invalid_value};
 use crate::gateway::host_table::normalized_host;
 
-/// Distance between the port for captured connections and the port for those that are only observed. Proxies have up to
-/// 256 consecutive ports for captured connections.
+/// Offset from the port for captured connections to the port for observe-only connections. Proxies use up to 256
+/// consecutive ports for captured connections.
 const OBSERVED_PORT_DISTANCE: u16 = 256;
-/// Maximum number of hosts that are listed; calls to others are counted without a name.
+/// Maximum number of hosts to track. Connections to additional hosts are not counted per host.
 const HOSTS_MAX: usize = 1_024;
 /// Maximum length of a host name (RFC 1035 §2.3.4).
 const HOST_BYTES_MAX: usize = 253;
-/// The first octet of virtual addresses is at least this.
+/// Lowest first octet of a virtual IP address.
 const FIRST_VIRTUAL_OCTET: u8 = 240;
 
-/// Policy for calls to hosts outside the mesh. Without one, they are denied where the packet filter demands it.
+/// Policy for connections to hosts outside the mesh. Without a policy, such connections are denied if the packet filter
+/// requires it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EgressPlan {
-    /// Whether calls are denied unless a service stands for the host. Consul's `MeshDestinationsOnly`.
+    /// If true, connections are denied unless the host is registered as a destination service. Corresponds to Consul's
+    /// `MeshDestinationsOnly`.
     pub denies_others: bool,
     pub destinations: Vec<EgressDestination>,
-    /// The addresses of Kubernetes Services and pods in the mesh, sorted. Pods call them like virtual addresses.
+    /// Sorted addresses of the Kubernetes Services and pods in the mesh. Connections from pods to these addresses are
+    /// handled like connections to virtual addresses.
     pub mesh_addresses: Vec<IpAddr>,
     pub mesh_ports: MeshPorts,
 }
 
 impl EgressPlan {
-    /// Whether a pod's call leads to a Service or a pod in the mesh.
+    /// Returns `true` if a pod's connection to `to` targets a Kubernetes Service or pod in the mesh.
     #[must_use]
     pub fn leads_to_pods(&self, to: SocketAddr) -> bool {
         let is_listed = self.mesh_addresses.binary_search(&to.ip()).is_ok();
@@ -53,22 +58,22 @@ impl EgressPlan {
     }
 }
 
-/// A service that stands for hosts outside the mesh.
+/// A service that represents hosts outside the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EgressDestination {
     pub service: Arc<str>,
     /// Host names and IP addresses.
     pub hosts: Vec<String>,
     pub port: u16,
-    /// Virtual address of the service; `None`: no terminating gateway is linked to it.
+    /// Virtual address of the service, or `None` if no terminating gateway is linked to the service.
     pub address: Option<IpAddr>,
 }
 
-/// A policy that is ready for lookups.
+/// An egress policy, indexed for lookups by host.
 #[derive(Debug, Default)]
 pub struct EgressPolicy {
     pub plan: Arc<EgressPlan>,
-    /// Positions in `plan.destinations`, by host.
+    /// Indexes into `plan.destinations`, keyed by host.
     by_host: HashMap<Box<str>, Vec<usize>>,
 }
 
@@ -83,15 +88,17 @@ impl EgressPolicy {
         Self { plan, by_host }
     }
 
-    /// The service that stands for a host name or IP address at this port, for the service `caller`. Those behind a
-    /// gateway come first, then those of its own namespace.
+    /// Returns the destination service that represents `host` and `port` for the service `caller`. `host` is a hostname
+    /// or an IP address.
+    ///
+    /// Prefers destinations linked to a gateway, and then destinations in the caller's namespace.
     #[must_use]
     pub fn destination(&self, caller: &str, host: &str, port: u16) -> Option<&EgressDestination> {
         let places = self.by_host.get(&host_key(host))?;
         let found = places.iter().map(|at| &self.plan.destinations[*at]);
         let found =
             found.filter(|one| one.port == port && is_destination_for(&one.service, caller));
-        // `min_by_key` returns the first of several.
+        // On a tie, `min_by_key` returns the first element.
         found.min_by_key(|one| {
             (
                 one.address.is_none(),
@@ -100,15 +107,17 @@ impl EgressPolicy {
         })
     }
 
-    /// Whether the name of a call to this port can make a difference.
+    /// Returns `true` if any destination uses `port`, in which case a connection's hostname can affect routing.
     #[must_use]
     pub fn has_names_at(&self, port: u16) -> bool {
         let mut destinations = self.plan.destinations.iter();
         destinations.any(|destination| destination.port == port)
     }
 
-    /// The virtual address that serves a call to `to`, which is a virtual address itself: another one if a service with
-    /// another port stands for the same host. The error says which ports there are.
+    /// Returns the virtual address that should serve a connection to the virtual address `to`.
+    ///
+    /// The result differs from `to` if a different service represents the same host on the requested port. If no
+    /// service matches the port, the error message includes the configured port.
     pub(crate) fn virtual_address(&self, to: SocketAddr) -> Result<IpAddr, String> {
         let at_address = |one: &&EgressDestination| one.address == Some(to.ip());
         let Some(called) = self.plan.destinations.iter().find(at_address) else {
@@ -134,19 +143,20 @@ impl EgressPolicy {
 
 fn host_key(host: &str) -> Box<str> {
     match host.parse::<IpAddr>() {
-        // An address can be written in several ways.
+        // Normalize IP addresses, because one address has several textual forms.
         Ok(ip) => ip.to_string().into(),
         Err(_) => host.trim_end_matches('.').to_ascii_lowercase().into(),
     }
 }
 
-/// Whether an address stands for a service of the mesh (`240.0.0.0/4`).
+/// Returns `true` if `ip` is in the virtual address range for mesh services (`240.0.0.0/4`).
 #[must_use]
 pub const fn is_virtual(ip: IpAddr) -> bool {
     matches!(ip, IpAddr::V4(ip) if ip.octets()[0] >= FIRST_VIRTUAL_OCTET)
 }
 
-/// Where a proxy receives connections to other hosts that are only observed. `captured`: where it receives all others.
+/// Returns the address on which a proxy receives observe-only egress connections. `captured` is the proxy's regular
+/// listen address for captured connections.
 #[must_use]
 pub fn observed_port(captured: SocketAddr) -> SocketAddr {
     let port = captured.port();
@@ -155,12 +165,12 @@ pub fn observed_port(captured: SocketAddr) -> SocketAddr {
     SocketAddr::new(captured.ip(), observed)
 }
 
-/// The host that the first bytes of a connection name.
+/// Result of extracting the destination hostname from the first bytes of a connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum CalledHost {
     /// More bytes are needed.
     Incomplete,
-    /// The bytes name no host.
+    /// The bytes do not contain a hostname.
     Unnamed,
     Named(Box<str>),
 }
@@ -184,7 +194,7 @@ impl CalledHost {
     pub(crate) fn read(received: &[u8]) -> Self {
         match received.first() {
             None => Self::Incomplete,
-            // A record with a handshake message (RFC 8446 §5.1).
+            // 0x16 is the content type of a TLS handshake record (RFC 8446 §5.1).
             Some(0x16) => Self::of_client_hello(received),
             Some(b'A'..=b'Z') => Self::of_request(received),
             Some(_) => Self::Unnamed,
@@ -236,29 +246,29 @@ impl CalledHost {
     }
 }
 
-/// A host outside the mesh that a local service has called.
+/// A host outside the mesh that a local service has connected to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OutsideHost {
     /// Name of the calling service.
     pub source: Arc<str>,
-    /// The name in the call; without one, the IP address.
+    /// Hostname sent by the client, or the IP address if the client sent no hostname.
     pub host: Box<str>,
     pub port: u16,
 }
 
-/// Connections to a host outside the mesh.
+/// Counts of allowed and denied connections to a host outside the mesh.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct OutsideCallCounts {
     pub passed: u64,
     pub denied: u64,
 }
 
-/// Connections by host, for a limited number of hosts.
+/// Per-host connection counts, for at most `HOSTS_MAX` hosts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OutsideCalls(BTreeMap<OutsideHost, OutsideCallCounts>);
 
 impl OutsideCalls {
-    /// Adds connections to a host.
+    /// Adds `counts` to the totals for `host`.
     pub fn add(&mut self, host: &OutsideHost, counts: OutsideCallCounts) {
         if self.0.len() >= HOSTS_MAX && !self.0.contains_key(host) {
             return;
@@ -268,7 +278,7 @@ impl OutsideCalls {
         sum.denied += counts.denied;
     }
 
-    /// The hosts with their counts.
+    /// Returns an iterator over the hosts and their counts.
     pub fn iter(&self) -> impl Iterator<Item = (&OutsideHost, OutsideCallCounts)> {
         self.0.iter().map(|(host, counts)| (host, *counts))
     }
@@ -381,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_belongs_to_the_destination_with_its_port() {
+    fn destination_is_selected_by_host_and_port() {
         let policy = EgressPolicy::new(Arc::new(EgressPlan {
             mesh_addresses: Vec::new(),
             mesh_ports: Default::default(),
@@ -417,7 +427,7 @@ mod tests {
             ("240.0.0.1:443", Some("240.0.0.1")),
             ("240.0.0.1:8443", Some("240.0.0.2")),
             ("240.0.0.1:80", None),
-            // A service of the mesh is called at any port.
+            // The virtual address of a regular mesh service accepts any port.
             ("240.0.0.9:80", Some("240.0.0.9")),
         ] {
             let found = policy.virtual_address(to.parse().unwrap());
@@ -427,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_bytes_name_the_host_or_do_not() {
+    fn host_is_parsed_from_first_bytes_of_connection() {
         let named = |host: &str| CalledHost::Named(host.into());
         for (received, expected) in [
             ("", CalledHost::Incomplete),
@@ -459,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_hello_is_read_in_parts() {
+    fn sni_is_parsed_only_from_complete_client_hello() {
         let roots = rustls::RootCertStore::empty();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let config = rustls::ClientConfig::builder_with_provider(provider)
@@ -480,13 +490,13 @@ mod tests {
         }
         let expected = CalledHost::Named("api.bank.example".into());
         assert_eq!(CalledHost::read(&hello), expected);
-        // The type of the handshake message.
+        // Corrupt the handshake message type.
         hello[5] = 0x63;
         assert_eq!(CalledHost::read(&hello), CalledHost::Unnamed);
     }
 
     #[test]
-    fn an_observed_connection_has_a_port_of_its_own() {
+    fn observed_port_is_offset_from_capture_port() {
         for (captured, observed) in [("127.0.0.1:15001", 15_257), ("127.0.0.1:65535", 65_279)] {
             let captured: SocketAddr = captured.parse().unwrap();
             assert_eq!(

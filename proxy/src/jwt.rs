@@ -1,10 +1,12 @@
-//! Verifies the JSON Web Tokens of requests.
+//! Verifies JSON Web Tokens in requests.
 //!
-//! Owns: where a token is looked for, when it is valid, and which headers the application receives. The same verifier
-//! serves services and gateways: a requirement names providers and claims, wherever it is configured.
-//! Never: fetches keys or reads a clock; decides which requests need a token (`weft_catalog::intention::token` does that
-//! for services).
-//! Source: RFC 6750, 7519, 8725; Consul docs, "JWT provider".
+//! Extracts tokens, validates them, and determines which headers the application receives. Services and gateways use
+//! the same verifier, because a requirement is always a list of providers and claims.
+//!
+//! The caller supplies the keys and the current time, and decides which requests need a token (for services, see
+//! `weft_catalog::intention::token`).
+//!
+//! See RFC 6750, RFC 7519, RFC 8725, and the Consul docs, "JWT provider".
 
 mod cache;
 mod location;
@@ -33,31 +35,32 @@ pub use refusal::TokenRefusal;
 
 use crate::filter::authorize::ResponseHeader;
 
-/// Verifies tokens of several providers.
+/// Verifies tokens against a set of JWT providers.
 #[derive(Default)]
 pub struct RequestTokenVerifier {
     providers: Vec<ProviderVerifier>,
 }
 
-/// What follows from the verified tokens of a request, and from its authorization.
+/// Request and response changes that result from token verification and external authorization.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VerifiedTokens {
-    /// Headers for the application: name and value.
+    /// Headers to set on the request to the application, as name-value pairs.
     pub set: Vec<(String, String)>,
-    /// Names of headers that have served their purpose, such as those with tokens. The application does not receive them.
+    /// Names of headers that the proxy has consumed, such as token headers. These are not forwarded to the application.
     pub removed: Vec<String>,
-    /// Names of headers whose values from the client nothing may use: neither the application, nor filters and logs.
+    /// Names of headers that must not be accepted from the client. Client-supplied values are hidden from the
+    /// application, filters and logs.
     pub distrusted: Vec<String>,
-    /// Replaces the query, with its question mark; `None`: it stays.
+    /// Replacement query string, including the leading `?`. If `None`, the query is unchanged.
     pub query: Option<String>,
     /// The claims of the first token.
     pub claims: Option<Arc<Value>>,
-    /// Headers that an authorization service puts into the response.
+    /// Headers that an authorization service adds to the response.
     pub response: Vec<ResponseHeader>,
 }
 
 impl RequestTokenVerifier {
-    /// A verifier with these providers.
+    /// Creates a verifier for the given providers.
     #[must_use]
     pub fn new(providers: &[JwtProviderPlan]) -> Self {
         Self {
@@ -65,13 +68,16 @@ impl RequestTokenVerifier {
         }
     }
 
-    /// Verifies that the request satisfies all `requirements`. Of the providers in a requirement one is enough; of the
-    /// claims of a provider all are needed. A provider that finds tokens at several places must accept all of them.
+    /// Verifies that the request satisfies all `requirements`.
     ///
-    /// `now`: the time at which the request arrived, also if this is called again with newer keys.
+    /// A requirement is satisfied if any of its providers accepts the request. A provider accepts the request if every
+    /// token it finds is valid and has all required claims.
+    ///
+    /// `now` must be the arrival time of the request, even when verification is repeated with newer keys.
     ///
     /// # Errors
-    /// Why the request is refused. With [`TokenRefusal::waits_for`] newer keys can change the result.
+    /// Returns the reason for rejecting the request. If [`TokenRefusal::waits_for`] is set, verification may succeed
+    /// after a key refresh.
     pub fn verify(
         &self,
         request: &RequestAttributes<'_>,
@@ -86,8 +92,8 @@ impl RequestTokenVerifier {
         Ok(verified)
     }
 
-    /// Names of the headers with the payload of verified tokens. Applications trust them, so they are removed from every
-    /// request that a client sends.
+    /// Returns the names of the headers that carry verified token payloads. Applications trust these headers, so they
+    /// are stripped from every client request.
     pub fn payload_headers(&self) -> impl Iterator<Item = &str> {
         self.providers
             .iter()
@@ -142,7 +148,7 @@ impl fmt::Debug for RequestTokenVerifier {
 }
 
 impl VerifiedTokens {
-    /// Names of the client's headers that are not forwarded.
+    /// Returns the names of the client's headers that must not be forwarded.
     pub fn withheld(&self) -> impl Iterator<Item = &str> {
         self.removed
             .iter()
@@ -150,7 +156,7 @@ impl VerifiedTokens {
             .map(String::as_str)
     }
 
-    /// Path and query, with the query that was authorized.
+    /// Returns `target` with its query replaced by the query from the authorization service, if any.
     #[must_use]
     pub fn target<'a>(&self, target: &'a str) -> Cow<'a, str> {
         match &self.query {

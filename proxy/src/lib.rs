@@ -1,15 +1,21 @@
 //! The data plane of the mesh: mutually authenticated connections and HTTP requests between services.
 //!
-//! Owns: worker threads with their listeners and connections ([`shard`]), the tunnel between two proxies ([`tunnel`])
-//! and its wire format ([`wire`]), the relay between two connections ([`relay`]), load balancing ([`balance`]), TLS
-//! ([`tls`]), the options of routes ([`filter`]), metrics, access logs and traces ([`observe`]), the tokens of requests
-//! ([`jwt`]), and connections to local applications ([`app_socket`]). Gateways also accept connections from outside the
-//! mesh ([`gateway`]), and applications may call hosts outside it ([`egress`]).
+//! * [`shard`]: worker threads with their listeners and connections.
+//! * [`tunnel`] and [`wire`]: the tunnel between two proxies and its wire format.
+//! * [`relay`]: copying data between two connections.
+//! * [`balance`]: load balancing.
+//! * [`tls`]: TLS configuration.
+//! * [`filter`]: route filters.
+//! * [`observe`]: metrics, access logs and traces.
+//! * [`jwt`]: verification of request tokens.
+//! * [`app_socket`]: connections to local applications.
+//! * [`gateway`]: support for connections from outside the mesh.
+//! * [`egress`]: connections to hosts outside the mesh.
 //!
-//! A control plane supplies a [`plan`]; [`data_plane`] turns it into a running [`config`]; [`process`] runs all of this in
-//! a process separate from the agent.
+//! The control plane supplies a [`plan`], which [`data_plane`] turns into a running [`config`]. [`process`] runs the
+//! data plane in a process separate from the agent.
 //!
-//! Never: queries a server or reads the catalog. Everything it needs is in the snapshot.
+//! This crate never queries a server or reads the catalog. All of its input comes from the snapshot.
 #![forbid(unsafe_code)]
 
 pub mod app_socket;

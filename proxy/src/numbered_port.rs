@@ -1,14 +1,15 @@
-//! A port of a container that is called by its number. It takes the place of a port's name: `@19092`, or `@172.18.0.2:19092`.
+//! A container port addressed by number. Used in place of a port name, in the form `@19092` or `@172.18.0.2:19092`.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-/// As the port of a target, it stands for the number that the application has called. No named port begins with it.
+/// Prefix of numbered ports, which no named port starts with. Used alone as a target's port, it represents the port
+/// that the application originally connected to.
 pub const CALLED_PORT: &str = "@";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct NumberedPort {
-    /// `None`: the address of the service.
+    /// IP address of the port. If `None`, the service's address is used.
     pub(crate) address: Option<IpAddr>,
     pub(crate) number: u16,
 }

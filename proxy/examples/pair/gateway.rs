@@ -18,10 +18,10 @@ use weft_proxy::plan::{ProxySnapshot, RoutePlan, RouteResponse, ServicePlan, Ups
 
 use super::{endpoint_branch, http, leaf, read, trust};
 
-/// Host name that clients call.
+/// Hostname that clients connect to.
 const HOST: &str = "db";
 
-/// Writes the certificate that clients see.
+/// Generates the gateway's self-signed certificate and key, and writes both to `dir`.
 pub(super) fn write_certificate(dir: &Path) {
     let made = rcgen::generate_simple_self_signed([HOST.to_owned()]).unwrap();
     std::fs::write(dir.join("public.pem"), made.cert.pem()).unwrap();

@@ -1,11 +1,11 @@
-//! A pair of proxies for benchmarks, all on loopback:
+//! Runs proxies on loopback for benchmarks:
 //!
-//! * `pair ca DIR` creates the certificates, and a token.
+//! * `pair ca DIR` creates the certificates and a token.
 //! * `pair called DIR LISTEN APPLICATION` and `pair caller DIR LISTEN ENDPOINT` run the proxies of two nodes.
-//! * `pair both DIR LISTEN APPLICATION` runs one proxy for a call within a node.
+//! * `pair both DIR LISTEN APPLICATION` runs a single proxy for traffic within a node.
 //! * `pair gateway DIR LISTEN ENDPOINT` runs a gateway with TLS for clients outside the mesh.
-//! * `pair many DIR LISTEN COUNT ENDPOINT...` runs a caller with COUNT upstreams on ports from LISTEN on. They lead to
-//!   the endpoint with the index that was last read from standard input, at first to index 0.
+//! * `pair many DIR LISTEN COUNT ENDPOINT...` runs a client proxy with COUNT upstreams on consecutive ports starting at
+//!   LISTEN. The upstreams route to the endpoint at the index most recently read from standard input (initially 0).
 #![allow(
     clippy::unwrap_used,
     clippy::expect_used,
@@ -131,14 +131,14 @@ fn leaf(dir: &Path, name: &str) -> LeafPlan {
     }
 }
 
-/// A branch with one endpoint of `service`.
+/// Builds a branch with a single endpoint for `service`.
 fn endpoint_branch(service: &str, endpoint: SocketAddr) -> BranchPlan {
     BranchPlan {
         targets: vec![TargetPlan {
             service: service.into(),
             port: None,
-            // All services have the same server name and identity and so share tunnels, because a service limits the
-            // tunnels of each caller.
+            // All services use the same server name and identity so that they share tunnels, because a service limits
+            // the number of tunnels per caller.
             server_name: "db.default.dc1.internal.mesh".to_owned(),
             expected: vec![spiffe("db")],
             endpoints: EndpointPlan {
@@ -161,7 +161,7 @@ fn endpoint_branch(service: &str, endpoint: SocketAddr) -> BranchPlan {
     }
 }
 
-/// HTTP settings: `PAIR_HTTP` enables HTTP/1.1, `PAIR_HTTP=2` enables HTTP/2.
+/// Returns the HTTP settings. Setting `PAIR_HTTP` enables HTTP/1.1, and `PAIR_HTTP=2` enables HTTP/2.
 fn http() -> Option<HttpSettings> {
     let version = std::env::var("PAIR_HTTP").ok()?;
     Some(HttpSettings {
@@ -175,8 +175,10 @@ fn logs_all() -> bool {
     std::env::var_os("PAIR_TOLD").is_some_and(|reported| reported == "all")
 }
 
-/// `PAIR_TOLD` set to `all` enables access logs; `failures` enables those of failures, and traces (1 %). The lines are
-/// discarded, because writing them is the agent's work and not part of the measurement.
+/// Returns the queue for access log lines, if `PAIR_TOLD` is set.
+///
+/// `PAIR_TOLD=all` logs every request. `PAIR_TOLD=failures` logs only failures and traces 1 % of requests. The lines
+/// are discarded, because writing them is the agent's job and not part of the benchmark.
 fn reported() -> Option<Arc<LineQueue>> {
     std::env::var_os("PAIR_TOLD")?;
     static OUTBOX: OnceLock<Arc<LineQueue>> = OnceLock::new();
@@ -330,7 +332,7 @@ fn serve(dir: &str, services: impl Fn(&Material) -> Vec<Arc<MeshService>>) {
     }
 }
 
-/// Runs a caller that is configured by snapshots, as an agent does it.
+/// Runs a client proxy that is configured by applying snapshots, the same way an agent configures a proxy.
 fn many(dir: &str, first: SocketAddr, count: u16, endpoints: &[&str]) {
     let dir = Path::new(dir);
     let trust = trust(dir);

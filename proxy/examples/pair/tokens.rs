@@ -1,4 +1,4 @@
-//! Intentions that require a token, and a token that they accept.
+//! Benchmark intentions that require a JWT, and a valid token for them.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,11 +13,11 @@ use weft_proxy::jwt::{JwtProviderPlan, ProviderKeysPlan, RequestTokenVerifier};
 
 use super::read;
 
-// The key of the unit tests.
+// Reuse the signing key from the unit tests.
 #[path = "../../src/jwt/test_key.rs"]
 mod test_key;
 
-/// Writes the issuer's keys, and a token for the caller.
+/// Writes the issuer's key set and a signed token for the caller to `dir`.
 pub(super) fn write_token(dir: &Path) {
     let key = test_key::TestKey::new("1", "ES256");
     let claims = json!({
@@ -28,14 +28,16 @@ pub(super) fn write_token(dir: &Path) {
     std::fs::write(dir.join("keys.json"), test_key::key_set(&[&key])).unwrap();
 }
 
-/// What a service allows, and how it verifies tokens.
+/// Authorization rules and token verifier of a service.
 pub(super) struct ServiceAccess {
     pub(super) intentions: DestinationIntentions,
     pub(super) rules: RequestRules,
     pub(super) verifier: RequestTokenVerifier,
 }
 
-/// Allows all requests. `PAIR_TOKENS`: `0` to decide by an intention with a path, `1` to require a token in addition.
+/// Builds an authorization config that allows all benchmark requests.
+///
+/// `PAIR_TOKENS=0` authorizes requests with a path-based intention. `PAIR_TOKENS=1` additionally requires a token.
 pub(super) fn access(dir: &Path) -> ServiceAccess {
     let intentions = DestinationIntentions {
         entries: [None, None, None],

@@ -1,8 +1,8 @@
-//! Instances behind mesh gateways: they share the gateway's address, and each may be reached through several gateways.
+//! Endpoints behind mesh gateways. Such instances share the gateway's address, and each instance may be reachable
+//! through several gateways.
 //!
-//! Owns: what distinguishes such endpoints, and the pause after a gateway that could not be reached, or through which an
-//! instance did not answer.
-//! Never: counts a failure of a gateway as one of the instances behind it, or the other way round.
+//! Defines the keys that identify these endpoints, and the backoff applied when a gateway is unreachable or an instance
+//! does not respond through it. Gateway failures and instance failures are tracked separately.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -13,16 +13,16 @@ use weft_base::saturating_millis;
 
 use super::{Endpoint, EndpointState};
 
-/// Time for which a gateway is not used after a failure; longer each time that this is repeated.
+/// Base backoff during which a gateway is skipped after a failure. The backoff grows linearly with repeated failures.
 const GATEWAY_PAUSE: Duration = Duration::from_secs(5);
-/// Maximum number of these times that are added up.
+/// Maximum backoff, as a multiple of `GATEWAY_PAUSE`.
 const GATEWAY_PAUSES_MAX: u32 = 6;
 
-/// Identifies an endpoint among those of a target.
+/// Uniquely identifies an endpoint within a target.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct EndpointKey {
     pub address: SocketAddr,
-    /// Label of the instance, if the address is that of a mesh gateway.
+    /// Instance label. Set only if `address` belongs to a mesh gateway.
     pub instance: Option<Arc<str>>,
 }
 
@@ -38,17 +38,18 @@ impl From<SocketAddr> for EndpointKey {
 /// The mesh gateway through which an instance is reached.
 #[derive(Clone, Debug)]
 pub struct GatewayHop {
-    /// Label by which the gateway is asked for the instance.
+    /// Label that identifies the instance to the gateway.
     pub instance: Arc<str>,
     /// State of the gateway itself, which all endpoints behind it share.
     pub gateway: Arc<EndpointState>,
-    /// State of the way through this gateway to this instance. It may fail while the instance answers through others: the
-    /// gateway hangs, or does not know the instance.
+    /// State of the path through this gateway to this instance. One path can fail while the instance is still reachable
+    /// through other gateways, e.g. if this gateway hangs or has no route to the instance.
     pub path: Arc<EndpointState>,
 }
 
 impl GatewayHop {
-    /// Begins a connection. After a failure it is a test, and other requests use other gateways until it has succeeded.
+    /// Records the start of a connection attempt. After a failure, the attempt acts as a probe: other requests use
+    /// other gateways until the probe succeeds.
     pub fn begin_connection(&self, now: Duration) {
         for state in [&self.gateway, &self.path] {
             if state.ejections.load(Relaxed) > 0 {
@@ -57,18 +58,18 @@ impl GatewayHop {
         }
     }
 
-    /// Records that the gateway could not be reached, so that others are used for a while.
+    /// Records that the gateway was unreachable, so that other gateways are used during the backoff.
     pub fn record_unreachable(&self, now: Duration) {
         pause(&self.gateway, now);
     }
 
-    /// Records that the gateway has accepted a connection, but the instance has not answered through it.
+    /// Records that the gateway accepted a connection but the instance behind it did not respond.
     pub fn record_unanswered(&self, now: Duration) {
         self.gateway.readmit();
         pause(&self.path, now);
     }
 
-    /// Records that the instance has answered through the gateway.
+    /// Records that the instance responded through the gateway.
     pub fn record_reached(&self) {
         self.gateway.readmit();
         self.path.readmit();
@@ -87,7 +88,7 @@ fn pause(state: &EndpointState, now: Duration) {
 }
 
 impl Endpoint {
-    /// What distinguishes it from the other endpoints of its target.
+    /// Returns the key that identifies this endpoint within its target.
     #[must_use]
     pub fn key(&self) -> EndpointKey {
         EndpointKey {
@@ -96,7 +97,7 @@ impl Endpoint {
         }
     }
 
-    /// Whether the endpoint is ejected, or was not reached through its gateway lately.
+    /// Returns `true` if the endpoint is ejected, or if its gateway or gateway path is in backoff after a failure.
     pub(super) fn is_out(&self, now: Duration) -> bool {
         let hop = self.behind.as_ref();
         let is_hop_out = |hop: &GatewayHop| hop.gateway.is_ejected(now) || hop.path.is_ejected(now);
@@ -109,7 +110,7 @@ impl Endpoint {
         tried.any(|key| key.address == self.address && key.instance.as_ref() == instance)
     }
 
-    /// Like [`Endpoint::is_in`], through whichever gateway.
+    /// Like [`Endpoint::is_in`], but matches the instance regardless of the gateway.
     pub(super) fn is_instance_in(&self, tried: &[EndpointKey]) -> bool {
         match &self.behind {
             None => self.is_in(tried),

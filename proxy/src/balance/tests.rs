@@ -1,4 +1,4 @@
-//! Choices over simulated time, with a seeded random number generator.
+//! Load balancer tests that use simulated time and a seeded random number generator.
 
 use std::collections::BTreeMap;
 
@@ -21,13 +21,13 @@ fn balancer(weights: &[u32], policy: BalancingPolicy) -> EndpointBalancer {
     EndpointBalancer::new(endpoints.collect(), policy, OutlierDetection::default())
 }
 
-/// Records an error of the application. Returns whether the endpoint is ejected.
+/// Records an application error. Returns `true` if the endpoint was ejected.
 fn fail(balancer: &EndpointBalancer, endpoint: &Endpoint, now: Duration) -> bool {
     let failure = EndpointFailure::Application;
     balancer.record_failure(endpoint, failure, now, &mut SmallRng::seed_from_u64(1))
 }
 
-/// Number of picks per endpoint, by the last octet of its address.
+/// Returns the number of picks per endpoint, keyed by the last octet of the endpoint's address.
 fn picks(balancer: &EndpointBalancer, times: u32, hold: bool) -> BTreeMap<u8, u32> {
     let mut rng = SmallRng::seed_from_u64(1);
     let mut cursor = RoundRobinCursor::default();
@@ -49,7 +49,7 @@ fn picks(balancer: &EndpointBalancer, times: u32, hold: bool) -> BTreeMap<u8, u3
 }
 
 #[test]
-fn a_round_gives_each_its_weight() {
+fn round_robin_distributes_picks_by_weight() {
     for weights in [&[1, 1, 1][..], &[3, 1], &[5, 0, 2, 1], &[100, 1, 1], &[7]] {
         let sum: u32 = weights.iter().sum();
         let counts = picks(
@@ -65,7 +65,7 @@ fn a_round_gives_each_its_weight() {
 }
 
 #[test]
-fn a_heavy_one_has_no_long_run_of_turns() {
+fn round_robin_interleaves_weighted_endpoints() {
     let balancer = balancer(&[5, 5], BalancingPolicy::RoundRobin);
     let mut rng = SmallRng::seed_from_u64(1);
     let mut cursor = RoundRobinCursor::default();
@@ -83,7 +83,7 @@ fn a_heavy_one_has_no_long_run_of_turns() {
 }
 
 #[test]
-fn chance_follows_weight_and_load_is_evened_out() {
+fn random_respects_weights_and_least_load_balances_evenly() {
     let counts = picks(&balancer(&[3, 1], BalancingPolicy::Random), 4_000, false);
     assert!((2_850..3_150).contains(&counts[&0]), "{counts:?}");
     for policy in [
@@ -98,7 +98,7 @@ fn chance_follows_weight_and_load_is_evened_out() {
 }
 
 #[test]
-fn one_request_at_a_time_is_spread_by_weight_despite_noisy_latencies() {
+fn sequential_requests_are_spread_by_weight_despite_latency_noise() {
     for policy in [
         BalancingPolicy::LeastLoad,
         BalancingPolicy::LeastConnections,
@@ -120,7 +120,7 @@ fn one_request_at_a_time_is_spread_by_weight_despite_noisy_latencies() {
 }
 
 #[test]
-fn a_slow_one_gets_less() {
+fn slow_endpoint_receives_fewer_requests() {
     let balancer = balancer(&[1, 1, 1], BalancingPolicy::LeastLoad);
     for endpoint in balancer.endpoints() {
         endpoint
@@ -131,9 +131,9 @@ fn a_slow_one_gets_less() {
         .state
         .record_latency(Duration::from_millis(500), SECOND);
     let counts = picks(&balancer, 3_000, false);
-    // A few requests show when it has recovered.
+    // The slow endpoint still receives a few requests, so that its recovery can be detected.
     assert!((50..150).contains(&counts[&1]), "{counts:?}");
-    // Old measurements have lost their weight.
+    // Old latency samples have decayed, so the endpoint is picked again.
     let mut rng = SmallRng::seed_from_u64(1);
     let later = (0..300).filter_map(|_| {
         balancer.pick(
@@ -146,7 +146,7 @@ fn a_slow_one_gets_less() {
     });
     let slow = balancer.endpoints()[1].address;
     assert!(later.filter(|e| e.address == slow).count() > 50);
-    // Fast responses over some time restore its share.
+    // A period of fast responses restores the endpoint's share of requests.
     for second in 2..60 {
         let state = &balancer.endpoints()[1].state;
         state.record_connection(Duration::from_millis(1), SECOND * second);
@@ -156,7 +156,7 @@ fn a_slow_one_gets_less() {
 }
 
 #[test]
-fn one_that_fails_is_left_out_for_longer_each_time_and_comes_back() {
+fn failing_endpoint_is_ejected_for_increasing_durations() {
     let balancer = balancer(&[1; 20], BalancingPolicy::RoundRobin);
     let endpoint = &balancer.endpoints()[3];
     let fail_often = |now: Duration| {
@@ -179,11 +179,11 @@ fn one_that_fails_is_left_out_for_longer_each_time_and_comes_back() {
     now += SECOND * 31;
     assert!(fail_often(now)[4]);
     assert!(endpoint.state.is_ejected(now + SECOND * 59), "longer");
-    // After a long time without failures the ejection time starts again at its base.
+    // After a long period without failures, the ejection time resets to the base duration.
     now += SECOND * 3_600;
     assert!(fail_often(now)[4]);
     assert!(!endpoint.state.is_ejected(now + SECOND * 30));
-    // A success in between restarts the count.
+    // A success resets the consecutive failure count.
     now += SECOND * 3_600;
     let spare = &balancer.endpoints()[4];
     (0..4).for_each(|_| assert!(!fail(&balancer, spare, now)));
@@ -192,7 +192,7 @@ fn one_that_fails_is_left_out_for_longer_each_time_and_comes_back() {
 }
 
 #[test]
-fn no_more_are_left_out_than_may_be() {
+fn ejections_are_limited_to_max_percent() {
     let balancer = balancer(&[1; 20], BalancingPolicy::LeastLoad);
     let mut out = 0;
     for endpoint in balancer.endpoints() {
@@ -201,7 +201,8 @@ fn no_more_are_left_out_than_may_be() {
         }
     }
     assert_eq!(out, 2, "a tenth");
-    // The only endpoint may be ejected. The caller then uses another target, or this one as a last resort.
+    // Even a target's only endpoint can be ejected. The caller then fails over to another target, or uses the ejected
+    // endpoint as a last resort.
     let lone = self::balancer(&[1], BalancingPolicy::LeastLoad);
     (0..5).for_each(|_| {
         fail(&lone, &lone.endpoints()[0], SECOND);
@@ -224,7 +225,7 @@ fn no_more_are_left_out_than_may_be() {
 }
 
 #[test]
-fn a_tried_endpoint_is_not_picked_again() {
+fn already_tried_endpoint_is_not_picked_again() {
     for policy in [
         BalancingPolicy::LeastLoad,
         BalancingPolicy::RoundRobin,
@@ -244,7 +245,7 @@ fn a_tried_endpoint_is_not_picked_again() {
 }
 
 #[test]
-fn a_hashed_request_keeps_its_endpoint_when_others_are_removed() {
+fn hash_selection_is_stable_when_other_endpoint_is_removed() {
     let mut rng = SmallRng::seed_from_u64(1);
     let mut cursor = RoundRobinCursor::default();
     let all = balancer(&[1, 1, 2, 1], BalancingPolicy::Hash);
@@ -268,7 +269,7 @@ fn a_hashed_request_keeps_its_endpoint_when_others_are_removed() {
 }
 
 #[test]
-fn one_whose_failures_stand_out_is_left_out() {
+fn endpoint_with_outlying_failure_rate_is_ejected() {
     let balancer = balancer(&[1; 10], BalancingPolicy::LeastLoad);
     let mut out = 0;
     let mut rng = SmallRng::seed_from_u64(1);
@@ -278,7 +279,7 @@ fn one_whose_failures_stand_out_is_left_out() {
                 .state
                 .record_connection(Duration::from_millis(1), SECOND * second);
             for request in 0..20 {
-                // Never many failures in a row.
+                // Only every fourth request fails, so the consecutive failure limit is never reached.
                 let failure = (request % 4 == 0 && n == 3).then_some(EndpointFailure::Application);
                 let now = SECOND * second;
                 out += u32::from(balancer.record_response(endpoint, failure, now, &mut rng));
@@ -296,7 +297,7 @@ fn one_whose_failures_stand_out_is_left_out() {
 }
 
 #[test]
-fn failures_of_a_gateway_are_counted_apart_and_ejection_is_as_likely_as_it_is_set() {
+fn ejection_respects_failure_kind_and_enforcement_percentage() {
     use EndpointFailure::{Application, Gateway};
     let of = |status| EndpointFailure::of_status(status);
     assert_eq!(
@@ -344,7 +345,7 @@ fn failures_of_a_gateway_are_counted_apart_and_ejection_is_as_likely_as_it_is_se
 }
 
 #[test]
-fn a_new_endpoint_gets_its_share_little_by_little() {
+fn slow_start_ramps_up_traffic_to_new_endpoint() {
     for policy in [
         BalancingPolicy::RoundRobin,
         BalancingPolicy::Random,
@@ -367,7 +368,7 @@ fn a_new_endpoint_gets_its_share_little_by_little() {
             });
             picks.count()
         };
-        // Endpoints that begin together have equal shares.
+        // The first four endpoints start at the same time, so they have equal shares.
         let few = balancer(&all.endpoints()[..4]);
         assert_eq!(share(&few, SECOND * 10), 0);
         let more = balancer(all.endpoints());
@@ -382,7 +383,7 @@ fn a_new_endpoint_gets_its_share_little_by_little() {
 }
 
 #[test]
-fn instances_behind_gateways_are_balanced_separately_and_a_dead_gateway_is_avoided() {
+fn balancer_tracks_instances_separately_and_avoids_failed_gateway() {
     let gateways: [Arc<EndpointState>; 2] = Default::default();
     let instances: [Arc<EndpointState>; 2] = Default::default();
     let pairs = [(0, 0), (0, 1), (1, 0), (1, 1)];
@@ -406,7 +407,7 @@ fn instances_behind_gateways_are_balanced_separately_and_a_dead_gateway_is_avoid
         let picked = balancer.pick(&mut cursor, tried, now, None, &mut rng);
         picked.cloned()
     };
-    // Another instance is tried first, then the same ones through the other gateway.
+    // Retries try the other instance first, and then both instances through the other gateway.
     let mut tried = Vec::new();
     while let Some(endpoint) = pick(&tried, SECOND) {
         tried.push(endpoint.key());
@@ -417,7 +418,7 @@ fn instances_behind_gateways_are_balanced_separately_and_a_dead_gateway_is_avoid
     let hop = dead.behind.as_ref().unwrap();
     hop.record_unreachable(SECOND);
     for _ in 0..20 {
-        // The gateway's failures are not those of the instance.
+        // Gateway failures are not counted against the instance.
         assert!(!fail(&balancer, &dead, SECOND));
         assert_ne!(pick(&[], SECOND).unwrap().address, dead.address);
     }
@@ -425,12 +426,12 @@ fn instances_behind_gateways_are_balanced_separately_and_a_dead_gateway_is_avoid
     let again = (0..50).any(|_| pick(&[], SECOND).unwrap().address == dead.address);
     assert!(again);
 
-    // A gateway through which one instance does not answer still leads to the others.
+    // If one instance does not respond through a gateway, the gateway is still used for other instances.
     hop.record_unanswered(SECOND);
     let picked: Vec<Endpoint> = (0..50).map(|_| pick(&[], SECOND).unwrap()).collect();
     assert!(picked.iter().all(|one| one.key() != dead.key()));
     assert!(picked.iter().any(|one| one.address == dead.address));
-    // After the pause, a single connection tries it.
+    // After the backoff, only one connection at a time probes the failed path.
     let later = 10 * SECOND;
     assert!((0..50).any(|_| pick(&[], later).unwrap().key() == dead.key()));
     hop.begin_connection(later);

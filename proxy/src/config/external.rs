@@ -1,7 +1,7 @@
-//! A service outside the mesh, ready to be called by a terminating gateway.
+//! Runtime configuration of an external service behind a terminating gateway.
 //!
-//! Owns: which name an instance must prove, and which host its requests get.
-//! Never: connects; the shard does.
+//! Determines the server name that each instance's certificate must match, and the host sent in requests. Connections
+//! are opened by the shard.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -13,37 +13,37 @@ use rustls_pki_types::ServerName;
 use crate::balance::EndpointBalancer;
 use crate::http::route::RequestHashPolicy;
 
-/// A service outside the mesh, or what a mesh gateway calls.
+/// A service outside the mesh. Also used for the destinations of a mesh gateway.
 #[derive(Debug)]
 pub struct ExternalService {
-    /// Id of the gateway's registration.
+    /// Registration ID of the gateway.
     pub gateway: Arc<str>,
-    /// Addresses of the gateway at which callers arrive.
+    /// Gateway addresses that callers connect to.
     pub ports: Vec<SocketAddr>,
-    /// Chooses an instance.
+    /// Load balancer over the service's instances.
     pub balancer: EndpointBalancer,
     /// Parts of a request that are hashed to choose an instance.
     pub hash: Vec<RequestHashPolicy>,
-    /// Host names of the instances that are registered with one.
+    /// Hostnames of the instances that were registered by hostname.
     pub hostnames: BTreeMap<SocketAddr, Arc<str>>,
-    /// `None`: bytes are forwarded as they arrive.
+    /// TLS origination settings. If `None`, bytes are forwarded unchanged.
     pub tls: Option<ExternalTls>,
-    /// Whether requests get the host name of the instance as their host.
+    /// If true, the host of each request is rewritten to the instance's hostname.
     pub rewrites_host: bool,
-    /// The subset that the instances are; empty: they are all instances.
+    /// Name of the subset that the instances belong to. Empty if all instances are included.
     pub subset: String,
 }
 
-/// TLS from a gateway to a service.
+/// TLS settings for connections from a gateway to an external service.
 #[derive(Clone, Debug)]
 pub struct ExternalTls {
     pub client: Arc<ClientConfig>,
-    /// Name that the certificate of the service must have; `None`: that of the instance.
+    /// Name that the service's certificate must match. If `None`, the instance's hostname or IP address is used.
     pub server_name: Option<ServerName<'static>>,
 }
 
 impl ExternalTls {
-    /// The name that the certificate of an instance must have.
+    /// Returns the name that an instance's certificate must match.
     #[must_use]
     pub fn name_of(&self, hostname: Option<&str>, address: SocketAddr) -> ServerName<'static> {
         let own = self.server_name.clone();
@@ -54,7 +54,7 @@ impl ExternalTls {
 }
 
 impl ExternalService {
-    /// The host for requests to an instance; `None`: that of the caller stays.
+    /// Returns the rewritten host for requests to `instance`, or `None` if the caller's host is left unchanged.
     #[must_use]
     pub fn host(&self, instance: SocketAddr) -> Option<Arc<str>> {
         let name = self.hostnames.get(&instance);
@@ -68,7 +68,7 @@ mod tests {
     use crate::tls::{ExternalAuthorities, external_client};
 
     #[test]
-    fn an_instance_proves_the_configured_name_or_its_own() {
+    fn server_name_falls_back_to_instance_hostname_then_ip() {
         let mut authorities = ExternalAuthorities::default();
         assert!(authorities.roots(&"".into()).is_err());
         let made = rcgen::generate_simple_self_signed(["a.example".to_owned()]).unwrap();

@@ -1,7 +1,7 @@
-//! The ports of a gateway, ready for use.
+//! Runtime configuration of a gateway's ports.
 //!
-//! Owns: which listener and which upstream a connection or a request of a client outside the mesh belongs to.
-//! Never: reads a connection; the shard does.
+//! Maps connections and requests from clients outside the mesh to a listener and an upstream. Performs no I/O: the
+//! shard reads from the connections.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use crate::gateway::host_table::HostTable;
 use crate::gateway::served_certificates::ServedCertificates;
 use crate::jwt::RequestTokenVerifier;
 
-/// Default port of HTTPS.
+/// Default HTTPS port.
 const HTTPS_PORT: u16 = 443;
-/// Maximum length of a token of a certificate authority; usual ones have 43 characters.
+/// Maximum length of an ACME challenge token. Typical tokens have 43 characters.
 const ACME_TOKEN_MAX: usize = 256;
 
 /// A port at which a gateway accepts connections from outside the mesh.
@@ -24,17 +24,17 @@ const ACME_TOKEN_MAX: usize = 256;
 pub struct GatewayPort {
     pub bind: SocketAddr,
     pub acme: crate::plan::gateway::AcmeAnswersPlan,
-    /// HTTP settings; `None`: connections are forwarded as TCP.
+    /// HTTP settings. If `None`, connections are forwarded as TCP.
     pub http: Option<HttpSettings>,
     /// Maximum size of a request's head in bytes.
     pub head_bytes_max: usize,
-    /// Networks whose load balancers are trusted to state the address of a client.
+    /// Networks of load balancers that are trusted to report the client address.
     pub trusted: TrustedNetworks,
-    /// Whether connections from these networks begin with the PROXY protocol.
+    /// True if connections from the `trusted` networks begin with a PROXY protocol header.
     pub has_proxy_protocol: bool,
-    /// Limit of concurrent connections.
+    /// Limit on concurrent connections.
     pub connections: ConcurrencyLimit,
-    /// Limit of concurrent handshakes.
+    /// Limit on concurrent TLS handshakes.
     pub handshakes: ConcurrencyLimit,
     /// Verifies the tokens that routes require.
     pub tokens: Arc<RequestTokenVerifier>,
@@ -42,8 +42,8 @@ pub struct GatewayPort {
 }
 
 impl GatewayPort {
-    /// The response to a certificate authority that checks `host` with this token; `None`: the host has no certificate that
-    /// weft orders, or it is no token.
+    /// Returns the response to an ACME HTTP-01 challenge for `host`. Returns `None` if weft does not manage a
+    /// certificate for the host, or if `token` is malformed.
     #[must_use]
     pub fn acme_answer(&self, host: &str, token: &str) -> Option<String> {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-' || byte == b'_';
@@ -53,7 +53,7 @@ impl GatewayPort {
     }
 }
 
-/// The listeners of a port. They differ in their host names.
+/// The listeners that share a port, distinguished by hostname.
 #[derive(Debug)]
 pub struct GatewayListeners {
     /// Whether connections begin with a TLS handshake.
@@ -66,30 +66,30 @@ pub struct GatewayListeners {
 /// A listener of a gateway.
 #[derive(Debug, Default)]
 pub struct GatewayListener {
-    /// `None`: the port does not use TLS, or the listener's settings cannot be used.
+    /// Server TLS config. `None` if the port does not use TLS or the listener's TLS settings are invalid.
     pub tls: Option<Arc<ServerConfig>>,
     pub certificates: ServedCertificates,
     /// Upstreams by host name.
     pub hosts: HostTable<Arc<OutboundListener>>,
-    /// Upstream of TCP connections.
+    /// Upstream used for TCP connections.
     pub first: Option<Arc<OutboundListener>>,
-    /// Whether requests are redirected to HTTPS if a listener with TLS serves their host.
+    /// If true, requests are redirected to HTTPS when a TLS listener serves the same host.
     pub redirects_to_https: bool,
-    /// Whether TLS connections are forwarded unopened, to the host that is their server name.
+    /// If true, TLS is not terminated, and connections are routed by SNI (TLS passthrough).
     pub passes_tls: bool,
 }
 
-/// Why a request cannot be served on its connection.
+/// Error returned when the host of a request cannot be served on the connection it arrived on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HostMismatch {
     /// No listener of the port serves the host.
     Unknown,
-    /// The host belongs to another listener than the server name of the TLS handshake.
+    /// The request's host and the connection's SNI belong to different listeners.
     OtherListener,
 }
 
 impl GatewayListeners {
-    /// No listeners.
+    /// Creates an empty set of listeners.
     #[must_use]
     pub fn new(use_tls: bool) -> Self {
         Self {
@@ -99,29 +99,30 @@ impl GatewayListeners {
         }
     }
 
-    /// Adds a listener. If there is one with the same host name already, that one applies.
+    /// Adds a listener. An existing listener with the same hostname takes precedence.
     pub fn insert(&mut self, hostname: &str, listener: GatewayListener) {
         self.by_name.insert(hostname, self.all.len());
         self.all.push(listener);
     }
 
-    /// The listener for a connection. `server_name`: that of the TLS handshake; empty: there was none.
+    /// Returns the listener for a connection. `server_name` is the SNI, or an empty string if the client sent no SNI.
     #[must_use]
     pub fn of_connection(&self, server_name: &str) -> Option<&GatewayListener> {
         self.all.get(self.chosen(server_name))
     }
 
-    /// The first listener that ends TLS serves connections with an unknown server name.
+    /// Returns the index of the listener for `server_name`. Unknown names fall back to the first listener that
+    /// terminates TLS.
     fn chosen(&self, server_name: &str) -> usize {
         let found = self.by_name.find(server_name);
         let first = || self.all.iter().position(|listener| !listener.passes_tls);
         found.copied().or_else(first).unwrap_or_default()
     }
 
-    /// The upstream for requests to `host` on a connection with this `server_name`.
+    /// Returns the upstream for requests to `host` on a connection with the SNI `server_name`.
     ///
     /// # Errors
-    /// [`HostMismatch`]
+    /// Returns [`HostMismatch`] if `host` cannot be served on this connection.
     pub fn upstream(
         &self,
         server_name: &str,
@@ -129,8 +130,9 @@ impl GatewayListeners {
     ) -> Result<&Arc<OutboundListener>, HostMismatch> {
         let at = *self.by_name.find(host).ok_or(HostMismatch::Unknown)?;
         let listener = self.all.get(at).ok_or(HostMismatch::Unknown)?;
-        // Otherwise a client could avoid the TLS settings of the host's listener. Browsers reuse a connection for all
-        // hosts of its certificate, also for those whose TLS is passed through.
+        // Reject hosts that belong to a different listener, so that a client cannot bypass that listener's TLS
+        // settings. Browsers reuse a connection for all hosts in its certificate, including hosts that use TLS
+        // passthrough.
         if listener.passes_tls
             || self.use_tls && host != server_name && self.chosen(server_name) != at
         {
@@ -146,13 +148,13 @@ impl GatewayListeners {
 }
 
 impl MeshService {
-    /// The gateway's port at `bind`.
+    /// Returns the gateway port bound to `bind`.
     #[must_use]
     pub fn gateway_port(&self, bind: SocketAddr) -> Option<&Arc<GatewayPort>> {
         self.gateway_ports.iter().find(|port| port.bind == bind)
     }
 
-    /// The port to which requests for `host` at `port` are redirected; `None`: they are not.
+    /// Returns the HTTPS port to which requests for `host` on `port` are redirected, or `None` if no redirect applies.
     #[must_use]
     pub fn https_port_for(&self, port: &GatewayPort, host: &str) -> Option<u16> {
         if !port.listeners.redirect_to_https(host) {
@@ -183,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_needs_a_connection_of_its_listener() {
+    fn request_host_must_match_listener_selected_by_sni() {
         for (use_tls, server_name, host, expected) in [
             (
                 true,

@@ -1,7 +1,7 @@
-//! A mesh gateway, ready to forward connections.
+//! Runtime configuration of a mesh gateway.
 //!
-//! Owns: the route for a server name, and which endpoint is the instance that a caller has selected.
-//! Never: connects, or reads more of a connection than its server name; the shard does.
+//! Maps a server name to a route, and an instance label to an endpoint. Performs no I/O: the shard reads the SNI and
+//! opens connections.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -16,51 +16,53 @@ use crate::config::{ConcurrencyLimit, ExternalService};
 use crate::observe::access_log::line_queue::LineQueue;
 use crate::plan::passthrough::{PassthroughPlan, PassthroughRoutePlan};
 
-/// Maximum number of concurrent connections of a gateway. Each tunnel is one, and needs two open files.
+/// Maximum number of concurrent connections per gateway. Each tunnel counts as one connection and uses two file
+/// descriptors.
 const CONNECTIONS_MAX: u32 = 131_072;
-/// Maximum number of these that have not sent a server name yet.
+/// Maximum number of connections that have not sent an SNI yet.
 const HELLOS_MAX: u32 = 2_048;
-/// Time between two reports that a route is in use. The agent forgets those that are not.
+/// Interval between reports that a route is in use. The agent removes unused routes.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A mesh gateway.
 #[derive(Debug)]
 pub struct PassthroughGateway {
-    /// Id of the gateway's registration.
+    /// Registration ID of the gateway.
     pub id: Arc<str>,
     /// Service name of the registration.
     pub name: Arc<str>,
     pub plan: PassthroughPlan,
-    /// By server name, without the part that selects an instance.
+    /// Routes keyed by server name, without the instance prefix.
     routes: HashMap<Arc<str>, Arc<PassthroughRoute>>,
-    /// Limit of concurrent connections.
+    /// Limit on concurrent connections.
     pub connections: ConcurrencyLimit,
-    /// Limit of those that have not sent a server name yet. Anyone can open these, so they must not delay the handshakes of
-    /// other proxies.
+    /// Limit on connections that have not sent an SNI yet. These connections are unauthenticated, so they must not be
+    /// able to delay handshakes from other proxies.
     pub hellos: ConcurrencyLimit,
-    /// Receives server names without a route, so that the agent can look them up in the catalog.
+    /// Queue for server names that have no route. The agent looks these names up in the catalog.
     pub name_requests: Arc<LineQueue>,
 }
 
-/// Where the connections for a server name lead.
+/// Route for connections with a given server name.
 #[derive(Debug)]
 pub struct PassthroughRoute {
     pub plan: PassthroughRoutePlan,
-    /// The called service, for metrics and logs.
+    /// Name of the destination service, for metrics and logs.
     pub destination: Arc<str>,
-    /// The endpoints. They are called like those of a service outside the mesh without TLS.
+    /// The route's endpoints, modeled as an external service without TLS origination.
     pub targets: ExternalService,
-    /// Addresses of the endpoints that are instances, by label.
+    /// Addresses of the endpoints that are service instances, keyed by instance label.
     instances: BTreeMap<Arc<str>, SocketAddr>,
-    /// Time of the last report that the route is in use, in milliseconds of the shards' clock; 0: none yet.
+    /// Time at which the route was last reported as in use, in milliseconds on the shards' clock. Zero if never
+    /// reported.
     reported_millis: AtomicU64,
 }
 
 impl PassthroughGateway {
-    /// Limit of [`Self::connections`].
+    /// Maximum for [`Self::connections`].
     pub const CONNECTIONS_MAX: u32 = CONNECTIONS_MAX;
 
-    /// The gateway for a plan. Routes that have not changed are shared with `before`.
+    /// Builds a gateway from `plan`. Unchanged routes are shared with the previous gateway, `before`.
     #[must_use]
     pub fn new(
         (id, name): (&str, &Arc<str>),
@@ -94,13 +96,14 @@ impl PassthroughGateway {
         }
     }
 
-    /// The route for a server name without an instance; `None`: the agent has not looked it up.
+    /// Returns the route for a server name without an instance prefix, or `None` if the agent has not resolved the
+    /// name.
     #[must_use]
     pub fn route(&self, server_name: &str) -> Option<&Arc<PassthroughRoute>> {
         self.routes.get(server_name)
     }
 
-    /// Whether a server name belongs to this cluster or to one that it knows.
+    /// Returns `true` if `server_name` is in the trust domain of this cluster or of another known cluster.
     #[must_use]
     pub fn is_known_domain(&self, server_name: &str) -> bool {
         let mut domains = self.plan.trust_domains.iter();
@@ -112,7 +115,7 @@ impl PassthroughGateway {
 }
 
 impl PassthroughRoute {
-    /// The endpoints keep the load and failures that they had in `before`.
+    /// Builds a route from `plan`. Endpoints inherit their load and failure state from `before`.
     fn new(gateway: &str, plan: &PassthroughRoutePlan, before: Option<&Self>) -> Self {
         let endpoints = plan.endpoints.iter().map(|endpoint| {
             let known =
@@ -149,14 +152,15 @@ impl PassthroughRoute {
         }
     }
 
-    /// The endpoint that is the instance with this label; `None`: any will do.
+    /// Returns the endpoint for the instance with this label. If the result is `None`, the caller may use any endpoint.
     #[must_use]
     pub fn instance(&self, label: &str) -> Option<&Endpoint> {
         let address = self.instances.get(label)?;
         self.targets.balancer.find(&(*address).into())
     }
 
-    /// Whether it is time to report `now` that the route is in use. The next call returns `false`.
+    /// Returns `true` if a usage report for the route is due. In that case, also records `now` as the time of the last
+    /// report.
     #[must_use]
     pub fn take_report_due(&self, now: Duration) -> bool {
         let last = self.reported_millis.load(Relaxed);
@@ -195,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_name_and_a_label_select_an_endpoint() {
+    fn server_name_and_instance_label_select_endpoint() {
         let gateway = |plan: PassthroughPlan, before: Option<&PassthroughGateway>| {
             let name = ("gateway", &Arc::from("mesh-gateway"));
             PassthroughGateway::new(name, &plan, Arc::default(), before)
@@ -223,7 +227,7 @@ mod tests {
         assert!(route.take_report_due(Duration::ZERO) && !route.take_report_due(Duration::ZERO));
         assert!(route.take_report_due(REPORT_INTERVAL * 2));
 
-        // What has not changed is shared, and the load of an endpoint is kept in any case.
+        // Unchanged routes are shared, and endpoint state is preserved even if the route changes.
         let same = gateway(plan(&[1, 2]), Some(&first));
         assert!(Arc::ptr_eq(route, same.route(DB).unwrap()));
         let other = gateway(plan(&[2, 3]), Some(&first));

@@ -1,4 +1,4 @@
-//! The address and the protocol of each port of an application.
+//! Resolves the address and protocol of each application port.
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -9,7 +9,7 @@ use super::{MeshService, TcpOrUnixAddress};
 use crate::numbered_port::NumberedPort;
 
 impl MeshService {
-    /// Whether calls to `port` are HTTP.
+    /// Returns `true` if traffic to `port` is HTTP.
     pub(crate) fn is_http_at(&self, port: Option<&str>) -> bool {
         let Some(inbound) = self
             .inbound
@@ -23,12 +23,12 @@ impl MeshService {
             Some(port) if self.pod().is_some() => {
                 self.protocol_at(port.number) != PortProtocol::Tcp
             }
-            // The protocol of a container belongs to one of its ports.
+            // A container's protocol applies only to its default port.
             Some(port) => inbound.is_default_port(port.number),
         }
     }
 
-    /// Only the ports of a pod have protocols of their own.
+    /// Returns the protocol of `port`. Only pods can have per-port protocols.
     pub(crate) fn protocol_at(&self, port: u16) -> PortProtocol {
         match self.pod().filter(|pod| !pod.name.id.is_empty()) {
             Some(pod) => pod
@@ -39,7 +39,8 @@ impl MeshService {
         }
     }
 
-    /// Address of a named or numbered port of the application, or of its default port. `None`: there is no such port.
+    /// Returns the address of a named or numbered application port, or of the default port if `port` is `None`. Returns
+    /// `None` if the port does not exist.
     pub(crate) fn application_at(&self, port: Option<&str>) -> Option<Cow<'_, TcpOrUnixAddress>> {
         let inbound = self.inbound.as_ref()?;
         let Some(name) = port else {
@@ -48,10 +49,10 @@ impl MeshService {
         let Some(numbered) = NumberedPort::parse(name) else {
             return inbound.ports.get(name).map(Cow::Borrowed);
         };
-        // The other ports of a machine may belong to other services.
+        // Allow numbered ports only for containers, because other ports on a host may belong to other services.
         let plan = &self.container()?.plan;
         let address = match plan.pod {
-            // The pod's own proxy has numbered it.
+            // For a pod, use the address as given, because the numbered port was built by the pod's own proxy.
             Some(_) => numbered.address.as_ref()?,
             None => plan
                 .addresses

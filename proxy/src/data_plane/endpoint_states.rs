@@ -1,7 +1,7 @@
-//! Load and failures of endpoints, which outlive a configuration.
+//! Endpoint load and failure state that is preserved across configuration changes.
 //!
-//! Owns: which endpoints share them: an instance has the same state behind whichever mesh gateway. An ejection
-//! does not outlive the absence of its endpoint.
+//! An instance has a single state, regardless of which mesh gateway it is reached through. An ejection is cleared when
+//! its endpoint is removed from the configuration.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -14,21 +14,23 @@ use crate::balance::{Endpoint, EndpointBalancer, EndpointState, GatewayHop};
 use crate::config::RunningConfig;
 use crate::plan::{EndpointPlan, TargetPlan};
 
-/// Where an endpoint is.
+/// Location of an endpoint.
 #[derive(PartialEq, Eq, Hash)]
 enum EndpointPlace {
     Address(SocketAddr),
     /// An instance behind a mesh gateway.
     Instance {
-        /// Two clusters may have instances with the same label.
+        /// Cluster of the instance. Needed because labels are only unique within a cluster.
         cluster: String,
         label: Arc<str>,
-        /// For the state of the way to the instance through this gateway; `None`: for that of the instance itself.
+        /// If set, the key identifies the path to the instance through this gateway. If `None`, the key identifies the
+        /// instance itself.
         gateway: Option<SocketAddr>,
     },
 }
 
-/// By service, named port and place: one port of an instance may fail while another works.
+/// Key for endpoint state: service, named port and location. The port is included because one port of an instance may
+/// fail while another port works.
 type StateKey = (Arc<str>, Option<String>, EndpointPlace);
 
 /// The state of all endpoints in the configuration.
@@ -39,7 +41,7 @@ pub(super) struct EndpointStates {
 }
 
 impl EndpointStates {
-    /// The state of an instance that has the address itself.
+    /// Returns the state of an instance that is reached directly at `address`.
     pub(super) fn at(
         &mut self,
         service: &Arc<str>,
@@ -49,7 +51,8 @@ impl EndpointStates {
         self.state(service, port, EndpointPlace::Address(address))
     }
 
-    /// The endpoints of `target`. `before`: those that the same target had, which saves looking up their states.
+    /// Builds the endpoints of `target`. `before` contains the target's previous endpoints, so that their state can be
+    /// reused without a map lookup.
     pub(super) fn endpoints(&mut self, target: &TargetPlan, before: &[Endpoint]) -> Vec<Endpoint> {
         let mut before = before.iter().peekable();
         let endpoints = target.endpoints.iter().map(|plan| {
@@ -113,8 +116,10 @@ impl EndpointStates {
         self.endpoints.entry(key).or_default().clone()
     }
 
-    /// Ends the ejections of endpoints that `running` lacks. If one of them returns, its health checks pass again. Its
-    /// state may still be here then, because open connections keep earlier configurations alive.
+    /// Clears the ejections of endpoints that are missing from `running`.
+    ///
+    /// An endpoint that reappears is passing its health checks again and should not remain ejected. Its old state may
+    /// still exist at that point, because open connections keep earlier configurations alive.
     pub(super) fn readmit_absent(&self, running: &RunningConfig, now: Duration) {
         let ejected = self.endpoints.values().filter(|e| e.is_ejected(now));
         let mut absent: HashMap<_, _> = ejected.map(|e| (Arc::as_ptr(e), e)).collect();
@@ -133,7 +138,7 @@ impl EndpointStates {
         }
     }
 
-    /// Drops what no configuration refers to.
+    /// Removes states that are no longer referenced by any configuration.
     pub(super) fn release_unused(&mut self) {
         let is_used = |state: &Arc<EndpointState>| Arc::strong_count(state) > 1;
         self.endpoints.retain(|_, state| is_used(state));

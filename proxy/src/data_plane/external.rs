@@ -1,6 +1,6 @@
-//! Builds services outside the mesh from their plans.
+//! Builds external services from their plans.
 //!
-//! Owns: reuse of TLS settings, so that connections stay in use when only the instances change.
+//! TLS settings are reused where possible, so that existing connections remain usable when only the instances change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use crate::plan::{InboundPlan, ServicePlan};
 use crate::tls::external_client;
 
 impl DataPlane {
-    /// The service outside the mesh to which `inbound` leads. `before`: the previous configuration.
+    /// Builds the external service that `inbound` forwards to, if any. `before` is the previous configuration.
     pub(super) fn external(
         &mut self,
         service: &ServicePlan,
@@ -96,7 +96,7 @@ fn hostnames(plan: &ExternalServicePlan) -> BTreeMap<std::net::SocketAddr, Arc<s
         .collect()
 }
 
-/// The running TLS settings, if they were made from the same plan.
+/// Returns the TLS settings currently in use, if they were built from an identical plan.
 fn same_tls(
     before: &AppliedService,
     tls: &ExternalTlsPlan,

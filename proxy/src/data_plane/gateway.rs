@@ -1,8 +1,10 @@
-//! Builds the ports of gateways from their plans.
+//! Builds gateway ports from their plans.
 //!
-//! Owns: parsed certificates, and limits that outlive a configuration. A part that cannot be used is a fault of its own
-//! and affects no other part; a certificate is replaced by the last one of the same source that could be used.
-//! Never: reads a certificate file. Its contents are in the plan.
+//! Parsed certificates and connection limits are preserved across configuration changes. An invalid part of a plan is
+//! reported as an error without affecting other parts. An invalid certificate falls back to the last valid certificate
+//! from the same source.
+//!
+//! Performs no file I/O: the plan contains the certificate data.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
@@ -29,24 +31,24 @@ const CONNECTIONS_MAX: u32 = 32_768;
 /// Maximum number of concurrent TLS handshakes at a port.
 const HANDSHAKES_MAX: u32 = 2_048;
 
-/// State of a gateway that outlives a configuration.
+/// Gateway state that is preserved across configuration changes.
 #[derive(Default)]
 pub(super) struct GatewayState {
-    /// By source.
+    /// Certificates, keyed by source.
     certificates: BTreeMap<String, Arc<KnownCertificate>>,
-    /// Limits of connections and of handshakes, by address.
+    /// Connection limit and handshake limit for each bind address.
     limits: BTreeMap<SocketAddr, (ConcurrencyLimit, ConcurrencyLimit)>,
-    /// Verifier of tokens, with the plans that it was made from.
+    /// The token verifier and the provider plans it was built from.
     tokens: Option<(Vec<JwtProviderPlan>, Arc<RequestTokenVerifier>)>,
     pub(super) faults: Vec<SnapshotFault>,
 }
 
-/// A certificate, parsed once.
+/// Cached result of parsing a certificate.
 struct KnownCertificate {
     plan: GatewayCertificatePlan,
-    /// The last one that could be used; not always that of `plan`.
+    /// The most recent valid certificate. Comes from an earlier plan if `plan` is invalid.
     usable: Option<Arc<PublicCertificate>>,
-    /// Why `plan` cannot be used.
+    /// Error message, if `plan` is invalid.
     problem: Option<String>,
 }
 
@@ -60,7 +62,8 @@ pub(super) struct GatewayBuilder<'a> {
 }
 
 impl<'a> GatewayBuilder<'a> {
-    /// `outbounds`: the running upstreams of `plan`. `before`: state of the previous configuration.
+    /// Creates a builder. `outbounds` are the running upstreams of `plan`, and `before` is the state of the previous
+    /// configuration.
     pub(super) fn new(
         plan: &'a ServicePlan,
         tls: &'a PublicTls,
@@ -98,7 +101,7 @@ impl<'a> GatewayBuilder<'a> {
             .listeners
             .first()
             .is_some_and(|first| first.tls.is_some());
-        // Consul merges listeners with the same host name.
+        // Group listeners by hostname, because Consul merges listeners that have the same hostname.
         let mut groups: Vec<Vec<&GatewayListenerPlan>> = Vec::new();
         for listener in &plan.listeners {
             if listener.tls.is_some() != use_tls {
@@ -147,7 +150,8 @@ impl<'a> GatewayBuilder<'a> {
         }
     }
 
-    /// The verifier for these providers. All ports of a gateway share it, and keep it until a provider changes.
+    /// Returns the token verifier for `providers`. The verifier is shared by all ports of the gateway and reused until
+    /// a provider changes.
     fn token_verifier(&mut self, providers: &[JwtProviderPlan]) -> Arc<RequestTokenVerifier> {
         if providers.is_empty() {
             return Arc::default();
@@ -163,7 +167,7 @@ impl<'a> GatewayBuilder<'a> {
         verifier
     }
 
-    /// The listener that `plans` describe together. The settings of the first one apply.
+    /// Merges `plans` into a single listener, using the settings of the first plan.
     fn listener(
         &mut self,
         port: &GatewayPortPlan,
@@ -201,7 +205,8 @@ impl<'a> GatewayBuilder<'a> {
         listener
     }
 
-    /// The certificate of `plan`, or the last one of its source that could be used.
+    /// Returns the certificate of `plan`. If that certificate is invalid, returns the last valid certificate from the
+    /// same source.
     fn certificate(&mut self, plan: &GatewayCertificatePlan) -> Option<Arc<PublicCertificate>> {
         if let Some(known) = self.state.certificates.get(&plan.source) {
             return known.usable.clone();
@@ -272,16 +277,16 @@ impl<'a> GatewayBuilder<'a> {
     }
 }
 
-/// Key of the limit for the service of a branch; `None`: it has none of its own.
+/// Returns the key of the per-service concurrency limit for `branch`, or `None` if the branch has no such limit.
 pub(super) fn service_gate_key(upstream: &UpstreamPlan, branch: &BranchPlan) -> Option<Arc<str>> {
     let target = branch.targets.first()?;
     let is_limited = branch.limits.max_requests > 0;
-    // Names of services have no space.
+    // A space is a safe separator, because service names cannot contain spaces.
     is_limited.then(|| format!("{} {}", upstream.name, target.service).into())
 }
 
-/// Limits of concurrent requests to the services of an upstream. `known`: those of the previous configuration, whose
-/// permits still count.
+/// Builds the per-service concurrency limits of an upstream. `known` contains the limits of the previous configuration,
+/// so that outstanding permits still count.
 pub(super) fn service_gates(
     upstream: &UpstreamPlan,
     known: Option<&HashMap<Arc<str>, ConcurrencyLimit>>,
@@ -298,7 +303,8 @@ pub(super) fn service_gates(
     gates.collect()
 }
 
-/// Labels for calls of the gateway `service`, by branch: the first target of each is the service that a route names.
+/// Returns the metric labels for each branch of a gateway upstream. The destination is the branch's first target, which
+/// is the service named in the route.
 pub(super) fn branch_pairs(service: &ServicePlan, plan: &UpstreamPlan) -> Vec<ServicePair> {
     if !service.is_gateway() {
         return Vec::new();
@@ -325,7 +331,7 @@ mod tests {
     use crate::plan::{BranchLimits, TargetPlan};
 
     #[test]
-    fn a_limit_concerns_one_service_and_outlives_a_change() {
+    fn per_service_limit_is_preserved_across_config_changes() {
         let branch = |service: &str, max_requests| BranchPlan {
             targets: vec![TargetPlan {
                 service: service.into(),

@@ -1,6 +1,6 @@
-//! Builds the mesh gateways of a snapshot.
+//! Builds the mesh gateways of a snapshot, reusing unchanged gateways.
 //!
-//! Owns: reuse of those that have not changed. They need no certificate, so nothing about them can fail here.
+//! This cannot fail, because mesh gateways do not need a certificate.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::config::PassthroughGateway;
 use crate::plan::ProxySnapshot;
 
 impl DataPlane {
-    /// The mesh gateways of a snapshot, in its order.
+    /// Builds the mesh gateways of `snapshot`, in snapshot order.
     pub(super) fn passthroughs(&self, snapshot: &ProxySnapshot) -> Vec<Arc<PassthroughGateway>> {
         let last = self.given_last.as_ref();
         let last = last.map_or(&[][..], |(_, last)| &last.passthroughs[..]);

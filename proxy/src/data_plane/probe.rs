@@ -1,6 +1,6 @@
-//! Tries the endpoints of an upstream with the identity of its service, without a request (ADR 52).
+//! Probes the endpoints of an upstream using the calling service's identity, without sending a request (ADR 52).
 //!
-//! Owns: which endpoints are tried. Never: uses a running proxy of the caller, which may be the fault.
+//! The endpoint probes bypass the caller's running proxy, because that proxy may be the cause of the problem.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -21,8 +21,10 @@ use crate::tls::ProxyTls;
 const ENDPOINTS_MAX: usize = 8;
 const LOCAL_PORT_TIMEOUT: Duration = Duration::from_millis(1_500);
 
-/// Probes the calls of `service` to `destination`, with the roots of `snapshot`. It blocks for some seconds. Without a
-/// certificate or an endpoint, the result has no attempts.
+/// Probes connectivity from `service` to `destination`, using the roots in `snapshot`.
+///
+/// May block for several seconds. The result contains no attempts if the service has no certificate or the destination
+/// has no endpoints.
 #[must_use]
 pub fn probe_upstream(
     snapshot: &ProxySnapshot,
@@ -52,14 +54,16 @@ pub fn probe_upstream(
             .targets
             .iter()
             .find(|target| !target.endpoints.is_empty())
-            // A container's port is known only with a call. That of a pod is in its endpoint.
+            // Skip container targets, because their port is only known once the application connects. A pod's endpoint
+            // already includes the port.
             .filter(|target| {
                 target.port.as_deref() != Some(CALLED_PORT)
                     || target.server_name.starts_with(PodPlan::ADDRESS_LABEL)
             })
     });
     let endpoints = endpoints(snapshot, service, targets).unwrap_or_default();
-    // Without HTTP, a connection to the local port would be a call. The ports of a pod are on its own loopback address.
+    // Only probe the local port of HTTP upstreams, because connecting to a TCP upstream would reach the destination
+    // application. Skip pods, which listen on their own loopback interface.
     let local_port = called.iter().find_map(|(upstream, _)| match upstream.bind {
         TcpOrUnixAddress::Tcp(address)
             if upstream.http.is_some()
@@ -106,7 +110,7 @@ pub fn probe_upstream(
     }
 }
 
-/// An HTTP port of a gateway at which one of these upstreams is reached.
+/// Returns the address of a gateway HTTP port that routes to one of the `called` upstreams.
 fn gateway_port(
     service: &ServicePlan,
     called: &[(&UpstreamPlan, &BranchPlan)],
@@ -161,7 +165,7 @@ fn endpoints<'p>(
     probed.collect()
 }
 
-/// The failure to connect to the local port of an upstream, or to the port of a gateway.
+/// Tries to connect to an upstream's local port or a gateway port. Returns a failure record if the connection fails.
 async fn closed_port(address: Option<SocketAddr>) -> Option<v1::ObservedRequest> {
     let address = address?;
     let detail = match tokio::time::timeout(LOCAL_PORT_TIMEOUT, TcpStream::connect(address)).await {

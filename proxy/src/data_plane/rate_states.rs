@@ -1,4 +1,5 @@
-//! What the rate limits of routes have counted. It outlives a configuration, and all routes of one rule share it.
+//! State of route rate limits. The state is preserved across configuration changes and shared by all routes generated
+//! from the same rule.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,12 +9,12 @@ use parking_lot::Mutex;
 use crate::filter::route_rate::ClientAllowances;
 use crate::http::route::{RequestRoute, RoutePlan};
 
-/// By proxy, rule, and position and settings of the limit.
+/// Rate limit state, keyed by proxy, rule, and the index and settings of the limit.
 #[derive(Default)]
 pub(super) struct RateStates(HashMap<String, Arc<Mutex<ClientAllowances>>>);
 
 impl RateStates {
-    /// The route of the proxy `id` for a plan, with what its limits have counted so far.
+    /// Builds a route from `plan` for the proxy `id`, attaching the existing state of its rate limits.
     pub(super) fn route(&mut self, id: &str, plan: &RoutePlan) -> RequestRoute {
         let mut route = RequestRoute::new(plan);
         let limits = route

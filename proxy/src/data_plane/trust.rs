@@ -1,7 +1,7 @@
-//! The roots that the proxies of a node trust: those of the mesh, and those of its peers.
+//! The root certificates trusted by the proxies of a node: the local mesh's roots and the roots of peered clusters.
 //!
-//! Owns: when certificates and tunnels must be renewed because roots have changed.
-//! Never: lets wrong roots of a peer affect the local mesh; such a peer is not trusted.
+//! Tracks root changes to determine when TLS identities and tunnels must be recreated. A peer with invalid roots is not
+//! trusted and does not affect the local mesh.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,23 +17,23 @@ pub(super) struct ActiveTrust {
     plan: Arc<MeshTrust>,
     peers: Vec<Arc<PeerTrustPlan>>,
     pub(super) tls: ProxyTls,
-    /// Incremented when roots change.
+    /// Generation counter, incremented when the roots change.
     pub(super) round: u64,
-    /// The round in which the roots of the local mesh have changed.
+    /// Value of `round` when the local mesh's roots last changed.
     local_round: u64,
-    /// As above by name of a peer, also for those that are gone.
+    /// Value of `round` when each peer's roots last changed, keyed by peer name. Includes peers that have been removed.
     peer_rounds: BTreeMap<Arc<str>, u64>,
 }
 
 impl ActiveTrust {
-    /// The last round in which the roots of the local mesh or of one of these peers have changed.
+    /// Returns the most recent `round` in which the roots of the local mesh or of any of `peers` changed.
     pub(super) fn last_change<'p>(&self, peers: impl Iterator<Item = &'p Arc<str>>) -> u64 {
         let rounds = peers.filter_map(|peer| self.peer_rounds.get(peer).copied());
         rounds.fold(self.local_round, u64::max)
     }
 }
 
-/// The peers whose services `service` calls.
+/// Returns the names of the peered clusters that host upstreams of `service`.
 pub(super) fn called_peers(service: &ServicePlan) -> impl Iterator<Item = &Arc<str>> {
     let branches = service.upstreams.iter().flat_map(|one| &one.branches);
     let targets = branches.flat_map(|branch| &branch.targets);
@@ -41,7 +41,8 @@ pub(super) fn called_peers(service: &ServicePlan) -> impl Iterator<Item = &Arc<s
 }
 
 impl DataPlane {
-    /// Trusts the roots in `plan`, and those of `peers` for the names of each.
+    /// Installs the local roots from `plan` and the roots of `peers`. A peer's roots are trusted only for that peer's
+    /// identities.
     pub(super) fn trust(
         &mut self,
         plan: &Arc<MeshTrust>,
@@ -56,7 +57,7 @@ impl DataPlane {
         match &mut self.trusted {
             Some(trusted) => {
                 let is_local = trusted.plan != *plan;
-                // Connections that exist need no other roots because of a new peer.
+                // Only modified or removed peers count as a change. Adding a peer does not affect existing connections.
                 let changed = trusted.peers.iter().filter(|peer| !peers.contains(peer));
                 let changed: Vec<_> = changed.map(|peer| peer.name.clone()).collect();
                 trusted.tls.replace(trust);
@@ -120,7 +121,7 @@ mod tests {
     use crate::testing::{CLUSTER, TestMesh};
 
     #[test]
-    fn new_roots_of_a_peer_concern_only_its_callers() {
+    fn peer_root_change_affects_only_services_calling_that_peer() {
         let own = Arc::new(TestMesh::new(CLUSTER).trust());
         let peer = |name: &str, cluster: &str| {
             let trust = Arc::new(TestMesh::new(cluster).trust());

@@ -1,4 +1,4 @@
-//! The addresses of a Kubernetes cluster at which only some ports lead into the mesh.
+//! Kubernetes cluster addresses at which only some ports are part of the mesh.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -9,11 +9,11 @@ use crate::control::{self, invalid_value, socket};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MeshPorts {
-    /// Host ports, and the ports at the external addresses of Services.
+    /// Host ports, and ports on the external addresses of Kubernetes Services.
     pub included: BTreeSet<SocketAddr>,
     /// Ports of pods in the mesh that bypass the proxy.
     pub excluded: BTreeSet<SocketAddr>,
-    /// Each has all `node_ports`.
+    /// Node addresses. Every port in `node_ports` is part of the mesh on each of these addresses.
     pub node_addresses: BTreeSet<IpAddr>,
     pub node_ports: BTreeSet<u16>,
 }

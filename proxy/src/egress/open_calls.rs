@@ -1,8 +1,7 @@
-//! The proxy's open connections to hosts outside the mesh.
+//! Tracks the proxy's open connections to hosts outside the mesh, to limit their number and detect forwarding loops.
 //!
-//! Owns: their limit, and finding a loop. If the packet filter also redirects the proxy's own connections, each of them
-//! arrives at the proxy again, and would cause the next.
-//! Never: opens a connection.
+//! A loop occurs if the packet filter also redirects the proxy's own connections: each outgoing connection then arrives
+//! at the proxy again and triggers another. This module does not open connections itself.
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
@@ -12,14 +11,16 @@ use parking_lot::Mutex;
 
 /// Maximum number of open connections.
 const OPEN_MAX: usize = 16_384;
-/// Number of hops at which a call counts as a loop. One match can be chance: a redirection may change an application's
-/// source port, and containers in separate networks may have the same address.
+/// Number of hops after which a connection is treated as a loop. A single match can be a coincidence, because
+/// redirection may change an application's source port, and containers in separate networks may share an address.
 const LOOP_HOPS: u8 = 4;
 
-/// Source and destination. The kernel uses one source port for connections to several destinations.
+/// Source and destination address. Both are needed, because the kernel can use the same source port for connections to
+/// different destinations.
 type ConnectionKey = (SocketAddr, SocketAddr);
 
-/// The connections of all shards, each with the number of times that its call seems to have passed the proxy.
+/// Open egress connections of all shards. Each connection is mapped to the number of times it appears to have passed
+/// through the proxy.
 #[derive(Debug, Default)]
 pub struct OpenOutsideCalls(Mutex<HashMap<ConnectionKey, u8>>);
 
@@ -31,7 +32,7 @@ pub(crate) struct OpenOutsideCall {
 }
 
 impl OpenOutsideCalls {
-    /// Whether the proxy itself has opened this captured connection, several times in a row.
+    /// Returns `true` if this captured connection appears to have looped through the proxy at least `LOOP_HOPS` times.
     pub(crate) fn is_loop(&self, caller: Option<SocketAddr>, to: SocketAddr) -> bool {
         self.hops(caller, to) >= LOOP_HOPS
     }
@@ -73,7 +74,8 @@ impl Drop for OpenOutsideCall {
 mod tests {
     use super::*;
 
-    /// Passes calls to these ports, each from the source port of the proxy's last connection. Returns how many passed.
+    /// Simulates a connection to each of `ports`, each using the source port of the proxy's previous outgoing
+    /// connection. Returns the number of connections allowed before a loop is detected.
     fn passed_calls(calls: &Arc<OpenOutsideCalls>, ports: &[u16]) -> usize {
         let source = |port| SocketAddr::from(([172, 18, 0, 3], port));
         let open = ports.iter().zip(40_000..).map_while(|(port, from)| {
@@ -81,18 +83,18 @@ mod tests {
             let to = ([192, 0, 2, 2], *port).into();
             (!calls.is_loop(caller, to)).then(|| calls.insert(caller, source(from + 1), to))
         });
-        // The connections stay open until all calls are made.
+        // Collect the guards, so that all connections remain open until the end.
         Vec::from_iter(open).len()
     }
 
     #[test]
-    fn an_application_may_have_a_source_port_of_the_proxy() {
+    fn coincidental_source_port_match_is_not_treated_as_loop() {
         let ports = [80, 443, 80, 443, 443, 80, 80];
         assert_eq!(passed_calls(&Arc::default(), &ports), ports.len());
     }
 
     #[test]
-    fn a_loop_ends_and_leaves_nothing_behind() {
+    fn forwarding_loop_is_stopped_and_entries_are_removed() {
         let calls = Arc::default();
         assert_eq!(passed_calls(&calls, &[443; 100]), usize::from(LOOP_HOPS));
         assert!(calls.0.lock().is_empty());

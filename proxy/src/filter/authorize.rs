@@ -1,8 +1,9 @@
-//! External authorization: the question to a service about a request, and the meaning of its answer.
+//! External authorization: builds check requests for an authorization service and interprets its responses.
 //!
-//! Owns: both protocols, HTTP and gRPC, as messages of HTTP/1. Only an explicit yes allows a request.
-//! Never: sends anything; `shard::http::authorization` does.
-//! Source: Envoy docs, "External authorization".
+//! Supports the HTTP and gRPC protocols, both represented as HTTP/1 messages. A request is allowed only if the service
+//! explicitly allows it. Performs no I/O: `shard::http::authorization` sends the requests.
+//!
+//! See the Envoy docs, "External authorization".
 
 mod messages;
 mod response_headers;
@@ -33,26 +34,27 @@ use crate::http::deadline;
 use crate::http::forward::is_same_name;
 use crate::http::head::{RequestSummary, ResponseHead};
 
-/// Headers that an HTTP service always gets.
+/// Request headers that are always sent to an HTTP authorization service.
 const ALWAYS_SENT: [&str; 2] = ["authorization", REQUEST_ID];
-/// Headers that it gets from a gateway, which has set them itself.
+/// Additional headers that a gateway sends to an HTTP authorization service. The gateway sets these headers itself.
 const SENT_BY_GATEWAYS: [&str; 3] = ["x-forwarded-for", "x-forwarded-host", "x-forwarded-proto"];
-/// Headers of a denial that the client always gets.
+/// Headers of a denial response that are always returned to the client.
 const ALWAYS_RETURNED: [&str; 3] = ["content-type", "location", "www-authenticate"];
-/// Headers that are the client's own. The service may replace them, but they stay if it does not.
+/// Headers that carry the client's credentials. These headers are preserved unless the authorization service replaces
+/// them.
 const CREDENTIALS: [&str; 2] = ["authorization", "cookie"];
-/// Tells the service whether it has only the beginning of the body.
+/// Header that indicates to the authorization service whether the body was truncated.
 const PARTIAL_BODY: &str = "x-envoy-auth-partial-body";
-/// Gives an HTTP service the name in the verified certificate of the client.
+/// Header that passes the identity from the client's verified certificate to an HTTP authorization service.
 const PRINCIPAL: &str = "x-weft-principal";
 pub const REQUEST_ID: &str = "x-request-id";
-/// Length of the flag and the size before a message of gRPC.
+/// Length of the gRPC message prefix (compression flag and message size).
 const FRAME_BYTES: usize = 5;
 
-/// Names in lower case, with their values.
+/// List of header name-value pairs. Names are lowercase.
 pub type HeaderList = Vec<(String, String)>;
 
-/// The settings of one authorization service, ready for use.
+/// Compiled settings for one external authorization service.
 #[derive(Debug)]
 pub struct RequestAuthorizer {
     pub plan: ExtAuthz,
@@ -63,21 +65,21 @@ pub struct RequestAuthorizer {
     to_client: HeaderNameMatcher,
 }
 
-/// What the service decides about. For a TCP connection, only the two ends are set.
+/// Attributes of the request to authorize. For a TCP connection, only the source and destination are set.
 #[derive(Debug, Default)]
 pub struct CheckedRequest<'a> {
     pub source: Option<SocketAddr>,
-    /// The name in the verified certificate of the caller; empty: it has none.
+    /// Identity from the caller's verified certificate, or empty if the caller has no certificate.
     pub source_identity: String,
-    /// Percent-encoded PEM, for a client outside the mesh.
+    /// Percent-encoded PEM certificate of a client outside the mesh.
     pub certificate: &'a str,
     pub is_at_gateway: bool,
     pub destination: Option<SocketAddr>,
     /// Unix time.
     pub time: Duration,
-    /// Size of the body; `None`: unknown.
+    /// Size of the body, if known.
     pub size: Option<u64>,
-    /// Trace headers for the question itself.
+    /// Trace headers to add to the authorization request.
     pub trace: HeaderList,
     pub destination_identity: String,
     pub method: &'a str,
@@ -87,23 +89,23 @@ pub struct CheckedRequest<'a> {
     pub scheme: &'a str,
     pub protocol: &'a str,
     pub headers: HeaderList,
-    /// The body, and whether it is only its beginning; `None`: it is not sent.
+    /// The body to send to the authorization service, if any, and a flag that is true if the body is truncated.
     pub body: Option<(Vec<u8>, bool)>,
 }
 
-/// The answer of the service.
+/// The decision of an authorization service.
 #[derive(Debug, PartialEq, Eq)]
 pub enum AuthorizationDecision {
     Allow {
-        /// Replace the request's headers of these names.
+        /// Headers to set on the request, replacing existing headers with the same name.
         set: HeaderList,
         removed: Vec<String>,
         /// Headers for the response.
         response: Vec<ResponseHeader>,
-        /// Replaces the query, with its question mark.
+        /// Replacement query string, including the leading `?`.
         query: Option<String>,
     },
-    /// The client gets this response.
+    /// The request is denied, and this response is sent to the client.
     Deny {
         status: u16,
         headers: HeaderList,
@@ -111,10 +113,10 @@ pub enum AuthorizationDecision {
     },
 }
 
-/// A whole response of the service.
+/// A complete response from the authorization service.
 struct ServiceAnswer {
     status: u16,
-    /// With the trailers.
+    /// Response headers, including trailers.
     headers: HeaderList,
     body: Vec<u8>,
 }
@@ -133,7 +135,8 @@ impl RequestAuthorizer {
         }
     }
 
-    /// Whether the application takes this header, in lower case, for the service's. A client must not bring its own then.
+    /// Returns `true` if the application trusts the lowercase header `name` to come from the authorization service.
+    /// Clients must not be able to supply such a header.
     #[must_use]
     pub fn owns(&self, name: &str) -> bool {
         let mut exact = self
@@ -148,7 +151,7 @@ impl RequestAuthorizer {
         (is_matched || exact.any(|other| is_same_name(name, other))) && !CREDENTIALS.contains(&name)
     }
 
-    /// Whether the service can change this header, in lower case.
+    /// Returns `true` if the authorization service is allowed to modify the lowercase header `name`.
     #[must_use]
     pub fn may_set(&self, name: &str) -> bool {
         self.plan.grpc.is_some()
@@ -157,10 +160,10 @@ impl RequestAuthorizer {
             || self.appended.matches(name)
     }
 
-    /// Head and body of the request to the service.
+    /// Builds the head and body of the authorization request.
     ///
     /// # Errors
-    /// The settings cannot be used for `request`.
+    /// Returns an error if the settings are invalid or do not support this kind of request.
     pub fn question(&self, request: &CheckedRequest<'_>) -> Result<(BytesMut, BytesMut), String> {
         match (&self.plan.http, &self.plan.grpc) {
             (Some(_), _) if request.method.is_empty() => {
@@ -174,10 +177,10 @@ impl RequestAuthorizer {
         }
     }
 
-    /// The decision in a whole response to the question about `request`.
+    /// Parses the authorization service's complete `response` into a decision for `request`.
     ///
     /// # Errors
-    /// The service has failed, or its answer is not understood.
+    /// Returns an error if the service failed or the response is malformed.
     pub fn decision(
         &self,
         request: &CheckedRequest<'_>,
@@ -216,7 +219,7 @@ impl RequestAuthorizer {
                 || request.is_at_gateway && SENT_BY_GATEWAYS.contains(&name)
                 || self.sent.matches(name)
         };
-        // Services that were written for Traefik or nginx read the request from these.
+        // Authorization services written for Traefik or nginx read the original method and URI from these headers.
         let mut own = vec![
             pair("x-forwarded-method", request.method),
             pair("x-forwarded-uri", &request.target),
@@ -439,7 +442,8 @@ fn grpc_decision(
         });
     }
     let ok = response.ok.unwrap_or_default();
-    // Envoy ignores `append_action` for the headers of a request. Its default value would keep what a client has forged.
+    // Like Envoy, ignore `append_action` for request headers. Its default (append) would preserve values forged by the
+    // client.
     let set = ok.headers.iter().map(|option| {
         if option.append.as_ref().is_some_and(|append| append.value) {
             after_own_values(request, header_of(option))
@@ -459,9 +463,11 @@ fn grpc_decision(
     })
 }
 
-/// The query of `target` after the changes in an answer, with its question mark; `None`: there are none.
+/// Applies the query parameter changes in `ok` to `target` and returns the new query string, including the leading `?`.
+/// Returns `None` if there are no changes.
 fn changed_query(target: &str, ok: &OkResponse) -> Option<String> {
-    /// As with Envoy, the service has escaped its parameters. These characters would end one, or the request line.
+    /// Characters to escape because they would terminate a parameter or the request line. As in Envoy, the service is
+    /// expected to escape everything else.
     const ESCAPED: &AsciiSet = &CONTROLS
         .add(b' ')
         .add(b'#')
@@ -472,7 +478,7 @@ fn changed_query(target: &str, ok: &OkResponse) -> Option<String> {
     if ok.parameters_to_set.is_empty() && ok.parameters_to_remove.is_empty() {
         return None;
     }
-    // Otherwise a client keeps its own value by escaping a letter of the name.
+    // Compare decoded names, so that a client cannot preserve its own value by percent-encoding part of the name.
     let is = |name: &str, other: &String| percent_decode_str(name).eq(percent_decode_str(other));
     let is_removed = |name: &str| ok.parameters_to_remove.iter().any(|other| is(name, other));
     let (_, query) = target.split_once('?').unwrap_or_default();
@@ -551,7 +557,7 @@ impl ServiceAnswer {
     }
 }
 
-/// A header with its name in lower case.
+/// Converts a raw header to a name-value pair with a lowercase name.
 #[must_use]
 pub fn header_from(name: &[u8], value: &[u8]) -> (String, String) {
     (
@@ -572,7 +578,7 @@ fn header_of(option: &HeaderOption) -> (String, String) {
     header_from(header.key.as_bytes(), value)
 }
 
-/// The header with the values that the request has for it in front of its own.
+/// Returns the header with the request's existing values prepended to `value`, separated by commas.
 fn after_own_values(
     request: &CheckedRequest<'_>,
     (name, value): (String, String),

@@ -1,7 +1,7 @@
 //! Compresses responses with gzip.
 //!
-//! Owns: which responses are compressed, and how many at once. Never: holds back a part of a stream.
-//! Source: RFC 9110 §8.4, §12.5.3.
+//! Decides which responses to compress and limits the number of concurrent encoders. Each chunk of a streaming body is
+//! flushed immediately. See RFC 9110 §8.4 and §12.5.3.
 
 use std::io::Write as _;
 use std::sync::LazyLock;
@@ -14,9 +14,9 @@ use crate::concurrency::{ConcurrencyLimit, ConcurrencyPermit};
 use crate::http::forward::value;
 use crate::http::head::{BodyLength, ResponseHead};
 
-/// Shorter responses hardly shrink.
+/// Default minimum body length for compression. Shorter responses barely shrink.
 const MIN_LENGTH: u32 = 256;
-/// Types that are compressed unless the filter names others.
+/// Content types that are compressed by default.
 pub const CONTENT_TYPES: [&str; 11] = [
     "application/javascript",
     "application/json",
@@ -30,10 +30,11 @@ pub const CONTENT_TYPES: [&str; 11] = [
     "text/plain",
     "text/xml",
 ];
-/// Responses that a process compresses at once. Each needs about 300 KiB; further ones are sent as they are.
+/// Per-process limit on concurrent encoders, each of which uses about 300 KiB. Responses above the limit are sent
+/// uncompressed.
 static ENCODERS: LazyLock<ConcurrencyLimit> = LazyLock::new(|| ConcurrencyLimit::new(256));
 
-/// Which responses of a route are compressed.
+/// Criteria for compressing the responses of a route.
 #[derive(Debug)]
 pub struct CompressionPolicy {
     pub min_length: u32,
@@ -63,7 +64,7 @@ impl CompressionPolicy {
         }
     }
 
-    /// An encoder for the body of a response; `None`: it is sent as it is.
+    /// Returns an encoder for the response body, or `None` if the response should be sent uncompressed.
     #[must_use]
     pub fn encoder(&self, head: &ResponseHead, bytes: &[u8]) -> Option<Box<BodyEncoder>> {
         let is_long = match head.length {
@@ -78,7 +79,7 @@ impl CompressionPolicy {
             .trim_ascii();
         let is_fixed = header("cache-control")
             .is_some_and(|text| items(text).any(|item| item.eq_ignore_ascii_case(b"no-transform")));
-        // The positions of a partial response refer to the uncompressed body.
+        // Do not compress 206 responses, because their byte ranges refer to the uncompressed body.
         let is_suitable = is_long
             && !is_fixed
             && head.status != 206
@@ -96,21 +97,21 @@ impl CompressionPolicy {
 }
 
 impl BodyEncoder {
-    /// Compresses a part of the body so that the client can read it at once.
+    /// Compresses and flushes a chunk of the body, so that the client can decode the chunk immediately.
     pub fn encode(&mut self, part: &[u8]) -> Vec<u8> {
-        // Writing to a vector cannot fail.
+        // Writing to a `Vec` cannot fail.
         let _ = self.gzip.write_all(part).and_then(|()| self.gzip.flush());
         std::mem::take(self.gzip.get_mut())
     }
 
-    /// The last bytes of the compressed body.
+    /// Finishes the gzip stream and returns the remaining bytes.
     #[must_use]
     pub fn finish(self) -> Vec<u8> {
         self.gzip.finish().unwrap_or_default()
     }
 }
 
-/// `pattern`: a media type, or a group of them such as `text/*`.
+/// Returns `true` if the media type `kind` matches `pattern`, which is an exact type or a wildcard such as `text/*`.
 fn is_of_type(kind: &[u8], pattern: &str) -> bool {
     let (compared, name) = match pattern.strip_suffix('*') {
         Some(group) => (kind.get(..group.len()), group),
@@ -119,7 +120,7 @@ fn is_of_type(kind: &[u8], pattern: &str) -> bool {
     compared.is_some_and(|kind| kind.eq_ignore_ascii_case(name.as_bytes()))
 }
 
-/// Whether a client with this `Accept-Encoding` takes gzip.
+/// Returns `true` if the given `Accept-Encoding` value allows gzip.
 #[must_use]
 pub fn accepts_gzip(header: &[u8]) -> bool {
     let is_wanted = |coding: &str| {
@@ -148,7 +149,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_takes_gzip_unless_its_weight_is_zero() {
+    fn gzip_is_accepted_when_listed_with_nonzero_quality() {
         for (header, expected) in [
             ("gzip, deflate, br", true),
             ("br;q=1, GZIP; q=0.5", true),
@@ -162,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_type_may_stand_for_its_group() {
+    fn content_type_matches_exact_or_wildcard_pattern() {
         assert!(is_of_type(b"Text/CSV", "text/*") && is_of_type(b"text/css", "text/css"));
         assert!(!is_of_type(b"image/png", "text/*") && !is_of_type(b"text/css2", "text/css"));
     }

@@ -1,21 +1,22 @@
-//! Cross-origin requests of browsers.
+//! Cross-origin resource sharing (CORS).
 //!
-//! Owns: which origins are allowed, and the headers that say so.
-//! Never: refuses a request that is no preflight. Without these headers, the browser keeps the response from the page.
-//! Source: the Fetch standard, "CORS protocol"; Kubernetes Gateway API, `HTTPCORSFilter`.
+//! Decides which origins are allowed and generates the CORS response headers. Requests other than preflights are never
+//! rejected: without the CORS headers, the browser itself hides the response from the page.
+//!
+//! See "CORS protocol" in the Fetch standard, and `HTTPCORSFilter` in the Kubernetes Gateway API.
 
 use weft_catalog::config_entry::filters::CorsPolicy;
 
 use super::headers::HeaderChanges;
 
-/// Header with the method that a preflight request asks about.
+/// Preflight header that contains the method of the actual request.
 pub const REQUEST_METHOD: &str = "access-control-request-method";
-/// Header with the headers that a preflight request asks about.
+/// Preflight header that lists the headers of the actual request.
 pub const REQUEST_HEADERS: &str = "access-control-request-headers";
 const ALLOW_ORIGIN: &str = "access-control-allow-origin";
 const ALLOW_CREDENTIALS: &str = "access-control-allow-credentials";
 const EXPOSE_HEADERS: &str = "access-control-expose-headers";
-/// Default of `MaxAge`: seconds for which the response to a preflight request may be cached.
+/// Default `MaxAge`: the number of seconds for which a preflight response may be cached.
 const MAX_AGE: u32 = 5;
 
 /// The CORS policy of a route.
@@ -28,7 +29,7 @@ impl CorsFilter {
         Self(policy.clone())
     }
 
-    /// Whether pages of `origin` may read responses.
+    /// Returns `true` if pages from `origin` are allowed to read responses.
     #[must_use]
     pub fn allows(&self, origin: &str) -> bool {
         let origin = without_default_port(origin);
@@ -38,12 +39,12 @@ impl CorsFilter {
             .any(|allowed| matches(without_default_port(allowed), origin))
     }
 
-    /// Adds what each response needs. The application's own headers of this kind never pass.
+    /// Adds the CORS headers required on every response, and removes the corresponding headers set by the application.
     pub fn add_response_headers(&self, origin: Option<&str>, changes: &mut HeaderChanges) {
         changes
             .remove
             .extend([ALLOW_ORIGIN, ALLOW_CREDENTIALS, EXPOSE_HEADERS].map(str::to_owned));
-        // Otherwise a cache would serve one origin's response to another.
+        // `Vary: origin` prevents caches from serving one origin's response to a different origin.
         changes.add.push(header("vary", "origin"));
         let Some(origin) = origin.filter(|origin| self.allows(origin)) else {
             return;
@@ -60,10 +61,11 @@ impl CorsFilter {
         }
     }
 
-    /// The further headers of the answer to a preflight request that asks about this method and these headers.
+    /// Returns the additional response headers for a preflight request with the given requested `method` and `headers`.
     #[must_use]
     pub fn preflight_headers(&self, method: &str, headers: &str) -> Vec<(String, String)> {
-        // With credentials, browsers take `*` for a name.
+        // Echo the requested value instead of `*`, because browsers treat `*` as a literal name in requests with
+        // credentials.
         let list = |allowed: &[String], requested: &str| {
             if allowed.iter().any(|one| one == "*") {
                 requested.to_owned()
@@ -91,7 +93,7 @@ impl CorsFilter {
     }
 }
 
-/// A wildcard stands for one or more labels of the host.
+/// Returns `true` if `origin` matches the pattern `allowed`. A wildcard matches one or more hostname labels.
 fn matches(allowed: &str, origin: &str) -> bool {
     if allowed == "*" {
         return true;
@@ -130,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_origin_needs_the_same_scheme_host_and_port() {
+    fn origin_must_match_scheme_host_and_port() {
         let cors = CorsFilter::new(&CorsPolicy {
             allow_origins: ["https://shop.example:443", "https://*.cdn.example"]
                 .map(str::to_owned)

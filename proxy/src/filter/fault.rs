@@ -1,8 +1,9 @@
-//! Faults that a route injects into a share of its requests, to test how callers cope with them.
+//! Fault injection: delays or aborts a fraction of a route's requests to test how callers handle failures.
 //!
-//! Owns: which requests get a fault, and when the faults end.
-//! Never: waits or responds; `shard::http::request_retries` does.
-//! Source: Istio docs, "HTTPFaultInjection"; Envoy docs, "Fault injection".
+//! This module only selects the affected requests and checks whether the fault has expired.
+//! `shard::http::request_retries` performs the delay or sends the error response.
+//!
+//! See the Istio docs, "HTTPFaultInjection", and the Envoy docs, "Fault injection".
 
 use std::io;
 use std::time::Duration;
@@ -14,19 +15,19 @@ use weft_proto::ids::UnixMillis;
 
 use crate::control::{self, condition, nanos};
 
-/// Reason id: the request was delayed on purpose.
+/// Reason ID for a request that was delayed by fault injection.
 pub const FAULT_DELAY: &str = "fault.delay";
-/// Reason id: the proxy answered the request with an error on purpose.
+/// Reason ID for a request that was aborted by fault injection.
 pub const FAULT_ABORT: &str = "fault.abort";
-/// All requests, in hundredths of a percent.
+/// 100 %, in hundredths of a percent.
 const ALL: u32 = 10_000;
 
-/// The faults of a route, as the control plane sends them.
+/// Fault injection settings of a route, as sent by the control plane.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteFaultPlan {
-    /// Time at which the faults end by themselves.
+    /// Time at which fault injection expires.
     pub until: UnixMillis,
-    /// Condition on the requests, in addition to that of the route.
+    /// Condition that requests must match, in addition to the route's condition.
     pub test: HttpMatch,
     pub delay: Option<DelayFault>,
     pub abort: Option<AbortFault>,
@@ -36,39 +37,39 @@ pub struct RouteFaultPlan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DelayFault {
     pub time: Duration,
-    /// Share of the requests, in hundredths of a percent.
+    /// Fraction of requests to delay, in hundredths of a percent.
     pub share: u32,
 }
 
-/// Answers requests with an error instead of sending them.
+/// Responds to requests with an error instead of forwarding them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortFault {
     /// HTTP status.
     pub status: u16,
-    /// Status for gRPC requests; `None`: the one that corresponds to `status`.
+    /// Status for gRPC requests. If `None`, the gRPC status is derived from `status`.
     pub grpc_status: Option<u8>,
-    /// Share of the requests, in hundredths of a percent.
+    /// Fraction of requests to abort, in hundredths of a percent.
     pub share: u32,
 }
 
-/// The faults of a route with their condition compiled.
+/// Fault injection settings of a route, with a compiled request matcher.
 #[derive(Debug)]
 pub struct FaultInjector {
     plan: RouteFaultPlan,
     test: RouteMatcher,
 }
 
-/// The faults for one request.
+/// The faults to inject into a single request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InjectedFault {
-    /// Zero: the request is not delayed.
+    /// Delay before forwarding the request, or zero for no delay.
     pub delay: Duration,
-    /// `None`: the request is sent.
+    /// Error to respond with. If `None`, the request is forwarded.
     pub abort: Option<AbortFault>,
 }
 
 impl FaultInjector {
-    /// Compiles the condition of a plan.
+    /// Creates an injector from `plan` and compiles its request matcher.
     #[must_use]
     pub fn new(plan: &RouteFaultPlan) -> Self {
         Self {
@@ -77,7 +78,7 @@ impl FaultInjector {
         }
     }
 
-    /// The faults for `request` at the time `now`. Delay and abort are drawn independently.
+    /// Randomly selects the faults to inject into `request` at time `now`. Delay and abort are sampled independently.
     pub fn draw(
         &self,
         request: &RequestAttributes<'_>,
@@ -95,7 +96,8 @@ impl FaultInjector {
         }
     }
 
-    /// Writes with a later end are refused. An entry that was stored without that check has no effect.
+    /// Returns `true` if the fault has not expired and expires at most `FAULT_AHEAD_MAX` from now. Writes with a later
+    /// expiry are rejected, so the second check only disables entries that bypassed validation.
     fn is_active(&self, now: UnixMillis) -> bool {
         let left = self.plan.until.get().checked_sub(now.get());
         left.is_some_and(|left| left > 0 && Duration::from_millis(left) <= FAULT_AHEAD_MAX)
@@ -167,7 +169,7 @@ mod tests {
         }
     }
 
-    /// Number of delayed and of aborted requests among 100,000.
+    /// Returns the number of delayed requests and the number of aborted requests out of 100,000.
     fn drawn(plan: &RouteFaultPlan, mark: &'static str) -> (u32, u32) {
         let fault = FaultInjector::new(plan);
         let mut rng = SmallRng::seed_from_u64(5);
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_of_the_requests_gets_a_fault_until_it_ends() {
+    fn fault_affects_configured_fraction_of_requests_until_expiry() {
         let (delayed, aborted) = drawn(&plan(NOW.get() + 1), "1");
         assert!((24_000..26_000).contains(&delayed), "{delayed}");
         assert!((800..1_200).contains(&aborted), "{aborted}");

@@ -1,7 +1,7 @@
-//! Header changes from config entries.
+//! Header modifications from config entries.
 //!
-//! Decides the precedence of two sets of changes. [`crate::http::forward`] applies the changes.
-//! Source: Consul docs, "Service router", `RequestHeaders`.
+//! Defines the precedence between two sets of changes. [`crate::http::forward`] applies the changes. See
+//! `RequestHeaders` in the Consul docs, "Service router".
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,19 +10,20 @@ use weft_catalog::config_entry::routing::HeaderModifiers;
 
 use crate::control;
 
-/// Header changes; names are in lower case.
+/// A set of header modifications. Header names are lowercase.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HeaderChanges {
-    /// Headers that replace all others of the same name.
+    /// Headers to set, replacing any existing headers with the same name.
     pub set: Vec<(String, String)>,
-    /// Headers that are added to others of the same name.
+    /// Headers to append to any existing headers with the same name.
     pub add: Vec<(String, String)>,
     /// Names of headers that are removed.
     pub remove: Vec<String>,
 }
 
 impl HeaderChanges {
-    /// The changes of an entry, and the names of headers that may not be changed or have invalid names or values.
+    /// Converts the header modifiers of a config entry. Also returns the names of rejected headers, which are either
+    /// protected or have an invalid name or value.
     #[must_use]
     pub fn new(headers: &HeaderModifiers) -> (Self, Vec<String>) {
         let mut refused = Vec::new();
@@ -48,10 +49,11 @@ impl HeaderChanges {
         (changes, refused)
     }
 
-    /// Combines these changes with `general` ones, which take precedence for the headers that they set or remove.
+    /// Merges these changes with `general`. Headers that `general` sets or removes take precedence.
     #[must_use]
     pub fn then(&self, general: &Self) -> Self {
-        // Both may have thousands of headers, so `replaces` for each would be too slow.
+        // Build a set first. Both sides may have thousands of headers, so calling `replaces` for each header would be
+        // too slow.
         let set = general.set.iter().map(|(name, _)| name);
         let replaced: BTreeSet<&String> = set.chain(&general.remove).collect();
         let kept = |pairs: &[(String, String)]| {
@@ -65,7 +67,7 @@ impl HeaderChanges {
         }
     }
 
-    /// Whether the header `name`, in lower case, is set or removed.
+    /// Returns `true` if these changes set or remove the lowercase header `name`.
     #[must_use]
     pub fn replaces(&self, name: &str) -> bool {
         let set = self.set.iter().any(|(other, _)| other == name);
@@ -78,7 +80,7 @@ impl HeaderChanges {
     }
 }
 
-/// RFC 9110 §5.5, restricted to ASCII.
+/// Returns `true` if `value` is a valid header value according to RFC 9110 §5.5 and contains only ASCII.
 fn is_value(value: &str) -> bool {
     value.trim() == value
         && value
@@ -135,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_that_frames_a_message_can_be_changed() {
+    fn changes_to_protected_or_invalid_headers_are_rejected() {
         let wanted = headers(
             &[
                 ("X-Good", "1"),

@@ -1,30 +1,29 @@
-//! Copies of requests for another service (traffic mirroring).
+//! Traffic mirroring: copies requests to another service.
 //!
-//! Owns: the copy of a body, up to its maximum size, and the head of the copied request.
-//! Never: sends anything; `shard::http::request_copy` does.
-//! Source: Envoy docs, "Route: request mirror policies".
+//! Buffers the request body up to a size limit and builds the head of the mirrored request. Performs no I/O:
+//! `shard::http::request_copy` sends the request. See the Envoy docs, "Route: request mirror policies".
 
 use bytes::BytesMut;
 
 use crate::control;
 
-/// Maximum size of a body that is copied; requests with larger ones are not mirrored.
+/// Maximum body size of a mirrored request. Requests with larger bodies are not mirrored.
 const BODY_COPY_MAX: usize = 64 * 1024;
-/// Appended to the host of a copied request, so that its receiver can recognize it.
+/// Suffix appended to the host of a mirrored request, so that the receiver can recognize mirrored traffic.
 const SHADOW: &[u8] = b"-shadow";
-/// Begin of the second line in each head of a forwarded request.
+/// Start of the `host` header line, which is always the second line of a forwarded request head.
 const HOST: &[u8] = b"\r\nhost: ";
 
-/// Where a share of a route's requests is copied to, as the control plane sends it.
+/// Mirroring settings of a route, as sent by the control plane.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MirrorPlan {
     /// Index into the upstream's branches.
     pub branch: usize,
-    /// In hundredths of a percent.
+    /// Fraction of requests to mirror, in hundredths of a percent.
     pub share: u32,
 }
 
-/// The copy of a request's body, encoded as it was sent.
+/// A buffered copy of a request body, in its wire encoding.
 #[derive(Debug, Default)]
 pub struct BodyCopy {
     bytes: BytesMut,
@@ -32,7 +31,7 @@ pub struct BodyCopy {
 }
 
 impl BodyCopy {
-    /// Adds a part of the body.
+    /// Appends a chunk of the body.
     pub(crate) fn append(&mut self, part: &[u8]) {
         if self.bytes.len() + part.len() > BODY_COPY_MAX {
             *self = Self {
@@ -44,13 +43,13 @@ impl BodyCopy {
         }
     }
 
-    /// The whole body; `None`: it was too large.
+    /// Returns the complete body, or `None` if the body exceeded the size limit.
     pub(crate) fn into_bytes(self) -> Option<BytesMut> {
         (!self.is_too_large).then_some(self.bytes)
     }
 }
 
-/// The head of the copy. `head`: that of the original, as it was forwarded.
+/// Builds the head of the mirrored request from the forwarded `head` of the original request.
 #[must_use]
 pub fn shadow_head(head: &[u8]) -> BytesMut {
     let mut out = BytesMut::with_capacity(head.len() + SHADOW.len());
@@ -61,7 +60,7 @@ pub fn shadow_head(head: &[u8]) -> BytesMut {
     let name = host.iter().position(|byte| *byte == b':');
     let (before, after) = head.split_at(begin + name.unwrap_or(host.len()));
     out.extend_from_slice(before);
-    // The literal address of IPv6 has no name to append to.
+    // Do not append the suffix to an IPv6 literal.
     if !host.starts_with(b"[") {
         out.extend_from_slice(SHADOW);
     }
@@ -92,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_host_of_a_copy_can_be_recognized() {
+    fn mirrored_request_host_has_shadow_suffix() {
         for (host, expected) in [
             ("db", "db-shadow"),
             ("db.example.com:80", "db.example.com-shadow:80"),
@@ -104,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_body_is_not_copied() {
+    fn body_over_size_limit_is_not_copied() {
         for (parts, size) in [(1, Some(65_536)), (2, None), (3, None)] {
             let mut copy = BodyCopy::default();
             for _ in 0..parts {

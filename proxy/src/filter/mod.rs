@@ -1,7 +1,8 @@
-//! The options of a route. Each file has the plan of one, its control message, and what it decides for a request.
+//! Route filters. Each submodule contains one filter's plan, its control message conversion, and its per-request logic.
 //!
-//! To add one: a file here, a message in `proto/control.proto`, a field of [`RoutePlan`](crate::http::route::RoutePlan), and
-//! its use in `shard::http`. `weft-mesh` fills it from config entries, and `weft-xds` converts it for Envoy.
+//! To add a filter, add a submodule here, a message in `proto/control.proto` and a field in
+//! [`RoutePlan`](crate::http::route::RoutePlan), then apply the filter in `shard::http`. `weft-mesh` populates the
+//! field from config entries, and `weft-xds` converts the field for Envoy.
 
 pub mod authorize;
 pub mod compress;
@@ -21,13 +22,13 @@ use weft_catalog::config_entry::filters::RouteFilters;
 
 use crate::gateway::client_address::TrustedNetworks;
 
-/// Reason id: the client is outside of `AllowedClientNetworks`.
+/// Reason ID used when the client address is not in `AllowedClientNetworks`.
 pub const CLIENT_NETWORK: &str = "gateway.client_network";
 
-/// The [`RouteFilters`] of a route, ready for use.
+/// The compiled [`RouteFilters`] of a route.
 #[derive(Debug, Default)]
 pub struct ActiveFilters {
-    /// Replaces the request's host; `None`: it stays.
+    /// Replacement for the request's host. If `None`, the host is unchanged.
     pub host: Option<String>,
     /// The client's address must be in each of these lists.
     pub client_networks: Vec<TrustedNetworks>,
@@ -38,7 +39,7 @@ pub struct ActiveFilters {
 }
 
 impl ActiveFilters {
-    /// `None`: the route has no filter.
+    /// Compiles the filters in `plan`. Returns `None` if the route has no filters.
     #[must_use]
     pub fn new(plan: &RouteFilters) -> Option<Box<Self>> {
         (*plan != RouteFilters::default()).then(|| {
@@ -70,7 +71,7 @@ impl ActiveFilters {
         })
     }
 
-    /// Whether `AllowedClientNetworks` admits a client; `None`: its address is unknown.
+    /// Returns `true` if `AllowedClientNetworks` allows the client. `client` is `None` if the address is unknown.
     #[must_use]
     pub fn admits(&self, client: Option<IpAddr>) -> bool {
         self.client_networks

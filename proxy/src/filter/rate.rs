@@ -1,7 +1,7 @@
-//! Request rate limits of a service.
+//! Request rate limits of a service, using the generic cell rate algorithm (ITU-T I.371).
 //!
-//! Owns: one number per limit, shared by all shards. Never: waits. A request above the limit is refused.
-//! Source: Consul docs, "Service defaults", `RateLimits`; the generic cell rate algorithm (ITU-T I.371).
+//! The state of each limit is a single atomic shared by all shards. Requests over the limit are rejected, never queued.
+//! See `RateLimits` in the Consul docs, "Service defaults".
 
 use std::io;
 use std::sync::Arc;
@@ -14,14 +14,15 @@ use weft_catalog::request_conditions::{RequestAttributes, RouteMatcher};
 
 use crate::control::{self, condition};
 
-/// A rate limit for certain requests.
+/// A rate limit for requests that match a condition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RateLimitPlan {
-    /// Requests to which the limit applies; empty: all that no other limit matches.
+    /// Condition for the requests that the limit applies to. An empty condition applies to all requests that match no
+    /// other limit.
     pub test: HttpMatch,
-    /// Requests per second; 0: unlimited.
+    /// Requests per second. Zero means unlimited.
     pub per_second: u32,
-    /// Requests accepted at once after an idle period; at least one.
+    /// Maximum burst size after an idle period. Treated as at least 1.
     pub burst: u32,
 }
 
@@ -35,7 +36,7 @@ pub struct RequestRateLimit {
 }
 
 impl RequestRateLimit {
-    /// A limit without previous requests.
+    /// Creates a rate limit with its full burst available.
     #[must_use]
     pub fn new(plan: &RateLimitPlan) -> Self {
         Self {
@@ -45,16 +46,16 @@ impl RequestRateLimit {
         }
     }
 
-    /// Whether the limit applies to `request`.
+    /// Returns `true` if the limit applies to `request`.
     #[must_use]
     pub fn applies_to(&self, request: &RequestAttributes<'_>) -> bool {
         self.test.matches(request)
     }
 
-    /// Counts a request, unless it is above the limit.
+    /// Counts a request against the limit.
     ///
     /// # Errors
-    /// The time after which the request would be accepted.
+    /// If the request exceeds the limit, returns the time until it would be accepted.
     pub fn take(&self, now: Duration) -> Result<(), Duration> {
         if self.plan.per_second == 0 {
             return Ok(());
@@ -68,7 +69,7 @@ impl RequestRateLimit {
         taken.map(|_| ()).map_err(|_| early)
     }
 
-    /// Takes back a request that another limit has refused.
+    /// Refunds a request that was counted here but then rejected by another limit.
     pub fn give_back(&self) {
         let _ = self
             .due
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_is_let_in_and_then_the_rate_holds() {
+    fn rate_limit_allows_burst_then_enforces_steady_rate() {
         let rate = RequestRateLimit::new(&RateLimitPlan {
             per_second: 10,
             burst: 5,

@@ -1,9 +1,9 @@
-//! Retry conditions, delays between retries, and the retry budget.
+//! Retry conditions, retry backoff, and the retry budget.
 //!
-//! Owns: the conditions of config entries.
-//! Never: sends anything, or decides about requests that no application has received: these are sent to another
-//! endpoint regardless of the conditions (`shard::http::outbound_request`).
-//! Source: Consul docs, "Service router", `RetryOn`; Envoy docs, "Router", `x-envoy-retry-on`.
+//! Evaluates the retry conditions from config entries and performs no I/O. Requests that never reached an application
+//! are not handled here: `shard::http::outbound_request` sends them to another endpoint regardless of the conditions.
+//!
+//! See `RetryOn` in the Consul docs, "Service router", and `x-envoy-retry-on` in the Envoy docs, "Router".
 
 use std::time::Duration;
 
@@ -15,29 +15,29 @@ use crate::control;
 const PAUSE: Duration = Duration::from_millis(25);
 /// Maximum delay before any retry.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// Share of the open requests to a service that may be retries.
+/// Maximum percentage of in-flight requests to a service that may be retries.
 const BUDGET_PERCENT: u32 = 20;
-/// Retries that are always permitted, however few requests are open.
+/// Number of concurrent retries that is always allowed, regardless of the number of in-flight requests.
 const BUDGET_MIN: u32 = 3;
 
-/// An event after which a request is retried.
+/// A condition that triggers a retry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RetryCondition {
-    /// `5xx`: any such status, or no response at all.
+    /// Retries on any 5xx status, or if there is no response (`5xx`).
     ServerError,
-    /// `gateway-error`: 502, 503, 504.
+    /// Retries on status 502, 503 or 504 (`gateway-error`).
     GatewayError,
-    /// `reset`: the connection was lost before a response.
+    /// Retries if the connection is lost before a response arrives (`reset`).
     Reset,
-    /// `connect-failure`.
+    /// Retries if no connection can be established (`connect-failure`).
     ConnectFailure,
-    /// `refused-stream`: the HTTP/2 stream was refused before it was processed.
+    /// Retries if the HTTP/2 stream is refused before being processed (`refused-stream`).
     RefusedStream,
-    /// `retriable-4xx`: 409.
+    /// Retries on status 409 (`retriable-4xx`).
     Conflict,
-    /// `envoy-ratelimited`: status 429 from a proxy.
+    /// Retries on status 429 from a proxy (`envoy-ratelimited`).
     RateLimited,
-    /// A status of gRPC, such as `cancelled` (1).
+    /// Retries on a gRPC status code, such as `cancelled` (1).
     Grpc(u8),
 }
 
@@ -58,7 +58,7 @@ const WORDS: [(&str, RetryCondition); 12] = [
 ];
 
 impl RetryCondition {
-    /// Parses the name of a condition; `None`: unknown.
+    /// Parses a condition name. Returns `None` if the name is unknown.
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         let word = word.trim();
@@ -66,7 +66,7 @@ impl RetryCondition {
         found.map(|(_, condition)| *condition)
     }
 
-    /// Name of the condition in config entries.
+    /// Returns the name of the condition as used in config entries.
     #[must_use]
     pub fn word(self) -> &'static str {
         let found = WORDS.iter().find(|(_, known)| *known == self);
@@ -77,11 +77,11 @@ impl RetryCondition {
 /// Retry settings of a route.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RouteRetryPolicy {
-    /// Maximum number of retries; 0: none.
+    /// Maximum number of retries. Zero disables retries.
     pub most: u32,
-    /// Conditions of which one must apply.
+    /// Retry conditions. A request is retried if any condition matches.
     pub on: Vec<RetryCondition>,
-    /// Status codes that are retried as well.
+    /// Additional HTTP status codes that trigger a retry.
     pub statuses: Vec<u16>,
 }
 
@@ -92,20 +92,21 @@ pub enum AttemptFailure {
     Connect,
     /// The connection was lost before a response.
     Reset,
-    /// A response of the application or of its proxy. The second value is the gRPC status, if the head has one.
+    /// A response from the application or its proxy. Contains the HTTP status and the gRPC status from the response
+    /// head, if any.
     Status(u16, Option<u8>),
     /// The application did not begin to respond within its timeout.
     NoResponse,
-    /// The upstream proxy refused the request because of a rate limit.
+    /// The upstream proxy rejected the request because of a rate limit.
     RateLimited,
-    /// The timeout for the whole request has passed, so that a retry is pointless.
+    /// The overall request timeout has expired, so the request cannot be retried.
     Late,
     /// The request is malformed, or the downstream connection was lost.
     BadRequest,
 }
 
 impl AttemptFailure {
-    /// Status of the response to the client if the request is not retried.
+    /// Returns the HTTP status sent to the client if the request is not retried.
     #[must_use]
     pub const fn status(self) -> u16 {
         match self {
@@ -120,14 +121,14 @@ impl AttemptFailure {
 }
 
 impl RouteRetryPolicy {
-    /// Whether the settings permit a retry after `failure`.
+    /// Returns `true` if the policy allows a retry after `failure`.
     #[must_use]
     pub fn permits(&self, failure: AttemptFailure) -> bool {
         if self.most == 0 {
             return false;
         }
         let is_on = |condition| self.on.contains(&condition);
-        // As in Envoy, a missing response counts as the status that the proxy sends instead.
+        // As in Envoy, if there is no response, match against the status that the proxy would send to the client.
         let status = failure.status();
         let by_status = self.statuses.contains(&status)
             || is_on(RetryCondition::ServerError) && status >= 500
@@ -135,8 +136,8 @@ impl RouteRetryPolicy {
             || is_on(RetryCondition::Conflict) && status == 409;
         match failure {
             AttemptFailure::Late | AttemptFailure::BadRequest => false,
-            // The application has not received the request, as with a refused stream. A later [`AttemptFailure::Reset`]
-            // does not prove that.
+            // A connect failure also matches `refused-stream`, because the application has not received the request.
+            // [`AttemptFailure::Reset`] gives no such guarantee.
             AttemptFailure::Connect => {
                 by_status
                     || is_on(RetryCondition::ConnectFailure)
@@ -151,14 +152,15 @@ impl RouteRetryPolicy {
         }
     }
 
-    /// Delay before retry `number`, which starts at 1. It is random, so that clients do not retry in step.
+    /// Returns the backoff before retry `number` (starting at 1). The delay is jittered so that clients do not retry in
+    /// lockstep.
     #[must_use]
     pub fn pause(number: u32, rng: &mut impl Rng) -> Duration {
         let most = PAUSE.saturating_mul((1_u32 << number.min(8)) - 1);
         most.min(PAUSE_MAX).mul_f64(rng.random_range(0.0..1.0))
     }
 
-    /// Number of concurrent retries that are permitted with `open` requests.
+    /// Returns the maximum number of concurrent retries when `open` requests are in flight.
     #[must_use]
     pub fn budget(open: u32) -> u32 {
         (open / (100 / BUDGET_PERCENT)).max(BUDGET_MIN)
@@ -166,7 +168,7 @@ impl RouteRetryPolicy {
 }
 
 impl RouteRetryPolicy {
-    /// Reads its fields of a route's message. Unknown conditions of a later version cause no retries.
+    /// Reads the retry policy from a route message. Unknown conditions from newer versions are ignored.
     pub(crate) fn from_message(route: &control::RouteMessage) -> Self {
         Self {
             most: route.retries,
@@ -183,7 +185,7 @@ impl RouteRetryPolicy {
         }
     }
 
-    /// Sets its fields of a route's message.
+    /// Writes the retry policy into a route message.
     pub(crate) fn add_to(&self, route: control::RouteMessage) -> control::RouteMessage {
         control::RouteMessage {
             retries: self.most,
@@ -206,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn retry_conditions_match_envoys() {
+    fn retry_conditions_match_envoy_behavior() {
         use AttemptFailure::{Connect, NoResponse, RateLimited, Reset, Status};
         let cases: &[(&str, &[AttemptFailure], &[AttemptFailure])] = &[
             (
@@ -258,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_grow_and_end() {
+    fn retry_backoff_grows_up_to_maximum() {
         let mut rng = SmallRng::seed_from_u64(1);
         for (number, most) in [(1, 25), (2, 75), (3, 175), (4, 250), (40, 250)] {
             for _ in 0..100 {

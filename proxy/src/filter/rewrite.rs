@@ -1,17 +1,18 @@
-//! Replaces the path of a request, or its prefix. The plan and the control message are the text of the replacement.
+//! Rewrites the path or path prefix of a request. The plan and the control message contain only the replacement string.
 
 use weft_catalog::config_entry::filters::is_path;
 
-/// The new path of a route's requests.
+/// Path rewrite rule of a route.
 #[derive(Debug)]
 pub struct PathRewrite {
-    /// `None`: the whole path is replaced.
+    /// Length of the prefix to replace. If `None`, the whole path is replaced.
     prefix_length: Option<usize>,
     replacement: String,
 }
 
 impl PathRewrite {
-    /// `prefix`: that of the route's condition; empty: it has none. `None` if the replacement is empty or invalid.
+    /// Creates a rewrite rule. `prefix` is the route's path prefix, or empty if the route does not match by prefix.
+    /// Returns `None` if `replacement` is empty or invalid.
     #[must_use]
     pub fn new(prefix: &str, replacement: &str) -> Option<Self> {
         is_path(replacement).then(|| Self {
@@ -20,7 +21,7 @@ impl PathRewrite {
         })
     }
 
-    /// The new path and query; `None`: the target is shorter than the prefix.
+    /// Returns the rewritten path and query, or `None` if `target` is shorter than the prefix.
     #[must_use]
     pub fn apply(&self, target: &str) -> Option<String> {
         let path = target.split('?').next().unwrap_or_default();

@@ -1,6 +1,8 @@
-//! Rate limits of a gateway's routes: for all requests together, or for each client address, header value or claim.
+//! Rate limits for gateway routes. A limit applies either to all requests, or separately per client address, header
+//! value or JWT claim.
 //!
-//! Owns: the state of each client, which all shards share, and its bound. Never: waits, or asks another instance.
+//! Per-client state is bounded in size and shared by all shards. Requests over the limit are rejected rather than
+//! queued, and gateway instances do not coordinate with each other.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -13,12 +15,12 @@ use sha2::{Digest as _, Sha256};
 use weft_base::RequestPace;
 use weft_catalog::config_entry::filters::RateLimitFilter;
 
-/// Maximum number of clients that one limit tells apart. Further ones share one allowance.
+/// Maximum number of clients that a limit tracks individually. Additional clients share a single quota.
 const CLIENTS_MAX: usize = 100_000;
-/// Time between two searches for clients whose allowance is whole again, in nanoseconds.
+/// Interval, in nanoseconds, between sweeps that remove clients with a fully replenished quota.
 const SWEEP_INTERVAL: u64 = 1_000_000_000;
 
-/// Hash of what identifies a client.
+/// Hash of the attributes that identify a client.
 pub type ClientKey = [u8; 16];
 
 /// A rate limit with its current state.
@@ -29,17 +31,18 @@ pub struct RouteRateLimit {
     pub(crate) clients: Arc<Mutex<ClientAllowances>>,
 }
 
-/// Theoretical arrival times of the clients' next requests, in nanoseconds of the shards' clock.
+/// Theoretical arrival time of each client's next request, in nanoseconds on the shards' clock.
 #[derive(Debug, Default)]
 pub(crate) struct ClientAllowances {
     due: HashMap<ClientKey, u64>,
-    /// That of all clients for which there was no room.
+    /// Theoretical arrival time shared by all clients beyond `CLIENTS_MAX`.
     others_due: u64,
     swept_at: u64,
 }
 
 impl RouteRateLimit {
-    /// A limit without previous requests. A shared one is divided among `instances`.
+    /// Creates a rate limit with its full burst available. If the limit is `shared`, its rate and burst are divided by
+    /// the number of gateway `instances`.
     #[must_use]
     pub fn new(plan: &RateLimitFilter, instances: u32) -> Self {
         let parts = if plan.shared { instances.max(1) } else { 1 };
@@ -58,11 +61,11 @@ impl RouteRateLimit {
         }
     }
 
-    /// Counts a request, unless it is above the limit. `header`: the value of `ByHeader`. Requests that lack what identifies
-    /// a client count as those of one client.
+    /// Counts a request against the limit. `header` is the value of the `ByHeader` header. All requests that lack the
+    /// identifying attribute are treated as a single client.
     ///
     /// # Errors
-    /// The time after which the request would be accepted.
+    /// If the request exceeds the limit, returns the time until it would be accepted.
     pub fn take(
         &self,
         now: Duration,
@@ -71,7 +74,7 @@ impl RouteRateLimit {
         let mut hasher = Sha256::new();
         match address.filter(|_| self.plan.by_client_address) {
             Some(IpAddr::V4(address)) => hasher.update(address.octets()),
-            // One machine often has a whole /64.
+            // Group IPv6 clients by /64 prefix, because a single host often controls an entire /64.
             Some(IpAddr::V6(address)) => hasher.update(&address.octets()[..8]),
             None => {}
         }
@@ -94,7 +97,7 @@ impl RouteRateLimit {
         Ok(key)
     }
 
-    /// Takes back a request of this client that another limit has refused.
+    /// Refunds a request from the client `key` that was counted here but then rejected by another limit.
     pub fn give_back(&self, key: ClientKey) {
         if let Some(due) = self.clients.lock().due.get_mut(&key) {
             *due = self.pace.previous_due(*due);
@@ -128,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_addresses_of_one_ipv6_network_are_one_client() {
+    fn ipv6_addresses_in_same_64_prefix_share_rate_limit() {
         let limit = RouteRateLimit::new(
             &RateLimitFilter {
                 by_client_address: true,
@@ -144,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn the_instances_of_a_gateway_together_accept_a_shared_limit() {
+    fn shared_limit_is_divided_among_gateway_instances() {
         let accepted = |shared| {
             let limit = RouteRateLimit::new(
                 &RateLimitFilter {
@@ -162,12 +165,12 @@ mod tests {
                 .count()
         };
 
-        // The burst, and what is added within a minute.
+        // Each expected count is the initial burst plus the quota replenished within one minute.
         assert_eq!((accepted(true), accepted(false)), (10 + 9, 30 + 29));
     }
 
     #[test]
-    fn a_flood_of_clients_is_bounded_and_frees_nobody() {
+    fn client_flood_is_bounded_and_does_not_reset_existing_limits() {
         let limit = RouteRateLimit::new(&per_minute(1), 0);
         let take = |client: usize, seconds| {
             limit

@@ -1,6 +1,6 @@
-//! Finds the address of a client behind load balancers.
+//! Determines the address of a client behind load balancers.
 //!
-//! Owns: the networks whose load balancers are trusted to state it. Never: reads a connection.
+//! Only load balancers in trusted networks may report a client address. Performs no I/O.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -12,7 +12,7 @@ use weft_catalog::config_entry::filters::parse_network;
 pub struct TrustedNetworks(Vec<IpNet>);
 
 impl TrustedNetworks {
-    /// Parses networks (`10.0.0.0/8`) and single addresses. Also returns the texts that are neither.
+    /// Parses CIDR networks (`10.0.0.0/8`) and single IP addresses. Also returns the strings that failed to parse.
     #[must_use]
     pub fn parse(texts: &[String]) -> (Self, Vec<&str>) {
         let mut networks = Vec::new();
@@ -26,14 +26,15 @@ impl TrustedNetworks {
         (Self(networks), invalid)
     }
 
-    /// Whether `address` is in one of the networks.
+    /// Returns `true` if any of the networks contains `address`.
     #[must_use]
     pub fn contains(&self, address: IpAddr) -> bool {
         self.0.iter().any(|network| network.contains(&address))
     }
 
-    /// The address of the client. `peer`: the sender of the request. `forwarded`: the addresses in its
-    /// `x-forwarded-for`. Each is believed only if the next one is trusted.
+    /// Returns the client address, given the immediate `peer` and the `x-forwarded-for` value in `forwarded`.
+    ///
+    /// The list is read from right to left. An entry is accepted only if it was reported by a trusted hop.
     #[must_use]
     pub fn client(&self, peer: IpAddr, forwarded: &str) -> IpAddr {
         let mut client = peer;
@@ -49,7 +50,8 @@ impl TrustedNetworks {
         client
     }
 
-    /// Whether the trusted hops in `forwarded` name a client that is no address, such as `unknown`.
+    /// Returns `true` if the client entry reported by the trusted hops in `forwarded` is not an IP address, e.g.
+    /// `unknown`.
     #[must_use]
     pub fn is_client_unknown(&self, forwarded: &str) -> bool {
         let mut hops = forwarded.rsplit(',').map(|hop| parse_hop(hop.trim()));
@@ -58,7 +60,7 @@ impl TrustedNetworks {
     }
 }
 
-/// An address, with or without a port.
+/// Parses an IP address with an optional port.
 fn parse_hop(text: &str) -> Option<IpAddr> {
     let with_port = || text.parse().map(|address: SocketAddr| address.ip());
     let address = text.parse::<IpAddr>().or_else(|_| with_port());
@@ -70,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_trusted_hops_lead_to_the_client() {
+    fn client_address_is_taken_only_from_trusted_hops() {
         let texts = [
             "10.0.0.0/8",
             "192.0.2.7",

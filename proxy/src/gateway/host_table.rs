@@ -1,22 +1,22 @@
-//! Finds the value for a host name among exact names and patterns.
+//! Lookup table that maps exact hostnames and wildcard patterns to values.
 //!
-//! Owns: which pattern applies, and the form in which host names are compared.
-//! Never: checks whether a certificate is valid for a name; the client does.
-//! Source: Envoy docs, "Virtual hosts", `domains`.
+//! Defines pattern precedence and hostname normalization. Checking that a certificate is valid for a hostname is left
+//! to the client. See `domains` in the Envoy docs, "Virtual hosts".
 
 use std::borrow::Cow;
 use std::collections::HashMap;
 
-/// Maximum length of a host name (RFC 1035 §2.3.4). Only `*` matches longer ones.
+/// Maximum length of a hostname (RFC 1035 §2.3.4). Longer names match only the `*` pattern.
 const HOST_BYTES_MAX: usize = 253;
 
-/// Values by host name. An exact name takes precedence, then the longest `*.example.com`, the longest `api.*`, and `*`.
+/// A map from hostname patterns to values. The order of precedence is: exact name, longest suffix pattern
+/// (`*.example.com`), longest prefix pattern (`api.*`), and finally `*`.
 #[derive(Debug)]
 pub struct HostTable<T> {
     exact: HashMap<Box<str>, T>,
-    /// By the part behind the `*`, such as `.example.com`.
+    /// Suffix patterns, keyed by the part after the `*`, such as `.example.com`.
     suffixes: HashMap<Box<str>, T>,
-    /// By the part before the `*`, such as `api.`.
+    /// Prefix patterns, keyed by the part before the `*`, such as `api.`.
     prefixes: HashMap<Box<str>, T>,
     any: Option<T>,
 }
@@ -33,7 +33,8 @@ impl<T> Default for HostTable<T> {
 }
 
 impl<T> HostTable<T> {
-    /// Adds a value for a name or pattern, unless it has one already. An empty pattern is `*`.
+    /// Inserts a value for a hostname or pattern. An existing value is not replaced. An empty pattern is treated as
+    /// `*`.
     pub fn insert(&mut self, pattern: &str, value: T) {
         let pattern = pattern.to_ascii_lowercase();
         let (values, key) = match (pattern.strip_prefix('*'), pattern.strip_suffix('*')) {
@@ -52,10 +53,10 @@ impl<T> HostTable<T> {
         values.entry(key.into()).or_insert(value);
     }
 
-    /// The value for `host`, which must be in the form of [`normalized_host`].
+    /// Returns the best match for `host`, which must have been normalized with [`normalized_host`].
     #[must_use]
     pub fn find(&self, host: &str) -> Option<&T> {
-        // A long name with many dots would cause quadratic work.
+        // Skip pattern matching for overlong names, because a name with many dots would take quadratic time.
         if host.len() > HOST_BYTES_MAX {
             return self.any.as_ref();
         }
@@ -78,12 +79,12 @@ impl<T> HostTable<T> {
     }
 }
 
-/// The host of an authority (`api.example.com:443`) in lower case, without port and final dot. Copied only if it has
-/// capital letters.
+/// Returns the lowercase host of an authority (`api.example.com:443`), without the port and trailing dot. Allocates
+/// only if the host contains uppercase letters.
 #[must_use]
 pub fn normalized_host(authority: &str) -> Cow<'_, str> {
     let host = match authority.rfind(':') {
-        // The colons of an IPv6 address are within brackets.
+        // A colon inside brackets is part of an IPv6 address, not a port separator.
         Some(colon) if !authority[colon..].contains(']') => &authority[..colon],
         _ => authority,
     };
@@ -100,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_specific_pattern_applies() {
+    fn most_specific_host_pattern_takes_precedence() {
         let patterns = [
             "*",
             "*.example.com",

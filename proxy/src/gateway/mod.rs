@@ -1,7 +1,7 @@
-//! What only gateways need: the address of a client behind load balancers ([`client_address`], [`proxy_protocol`]), and
-//! the choice by host name ([`host_table`]).
+//! Gateway-specific helpers for finding the address of a client behind load balancers ([`client_address`],
+//! [`proxy_protocol`]) and for routing by hostname ([`host_table`]).
 //!
-//! Never: reads a connection or knows the configuration.
+//! These modules perform no I/O and do not depend on the proxy configuration.
 
 pub mod client_address;
 pub mod host_table;

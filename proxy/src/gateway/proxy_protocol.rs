@@ -1,25 +1,27 @@
-//! Parses the header with which a load balancer states the address of its client: the PROXY protocol.
+//! Parser for the PROXY protocol header, which a load balancer uses to pass on the client address.
 //!
-//! Owns: the format, versions 1 and 2. Never: reads from a connection, or decides which peer is trusted.
-//! Source: HAProxy, "The PROXY protocol", versions 1 and 2.
+//! Supports versions 1 and 2. The caller reads from the connection and decides which peers are trusted. See HAProxy,
+//! "The PROXY protocol".
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-/// First bytes of a header of version 2.
+/// Signature at the start of a version 2 header.
 const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
-/// First bytes of a header of version 1.
+/// Prefix of a version 1 header.
 const WORD: &[u8; 6] = b"PROXY ";
-/// Maximum length of a header of version 1.
+/// Maximum length of a version 1 header.
 const LINE_BYTES_MAX: usize = 107;
-/// Maximum length of what follows the first 16 bytes of version 2: addresses, and values that are ignored here.
+/// Maximum length of a version 2 header after the fixed 16 bytes. This part contains the addresses and optional TLVs,
+/// which are ignored.
 const REST_BYTES_MAX: usize = 4_096;
 
 /// A complete header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProxyHeader {
-    /// Length in bytes. The client's own bytes follow.
+    /// Length of the header in bytes. Client data starts at this offset.
     pub length: usize,
-    /// `None`: the load balancer does not know it, or has opened the connection for itself, such as for a health check.
+    /// Client address. `None` if the address is unknown to the load balancer, or if the load balancer opened the
+    /// connection itself, e.g. for a health check.
     pub client: Option<SocketAddr>,
 }
 
@@ -32,16 +34,16 @@ pub enum ProxyHeaderError {
     Malformed,
 }
 
-/// Whether `bytes` begin like a header.
+/// Returns `true` if `bytes` starts with a PROXY protocol signature.
 #[must_use]
 pub fn is_header(bytes: &[u8]) -> bool {
     bytes.starts_with(SIGNATURE) || bytes.starts_with(WORD)
 }
 
-/// Parses the header at the start of `bytes`; `None`: more input is needed.
+/// Parses the header at the start of `bytes`. Returns `None` if more input is needed.
 ///
 /// # Errors
-/// [`ProxyHeaderError`]; the connection cannot be used.
+/// Returns [`ProxyHeaderError`] if the header is missing or malformed. The connection is then unusable.
 pub fn parse(bytes: &[u8]) -> Result<Option<ProxyHeader>, ProxyHeaderError> {
     let begins = |with: &[u8]| {
         bytes
@@ -70,7 +72,8 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ProxyHeader>, ProxyHeaderError> {
     }
 }
 
-/// The client in a line of version 1. The outer `None`: the line is malformed.
+/// Parses the client address from a version 1 header line. Returns `None` if the line is malformed, and `Some(None)` if
+/// the client is `UNKNOWN`.
 fn parse_text(line: &[u8]) -> Option<Option<SocketAddr>> {
     let line = std::str::from_utf8(line).ok()?;
     let words: Vec<&str> = line.split(' ').collect();
@@ -110,14 +113,15 @@ fn parse_binary(head: &[u8; 16], rest: &[u8]) -> Result<Option<ProxyHeader>, Pro
             let (source, ports) = addresses::<16>(rest).ok_or(ProxyHeaderError::Malformed)?;
             Some(SocketAddr::new(Ipv6Addr::from(source).into(), ports))
         }
-        // The load balancer's own connection, or a client with another kind of address.
+        // The load balancer opened the connection itself, or the client uses an unsupported address family.
         _ => None,
     };
     let length = head.len() + length;
     Ok(Some(ProxyHeader { length, client }))
 }
 
-/// Address and port of the source. Both addresses come first, then both ports.
+/// Parses the source address and port. The layout is: source address, destination address, source port, destination
+/// port.
 fn addresses<const N: usize>(rest: &[u8]) -> Option<([u8; N], u16)> {
     let (source, rest) = rest.split_first_chunk::<N>()?;
     let (_destination, rest) = rest.split_first_chunk::<N>()?;
@@ -138,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn both_versions_state_the_client() {
+    fn parses_client_address_from_v1_and_v2_headers() {
         let four = [203, 0, 113, 1, 10, 0, 0, 1, 0x12, 0x34, 0, 80];
         let with_values = [&four[..], &[4, 0, 1, 0]].concat();
         let mut six = [0; 36];
@@ -172,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn other_beginnings_are_refused() {
+    fn missing_or_malformed_header_is_rejected() {
         let long = [&b"PROXY UNKNOWN "[..], &[b'x'; 100]].concat();
         let cases: &[(&[u8], ProxyHeaderError)] = &[
             (b"GET / HTTP/1.1\r\n", Missing),
@@ -194,7 +198,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(rest in proptest::collection::vec(any::<u8>(), 0..64), is_binary: bool) {
+        fn parser_does_not_panic_on_arbitrary_input(rest in proptest::collection::vec(any::<u8>(), 0..64), is_binary: bool) {
             let beginning = if is_binary { &SIGNATURE[..] } else { WORD };
             let bytes = [beginning, &rest].concat();
             if let Ok(Some(header)) = parse(&bytes) {

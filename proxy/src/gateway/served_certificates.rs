@@ -1,11 +1,11 @@
-//! Why a client may reject the certificates of a listener.
+//! Diagnostics that explain why a client might reject a listener's certificates.
 //!
-//! Owns: the description of each chain, made once per configuration. Never: selects or verifies a certificate.
+//! Each chain is described once per configuration. This module does not select or verify certificates.
 
 use rustls_pki_types::CertificateDer;
 use weft_identity::certificate::CertificateFields;
 
-/// Maximum number of a certificate's names in a message.
+/// Maximum number of DNS names from a certificate to include in an error message.
 const NAMES_SHOWN: usize = 3;
 
 /// The certificates of a listener.
@@ -14,10 +14,10 @@ pub struct ServedCertificates(Vec<ServedChain>);
 
 #[derive(Debug)]
 struct ServedChain {
-    /// The config entry, such as `inline-certificate shop`.
+    /// The config entry that provided the chain, such as `inline-certificate shop`.
     source: String,
     names: Vec<String>,
-    /// Completes a sentence that begins with `source`.
+    /// Description of the chain, such as "is self-signed". Appended to `source` to form a sentence.
     description: String,
 }
 
@@ -43,7 +43,7 @@ impl ServedCertificates {
         });
     }
 
-    /// A message if no certificate is valid for the name that a client has asked for.
+    /// Returns an error message if no certificate is valid for the client's SNI.
     pub(crate) fn name_mismatch(&self, server_name: &str) -> Option<String> {
         let first = self
             .0
@@ -59,13 +59,13 @@ impl ServedCertificates {
         ))
     }
 
-    /// Describes the chain that a client gets for this name.
+    /// Describes the certificate chain served for `server_name`.
     pub(crate) fn describe(&self, server_name: &str) -> Option<String> {
         let chain = self.valid_for(server_name).or(self.0.first())?;
         Some(format!("{} {}", chain.source, chain.description))
     }
 
-    /// A wildcard matches exactly one label (RFC 9525 §6.3).
+    /// Returns the chain that is valid for `server_name`. A wildcard matches exactly one label (RFC 9525 §6.3).
     fn valid_for(&self, server_name: &str) -> Option<&ServedChain> {
         let parent = server_name.split_once('.').map(|(_, parent)| parent);
         let exact = |chain: &&ServedChain| chain.names.iter().any(|name| name == server_name);
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_or_wrong_intermediate_is_named() {
+    fn chain_description_reports_missing_or_wrong_intermediate() {
         let missing = "no intermediate certificate for its issuer \"CN=middle\"";
         for (chain, expected) in [
             (&[("leaf", "leaf")][..], "is self-signed"),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_is_valid_for_one_label() {
+    fn wildcard_certificate_matches_exactly_one_label() {
         let served = served(&[("leaf", "root")]);
         for (name, is_valid) in [
             ("", true),

@@ -1,16 +1,15 @@
-//! Finds the end of an HTTP/1 message's body.
+//! Incremental parser for HTTP/1 body framing (RFC 9112 §6, §7.1).
 //!
-//! Owns: the length of the body and the boundaries of chunks. Never: buffers the body: it returns ranges of the given
-//! bytes.
-//! Source: RFC 9112 §6, §7.1.
+//! Tracks the body length and chunk boundaries. The parser does not buffer data and returns ranges into the caller's
+//! input instead.
 
 use std::ops::Range;
 
 use super::head::{BodyLength, MessageRefusal, is_token, is_value};
 
-/// Maximum number of digits of a chunk's size.
+/// Maximum number of hex digits in a chunk size.
 const SIZE_DIGITS_MAX: u8 = 16;
-/// Maximum length of the line before a chunk that a proxy writes.
+/// Maximum length of a chunk size line written by the proxy.
 pub const SIZE_LINE_MAX: usize = SIZE_DIGITS_MAX as usize + 2;
 /// Maximum size of a chunk's extensions, in bytes.
 const EXTENSION_BYTES_MAX: u16 = 256;
@@ -20,20 +19,20 @@ const TRAILER_BYTES_MAX: usize = 8 * 1024;
 /// The next part of a body.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BodyPiece {
-    /// This range of the input belongs to the body; continue after its end.
+    /// A range of the input that contains body data. Parsing continues after the end of the range.
     Data(Range<usize>),
     /// The body has ended.
     End {
         /// Number of input bytes that belonged to the message.
         used: usize,
-        /// Range of the trailers: lines of `Name: value` CRLF, without the final empty line. May be empty.
+        /// Range of the trailer lines (`Name: value` CRLF), excluding the final empty line. May be empty.
         trailers: Range<usize>,
     },
-    /// More input is needed. The value is the number of input bytes that are consumed.
+    /// More input is needed. Contains the number of input bytes consumed.
     More(usize),
 }
 
-/// Incremental parser of one body.
+/// Incremental parser for a single message body.
 #[derive(Clone, Debug)]
 pub struct BodyParser(BodyState);
 
@@ -41,7 +40,7 @@ pub struct BodyParser(BodyState);
 enum BodyState {
     Left(u64),
     UntilClose,
-    /// In the line with a chunk's size.
+    /// Parsing a chunk size line.
     Size {
         size: u64,
         digits: u8,
@@ -49,7 +48,7 @@ enum BodyState {
         ends: bool,
     },
     Chunk(u64),
-    /// The CRLF after a chunk.
+    /// Expecting the CRLF after a chunk.
     AfterChunk {
         had_cr: bool,
     },
@@ -73,7 +72,7 @@ const fn wrong(detail: &'static str) -> MessageRefusal {
 }
 
 impl BodyParser {
-    /// A parser for a body of this length.
+    /// Creates a parser for a body with the given framing.
     #[must_use]
     pub fn new(length: BodyLength) -> Self {
         Self(match length {
@@ -84,22 +83,22 @@ impl BodyParser {
         })
     }
 
-    /// Whether the body has ended or is empty.
+    /// Returns `true` if the body is complete or empty.
     #[must_use]
     pub const fn is_over(&self) -> bool {
         matches!(self.0, BodyState::Ended | BodyState::Left(0))
     }
 
-    /// Whether the body ends when the connection is closed.
+    /// Returns `true` if the body is delimited by closing the connection.
     #[must_use]
     pub const fn ends_with_connection(&self) -> bool {
         matches!(self.0, BodyState::UntilClose)
     }
 
-    /// Parses the next part. `bytes` must begin after those consumed by previous calls.
+    /// Parses the next piece of the body. `bytes` must start at the first byte not consumed by previous calls.
     ///
     /// # Errors
-    /// [`MessageRefusal`]: the chunks are malformed; the connection cannot be used any further.
+    /// Returns [`MessageRefusal`] if the chunked encoding is malformed. The connection is then unusable.
     pub fn next(&mut self, bytes: &[u8]) -> Result<BodyPiece, MessageRefusal> {
         let mut at = 0;
         loop {
@@ -203,7 +202,7 @@ impl BodyParser {
     }
 }
 
-/// Writes the line before a chunk with this number of bytes to the end of `line`, and returns it.
+/// Formats the size line for a chunk of `bytes` bytes at the end of the buffer `line`, and returns the formatted slice.
 pub fn chunk_size_line(bytes: usize, line: &mut [u8; SIZE_LINE_MAX]) -> &[u8] {
     let mut at = SIZE_LINE_MAX - 2;
     let mut left = bytes;
@@ -238,7 +237,8 @@ mod tests {
 
     use super::*;
 
-    /// Parses a body that arrives in pieces of `step` bytes. Returns its data, its trailers, and the remaining input.
+    /// Parses a body that arrives in pieces of `step` bytes. Returns the body data, the trailers, and the remaining
+    /// input.
     fn read(length: BodyLength, wire: &[u8], step: usize) -> Result<Option<Read>, MessageRefusal> {
         let mut body = BodyParser::new(length);
         let mut found = Vec::new();
@@ -272,7 +272,7 @@ mod tests {
     type Read = (Vec<u8>, Vec<u8>, Vec<u8>);
 
     #[test]
-    fn a_body_ends_at_its_declared_length() {
+    fn body_ends_at_declared_length() {
         let chunked = BodyLength::Chunked;
         let cases: &[(BodyLength, &str, &str, &str, &str)] = &[
             (BodyLength::None, "next", "", "", "next"),
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn chunks_with_two_meanings_are_refused() {
+    fn ambiguous_chunk_framing_is_rejected() {
         for wire in [
             "\r\n",
             ";a\r\n",
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn the_size_of_a_chunk_is_written_in_hexadecimal() {
+    fn chunk_size_is_written_in_hexadecimal() {
         for bytes in [0, 1, 15, 16, 0xa0, 65_535, usize::MAX] {
             let mut line = [0; SIZE_LINE_MAX];
             let expected = format!("{bytes:x}\r\n");
@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_that_is_cut_short_has_no_end() {
+    fn truncated_body_is_not_reported_as_complete() {
         for (length, wire) in [
             (BodyLength::Bytes(3), "ab"),
             (BodyLength::Chunked, "3\r\nabc\r\n0\r\n"),
@@ -369,7 +369,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn pieces_make_no_difference(wire in "([0-3a;\\r\\n:x ]|\r\n){0,24}", step in 1..6_usize) {
+        fn parse_result_is_independent_of_input_fragmentation(wire in "([0-3a;\\r\\n:x ]|\r\n){0,24}", step in 1..6_usize) {
             prop_assert_eq!(read(BodyLength::Chunked, wire.as_bytes(), step), read(BodyLength::Chunked, wire.as_bytes(), 1));
         }
     }

@@ -1,7 +1,7 @@
-//! Tells applications the identity of the caller: in an element of `x-forwarded-client-cert`, or by header variables.
+//! Formats the caller's identity for applications, as an `x-forwarded-client-cert` element or as header variables.
 //!
-//! Owns: the format, which is Envoy's. Never: decides whether a received header is trusted.
-//! Source: Envoy docs, "HTTP header manipulation", `x-forwarded-client-cert`.
+//! Uses Envoy's format. Whether a received header is trusted is decided elsewhere. See `x-forwarded-client-cert` in the
+//! Envoy docs, "HTTP header manipulation".
 
 use std::fmt::Write as _;
 
@@ -12,20 +12,21 @@ use sha2::{Digest as _, Sha256};
 use weft_identity::CertificateFields;
 use weft_identity::ca::SpiffeId;
 
-/// Length of a line in PEM.
+/// Number of Base64 characters per PEM line.
 const PEM_LINE: usize = 64;
 
-/// The verified certificate of a client outside the mesh, as values for headers.
+/// Fields of the verified certificate of a client outside the mesh, formatted as header values.
 #[derive(Debug)]
 pub struct ClientCertificate {
     /// Percent-encoded PEM.
     pub pem: String,
-    /// SHA-256, in hexadecimal digits.
+    /// Hex-encoded SHA-256 fingerprint.
     pub fingerprint: String,
-    /// Separated by commas, like `dns_names`.
+    /// Comma-separated URI SANs. `dns_names` uses the same format.
     pub uris: String,
     pub dns_names: String,
-    /// The first URI, or else the first DNS name, or else `CN=` and the common name.
+    /// Client identity: the first URI SAN, falling back to the first DNS SAN, and then to `CN=` followed by the common
+    /// name.
     pub principal: String,
 }
 
@@ -35,7 +36,8 @@ impl ClientCertificate {
         let names = CertificateFields::read(certificate)
             .map(|fields| (fields.uris, fields.dns_names, fields.common_name));
         let (uris, dns_names, common_name) = names.unwrap_or_default();
-        // The owner of a certificate often chooses its names, which must not end a header or a list item.
+        // Certificate names are often chosen by the client, so drop names with characters that could terminate a header
+        // or list item.
         let list = |mut names: Vec<String>| {
             names.retain(|name| {
                 name.bytes()
@@ -51,7 +53,8 @@ impl ClientCertificate {
             .find(|name| !name.is_empty())
         {
             Some(name) => name.to_owned(),
-            // A name that a header would shorten could pass for another one.
+            // Ignore a common name that would be trimmed or truncated in a header, because it could then be mistaken
+            // for a different name.
             None if common_name.is_empty()
                 || common_name.trim() != common_name
                 || common_name.contains(char::is_control) =>
@@ -70,7 +73,8 @@ impl ClientCertificate {
     }
 }
 
-/// Formats an element. `by`: the called service. `chain`: the caller's certificate chain, its own certificate first.
+/// Formats an `x-forwarded-client-cert` element. `by` is the destination service, and `chain` is the caller's
+/// certificate chain, leaf first.
 #[must_use]
 pub fn element(by: &SpiffeId, chain: &[CertificateDer<'_>], caller: &SpiffeId) -> String {
     let mut out = format!("By={by}");
@@ -84,7 +88,7 @@ pub fn element(by: &SpiffeId, chain: &[CertificateDer<'_>], caller: &SpiffeId) -
     out
 }
 
-/// A certificate chain as PEM, with everything percent-encoded except letters, digits and dashes.
+/// Encodes a certificate chain as PEM, percent-encoding everything except letters, digits and dashes.
 fn pem(chain: &[CertificateDer<'_>]) -> String {
     let mut out = String::new();
     for certificate in chain {
@@ -111,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_is_named_with_its_certificate() {
+    fn xfcc_element_contains_caller_identity_and_certificate() {
         let id = |name: &str| {
             SpiffeId::parse(&format!(
                 "spiffe://11111111-2222-3333-4444-555555555555.consul/ns/default/dc/dc1/svc/{name}"

@@ -1,17 +1,17 @@
-//! Recognizes credentials that authenticate a connection instead of a request.
+//! Detects credentials that authenticate a whole connection rather than a single request.
 //!
-//! After such a login, a server treats every request on the connection as that user's, also one without credentials.
-//! Source: RFC 4559 §6; Microsoft's MS-NTHT.
+//! After such a login, the server attributes every request on the connection to that user, including requests without
+//! credentials. See RFC 4559 §6 and Microsoft's MS-NTHT.
 
-/// Reason id: a request has a login that cannot be kept apart from the requests of other clients. The id names the remedy,
-/// because some clients get no other text.
+/// Reason ID for a request with connection-based authentication that cannot be isolated from other clients' requests.
+/// The ID itself names the fix, because some clients see nothing but the ID.
 pub const LOGIN_NEEDS_TCP: &str = "http.login_needs_tcp";
 /// Headers that carry credentials.
 pub const CREDENTIAL_HEADERS: [&str; 2] = ["authorization", "proxy-authorization"];
-/// Authentication schemes that may log in a connection. Whether Kerberos does depends on the server.
+/// Authentication schemes that may be connection-based. For Kerberos, this depends on the server.
 pub const LOGIN_SCHEMES: [&str; 4] = ["ntlm", "negotiate", "nego2", "kerberos"];
 
-/// The text of a refusal with [`LOGIN_NEEDS_TCP`].
+/// Returns the error message for a request rejected with [`LOGIN_NEEDS_TCP`].
 #[must_use]
 pub fn refusal_detail(obstacle: &str) -> String {
     format!(
@@ -19,7 +19,7 @@ pub fn refusal_detail(obstacle: &str) -> String {
     )
 }
 
-/// Whether this is one of [`CREDENTIAL_HEADERS`].
+/// Returns `true` if `name` is in [`CREDENTIAL_HEADERS`].
 #[must_use]
 pub fn is_credential_header(name: &[u8]) -> bool {
     CREDENTIAL_HEADERS
@@ -27,8 +27,8 @@ pub fn is_credential_header(name: &[u8]) -> bool {
         .any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
 }
 
-/// Whether the value of a credential header has one of [`LOGIN_SCHEMES`]. An earlier hop may have joined several values
-/// with commas.
+/// Returns `true` if a credential header value uses one of the [`LOGIN_SCHEMES`]. Checks each comma-separated item,
+/// because an earlier hop may have joined several values.
 #[must_use]
 pub fn is_login(value: &[u8]) -> bool {
     let starts = std::iter::once(0).chain(memchr::memchr_iter(b',', value).map(|at| at + 1));
@@ -43,7 +43,8 @@ pub fn is_login(value: &[u8]) -> bool {
     })
 }
 
-/// The values of the headers with a login, in a request head that this proxy has written.
+/// Returns the values of all headers that use connection-based authentication. `head` must be a request head serialized
+/// by this proxy.
 pub fn logins_in(head: &[u8]) -> impl Iterator<Item = &[u8]> {
     let lines = head.split(|byte| *byte == b'\n').skip(1);
     lines.filter_map(|line| {
@@ -58,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_scheme_makes_a_login() {
+    fn connection_login_is_detected_only_by_auth_scheme() {
         for value in [
             "NTLM TlRMTVNTUAAB",
             "ntlm\tx",

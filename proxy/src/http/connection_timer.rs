@@ -1,8 +1,8 @@
-//! Timeouts of the requests on one connection.
+//! A single timer shared by all request timeouts on a connection.
 //!
-//! Owns: the runtime's timer of the connection. It is changed only when it fires or a deadline is sooner than all before:
-//! starting and stopping a timer for each request would cost more than most requests wait for.
-//! Never: decides what a timeout means.
+//! The underlying Tokio timer is reset only when it fires or when a new deadline is earlier than the current deadline.
+//! This avoids the cost of starting and cancelling a timer for every request. The caller decides how to handle a
+//! timeout.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -10,15 +10,15 @@ use std::time::Duration;
 
 use tokio::time::{Instant, Sleep, sleep_until};
 
-/// Stands for deadlines that the clock cannot express.
+/// Substitute for timeouts that are too long to represent as an `Instant`.
 const FAR_AWAY: Duration = Duration::from_hours(24 * 365 * 30);
 
-/// A timer for one deadline after another.
+/// A timer that is reused for successive deadlines.
 #[derive(Default)]
 pub struct ConnectionTimer(Option<Pin<Box<Sleep>>>);
 
 impl ConnectionTimer {
-    /// Ready when `deadline` has passed; `None`: never.
+    /// Returns `Ready` once `deadline` has passed. Always returns `Pending` if `deadline` is `None`.
     pub fn poll(&mut self, deadline: Option<Instant>, cx: &mut Context<'_>) -> Poll<()> {
         let Some(deadline) = deadline else {
             return Poll::Pending;
@@ -34,13 +34,13 @@ impl ConnectionTimer {
             if sleep.deadline() >= deadline {
                 return Poll::Ready(());
             }
-            // It was started for an earlier request.
+            // The timer fired for an earlier request's deadline, so re-arm it.
             sleep.as_mut().reset(deadline);
         }
     }
 }
 
-/// Starts a timeout: sets its `deadline`, unless it runs already or `limit` is zero, which means no timeout.
+/// Sets `deadline` to `limit` from now. Does nothing if the deadline is already set or if `limit` is zero (no timeout).
 pub fn start(deadline: &mut Option<Instant>, limit: Duration) {
     if deadline.is_none() && !limit.is_zero() {
         let now = Instant::now();
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_deadline_is_met_whatever_was_awaited_before() {
+    fn timer_fires_at_deadline_regardless_of_previous_deadlines() {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .start_paused(true)
@@ -64,7 +64,7 @@ mod tests {
         runtime.block_on(async {
             let mut timer = ConnectionTimer::default();
             let seconds = Duration::from_secs;
-            // Time that is awaited, and a deadline that is given up before.
+            // Each case contains the timeout to wait for, and a timeout that is started first and then abandoned.
             for (awaited, given_up) in [(5, 9), (20, 1), (1, 60), (30, 31), (2, 2)] {
                 let began = Instant::now();
                 let mut deadline = None;

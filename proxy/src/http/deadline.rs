@@ -1,18 +1,18 @@
-//! Timeouts that travel with a request.
+//! Propagation of request deadlines through headers.
 //!
-//! Owns: the format of their headers, and that they never grow on the way. Never: waits.
-//! Source: gRPC docs, "gRPC over HTTP2", `Timeout`.
+//! Parses and formats the timeout headers, and ensures that a timeout never increases from one hop to the next.
+//! Timeouts are enforced elsewhere. See `Timeout` in the gRPC docs, "gRPC over HTTP2".
 
 use std::time::Duration;
 
-/// Header with the time that the caller's proxy waits for a response, in milliseconds.
+/// Header that carries the response timeout of the caller's proxy, in milliseconds.
 pub const EXPECTED: &str = "x-envoy-expected-rq-timeout-ms";
-/// Header with the time that a gRPC client waits for the end of its call.
+/// Header that carries a gRPC client's timeout for the whole call.
 pub const GRPC_TIMEOUT: &str = "grpc-timeout";
-/// Maximum number of digits.
+/// Maximum number of digits in a `grpc-timeout` value.
 const DIGITS_MAX: usize = 8;
 
-/// The timeouts in the headers of a request. None is zero, which would mean no timeout.
+/// Timeouts from the headers of a request. The values are never zero, because zero means "no timeout" elsewhere.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestDeadlines {
     pub grpc: Option<Duration>,
@@ -34,7 +34,8 @@ impl RequestDeadlines {
         }
     }
 
-    /// What is passed on by a proxy that has had the request for `took`, and waits for `limit` from now on.
+    /// Returns the timeouts to propagate to the next hop: the received timeouts minus the elapsed time `took`, capped
+    /// at this proxy's `limit`.
     #[must_use]
     pub fn passed_on(self, took: Duration, limit: Option<Duration>) -> Self {
         let left = |time: Duration| {
@@ -53,7 +54,8 @@ impl RequestDeadlines {
         }
     }
 
-    /// Whether one of them has passed after `took`. The next hop gets them in whole milliseconds, and so ends a little earlier.
+    /// Returns `true` if either timeout has expired after `took`. Allows 2 ms of slack, because the next hop receives
+    /// timeouts rounded down to milliseconds and expires slightly earlier.
     #[must_use]
     pub fn has_passed(self, took: Duration) -> bool {
         self.grpc
@@ -62,7 +64,7 @@ impl RequestDeadlines {
             .any(|time| took + Duration::from_millis(2) >= time)
     }
 
-    /// Names and values of the headers.
+    /// Returns the timeouts as header name-value pairs.
     pub fn fields(self) -> impl Iterator<Item = (&'static str, String)> {
         let expected = self
             .expected
@@ -73,7 +75,7 @@ impl RequestDeadlines {
     }
 }
 
-/// Parses a header's value; `None`: it is malformed, and the header is ignored.
+/// Parses a `grpc-timeout` value. Returns `None` if the value is malformed, in which case the header is ignored.
 #[must_use]
 pub fn parse(text: &[u8]) -> Option<Duration> {
     let (unit, digits) = text.split_last()?;
@@ -93,7 +95,7 @@ pub fn parse(text: &[u8]) -> Option<Duration> {
     })
 }
 
-/// Formats a header's value. Rounds down if 8 digits are not enough for microseconds.
+/// Formats a `grpc-timeout` value. Rounds down to a coarser unit if the microseconds do not fit in 8 digits.
 #[must_use]
 pub fn text(left: Duration) -> String {
     let units = [(left.as_micros(), 'u'), (left.as_millis(), 'm')];
@@ -102,7 +104,7 @@ pub fn text(left: Duration) -> String {
     format!("{count}{unit}")
 }
 
-/// The smaller of two timeouts, where zero means no timeout.
+/// Returns the shorter of two timeouts, where zero means no timeout.
 #[must_use]
 pub fn sooner(one: Duration, other: Duration) -> Duration {
     match (one.is_zero(), other.is_zero()) {
@@ -117,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_formatted_timeout_parses_back() {
+    fn grpc_timeout_round_trips_through_header_format() {
         for (written, read) in [
             ("1H", Some(3_600_000_000)),
             ("2M", Some(120_000_000)),
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deadline_that_is_passed_on_never_grows() {
+    fn propagated_deadline_never_increases() {
         for (grpc, expected, limit_seconds, passed) in [
             ("", "", None, ""),
             ("", "", Some(60), "60000"),

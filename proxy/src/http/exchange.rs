@@ -1,7 +1,7 @@
 //! Forwards one request and its response between a downstream and an upstream connection.
 //!
-//! Owns: the bytes of both connections until the response has ended, and whether each connection can be reused.
-//! Never: chooses the upstream or the contents of a head. Heads are passed in, ready to be sent.
+//! Drives both connections until the response is complete, and reports whether each connection can be reused. The
+//! caller selects the upstream and provides the serialized heads.
 
 mod transfer;
 mod upload_watch;
@@ -41,31 +41,31 @@ use crate::scratch;
 /// Maximum number of interim (1xx) responses to one request.
 const INTERIM_MAX: u32 = 32;
 
-/// The upstream answers in another protocol.
+/// Error for an upstream that responds with a protocol other than HTTP.
 const NO_HTTP: MessageRefusal = MessageRefusal {
     status: 502,
     reason: "http.malformed",
     detail: "the response does not begin with HTTP/",
 };
 
-/// A connection, with bytes that were read from it but not consumed.
+/// A connection with a read buffer.
 pub struct HttpConnection<Io> {
     pub io: Io,
     /// Bytes that were read but not consumed.
     pub input: BytesMut,
-    /// For all timeouts of the requests on this connection.
+    /// Timer shared by all request timeouts on this connection.
     pub timer: ConnectionTimer,
-    /// How the response to the current request is compressed; `None`: not at all.
+    /// Compression policy for the response to the current request, or `None` to disable compression.
     pub compression: Option<Arc<CompressionPolicy>>,
 }
 
 impl<Io: AsyncRead + Unpin> HttpConnection<Io> {
-    /// A connection without unread bytes.
+    /// Wraps `io` with an empty read buffer.
     pub fn new(io: Io) -> Self {
         Self::with_input(io, BytesMut::new())
     }
 
-    /// A connection from which `input` was read, but not consumed.
+    /// Wraps `io` with `input` as the initial contents of the read buffer.
     pub fn with_input(io: Io, input: BytesMut) -> Self {
         Self {
             io,
@@ -75,7 +75,7 @@ impl<Io: AsyncRead + Unpin> HttpConnection<Io> {
         }
     }
 
-    /// Reads once, and returns the number of bytes. 0: end of stream.
+    /// Performs a single read into the buffer. Returns the number of bytes read, or 0 at end of stream.
     pub fn poll_more(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         scratch::with(|scratch| {
             let mut buffer = ReadBuf::new(scratch);
@@ -85,7 +85,8 @@ impl<Io: AsyncRead + Unpin> HttpConnection<Io> {
         })
     }
 
-    /// Discards consumed bytes, and the buffer once it is empty, so that idle connections hold no memory.
+    /// Discards `bytes` consumed bytes. Frees the buffer once it is empty, so that idle connections hold no buffer
+    /// memory.
     pub fn used(&mut self, bytes: usize) {
         self.input.advance(bytes);
         if self.input.is_empty() {
@@ -95,7 +96,7 @@ impl<Io: AsyncRead + Unpin> HttpConnection<Io> {
 }
 
 impl<Io: AsyncWrite + Unpin> HttpConnection<Io> {
-    /// Writes the rest of `out` from `written` on, and advances `written`.
+    /// Writes `out` starting at offset `written`, and advances `written` as bytes are accepted.
     fn poll_write_out(
         &mut self,
         out: &[u8],
@@ -144,7 +145,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for HttpConnection<Io> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match parts {
-            // The system call for one part is cheaper.
+            // For a single slice, a plain write is cheaper than a vectored write.
             [part] => Pin::new(&mut self.io).poll_write(cx, part),
             parts => Pin::new(&mut self.io).poll_write_vectored(cx, parts),
         }
@@ -169,7 +170,7 @@ impl<Io: RelayStream> RelayStream for HttpConnection<Io> {
     }
 }
 
-/// Why an exchange failed.
+/// Error returned when an HTTP exchange fails.
 #[derive(Debug, thiserror::Error)]
 pub enum ExchangeError {
     /// The downstream connection failed or was closed. No response can be sent.
@@ -178,7 +179,7 @@ pub enum ExchangeError {
     /// The request's body is malformed.
     #[error("malformed request body: {refusal}")]
     Request {
-        /// Whether a part of the response was forwarded. If so, the error can only be signalled by closing the
+        /// True if part of the response has already been forwarded. The error can then only be signalled by closing the
         /// connection.
         begun: bool,
         refusal: MessageRefusal,
@@ -186,7 +187,7 @@ pub enum ExchangeError {
     /// The upstream connection failed.
     #[error("the upstream connection failed")]
     Upstream {
-        /// As in [`ExchangeError::Request`].
+        /// True if part of the response has already been forwarded. See [`ExchangeError::Request`].
         begun: bool,
         #[source]
         cause: io::Error,
@@ -194,7 +195,7 @@ pub enum ExchangeError {
     /// The response did not arrive in time.
     #[error("no response within the timeout")]
     Late {
-        /// Whether [`ResponseTimeouts::beginning`] has passed; otherwise another limit.
+        /// True if the timeout that expired was [`ResponseTimeouts::beginning`].
         in_beginning: bool,
     },
     /// The `answer` callback rejected the response's head. Nothing was forwarded.
@@ -203,7 +204,7 @@ pub enum ExchangeError {
     /// The response is malformed.
     #[error("malformed response: {refusal}")]
     Answer {
-        /// As in [`ExchangeError::Request`].
+        /// True if part of the response has already been forwarded. See [`ExchangeError::Request`].
         begun: bool,
         refusal: MessageRefusal,
     },
@@ -218,17 +219,17 @@ pub struct ExchangeOutcome {
     pub downstream_reusable: bool,
     /// Whether the upstream connection can carry another request.
     pub upstream_reusable: bool,
-    /// When the head of the response was received.
+    /// Time at which the response head was received.
     pub response_began: Instant,
     /// See [`keep_alive::advertised_idle_time`].
     pub advertised_idle_time: Option<Duration>,
     /// Whether the connections have switched to another protocol.
     pub upgraded: bool,
-    /// Sizes of the request's and the response's body.
+    /// Sizes of the request body and the response body, in bytes.
     pub bytes: (u64, u64),
 }
 
-/// A received response head, for the callback that writes the forwarded one.
+/// A response head received from the upstream. Passed to the callback that writes the head sent downstream.
 #[derive(Clone, Copy, Debug)]
 pub struct ReceivedResponse<'a> {
     pub head: &'a ResponseHead,
@@ -238,12 +239,12 @@ pub struct ReceivedResponse<'a> {
     pub closes: bool,
     /// Whether the request can still be retried on another upstream connection.
     pub can_go_again: bool,
-    /// Whether the proxy compresses the body. `head` has the length of the compressed one.
+    /// True if the proxy compresses the body. In that case, `head.length` describes the compressed body.
     pub is_compressed: bool,
 }
 
 impl ReceivedResponse<'_> {
-    /// The status of a gRPC call that ends without a message.
+    /// Returns the gRPC status from the response head, which is present in trailers-only responses.
     #[must_use]
     pub fn grpc_status(&self) -> Option<GrpcStatus> {
         let mut fields = self.head.fields.iter();
@@ -253,7 +254,8 @@ impl ReceivedResponse<'_> {
         Some(GrpcStatus::parse(&self.bytes[field.value.clone()]))
     }
 
-    /// The `changes` of a route, followed by the headers of authorization services.
+    /// Returns the route's header `changes` combined with the `authorized` headers from authorization services, which
+    /// are applied last.
     #[must_use]
     pub fn changes_with<'c>(
         &self,
@@ -271,8 +273,7 @@ impl ReceivedResponse<'_> {
         ))
     }
 
-    /// Sets [`ReceivedResponse::closes`] if the downstream connection is closed anyway, because `keeps_alive` is
-    /// `false`.
+    /// Sets [`ReceivedResponse::closes`] if `keeps_alive` is `false`.
     #[must_use]
     pub const fn on(self, keeps_alive: bool) -> Self {
         Self {
@@ -282,26 +283,27 @@ impl ReceivedResponse<'_> {
     }
 }
 
-/// Timeouts of a response; zero: none.
+/// Response timeouts. Zero disables a timeout.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResponseTimeouts {
-    /// For the response to begin, once the upstream is expected to act. Restarts while the upstream reads the request.
+    /// Timeout for the start of the response. Runs while the proxy is waiting for the upstream, and restarts whenever
+    /// the upstream reads more of the request.
     pub beginning: Duration,
-    /// For the whole response, once the request was sent.
+    /// Timeout for the complete response, measured from when the request was sent.
     pub whole: Duration,
-    /// For the next byte, in either direction.
+    /// Maximum time without a byte being transferred in either direction.
     pub idle: Duration,
 }
 
-/// Forwards `request` upstream, and its response downstream.
+/// Forwards `request` upstream and its response downstream.
 ///
-/// `request` contains the head to send. `answer` writes the head of each response, interim ones included, in the form that
-/// its second parameter has, or returns `false` to reject it.
+/// `request` contains the head to send. The `answer` callback is invoked for each response head, including interim
+/// responses. It writes the head to forward into its second argument, or returns `false` to reject the response.
 ///
 /// # Errors
-/// [`ExchangeError`]. Neither connection can be reused, with one exception: if no part of the response was forwarded
-/// (`begun` is `false`), the downstream can still receive an error response, or `request` can be retried elsewhere if it
-/// [can be repeated](MessageTransfer::can_restart).
+/// After an [`ExchangeError`], the connections generally cannot be reused. However, if no part of the response was
+/// forwarded (`begun` is `false`), the caller can still send an error response downstream, or retry `request` on
+/// another upstream if the request [can be restarted](MessageTransfer::can_restart).
 pub async fn exchange<A, B>(
     downstream: &mut HttpConnection<A>,
     upstream: &mut HttpConnection<B>,
@@ -391,7 +393,7 @@ where
     result
 }
 
-/// Whether `answer` is the beginning of an HTTP/1 response, or empty.
+/// Returns `true` if `answer` is empty or could be the start of an HTTP/1 response.
 fn may_be_http(answer: &[u8]) -> bool {
     matches!(
         SpokenProtocol::of_server(answer),
@@ -412,9 +414,9 @@ struct HttpExchange<'a, A, B, F> {
     interim: u32,
     request_sent: bool,
     response_sent: bool,
-    /// Error of writing the request. The upstream may have responded before it closed the connection.
+    /// Deferred error from writing the request. The upstream may have sent a response before closing the connection.
     write_error: Option<io::Error>,
-    /// Error of reading the response. What has arrived before it is forwarded first.
+    /// Deferred error from reading the response. Data received before the error is forwarded first.
     read_error: Option<io::Error>,
 }
 
@@ -428,7 +430,8 @@ where
         if self.response_sent {
             return self.poll_rest_of_request(cx).map(Ok);
         }
-        // Read first: an early response may refuse the request, so that the rest of the body belongs to a retry.
+        // Check for an early response before sending more of the body. If the response rejects the request, the rest of
+        // the body is needed for a retry.
         if !self.request_sent
             && self.response.is_none()
             && self.request.body_bytes > 0
@@ -449,7 +452,8 @@ where
         }
     }
 
-    /// Ends the exchange after the response. The client has its response, so a failure only prevents reuse.
+    /// Forwards any remaining request body after the response is complete. The client already has its response, so a
+    /// failure here only prevents connection reuse.
     fn poll_rest_of_request(&mut self, cx: &mut Context<'_>) -> Poll<ExchangeOutcome> {
         if self.continues_request() && self.forward_request(cx).is_ok() && self.continues_request()
         {
@@ -458,7 +462,7 @@ where
         Poll::Ready(self.done())
     }
 
-    /// Whether the request has more to forward, even if its final response has ended.
+    /// Returns `true` if the rest of the request body should still be forwarded after the final response.
     const fn continues_request(&self) -> bool {
         self.request.outlasts_response
             && !self.request_sent
@@ -466,13 +470,13 @@ where
             && self.head.keeps_alive
     }
 
-    /// Bytes of the request's body and of the response's body that were forwarded.
+    /// Returns the number of request body bytes and response body bytes forwarded.
     fn moved(&self) -> (u64, u64) {
         let back = self.response.as_ref().map_or(0, |flow| flow.bytes);
         (self.request.bytes, back)
     }
 
-    /// Whether the upstream is expected to act: to respond, or to accept more of the request.
+    /// Returns `true` if the proxy is waiting for the upstream to respond or to read more of the request.
     fn awaits_upstream(&self) -> bool {
         (self.response.is_none() || self.response_sent)
             && (self.request_sent || self.request.waiting() > 0)
@@ -496,8 +500,9 @@ where
 
     fn forward_request(&mut self, cx: &mut Context<'_>) -> Result<(), ExchangeError> {
         if self.request_sent && self.response.is_some() {
-            // An HTTP/2 connection may hold a part of the body until the application accepts it. The next read would
-            // send it, too, but may have to wait for the downstream. The response shows whether it has failed.
+            // An HTTP/2 upstream may still buffer part of the body because of flow control. Flush it now, because the
+            // next read would also flush but may be blocked on the downstream. Errors are ignored here because they
+            // surface when reading the response.
             let _ = Pin::new(&mut self.upstream.io).poll_flush(cx);
         }
         if self.request_sent || self.write_error.is_some() {
@@ -508,7 +513,8 @@ where
             && self.downstream.input.is_empty()
             && self.downstream.io.parsed_heads().is_some()
         {
-            // The body usually has arrived with the head, and is then sent with it. An end is found again below.
+            // The body usually arrives together with the head, so read it now to send both at once. If this read hits
+            // EOF, the poll below detects EOF again.
             let _ = self
                 .downstream
                 .poll_more(cx)
@@ -529,8 +535,8 @@ where
         Ok(())
     }
 
-    /// Fails if the downstream has closed the connection, so that no work is done for it. Half-closed connections are
-    /// not supported.
+    /// Returns an error if the downstream has closed the connection, so that the abandoned request is cancelled.
+    /// Half-closed connections are not supported.
     fn check_downstream(&mut self, cx: &mut Context<'_>) -> Result<(), ExchangeError> {
         if !self.request_sent || !self.downstream.input.is_empty() {
             return Ok(());
@@ -544,7 +550,7 @@ where
         }
     }
 
-    /// Reads a response head; ready when the head to forward was written.
+    /// Reads a response head from the upstream. Returns `Ready` once the head to forward has been prepared.
     fn poll_response_head(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ExchangeError>> {
         let begun = false;
         let length = loop {
@@ -559,7 +565,7 @@ where
                     self.count_interim()?;
                 }
                 Some(length) => break length,
-                // It may never send the end of a head.
+                // Fail early, because a non-HTTP upstream may never send the empty line that ends a head.
                 None if !may_be_http(&self.upstream.input) => {
                     let refusal = NO_HTTP;
                     return Poll::Ready(Err(ExchangeError::Answer { begun, refusal }));
@@ -642,7 +648,7 @@ where
         Poll::Ready(Ok(()))
     }
 
-    /// Forwards the current response. Returns whether it was the final one.
+    /// Forwards the current response. Returns `true` for a final response and `false` for an interim response.
     fn forward_response(&mut self, cx: &mut Context<'_>) -> Poll<Result<bool, ExchangeError>> {
         let Some(flow) = &mut self.response else {
             return Poll::Pending;
@@ -658,7 +664,8 @@ where
         match ready!(flow.poll(self.upstream, self.downstream, cx)) {
             Ok(()) => {}
             Err(TransferError::Read(cause)) => {
-                // The task of an HTTP/2 connection needs a turn: a reset discards what it has not written yet.
+                // Yield before reporting the error, so that the HTTP/2 connection task can write buffered data.
+                // Resetting the stream would discard that data.
                 self.request.response.is_lost = true;
                 self.read_error = Some(cause);
                 cx.waker().wake_by_ref();

@@ -1,14 +1,14 @@
-//! The status of a gRPC call, which its HTTP status does not show.
+//! gRPC status codes, which are reported separately from the HTTP status.
 //!
-//! Source: gRPC docs, "gRPC over HTTP2".
+//! See the gRPC docs, "gRPC over HTTP2".
 
 use h2::Reason;
 use weft_catalog::config_entry::grpc_status::{NAMES, http_status};
 
-/// Name of the trailer. In a response without messages it is a header.
+/// Name of the gRPC status trailer. Sent as a header in trailers-only responses.
 pub const STATUS: &str = "grpc-status";
 
-/// One of gRPC's status codes.
+/// A gRPC status code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct GrpcStatus(u8);
 
@@ -22,7 +22,7 @@ impl GrpcStatus {
     pub const INTERNAL: Self = Self(13);
     pub const UNAVAILABLE: Self = Self(14);
 
-    /// Codes that gRPC does not define are `UNKNOWN`.
+    /// Creates a status from a numeric code. Undefined codes map to `UNKNOWN`.
     #[must_use]
     pub const fn new(code: u32) -> Self {
         if (code as usize) < NAMES.len() {
@@ -39,7 +39,7 @@ impl GrpcStatus {
         text.parse().map_or(Self::UNKNOWN, Self::new)
     }
 
-    /// The status in trailers of HTTP/1.
+    /// Extracts the gRPC status from HTTP/1 trailer lines.
     #[must_use]
     pub fn in_trailers(lines: &[u8]) -> Option<Self> {
         lines.split(|byte| *byte == b'\n').find_map(|line| {
@@ -50,7 +50,7 @@ impl GrpcStatus {
         })
     }
 
-    /// What a client reports when the server resets its stream.
+    /// Returns the status that a gRPC client reports when the server resets the stream with `reason`.
     #[must_use]
     pub fn of_reset(reason: Option<Reason>) -> Self {
         match reason {
@@ -62,7 +62,7 @@ impl GrpcStatus {
         }
     }
 
-    /// What a client reports for a response that has only this status of HTTP.
+    /// Returns the status that a gRPC client reports for a response with this HTTP status and no gRPC status.
     #[must_use]
     pub const fn of_http(status: u16) -> Self {
         match status {
@@ -77,23 +77,23 @@ impl GrpcStatus {
         self.0
     }
 
-    /// For example `NOT_FOUND`.
+    /// Returns the name of the status, such as `NOT_FOUND`.
     #[must_use]
     pub const fn name(self) -> &'static str {
         NAMES[self.0 as usize]
     }
 
-    /// The HTTP status with the same meaning: 5xx for errors of the server.
+    /// Returns the equivalent HTTP status. Server errors map to 5xx.
     #[must_use]
     pub const fn http_status(self) -> u16 {
         http_status(self.0)
     }
 }
 
-/// The gRPC status for an HTTP status that the proxy responds with.
+/// Maps the HTTP status of a proxy-generated response to a gRPC status.
 ///
-/// Source: gRPC docs, "HTTP to gRPC status code mapping", except that the proxy's timeouts are `DEADLINE_EXCEEDED` and
-/// its rate limits are `RESOURCE_EXHAUSTED`.
+/// Follows "HTTP to gRPC status code mapping" in the gRPC docs, with two exceptions: proxy timeouts map to
+/// `DEADLINE_EXCEEDED`, and rate limits map to `RESOURCE_EXHAUSTED`.
 #[must_use]
 pub const fn refusal_code(status: u16) -> u8 {
     match status {
@@ -108,7 +108,8 @@ pub const fn refusal_code(status: u16) -> u8 {
     }
 }
 
-/// Whether a content type is that of gRPC itself. gRPC-Web has its status in the body.
+/// Returns `true` for native gRPC content types, which send the status in trailers. Returns `false` for gRPC-Web, which
+/// sends the status in the body.
 #[must_use]
 pub fn has_trailers(content_type: &[u8]) -> bool {
     let rest = content_type.strip_prefix(b"application/grpc");
@@ -120,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_status_is_found_among_other_trailers() {
+    fn grpc_status_is_extracted_from_trailers() {
         for (lines, expected) in [
             (
                 "grpc-status-details-bin: AA\r\nGrpc-Status: 5\r\n",

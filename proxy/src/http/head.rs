@@ -1,9 +1,8 @@
-//! Parses the heads of HTTP/1 messages.
+//! Parses HTTP/1 message heads.
 //!
-//! Owns: the syntax, the length of the body, and which headers are hop-by-hop.
-//! Never: repairs anything. A message that two programs could interpret differently is refused, which prevents request
-//! smuggling.
-//! Source: RFC 9112 §2–§7, RFC 9110 §5, §7.
+//! Validates the syntax, determines the body length, and identifies hop-by-hop headers. To prevent request smuggling, a
+//! message that two implementations could interpret differently is rejected rather than repaired. See RFC 9112 §2–§7
+//! and RFC 9110 §5, §7.
 
 use std::ops::Range;
 
@@ -12,16 +11,16 @@ use memchr::{memchr_iter, memchr2};
 use super::header_names::HeaderNames;
 use crate::observe::request_tap::EXPLAIN;
 
-/// Maximum size of a head, first line included; larger ones are answered with status 431.
+/// Maximum size of a head, including the start line. Larger requests are rejected with status 431.
 pub const HEAD_BYTES_MAX: usize = 64 * 1024;
-/// Maximum number of headers; more are answered with status 431.
+/// Maximum number of headers. Requests with more headers are rejected with status 431.
 pub const FIELDS_MAX: usize = 116;
-/// Size and number of headers that an application may send. The limits above leave room for what the proxies add on the
-/// way.
+/// Maximum head size and header count that an application may send. Lower than `HEAD_BYTES_MAX` and `FIELDS_MAX` to
+/// leave room for headers added by proxies.
 pub const APPLICATION_HEAD_MAX: (usize, usize) = (60 * 1024, 100);
-/// Room for the headers that the proxies add, in bytes.
+/// Number of bytes reserved for headers added by proxies.
 const ADDED_BYTES_MAX: usize = HEAD_BYTES_MAX - APPLICATION_HEAD_MAX.0;
-/// The head is larger than the configured maximum.
+/// Error message for a head that exceeds the configured maximum size.
 const TOO_LARGE: &str = "the request headers are larger than MaxRequestHeadersKB allows";
 const TOO_LARGE_BY_DEFAULT: &str =
     "the request headers are larger than 60 KiB; raise MaxRequestHeadersKB to allow more";
@@ -29,14 +28,14 @@ const RESPONSE_TOO_LARGE: &str = "the response headers are larger than 64 KiB";
 const INVALID_NAME: &str = "a header's name has invalid characters";
 /// Maximum length of a method.
 const METHOD_BYTES_MAX: usize = 32;
-/// Number of headers for which memory is allocated at once.
+/// Number of headers to preallocate space for.
 const FIELDS_USUAL: usize = 16;
-/// Bytes of names (RFC 9110 §5.6.2).
+/// Lookup table of the bytes allowed in a token, such as a header name (RFC 9110 §5.6.2).
 static TOKEN: [bool; 256] = allowed(b"!#$%&'*+-.^_`|~");
-/// Bytes of a host and its port.
+/// Lookup table of the bytes allowed in an authority (host and port).
 static AUTHORITY: [bool; 256] = allowed(b"-._~%!$&'()*+;=:[]");
 
-/// A table of ASCII letters, digits and `others`.
+/// Builds a lookup table that allows ASCII letters, digits and the bytes in `others`.
 const fn allowed(others: &[u8]) -> [bool; 256] {
     let mut table = [false; 256];
     let mut byte = 0_u8;
@@ -52,15 +51,15 @@ const fn allowed(others: &[u8]) -> [bool; 256] {
     table
 }
 
-/// Why a message is refused.
+/// Error describing why an HTTP message was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{reason}: {detail}")]
 pub struct MessageRefusal {
-    /// Status of the response, if the message was a request.
+    /// HTTP status to respond with if the rejected message is a request.
     pub status: u16,
     /// Stable reason id.
     pub reason: &'static str,
-    /// Description for the user.
+    /// Human-readable description of the error.
     pub detail: &'static str,
 }
 
@@ -80,7 +79,7 @@ const fn framing(detail: &'static str) -> MessageRefusal {
     }
 }
 
-/// How the end of a body is determined.
+/// The framing that determines where a body ends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum BodyLength {
     /// There is no body.
@@ -94,10 +93,10 @@ pub enum BodyLength {
     UntilClose,
 }
 
-/// Headers with a meaning for the proxy.
+/// Classification of the headers that the proxy handles specially.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KnownHeader {
-    /// Any other header; forwarded.
+    /// Any other header. Forwarded as is.
     Other,
     Host,
     ContentLength,
@@ -106,9 +105,9 @@ pub enum KnownHeader {
     Upgrade,
     Te,
     Expect,
-    /// [`EXPLAIN`]: forwarded only to another proxy.
+    /// The [`EXPLAIN`] header, which is forwarded only to other proxies.
     Explain,
-    /// `Keep-Alive`, `Proxy-Connection`, and headers named by `Connection`: not forwarded.
+    /// `Keep-Alive`, `Proxy-Connection`, or a header listed in `Connection`. These headers are not forwarded.
     HopByHop,
 }
 
@@ -125,30 +124,31 @@ pub struct HeaderLine {
 #[derive(Clone, Debug, Default)]
 pub struct RequestHead {
     pub method: Range<usize>,
-    /// Path and query, also if the request has an absolute URL; `*` for `OPTIONS *`.
+    /// Path and query, even if the request uses an absolute URL. For `OPTIONS *`, the target is `*`.
     pub target: Range<usize>,
-    /// Host of the URL, or else of the `Host` header. May be empty in HTTP/1.0.
+    /// Host from the absolute URL if present, otherwise from the `Host` header. May be empty in HTTP/1.0.
     pub authority: Range<usize>,
-    /// `false`: HTTP/1.0.
+    /// True for HTTP/1.1, false for HTTP/1.0.
     pub is_1_1: bool,
     pub fields: Vec<HeaderLine>,
-    /// Names of `fields`.
+    /// Approximate set of the header names in `fields`, for fast absence checks.
     pub names: HeaderNames,
     pub length: BodyLength,
     /// Whether the client may send another request on the connection.
     pub keeps_alive: bool,
     /// Whether the client waits for `100 Continue`.
     pub expects_continue: bool,
-    /// Whether the client requests a WebSocket; other protocols are not supported.
+    /// True if the client requests a WebSocket upgrade. Upgrades to other protocols are not supported.
     pub upgrades: bool,
-    /// Maximum size in bytes that an application may send; 0: 60 KiB. Proxies may add to it.
+    /// Maximum head size in bytes that an application may send, excluding headers added by proxies. Zero selects the
+    /// default of 60 KiB.
     pub bytes_max: u32,
 }
 
 /// The head of a response.
 #[derive(Clone, Debug, Default)]
 pub struct ResponseHead {
-    /// 100 to 999.
+    /// Status code, from 100 to 999.
     pub status: u16,
     /// Reason phrase; may be empty.
     pub phrase: Range<usize>,
@@ -163,14 +163,14 @@ pub struct ResponseHead {
 pub struct RequestSummary {
     /// The method is `HEAD`.
     pub head: bool,
-    /// The client requested another protocol.
+    /// True if the client requested a protocol upgrade.
     pub upgrade: bool,
-    /// The client supports chunked encoding: its version is HTTP/1.1.
+    /// True if the client uses HTTP/1.1 and therefore supports chunked encoding.
     pub chunks: bool,
 }
 
 impl RequestSummary {
-    /// The properties of `head`, which was parsed from `bytes`.
+    /// Builds a summary of `head`, which was parsed from `bytes`.
     #[must_use]
     pub fn by(head: &RequestHead, bytes: &[u8]) -> Self {
         Self {
@@ -182,7 +182,7 @@ impl RequestSummary {
 }
 
 impl RequestHead {
-    /// Maximum size of the head with the headers that proxies have added.
+    /// Returns the maximum head size, including headers added by proxies.
     #[must_use]
     pub const fn size_limit(&self) -> usize {
         match self.bytes_max {
@@ -191,7 +191,7 @@ impl RequestHead {
         }
     }
 
-    /// The error text for a head above the limit.
+    /// Returns the error message for a head that exceeds the size limit.
     const fn size_error(&self) -> &'static str {
         match self.bytes_max {
             0 => TOO_LARGE_BY_DEFAULT,
@@ -202,7 +202,7 @@ impl RequestHead {
     /// Checks that a head of `length` bytes leaves room for the headers that proxies add.
     ///
     /// # Errors
-    /// The head is larger than [`RequestHead::bytes_max`] or has more than 100 headers.
+    /// Returns an error if the head is larger than [`RequestHead::bytes_max`] or has more than 100 headers.
     pub fn has_room(&self, length: usize) -> Result<(), MessageRefusal> {
         let (reason, detail) = match () {
             () if length > self.size_limit() - ADDED_BYTES_MAX => {
@@ -220,11 +220,12 @@ impl RequestHead {
         })
     }
 
-    /// Parses a head at the start of `bytes` and returns its length, final empty line included. `None`: more input is
-    /// needed.
+    /// Parses a head at the start of `bytes` and returns its length, including the final empty line. Returns `None` if
+    /// more input is needed.
     ///
     /// # Errors
-    /// [`MessageRefusal`]; the connection cannot be used any further, because the end of the message is unknown.
+    /// Returns [`MessageRefusal`] if the head is invalid. The connection is then unusable, because the end of the
+    /// message is unknown.
     pub fn parse(&mut self, bytes: &[u8]) -> Result<Option<usize>, MessageRefusal> {
         // Some old clients send an additional empty line after a POST (RFC 9112 §2.2).
         let start = if bytes.starts_with(b"\r\n") { 2 } else { 0 };
@@ -239,7 +240,8 @@ impl RequestHead {
         Ok(Some(end + 2))
     }
 
-    /// Like [`RequestHead::parse`], for `bytes` that consist of a head whose lines are known.
+    /// Like [`RequestHead::parse`], but for a complete head that has already been split into the request line `first`
+    /// and the header `fields`.
     pub(super) fn interpret(
         &mut self,
         bytes: &[u8],
@@ -249,7 +251,7 @@ impl RequestHead {
         if bytes.len() > self.size_limit() || fields.len() > FIELDS_MAX {
             return Err(bad(TOO_LARGE));
         }
-        // The HTTP/2 library accepts a quotation mark in a name.
+        // Validate header names again, because the HTTP/2 library accepts `"` in a name.
         let has_token = |field: &HeaderLine| bytes[field.name.clone()].iter().all(is_token);
         if !fields.iter().all(has_token) {
             return Err(bad(INVALID_NAME));
@@ -316,17 +318,19 @@ impl RequestHead {
             return Err(bad("the URL of the target has no host"));
         }
         let Some(at) = host else {
-            // The path is `/`. There is a slash to refer to just before the host (RFC 9112 §3.2.1).
+            // The URL has no path, so the path is `/` (RFC 9112 §3.2.1). Point the range at the slash just before the
+            // host.
             return Ok((from..target.end, from - 1..from));
         };
         if rest[at] == b'?' {
-            // `target` is a range of the input, which has no slash before the query.
+            // Reject this form, because `target` must be a range of the input, and the input has no slash before the
+            // query.
             return Err(bad("the URL of the target has a query but no path"));
         }
         Ok((from..from + at, from + at..target.end))
     }
 
-    /// Interprets the headers and checks their combination.
+    /// Interprets the headers and checks that they are consistent with each other.
     fn interpret_headers(&mut self, bytes: &[u8]) -> Result<(), MessageRefusal> {
         self.names = HeaderNames::default();
         for field in &self.fields {
@@ -373,7 +377,8 @@ impl RequestHead {
         Ok(())
     }
 
-    /// A host in the request line takes precedence over the `Host` header (RFC 9112 §3.2.2).
+    /// Validates and sets the authority. A host in the request line takes precedence over the `Host` header (RFC 9112
+    /// §3.2.2).
     fn take_host(
         &mut self,
         bytes: &[u8],
@@ -404,7 +409,7 @@ impl ResponseHead {
     /// Parses a head at the start of `bytes`, like [`RequestHead::parse`].
     ///
     /// # Errors
-    /// [`MessageRefusal`]: the response is malformed; the connection cannot be reused.
+    /// Returns [`MessageRefusal`] if the response is malformed. The connection cannot be reused afterwards.
     pub fn parse(
         &mut self,
         bytes: &[u8],
@@ -452,7 +457,8 @@ impl ResponseHead {
             (_, Some(bytes), None) => BodyLength::Bytes(bytes),
             (_, None, None) => BodyLength::UntilClose,
         };
-        // If a 204 declares a body, bytes may follow that would be taken for the next response.
+        // Do not reuse the connection if a 204 declares a body, because the body could be mistaken for the next
+        // response.
         let declares_body = seen.length.is_some_and(|bytes| bytes > 0) || seen.encoding.is_some();
         self.keeps_alive = seen.keeps_alive(is_1_1)
             && self.length != BodyLength::UntilClose
@@ -461,7 +467,7 @@ impl ResponseHead {
     }
 }
 
-/// Values of the headers that concern a proxy.
+/// Parsed values of the headers that affect framing and connection handling.
 #[derive(Default)]
 struct FramingHeaders {
     host: Option<Range<usize>>,
@@ -482,7 +488,7 @@ enum TransferCoding {
 }
 
 impl FramingHeaders {
-    /// Collects the values, and marks the headers that `Connection` names as hop-by-hop.
+    /// Parses the framing headers in `fields`, and marks the headers listed in `Connection` as hop-by-hop.
     fn of(bytes: &[u8], fields: &mut [HeaderLine]) -> Result<Self, MessageRefusal> {
         let mut seen = Self::default();
         let mut named: Vec<Range<usize>> = Vec::new();
@@ -502,8 +508,8 @@ impl FramingHeaders {
                 }
                 KnownHeader::TransferEncoding => seen.encoding = Some(TransferCoding::of(value)?),
                 KnownHeader::Expect => seen.expect = Some(field.value.clone()),
-                // Intentions are checked for HTTP only, so an upgrade to any other protocol is not offered to the
-                // application.
+                // Only WebSocket upgrades are forwarded. Other protocols could bypass intentions, which are checked
+                // only for HTTP.
                 KnownHeader::Upgrade => {
                     seen.upgrade = true;
                     seen.other_upgrade |= !value.eq_ignore_ascii_case(b"websocket");
@@ -550,7 +556,8 @@ impl FramingHeaders {
                 word if !word.iter().all(is_token) => {
                     return Err(bad("the Connection header has an invalid name"));
                 }
-                // Otherwise a client could remove headers that determine the destination or the caller's identity.
+                // Reject end-to-end headers here, so that a client cannot strip headers that determine the destination
+                // or the caller's identity.
                 word if is_end_to_end(word) => {
                     return Err(bad("the Connection header names an end-to-end header"));
                 }
@@ -580,7 +587,7 @@ impl TransferCoding {
     }
 }
 
-/// Position of the empty line after the head. Only CRLF ends a line.
+/// Returns the offset of the empty line that terminates the head. Only CRLF is accepted as a line ending.
 fn end_of_head(
     bytes: &[u8],
     start: usize,
@@ -598,7 +605,8 @@ fn end_of_head(
             reason: "http.head_too_large",
             detail: too_large_detail,
         }),
-        // A client that ends lines with LF alone would wait for a response forever.
+        // Reject bare LF immediately, because a client that never sends CRLF would otherwise wait forever for a
+        // response.
         None if has_bare_newline(&window[start..]) => Err(bad("a line ends without CR")),
         None => Ok(None),
     }
@@ -613,7 +621,7 @@ fn has_bare_newline(bytes: &[u8]) -> bool {
     })
 }
 
-/// The line that begins at `from`, without its CRLF.
+/// Returns the range of the line starting at `from`, excluding the CRLF.
 fn line(bytes: &[u8], from: usize, end: usize) -> Result<Range<usize>, MessageRefusal> {
     let rest = &bytes[from..end];
     match memchr2(b'\r', b'\n', rest) {
@@ -640,7 +648,8 @@ fn fields(
     Ok(())
 }
 
-/// Parses the header at `from` in one pass. Returns it with the length of its line; `None`: it is malformed.
+/// Parses the header line at `from` in a single pass. Returns the header and the line length, or `None` if the line is
+/// malformed.
 fn field(bytes: &[u8], from: usize, end: usize) -> Option<(HeaderLine, usize)> {
     let rest = &bytes[from..end];
     let colon = rest.iter().position(|byte| !is_token(byte))?;
@@ -660,7 +669,7 @@ fn field(bytes: &[u8], from: usize, end: usize) -> Option<(HeaderLine, usize)> {
     Some((field, colon + 1 + value.len() + 2))
 }
 
-/// Why the line at `from` is refused. `count`: number of headers before it.
+/// Returns the error for the invalid header line at `from`. `count` is the number of preceding headers.
 #[cold]
 fn field_refusal(bytes: &[u8], from: usize, end: usize, count: usize) -> MessageRefusal {
     let text = match line(bytes, from, end) {
@@ -686,13 +695,15 @@ fn field_refusal(bytes: &[u8], from: usize, end: usize, count: usize) -> Message
     bad("a header's value has control characters")
 }
 
-/// Position of the first byte that a header's value cannot have, or the length of `text`.
+/// Returns the offset of the first byte that is not allowed in a header value, or `text.len()` if all bytes are
+/// allowed.
 fn value_end(text: &[u8]) -> usize {
-    /// One in each byte.
+    /// A word with every byte set to 0x01.
     const EACH: u64 = u64::MAX / 255;
     let mut at = 0;
     while let Some(eight) = text[at..].first_chunk::<8>() {
-        // Marks the highest bit of each control character, and possibly that of a byte after it.
+        // Check 8 bytes at once by setting the high bit of each control byte. Bytes after a control byte can be false
+        // positives.
         let word = u64::from_le_bytes(*eight);
         let without_delete = word ^ (EACH * 0x7f);
         let controls = word.wrapping_sub(EACH * 0x20) & !word
@@ -728,7 +739,7 @@ impl KnownHeader {
     }
 }
 
-/// End-to-end headers that `Connection` may not remove.
+/// Returns `true` if `name` is an end-to-end header that must not be listed in `Connection`.
 fn is_end_to_end(name: &[u8]) -> bool {
     let known = KnownHeader::of(name);
     let framing = matches!(
@@ -788,12 +799,12 @@ fn starts_with_ignoring_case(text: &[u8], with: &[u8]) -> bool {
         .is_some_and(|start| start.eq_ignore_ascii_case(with))
 }
 
-/// RFC 9110 §5.6.2.
+/// Returns `true` if `byte` is a token character (RFC 9110 §5.6.2).
 pub(super) fn is_token(byte: &u8) -> bool {
     TOKEN[usize::from(*byte)]
 }
 
-/// RFC 9110 §5.5, including `obs-text`.
+/// Returns `true` if `byte` is allowed in a header value, including `obs-text` (RFC 9110 §5.5).
 pub(super) fn is_value(byte: &u8) -> bool {
     matches!(byte, b'\t' | 0x20..=0x7e | 0x80..)
 }

@@ -1,27 +1,28 @@
-//! The names of a request's headers, to find out quickly that a header is missing.
+//! A small Bloom-style filter over a request's header names, used to check quickly that a header is absent.
 //!
-//! Owns: a bit for each group of names. Never: says that a header is there; another one of its group may be.
+//! Each name hashes to one of 64 bits. Different names can share a bit, so the filter cannot prove that a header is
+//! present.
 
 use std::ops::BitOrAssign;
 
-/// A set of names. Names that differ only in case are the same.
+/// An approximate, case-insensitive set of header names.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct HeaderNames(u64);
 
 impl HeaderNames {
-    /// The set with this name.
+    /// Returns a set that contains `name`.
     #[must_use]
     pub fn of(name: &[u8]) -> Self {
         let (Some(first), Some(last)) = (name.first(), name.last()) else {
             return Self::default();
         };
-        // This bit makes letters lower case.
+        // Setting bit 0x20 converts ASCII letters to lowercase.
         let letter = |byte: &u8| usize::from(*byte | 0x20);
         let group = name.len() + 5 * letter(first) + 11 * letter(last);
         Self(1 << (group % 64))
     }
 
-    /// Whether the set may have `name`; `false`: it does not.
+    /// Returns `false` if `name` is definitely not in the set. A `true` result may be a false positive.
     #[must_use]
     pub fn may_have(self, name: &str) -> bool {
         self.0 & Self::of(name.as_bytes()).0 != 0
@@ -39,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_found_whatever_its_case() {
+    fn header_name_lookup_is_case_insensitive() {
         let mut names = HeaderNames::default();
         assert!(!names.may_have("host"));
         for name in ["Host", "X-REQUEST-ID", "user-agent", "_", "x_1"] {
@@ -51,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_other_groups_are_missing() {
+    fn names_with_different_hash_are_reported_absent() {
         let mut names = HeaderNames::default();
         for name in ["Host", "User-Agent", "Accept", "Content-Length"] {
             names |= HeaderNames::of(name.as_bytes());

@@ -1,9 +1,7 @@
-//! Variables in header values of config entries, such as `%REQ(x-user)%`.
+//! Expands variables such as `%REQ(x-user)%` in header values from config entries.
 //!
-//! Owns: the names of the variables, which are those of Envoy, and their values as far as they are known when the header
-//! is written.
-//! Never: reads or writes a head; [`super::forward`] does.
-//! Source: Envoy docs, "Custom request/response headers".
+//! The variable names are the same as in Envoy. Only values available at the time the header is written can be used.
+//! [`super::forward`] writes the resulting headers. See the Envoy docs, "Custom request/response headers".
 
 use std::borrow::Cow;
 use std::net::SocketAddr;
@@ -13,7 +11,7 @@ use weft_catalog::request_conditions::RequestAttributes;
 use super::client_cert::ClientCertificate;
 use crate::filter::headers::HeaderChanges;
 
-/// A variable, without the `%` around its name.
+/// A parsed header variable. The name excludes the surrounding `%` characters.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum HeaderVariable<'a> {
     RemoteAddress,
@@ -28,24 +26,25 @@ enum HeaderVariable<'a> {
     PeerFingerprint,
     PeerUris,
     PeerDnsNames,
-    /// The first of these request headers that is present, separated by `?`, cut to a maximum length.
+    /// The value of the first header present from a `?`-separated list of request headers, optionally truncated to a
+    /// maximum length.
     Request(&'a str, Option<usize>),
 }
 
-/// What header values can refer to.
+/// The request data available to header variables.
 pub struct HeaderVariables<'a, 'r> {
     pub request: &'a RequestAttributes<'r>,
     /// HTTP version of the client.
     pub protocol: &'a str,
-    /// Address of the client; `None` for Unix sockets.
+    /// Address of the client, or `None` for a Unix socket.
     pub client: Option<SocketAddr>,
     /// The endpoint that the request is sent to.
     pub upstream: Option<SocketAddr>,
-    /// Name of the called service.
+    /// Name of the destination service.
     pub service: &'a str,
-    /// Number of the attempt, from 1 on.
+    /// Attempt number, starting at 1.
     pub attempt: u32,
-    /// `None`: the client has none, or is not at a gateway.
+    /// Client certificate. Only set at gateways, and only if the client presented a certificate.
     pub certificate: Option<&'a ClientCertificate>,
 }
 
@@ -77,8 +76,8 @@ impl<'a> HeaderVariable<'a> {
 }
 
 impl HeaderVariables<'_, '_> {
-    /// The changes with the values of their variables. A header whose value is empty then is removed, so that a client
-    /// cannot set it itself.
+    /// Returns `changes` with all variables expanded. A header that expands to an empty value is removed, so that a
+    /// client cannot supply the header itself.
     #[must_use]
     pub fn fill<'c>(&self, changes: &'c HeaderChanges) -> Cow<'c, HeaderChanges> {
         let mut values = changes.set.iter().chain(&changes.add);
@@ -113,12 +112,13 @@ impl HeaderVariables<'_, '_> {
                     out.push_str(&self.value(&variable));
                     after
                 }
-                // The second `%` ends the unknown variable, and does not begin another one.
+                // Copy an unknown variable verbatim. Its closing `%` must not be treated as the start of another
+                // variable.
                 Some((name, None, after)) if is_variable_name(name) => {
                     out.extend(["%", name, "%"]);
                     after
                 }
-                // `%%` stands for one `%`; a single one for itself.
+                // `%%` is an escaped `%`, and a lone `%` is copied as is.
                 _ => {
                     out.push('%');
                     inner.strip_prefix('%').unwrap_or(inner)
@@ -128,7 +128,7 @@ impl HeaderVariables<'_, '_> {
         out + rest
     }
 
-    /// The value; empty: there is none.
+    /// Returns the value of `variable`, or an empty string if the value is unavailable.
     fn value(&self, variable: &HeaderVariable<'_>) -> String {
         let text = |value: Option<String>| value.unwrap_or_default();
         match variable {
@@ -169,7 +169,8 @@ impl HeaderVariables<'_, '_> {
     }
 }
 
-/// Variables in `value` that weft does not know, with the `%` around them. They are sent as they are written.
+/// Returns the unsupported variables in `value`, including the surrounding `%` characters. Such variables are sent
+/// verbatim.
 #[must_use]
 pub fn unknown_variables(value: &str) -> Vec<String> {
     let mut unknown = Vec::new();
@@ -188,7 +189,7 @@ pub fn unknown_variables(value: &str) -> Vec<String> {
     unknown
 }
 
-/// Whether a text looks like the name of a variable, unlike the digits of an escaped byte such as `%2F`.
+/// Returns `true` if `name` looks like a variable name rather than part of a percent-encoded byte such as `%2F`.
 fn is_variable_name(name: &str) -> bool {
     let word = name.split('(').next().unwrap_or_default();
     let is_word = word
@@ -235,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn variables_get_their_values() {
+    fn header_variables_are_expanded() {
         for (value, expected) in [
             ("plain", "plain"),
             ("%DOWNSTREAM_REMOTE_ADDRESS_WITHOUT_PORT%", "192.0.2.1"),
@@ -253,7 +254,7 @@ mod tests {
                 "%REQ(:METHOD)% %REQ(:path)% %REQ(:authority)%",
                 "GET /a?b=1 db",
             ),
-            // Anything else is no variable.
+            // Text that is not a known variable is not expanded.
             ("50%", "50%"),
             ("%%PROTOCOL%%", "%PROTOCOL%"),
             ("a%20b%20%PROTOCOL%", "a%20b%20HTTP/1.1"),
@@ -267,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_without_a_value_is_removed() {
+    fn header_is_removed_when_value_expands_to_empty() {
         let none = "%REQ(x-none)%";
         let changes = filled(&[("a", none), ("b", "")], &[("c", none)]);
         assert_eq!(changes.set, [("b".to_owned(), String::new())]);
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_variables_are_found() {
+    fn unknown_variables_are_reported() {
         for (value, expected) in [
             ("%START_TIME% %PROTOCOL% %REQ(a)%", &["%START_TIME%"][..]),
             ("%DYNAMIC_METADATA(a:b)%", &["%DYNAMIC_METADATA(a:b)%"]),

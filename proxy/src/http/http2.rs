@@ -1,11 +1,14 @@
-//! Converts the HTTP/2 of applications to and from HTTP/1, which proxies use between them.
+//! Converts between HTTP/2, used by applications, and HTTP/1, used between proxies. Trailers are converted too.
 //!
-//! Owns: the conversion in both directions, trailers included. `client` has the connections to applications, `server`
-//! those from applications and from clients outside the mesh, and `request_stream` each of their requests.
-//! `forwarded` has the heads that are sent to both, and `body` the parts that both directions share.
-//! `received` has the windows, and the data of stalled readers.
-//! Never: authorizes a request, or forwards one that HTTP/1 cannot express.
-//! Source: RFC 9113 §8.
+//! * `client` handles connections to applications.
+//! * `server` handles connections from applications and from clients outside the mesh.
+//! * `request_stream` handles a single request on a server connection.
+//! * `forwarded` builds outgoing HTTP/2 heads.
+//! * `body` converts bodies in both directions.
+//! * `received` manages flow control windows and buffers data for stalled readers.
+//!
+//! This module does not authorize requests. Requests that cannot be expressed in HTTP/1 are not forwarded. See RFC 9113
+//! §8.
 
 mod body;
 mod client;
@@ -32,9 +35,9 @@ pub use received::PeerDistance;
 pub use request_stream::Http2RequestStream;
 pub use server::{STREAMS_MAX, serve};
 
-/// First bytes of an HTTP/2 client (RFC 9113 §3.4).
+/// The HTTP/2 client connection preface (RFC 9113 §3.4).
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Maximum number of bytes that wait for the conversion or for flow control, in each direction.
+/// Maximum number of bytes buffered in each direction while waiting for conversion or flow control.
 const BETWEEN_BYTES: usize = 64 * 1024;
 
 /// Headers that HTTP/2 expresses differently or that are hop-by-hop (RFC 9113 §8.2.2, §8.3.1).
@@ -48,8 +51,8 @@ const NOT_CARRIED: [&str; 7] = [
     "upgrade",
 ];
 
-/// How HTTP/1 delimits the body of a message with these headers. Messages of gRPC are chunked, because trailers follow
-/// them.
+/// Returns the HTTP/1 body framing for an HTTP/2 message with these headers. gRPC messages are always chunked, because
+/// they end with trailers.
 fn length_of(fields: &HeaderMap, ends_at_once: bool) -> BodyLength {
     if ends_at_once {
         return BodyLength::None;
@@ -69,7 +72,7 @@ fn is_grpc(fields: &HeaderMap) -> bool {
         .is_some_and(|kind| grpc::has_trailers(kind.as_bytes()))
 }
 
-/// The trailers with which the proxy ends a gRPC call.
+/// Builds the trailers that the proxy sends to terminate a gRPC call.
 fn grpc_trailers(status: GrpcStatus, message: &'static str) -> HeaderMap {
     let mut trailers = HeaderMap::new();
     trailers.insert(grpc::STATUS, u16::from(status.code()).into());
@@ -77,7 +80,7 @@ fn grpc_trailers(status: GrpcStatus, message: &'static str) -> HeaderMap {
     trailers
 }
 
-/// Writes headers as those of HTTP/1, then the header for the body's `length`.
+/// Writes `fields` as HTTP/1 headers, followed by the framing header for `length`.
 fn put_fields(out: &mut impl HeaderSink, fields: &HeaderMap, length: BodyLength) {
     let mut crumbs: Vec<&[u8]> = Vec::new();
     for (name, value) in fields {
@@ -87,7 +90,7 @@ fn put_fields(out: &mut impl HeaderSink, fields: &HeaderMap, length: BodyLength)
             out.put(name.as_str().as_bytes(), value.as_bytes());
         }
     }
-    // HTTP/2 may split this header, HTTP/1 may not (RFC 9113 §8.2.3).
+    // Join the cookies, because HTTP/2 allows multiple `cookie` headers but HTTP/1 does not (RFC 9113 §8.2.3).
     if !crumbs.is_empty() {
         out.put(b"cookie", &crumbs.join(&b"; "[..]));
     }
@@ -101,7 +104,7 @@ fn put_fields(out: &mut impl HeaderSink, fields: &HeaderMap, length: BodyLength)
     }
 }
 
-/// Converts headers of HTTP/1 to those of HTTP/2.
+/// Converts HTTP/1 headers to an HTTP/2 header map.
 fn fields_of(fields: &[HeaderLine], bytes: &Bytes) -> io::Result<HeaderMap> {
     let mut map = HeaderMap::with_capacity(fields.len());
     for field in fields {
@@ -112,7 +115,7 @@ fn fields_of(fields: &[HeaderLine], bytes: &Bytes) -> io::Result<HeaderMap> {
         if is_carried {
             let name = HeaderName::from_bytes(&bytes[field.name.clone()]);
             let name = name.map_err(io::Error::other)?;
-            // Not copied.
+            // The value shares the input buffer instead of being copied.
             let value = HeaderValue::from_maybe_shared(bytes.slice(field.value.clone()));
             map.append(name, value.map_err(io::Error::other)?);
         }

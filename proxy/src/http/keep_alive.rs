@@ -1,22 +1,23 @@
-//! How long an HTTP/1 connection may stay idle before it carries another request.
+//! Determines how long an idle HTTP/1 connection remains eligible for reuse.
 //!
-//! A server that closes an idle connection while a request is on its way leaves no evidence of whether it has read the
-//! request, and such a request may not be sent again unless it is idempotent. So the proxy stops using a connection before
-//! the server closes it.
+//! If a server closes an idle connection while a request is in flight, the proxy cannot determine whether the request
+//! was read, so only idempotent requests can be retried. To avoid this race, the proxy stops using a connection before
+//! the server would close it.
 
 use std::time::Duration;
 
 use super::head::{HeaderLine, KnownHeader};
 
-/// Idle time if neither a setting nor the server states one. gunicorn closes idle connections after 2 s, and Node.js,
-/// uvicorn and Apache after 5 s.
+/// Idle timeout used if there is no configured value and the server does not advertise a timeout. For comparison,
+/// gunicorn closes idle connections after 2 s, and Node.js, uvicorn and Apache after 5 s.
 pub const DEFAULT_IDLE_TIME: Duration = Duration::from_secs(1);
-/// Maximum idle time that a server's header can select, and the idle time of connections between proxies.
+/// Upper bound on an idle timeout advertised by a server. Also the idle timeout for connections between proxies.
 pub const LONG_IDLE_TIME: Duration = Duration::from_secs(30);
-/// Time for a response and the next request to cross the network, which the server counts as idle time too.
+/// Margin for the network transit time of a response and the next request, which the server also counts as idle time.
 const SAFETY_MARGIN: Duration = Duration::from_secs(1);
 
-/// The idle time that is safe according to the `Keep-Alive: timeout=` of a response; `None`: the response states none.
+/// Returns a safe idle timeout based on the response's `Keep-Alive: timeout=` parameter, or `None` if the parameter is
+/// absent.
 #[must_use]
 pub fn advertised_idle_time(fields: &[HeaderLine], bytes: &[u8]) -> Option<Duration> {
     let headers = fields.iter().filter(|field| {
@@ -37,7 +38,8 @@ fn parse_timeout(parameter: &[u8]) -> Option<Duration> {
     is_timeout.then(|| Duration::from_secs(seconds.into()))
 }
 
-/// The idle time of a connection. The server's header replaces the default, but can only shorten a configured time.
+/// Returns the effective idle timeout of a connection. An `advertised` timeout overrides the default, but can only
+/// shorten a `configured` timeout.
 #[must_use]
 pub fn idle_time(
     configured: Option<Duration>,
@@ -56,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn idle_time_ends_before_the_timeout_of_the_server() {
+    fn idle_timeout_is_shorter_than_advertised_server_timeout() {
         for (header, configured_millis, expected_millis) in [
             ("X-Other: timeout=9", None, 1_000),
             ("Keep-Alive: timeout=5, max=100", None, 4_000),

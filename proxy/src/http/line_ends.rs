@@ -1,10 +1,12 @@
-//! Accepts a response head whose lines end in LF alone, as those of CGI scripts often do (RFC 9112 §2.2).
+//! Support for response heads with bare LF line endings, which CGI scripts often produce (RFC 9112 §2.2).
 //!
-//! Never: applies to requests or bodies. The head is written again with CRLF, so no client can read it differently.
+//! The head is rewritten with CRLF, so that no client can interpret it differently. Requests and bodies are never
+//! modified.
 
 use bytes::BytesMut;
 
-/// Adds the missing CRs to the head at the start of `input`, as far as it has arrived. Returns whether one was missing.
+/// Replaces bare LF with CRLF in the (possibly incomplete) head at the start of `input`. Returns `true` if anything was
+/// changed.
 #[cold]
 pub(super) fn add_missing_returns(input: &mut BytesMut) -> bool {
     let mut repaired = BytesMut::with_capacity(input.len());
@@ -28,7 +30,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_head_changes_wherever_the_input_is_cut() {
+    fn line_endings_are_fixed_only_in_head_for_any_input_split() {
         let sent = b"HTTP/1.1 200 OK\r\nA: b\nC: d\r\n\nlate\n\r\n\r\n";
         for cut in 0..sent.len() {
             let mut input = BytesMut::from(&sent[..cut]);

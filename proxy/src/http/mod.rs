@@ -1,13 +1,15 @@
-//! HTTP between services.
+//! HTTP support for traffic between services.
 //!
-//! Owns: strict parsing of HTTP/1 heads ([`head`], [`header_names`]), bodies ([`body`]) and paths ([`path`]); heads as they
-//! are forwarded ([`forward`]), with the variables of header values ([`header_variables`]); one request and its response
-//! between two connections ([`exchange`]); routing ([`route`]) and timeouts ([`connection_timer`]).
+//! * Strict HTTP/1 parsing: [`head`], [`header_names`], [`body`] and [`path`].
+//! * Writing forwarded heads: [`forward`] and [`header_variables`].
+//! * Forwarding a request and its response between two connections: [`exchange`].
+//! * Routing and timeouts: [`route`] and [`connection_timer`].
 //!
-//! Between proxies every request is HTTP/1; [`http2`] converts the HTTP/2 of applications ([`parsed_heads`] saves a part of
-//! that), and [`spoken_protocol`] recognizes those that speak neither.
+//! Requests between proxies always use HTTP/1. [`http2`] converts to and from HTTP/2 for applications, and
+//! [`parsed_heads`] lets that conversion skip serializing heads. [`spoken_protocol`] detects applications that use some
+//! other protocol.
 //!
-//! Never: chooses an endpoint, or authorizes a request.
+//! Endpoint selection and authorization happen outside this module.
 
 pub mod body;
 pub mod client_cert;

@@ -1,6 +1,7 @@
-//! Heads that the proxy exchanges with an HTTP/2 stream in parsed form, which saves writing and parsing them as HTTP/1.
+//! Interface for passing already parsed heads to and from an HTTP/2 stream, which avoids serializing and re-parsing
+//! them as HTTP/1.
 //!
-//! Owns: the interface between [`exchange`](super::exchange) and [`http2`](super::http2). Never: converts a head.
+//! Connects [`exchange`](super::exchange) with [`http2`](super::http2), which performs the conversion.
 
 use std::io;
 
@@ -10,19 +11,21 @@ use http::Response;
 use super::grpc::GrpcStatus;
 use super::head::{BodyLength, RequestHead};
 
-/// A stream with one request, whose body is still read and written as HTTP/1.
+/// A single-request stream that exchanges heads in parsed form. Bodies are still read and written as HTTP/1.
 pub trait ParsedHeads {
-    /// Takes the request's head, unless it was taken or read before. Fills `head`, and returns the bytes that it refers to.
-    /// `None`: the head has to be read and parsed.
+    /// Takes the request head in parsed form. Fills in `head` and returns the bytes that its ranges refer to.
+    ///
+    /// Returns `None` if the head is invalid or has already been taken or read. The caller must then read and parse the
+    /// head as HTTP/1.
     fn take_request(&mut self, head: &mut RequestHead) -> Option<BytesMut>;
 
-    /// Sends the head of a response. A body of this `length` has to be written afterwards.
+    /// Sends a response head. The caller must then write a body with the given `length`.
     ///
     /// # Errors
-    /// The client has reset the stream.
+    /// Returns an error if the client has reset the stream.
     fn send_response(&mut self, head: Response<()>, length: BodyLength) -> io::Result<()>;
 
-    /// Ends a response that cannot be completed: with `status` for a gRPC client, and with a reset for others.
+    /// Aborts an incomplete response. A gRPC client receives `status`, and any other client receives a stream reset.
     fn break_off(&mut self, status: GrpcStatus);
 
     /// Resets the stream so that the client repeats the request with HTTP/1.1 (RFC 9113 §7).
@@ -32,6 +35,6 @@ pub trait ParsedHeads {
 /// The head of a forwarded response, in the form that the downstream connection needs.
 pub enum ForwardedResponse {
     Http1(BytesMut),
-    /// An error: HTTP/2 cannot express the response.
+    /// An HTTP/2 head, or an error if the response cannot be represented in HTTP/2.
     Http2(io::Result<Response<()>>),
 }

@@ -1,19 +1,18 @@
 //! Path normalization. Authorization, routing, logs and the upstream all use the same canonical path.
 //!
-//! Owns: percent-encoding, dot segments, backslashes and repeated slashes. Never: changes the query or the case of
-//! letters.
-//! Source: RFC 3986 §5.2.4, §6.2.2; Consul docs, "Mesh config entry", `RequestNormalization`.
+//! Normalizes percent-encoding, dot segments, backslashes and repeated slashes. The query string and letter case are
+//! left unchanged. See RFC 3986 §5.2.4 and §6.2.2, and `RequestNormalization` in the Consul docs, "Mesh config entry".
 
 use std::borrow::Cow;
 
-/// Treatment of `%2F` and `%5C`. Consul's `PathWithEscapedSlashesAction`.
+/// Policy for escaped slashes (`%2F` and `%5C`). Corresponds to Consul's `PathWithEscapedSlashesAction`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum EscapedSlashes {
-    /// They stay encoded and do not separate segments.
+    /// Escaped slashes remain encoded and are not treated as segment separators.
     #[default]
     Keep,
     Reject,
-    /// They are decoded and separate segments.
+    /// Escaped slashes are decoded and treated as segment separators.
     Unescape,
 }
 
@@ -28,34 +27,35 @@ pub struct PathNormalization {
     pub as_sent: bool,
 }
 
-/// Why a path is refused. The client receives status 400; nothing was forwarded.
+/// Error returned for an invalid path. The client receives status 400, and the request is not forwarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PathError {
     /// The path does not begin with a slash.
     #[error("the path does not begin with /")]
     Relative,
-    /// `%` without two hexadecimal digits.
+    /// A `%` is not followed by two hexadecimal digits.
     #[error("the path has a % without two hexadecimal digits")]
     Escape,
-    /// `%00`.
+    /// The path contains `%00`.
     #[error("the path has an escaped NUL")]
     Nul,
-    /// `..` beyond the root.
+    /// A `..` segment points above the root.
     #[error("the path points above its root")]
     AboveRoot,
-    /// [`EscapedSlashes::Reject`], or a `..` between escaped slashes: an application that decodes them would see
-    /// another path.
+    /// The path contains an escaped slash under [`EscapedSlashes::Reject`], or a `..` delimited by escaped slashes. An
+    /// application that decodes the slashes would see a different path.
     #[error("the path has an escaped slash that could lead to another path")]
     EscapedSlash,
 }
 
-/// The canonical form of `path`, which has no query. A path that is canonical already is not copied.
+/// Returns the canonical form of `path`, which must not include a query. Borrows `path` in the common case where it
+/// needs no changes.
 ///
-/// Unreserved characters are decoded, other escapes are written with capital digits, `\` becomes `/`, and dot segments
-/// are resolved.
+/// Unreserved characters are decoded, other escapes are written with uppercase hex digits, `\` becomes `/`, and dot
+/// segments are resolved.
 ///
 /// # Errors
-/// [`PathError`]: the path is invalid or ambiguous.
+/// Returns [`PathError`] if the path is invalid or ambiguous.
 pub fn canonical(path: &str, rules: PathNormalization) -> Result<Cow<'_, str>, PathError> {
     if !path.starts_with(['/', '\\']) {
         return Err(PathError::Relative);
@@ -89,7 +89,7 @@ pub fn canonical(path: &str, rules: PathNormalization) -> Result<Cow<'_, str>, P
     Ok(Cow::Owned(out))
 }
 
-/// Whether the path is certainly canonical: a fast check for the common case.
+/// Returns `true` if the path is definitely canonical. This is a fast path for the common case.
 fn is_plain(path: &[u8], rules: PathNormalization) -> bool {
     let mut before = 0;
     for byte in path {
@@ -103,7 +103,7 @@ fn is_plain(path: &[u8], rules: PathNormalization) -> bool {
     true
 }
 
-/// Whether decoding `%2F` and `%5C` would reveal a `..` segment.
+/// Returns `true` if decoding `%2F` and `%5C` would reveal a `..` segment.
 fn is_led_up(segment: &str) -> bool {
     let has_slash = segment.contains("%2F") || segment.contains("%5C");
     has_slash
@@ -183,7 +183,7 @@ mod tests {
     };
 
     #[test]
-    fn there_is_one_form_of_each_path() {
+    fn paths_are_normalized_to_canonical_form() {
         let cases: &[(&str, &str)] = &[
             ("/", "/"),
             ("/a", "/a"),
@@ -192,7 +192,7 @@ mod tests {
             ("/a/b;v=1", "/a/b;v=1"),
             ("/a//b", "/a//b"),
             ("//", "//"),
-            // dot segments
+            // Dot segments.
             ("/.", "/"),
             ("/./", "/"),
             ("/a/.", "/a/"),
@@ -207,7 +207,7 @@ mod tests {
             ("/a/b..", "/a/b.."),
             ("/.well-known/x", "/.well-known/x"),
             ("/public/../admin", "/admin"),
-            // escapes
+            // Percent-encoding.
             ("/%61dmin", "/admin"),
             ("/%41", "/A"),
             ("/%2e", "/"),
@@ -223,7 +223,7 @@ mod tests {
             ("/a%23b", "/a%23b"),
             ("/a%3bb", "/a%3Bb"),
             ("/a%0d%0ab", "/a%0D%0Ab"),
-            // backslashes
+            // Backslashes.
             ("/a\\b", "/a/b"),
             ("\\a", "/a"),
             ("/a\\..\\b", "/b"),
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_of_the_mesh_change_it() {
+    fn normalization_settings_change_canonical_path() {
         let cases: &[(PathNormalization, &str, &str)] = &[
             (MERGE, "//", "/"),
             (MERGE, "//a", "/a"),
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn an_ambiguous_path_is_refused() {
+    fn invalid_or_ambiguous_path_is_rejected() {
         let cases: &[(PathNormalization, &str, PathError)] = &[
             (PLAIN, "", PathError::Relative),
             (PLAIN, "a", PathError::Relative),
@@ -287,7 +287,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_canonical_path_is_canonical(
+        fn path_normalization_is_idempotent(
             path in "/([a-b./\\\\%]|%2e|%2F|%5c|%25|%61|//|/\\./|/\\.\\./){0,12}",
             merge_slashes: bool,
             slashes in 0..3_u8,

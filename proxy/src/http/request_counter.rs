@@ -1,7 +1,8 @@
-//! Counts the requests in a connection that is forwarded as TCP, for the share of calls without mutual TLS.
+//! Counts HTTP requests on a connection that is forwarded as TCP, to measure the fraction of requests that do not use
+//! mTLS.
 //!
-//! Owns: finding where requests of HTTP/1 and HTTP/2 begin. It gives up at anything else.
-//! Never: changes, delays or refuses a byte.
+//! Recognizes HTTP/1 and HTTP/2 request boundaries and stops counting on any other protocol. The counter is passive: it
+//! never modifies, delays or rejects data.
 
 use bytes::{Buf as _, BytesMut};
 
@@ -9,13 +10,13 @@ use super::body::{BodyParser, BodyPiece};
 use super::head::RequestHead;
 use super::http2::PREFACE;
 
-/// RFC 9113 §4.1, §6.2.
+/// Size of an HTTP/2 frame header (RFC 9113 §4.1). The HEADERS frame type is defined in §6.2.
 const FRAME_HEADER_BYTES: usize = 9;
 const HEADERS_FRAME: u8 = 1;
-/// Maximum number of times that one head is parsed, so that a slow sender causes no quadratic work.
+/// Maximum number of attempts to parse an incomplete head, so that a slow sender cannot cause quadratic work.
 const PARSES_MAX: u32 = 64;
 
-/// Follows the bytes from one client.
+/// Counts the requests in the byte stream from one client.
 #[derive(Debug, Default)]
 pub struct RequestCounter {
     unparsed: BytesMut,
@@ -36,7 +37,7 @@ enum RequestPosition {
 }
 
 impl RequestCounter {
-    /// The number of requests whose heads end in these further bytes.
+    /// Processes the next `bytes` and returns the number of request heads that they complete.
     pub fn count(&mut self, bytes: &[u8]) -> u64 {
         self.unparsed.extend_from_slice(bytes);
         let mut requests = 0;
@@ -51,7 +52,7 @@ impl RequestCounter {
         requests
     }
 
-    /// Returns the number of bytes that it has passed; `None`: it needs more.
+    /// Advances the parser by one step. Returns the number of bytes consumed, or `None` if more input is needed.
     fn step(&mut self, requests: &mut u64) -> Option<usize> {
         let input = &self.unparsed[..];
         let (next, used) = match &mut self.position {
@@ -95,7 +96,7 @@ impl RequestCounter {
                 let [a, b, c, kind, _flags, stream @ ..] =
                     *input.first_chunk::<FRAME_HEADER_BYTES>()?;
                 let stream = u32::from_be_bytes(stream);
-                // Trailers have the id of an earlier request.
+                // Count only new stream IDs, because trailers are HEADERS frames on an existing stream.
                 if kind == HEADERS_FRAME && stream > *last_stream {
                     *requests += 1;
                     *last_stream = stream;
@@ -114,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_counted_in_whatever_pieces_they_arrive() {
+    fn request_count_is_independent_of_input_fragmentation() {
         let get = "GET / HTTP/1.1\r\nhost: a\r\n\r\n";
         let post = "POST / HTTP/1.1\r\nhost: a\r\n";
         let http1 = format!(

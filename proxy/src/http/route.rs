@@ -1,8 +1,7 @@
-//! HTTP routing: chooses a branch by request, traffic split or hash.
+//! HTTP routing: selects an upstream branch based on request matching, traffic splits and hashing.
 //!
-//! Owns: the choice of a route and of a split, and hashing of requests.
-//! Never: knows endpoints. The result is the index of a branch.
-//! Source: Consul docs, "Service router", "Service splitter", "Service resolver", `HashPolicies`.
+//! The result is a branch index. Endpoints are selected later by the load balancer. See the Consul docs: "Service
+//! router", "Service splitter", and `HashPolicies` in "Service resolver".
 
 use std::io;
 use std::net::IpAddr;
@@ -26,38 +25,39 @@ use crate::filter::retry::RouteRetryPolicy;
 use crate::filter::rewrite::PathRewrite;
 use crate::rendezvous;
 
-/// An HTTP route as the control plane sends it: which requests it matches, and where they are sent.
+/// An HTTP route as sent by the control plane: a request condition and the destinations of matching requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RoutePlan {
-    /// Condition; an empty one matches all requests.
+    /// Match condition. An empty condition matches all requests.
     pub test: HttpMatch,
-    /// Replaces the matched path or prefix; empty: the path is unchanged.
+    /// Replacement for the matched path or prefix. If empty, the path is unchanged.
     pub prefix_rewrite: String,
-    /// Timeout for the whole response, retries included; zero: none.
+    /// Timeout for the whole response, including retries. Zero disables the timeout.
     pub timeout: Duration,
-    /// Timeout for the next byte of a response; zero: none.
+    /// Maximum time to wait for the next byte of a response. Zero disables the timeout.
     pub idle_timeout: Duration,
-    /// Timeout for the response to begin, for each attempt; zero: none.
+    /// Per-attempt timeout for the start of the response. Zero disables the timeout.
     pub try_timeout: Duration,
     pub retries: RouteRetryPolicy,
     pub splits: Vec<SplitPlan>,
-    /// Parts of a request that select its split, so that a client stays with it; empty: splits are selected at random.
+    /// Request attributes that are hashed to select a split, so that a client always uses the same split. If empty,
+    /// splits are selected at random.
     pub split_hash: Vec<RequestHashPolicy>,
-    /// Faults for a share of the requests.
+    /// Fault injection settings.
     pub fault: Option<RouteFaultPlan>,
-    /// Copy shares of the requests to other branches.
+    /// Mirrors, each of which copies a fraction of requests to another branch.
     pub mirrors: Vec<MirrorPlan>,
     pub filters: RouteFilters,
-    /// The proxy itself answers; the splits are not used.
+    /// Direct response. If set, the proxy responds itself and the splits are ignored.
     pub response: Option<RouteResponse>,
-    /// For gateways: the tokens that a request needs. It must satisfy all requirements.
+    /// JWT requirements of a gateway route. A request must satisfy every requirement.
     pub tokens: Vec<JwtRequirement>,
 }
 
-/// A share of a route's requests as the control plane sends it, and where they are sent.
+/// A traffic split as sent by the control plane: a fraction of a route's requests and their destination.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SplitPlan {
-    /// In hundredths of a percent.
+    /// Fraction of requests sent to this split, in hundredths of a percent.
     pub weight: u32,
     /// Index into the upstream's branches.
     pub branch: usize,
@@ -65,7 +65,7 @@ pub struct SplitPlan {
     pub request: HeaderChanges,
     /// Changes to the response's headers.
     pub response: HeaderChanges,
-    /// Identifies the split in later configurations, in which `branch` may be another number.
+    /// Stable identifier of the split. Unlike `branch`, the label does not change between configurations.
     pub label: String,
 }
 
@@ -73,36 +73,36 @@ pub struct SplitPlan {
 #[derive(Debug, Default)]
 pub struct RequestRoute {
     test: RouteMatcher,
-    /// The conditions for people, such as `path /api*`; empty: the route matches all requests.
+    /// Human-readable match conditions, such as `path /api*`. Empty if the route matches all requests.
     pub conditions: String,
-    /// The condition on the path, for the names of spans; empty: there is none.
+    /// Path pattern used in span names. Empty if the route does not match on the path.
     pub path_pattern: String,
     rewrite: Option<PathRewrite>,
-    /// Timeout for the whole response, retries included; zero: none.
+    /// Timeout for the whole response, including retries. Zero disables the timeout.
     pub timeout: Duration,
-    /// Timeout for the next byte of a response; zero: none.
+    /// Maximum time to wait for the next byte of a response. Zero disables the timeout.
     pub idle_timeout: Duration,
-    /// Timeout for the response to begin, for each attempt; zero: none.
+    /// Per-attempt timeout for the start of the response. Zero disables the timeout.
     pub try_timeout: Duration,
     pub retries: RouteRetryPolicy,
-    /// The proxy itself answers; the splits are not used.
+    /// Direct response. If set, the proxy responds itself and the splits are ignored.
     pub response: Option<RouteResponse>,
     /// Splits with cumulative weights.
     splits: Vec<(u32, TrafficSplit)>,
-    /// Parts of a request that select its split; empty: it is selected at random.
+    /// Request attributes that are hashed to select a split. If empty, splits are selected at random.
     pub split_hash: Vec<RequestHashPolicy>,
     pub fault: Option<FaultInjector>,
     pub mirrors: Vec<MirrorPlan>,
-    /// `None`: it has none.
+    /// Compiled filters, or `None` if the route has no filters.
     pub filters: Option<Box<ActiveFilters>>,
-    /// For gateways: the tokens that a request needs.
+    /// JWT requirements of a gateway route.
     pub tokens: Vec<JwtRequirement>,
 }
 
-/// A share of a route's requests, and where they are sent.
+/// A weighted fraction of a route's requests and their destination.
 #[derive(Debug, Default)]
 pub struct TrafficSplit {
-    /// In hundredths of a percent.
+    /// Fraction of requests sent to this split, in hundredths of a percent.
     pub weight: u32,
     /// Index of the upstream's branch.
     pub branch: usize,
@@ -115,7 +115,7 @@ pub struct TrafficSplit {
 }
 
 impl RequestRoute {
-    /// Compiles the conditions of a route.
+    /// Compiles a route from `plan`.
     #[must_use]
     pub fn new(plan: &RoutePlan) -> Self {
         let mut sum = 0;
@@ -162,14 +162,16 @@ impl RequestRoute {
         }
     }
 
-    /// Whether the route matches `request`.
+    /// Returns `true` if the route matches `request`.
     #[must_use]
     pub fn takes(&self, request: &RequestAttributes<'_>) -> bool {
         self.test.matches(request)
     }
 
-    /// Chooses a split by weight: at random, or by `hashed`, the hash of the request's [`RequestRoute::split_hash`].
-    /// `None`: the route has no splits; requests use the first branch unchanged.
+    /// Selects a split by weight. Uses `hashed`, the hash of the request's [`RequestRoute::split_hash`] attributes, if
+    /// given, and selects randomly otherwise.
+    ///
+    /// Returns `None` if the route has no splits. The request is then sent unchanged to the first branch.
     pub fn share(&self, hashed: Option<u64>, rng: &mut impl Rng) -> Option<&TrafficSplit> {
         let (sum, last) = self.splits.last()?;
         if self.splits.len() == 1 || *sum == 0 {
@@ -186,33 +188,34 @@ impl RequestRoute {
         self.splits.get(at).map(|(_, split)| split)
     }
 
-    /// The splits that get requests.
+    /// Returns the splits with a nonzero weight.
     pub fn active_splits(&self) -> impl Iterator<Item = &TrafficSplit> {
         let splits = self.splits.iter().map(|(_, split)| split);
         splits.filter(|split| split.weight > 0)
     }
 
-    /// The rewritten path and query; `None`: unchanged.
+    /// Returns the rewritten path and query, or `None` if the target is unchanged.
     #[must_use]
     pub fn rewritten(&self, target: &str) -> Option<String> {
         self.rewrite.as_ref()?.apply(target)
     }
 }
 
-/// Hash of a split's label. `twins`: number of earlier splits with the same label.
+/// Returns a hash of a split's label. `twins` is the number of earlier splits with the same label.
 fn split_id(label: &str, twins: usize) -> u64 {
     let hasher = Sha256::new().chain_update((twins as u64).to_be_bytes());
     first_number(hasher.chain_update(label))
 }
 
-/// The first eight bytes of a hash as a number. It is the same on every machine.
+/// Returns the first eight bytes of the digest as a big-endian integer, so that the result is platform-independent.
 fn first_number(hasher: Sha256) -> u64 {
     let digest = hasher.finalize();
     let first = digest[..8].iter();
     first.fold(0, |sum, byte| sum << 8 | u64::from(*byte))
 }
 
-/// The conditions of a route for people, such as `path /api*, method GET`; empty: there are none.
+/// Formats match conditions in human-readable form, such as `path /api*, method GET`. Returns an empty string if there
+/// are no conditions.
 #[must_use]
 pub fn conditions_text(test: &HttpMatch) -> String {
     let mut conditions = Vec::new();
@@ -239,11 +242,11 @@ pub fn conditions_text(test: &HttpMatch) -> String {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RequestHashPolicy {
     pub part: HashedPart,
-    /// Whether the remaining parts are ignored if this one is present (Consul's `Terminal`).
+    /// If true, later policies are skipped when the request contains this attribute (Consul's `Terminal`).
     pub is_last: bool,
 }
 
-/// A part of a request.
+/// A request attribute that can be hashed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HashedPart {
     /// Value of a header, by name.
@@ -252,7 +255,7 @@ pub enum HashedPart {
     Query(String),
     /// IP address of the client.
     Source,
-    /// Value of a cookie. With `made`, clients without the cookie are sent a new one.
+    /// Value of a cookie. If `made` is set, the proxy generates the cookie for clients that do not send it.
     Cookie {
         name: String,
         /// Attributes of a generated cookie.
@@ -263,13 +266,13 @@ pub enum HashedPart {
 /// Attributes of a cookie that the proxy generates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GeneratedCookie {
-    /// Zero: a session cookie.
+    /// Cookie lifetime. Zero creates a session cookie.
     pub ttl: Duration,
-    /// Empty: no `Path` attribute.
+    /// `Path` attribute of the cookie. Omitted if empty.
     pub path: String,
 }
 
-/// A cookie that the proxy sends to a client that has none.
+/// A cookie generated by the proxy for a client that did not send the cookie.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewCookie {
     name: String,
@@ -278,8 +281,10 @@ pub struct NewCookie {
     pub line: String,
 }
 
-/// Hashes a request; `None`: none of the parts is present. A generated cookie is added to `given`, and those that are
-/// there already count as cookies of the request.
+/// Hashes the request attributes listed in `on`. Returns `None` if the request contains no listed attribute.
+///
+/// Newly generated cookies are appended to `given`. Cookies already in `given` are treated as if the request contained
+/// them.
 pub fn hash_request(
     on: &[RequestHashPolicy],
     request: &RequestAttributes<'_>,
@@ -485,7 +490,8 @@ impl From<control::HashPolicyMessage> for RequestHashPolicy {
     }
 }
 
-/// The response of a route, and the tokens that its requests need.
+/// Encodes a route's direct response and token requirements. If the route requires tokens or authorization, the real
+/// response is moved into the guard and replaced by a 404.
 fn guarded_response(
     plan: &RoutePlan,
 ) -> (
@@ -534,7 +540,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_is_replaced_and_the_rest_stays() {
+    fn prefix_rewrite_preserves_rest_of_path_and_query() {
         for (http, rewrite, target, expected) in [
             (
                 r#"{"PathPrefix":"/a/"}"#,
@@ -559,7 +565,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_describes_its_conditions() {
+    fn route_conditions_are_formatted_as_text() {
         for (http, expected) in [
             ("{}", ""),
             (r#"{"PathPrefix":"/api"}"#, "path /api*"),
@@ -573,7 +579,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_as_large_as_they_are_written() {
+    fn traffic_is_split_according_to_weights() {
         let route = route("{}", "", &[9_900, 0, 100]);
         let mut rng = SmallRng::seed_from_u64(7);
         let mut counts = [0; 3];
@@ -584,7 +590,7 @@ mod tests {
         assert!((800..1_200).contains(&counts[2]), "{counts:?}");
     }
 
-    /// A route between versions with these weights, in hundredths of a percent.
+    /// Builds a route that splits traffic between labeled versions. Weights are in hundredths of a percent.
     fn versions(weights: &[(&str, u32)]) -> RequestRoute {
         let splits = weights.iter().map(|(label, weight)| SplitPlan {
             weight: *weight,
@@ -598,7 +604,7 @@ mod tests {
     }
 
     #[test]
-    fn other_weights_move_only_the_clients_that_have_to_move() {
+    fn weight_change_moves_minimal_set_of_clients() {
         const CLIENTS: u64 = 20_000;
         let mut rng = SmallRng::seed_from_u64(3);
         let numbers: Vec<u64> = (0..CLIENTS).map(|_| rng.random()).collect();
@@ -613,12 +619,12 @@ mod tests {
         let share = |clients: &[u64], id| clients.iter().filter(|one| **one == id).count();
         let before = chosen(&[("old", 9_900), ("new", 100)]);
         assert!((140..260).contains(&share(&before, new)));
-        // The order of the splits has no influence.
+        // The order of the splits does not affect the result.
         let after = chosen(&[("new", 2_500), ("old", 7_500)]);
         assert!((4_750..5_250).contains(&share(&after, new)));
         let moves: Vec<_> = before.iter().zip(&after).filter(|(a, b)| a != b).collect();
         assert!(moves.iter().all(|(from, to)| (**from, **to) == (old, new)));
-        // Clients of the version whose weight rises keep it, also with a third version.
+        // Clients of the version with an increased weight are not moved, even when there is a third version.
         let three = chosen(&[("old", 5_000), ("new", 4_000), ("spare", 1_000)]);
         let more = chosen(&[("old", 4_000), ("new", 5_000), ("spare", 1_000)]);
         assert!(share(&three, spare) > 1_800);
@@ -627,7 +633,7 @@ mod tests {
     }
 
     #[test]
-    fn splits_with_one_label_have_their_own_shares() {
+    fn splits_with_same_label_each_receive_traffic() {
         let route = versions(&[("same", 5_000), ("same", 5_000)]);
         let mut rng = SmallRng::seed_from_u64(3);
         let first = split_id("same", 0);
@@ -655,14 +661,14 @@ mod tests {
         let mut given = Vec::new();
         let mut rng = SmallRng::seed_from_u64(1);
         let number = hash_request(on, &request, source, &mut given, &mut rng);
-        // The same cookie can select the split and the instance.
+        // A second call reuses the generated cookie, so that one cookie can select both the split and the endpoint.
         let again = hash_request(on, &request, source, &mut given, &mut rng);
         assert!(again == number && given.len() < 2, "{given:?}");
         (number, given.pop().map(|cookie| cookie.line))
     }
 
     #[test]
-    fn the_same_parts_give_the_same_number() {
+    fn request_hash_depends_only_on_configured_attributes() {
         let on = |part, is_last| RequestHashPolicy { part, is_last };
         let user = || on(HashedPart::Header("x-user".to_owned()), true);
         let source = || on(HashedPart::Source, false);
@@ -681,7 +687,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_without_a_cookie_gets_one_and_keeps_its_endpoint() {
+    fn generated_cookie_yields_same_hash_on_next_request() {
         let made = GeneratedCookie {
             ttl: Duration::from_secs(60),
             path: "/".to_owned(),

@@ -1,14 +1,13 @@
-//! Recognizes the protocol of a peer by the first bytes that it sends.
+//! Detects a peer's protocol from the first bytes it sends.
 //!
-//! Owns: the signs of each protocol. Never: reads from a connection.
-//! Source: RFC 9112 §3 and §4, RFC 9113 §3.4, RFC 8446 §5.1.
+//! Performs no I/O: the caller passes in the bytes. See RFC 9112 §3 and §4, RFC 9113 §3.4, and RFC 8446 §5.1.
 
 use super::head::MessageRefusal;
 
-/// Reason id: an application does not speak the protocol that the called service is declared with.
+/// Reason ID used when an application does not use the protocol configured for the destination service.
 pub const WRONG_PROTOCOL: &str = "proxy.wrong_protocol";
 
-/// What a peer speaks.
+/// The detected protocol of a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpokenProtocol {
     Http1,
@@ -20,7 +19,7 @@ pub enum SpokenProtocol {
 }
 
 impl SpokenProtocol {
-    /// The protocol of a server, by the beginning of its first answer.
+    /// Detects a server's protocol from the first bytes of its first response.
     #[must_use]
     pub fn of_server(first: &[u8]) -> Self {
         match *first {
@@ -33,20 +32,20 @@ impl SpokenProtocol {
         }
     }
 
-    /// The protocol of a client, by the beginning of its first request; `None`: more bytes are needed.
+    /// Detects a client's protocol from the first bytes of its first request. Returns `None` if more bytes are needed.
     #[must_use]
     pub fn of_client(first: &[u8]) -> Option<Self> {
         let first = first.strip_prefix(b"\r\n").unwrap_or(first);
         match *first {
             [] | [b'\r' | 0x16] => return None,
             [0x16, 3, ..] => return Some(Self::Tls),
-            // A request line is plain text.
+            // An HTTP request line always starts with a printable ASCII character.
             [byte, ..] if !matches!(byte, b' '..=b'~') => return Some(Self::Other),
             _ => {}
         }
         let end = first.iter().position(|byte| *byte == b'\n')?;
         let line = &first[..end];
-        // A malformed request line is still one of HTTP if it has a version or a target.
+        // A malformed request line still counts as HTTP if it contains a version or a target.
         let has_version = line.windows(5).any(|five| five == b"HTTP/");
         let mut words = line.split(|byte| *byte == b' ').skip(1);
         let is_target = |word: &[u8]| word.starts_with(b"/") || word.starts_with(b"http");
@@ -57,7 +56,7 @@ impl SpokenProtocol {
         })
     }
 
-    /// Why the first request of a client is refused; `None`: it is HTTP/1.
+    /// Returns the error for a client that uses this protocol instead of HTTP/1, or `None` for HTTP/1.
     #[must_use]
     pub const fn refusal(self) -> Option<MessageRefusal> {
         let detail = match self {
@@ -83,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn servers_are_known_by_their_first_bytes() {
+    fn server_protocol_is_detected_from_first_bytes() {
         let cases: &[(&[u8], SpokenProtocol)] = &[
             (b"", Nothing),
             (b"H", Http1),
@@ -91,7 +90,7 @@ mod tests {
             (b"HTTQ", Other),
             (b"\0\0\x12\x04\0\0\0\0\0", Http2),
             (b"\0\0", Http2),
-            // A greeting of MySQL, whose fourth byte is a number of its own.
+            // A MySQL greeting. Its fourth byte is a sequence number, not an HTTP/2 frame type.
             (b"\x4a\0\0\0\x0a8.0", Other),
             (b"\0\0\0\0", Other),
             (b"\x15\x03\x03\0\x02", Tls),
@@ -104,14 +103,15 @@ mod tests {
     }
 
     #[test]
-    fn clients_are_known_once_their_first_line_is_there() {
+    fn client_protocol_is_detected_from_first_line() {
         let cases: &[(&[u8], Option<SpokenProtocol>)] = &[
             (b"", None),
             (b"\r\n", None),
             (b"GET / HT", None),
             (b"GET / HTTP/1.1\r\n", Some(Http1)),
             (b"\r\nGET / HTTP/1.1\r\nHost: a\r\n", Some(Http1)),
-            // Malformed requests have reasons of their own.
+            // Malformed HTTP requests are still detected as HTTP/1, so that they are rejected with a more specific
+            // reason.
             (b"GET /\r\n", Some(Http1)),
             (b"GET  / HTTP/1.1\r\n", Some(Http1)),
             (b"GET http://a\r\n", Some(Http1)),

@@ -1,9 +1,7 @@
-//! The tokens that a shard has seen, by hash.
+//! Per-shard cache of tokens, keyed by hash.
 //!
-//! The hash includes the keys, so that no entry is found after they have changed. Times, issuer and audience are not part
-//! of an entry: they are checked at each use.
-//!
-//! Owns: the maximum size of the cache, and what is dropped. Never: stores a token itself.
+//! The hash covers the provider's keys, so a key change invalidates all entries. The expiry, issuer and audience checks
+//! are repeated on every use. The cache is bounded in size and never stores the tokens themselves.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -11,34 +9,34 @@ use std::sync::Arc;
 use serde_json::Value;
 use weft_proto::ids::UnixMillis;
 
-/// Number of entries after which a new generation begins. Two generations are kept.
+/// Maximum number of entries per cache generation. The cache holds two generations.
 const GENERATION_ENTRIES_MAX: usize = 1_024;
-/// Total length of the tokens after which a new generation begins.
+/// Maximum total size, in bytes, of the tokens in one cache generation.
 const GENERATION_BYTES_MAX: usize = 1 << 20;
 
 /// Hash of a token together with the keys that it was verified with.
 pub(super) type TokenHash = [u8; 32];
 
-/// Verified tokens, and tokens whose key is unknown.
+/// Cache of verified tokens and of tokens signed with an unknown key.
 #[derive(Debug, Default)]
 pub struct VerifiedTokenCache {
     verified: RecentEntries<Arc<Value>>,
-    /// When a token with an unknown key was seen for the first time.
+    /// Time at which each token with an unknown key was first seen.
     unknown: RecentEntries<UnixMillis>,
 }
 
 impl VerifiedTokenCache {
-    /// The claims of a token that was verified before.
+    /// Returns the claims of a previously verified token.
     pub(super) fn claims(&mut self, hash: &TokenHash) -> Option<Arc<Value>> {
         self.verified.get(hash)
     }
 
-    /// Adds a verified token, which has this `length` in bytes.
+    /// Caches a verified token. `length` is the size of the token in bytes.
     pub(super) fn add(&mut self, hash: TokenHash, claims: Arc<Value>, length: usize) {
         self.verified.insert(hash, claims, length);
     }
 
-    /// When a token with an unknown key was seen for the first time; `now` if it is new.
+    /// Returns the time at which a token with an unknown key was first seen. Records and returns `now` for a new token.
     pub(super) fn first_seen(&mut self, hash: TokenHash, now: UnixMillis) -> UnixMillis {
         if let Some(before) = self.unknown.get(&hash) {
             return before;
@@ -48,8 +46,8 @@ impl VerifiedTokenCache {
     }
 }
 
-/// A map that forgets entries that were not used for a while: when the young generation is full, it becomes the old one,
-/// and the previous old one is dropped.
+/// An approximate LRU map with two generations. When the young generation is full, it replaces the old generation,
+/// which is dropped.
 #[derive(Debug)]
 struct RecentEntries<V> {
     young: HashMap<TokenHash, (V, usize)>,
@@ -92,7 +90,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_cache_is_bounded_and_keeps_what_is_used() {
+    fn cache_is_bounded_and_retains_recently_used_entries() {
         let hash = |number: usize| {
             let mut hash = TokenHash::default();
             hash[..8].copy_from_slice(&number.to_be_bytes());

@@ -1,7 +1,6 @@
-//! Finds tokens in a request.
+//! Extracts tokens from the headers, query parameters or cookies of a request.
 //!
-//! Owns: the three places that a token can be in. Never: reads a token.
-//! Source: RFC 6750 §2, RFC 6265 §4.2.1.
+//! The tokens are not parsed here. See RFC 6750 §2 and RFC 6265 §4.2.1.
 
 use std::fmt;
 
@@ -11,9 +10,10 @@ use super::plan::TokenLocation;
 use super::refusal::TokenRefusal;
 
 impl TokenLocation {
-    /// The token at this place, if there is one.
+    /// Returns the token at this location, if any.
     ///
-    /// Errors: there are several. An application could use another one than the proxy has verified.
+    /// Returns an error if there are multiple values, because the application might use a different value than the
+    /// proxy verified.
     pub(super) fn find<'r>(
         &self,
         request: &RequestAttributes<'r>,
@@ -22,7 +22,8 @@ impl TokenLocation {
             Self::Header { name, prefix, .. } => {
                 let values = (request.field)(name);
                 let is_token = |value: &&[u8]| after_prefix(value, prefix).is_some();
-                // Another value beside the token may be a second one for the application.
+                // If any value is a token, collect all values of the header, because the application might treat an
+                // additional value as a second token.
                 if values.iter().any(is_token) {
                     let values = values.into_iter();
                     let tokens = values.map(|value| after_prefix(value, prefix).unwrap_or(value));
@@ -50,7 +51,7 @@ impl TokenLocation {
         };
         match found[..] {
             [] | [b""] => Ok(None),
-            // Tokens are ASCII: this one is refused as malformed.
+            // Tokens are ASCII. Replace invalid UTF-8 with a placeholder that is later rejected as malformed.
             [token] => Ok(Some(std::str::from_utf8(token).unwrap_or("?"))),
             _ => Err(TokenRefusal::new(
                 "jwt.malformed",
@@ -70,14 +71,14 @@ impl fmt::Display for TokenLocation {
     }
 }
 
-/// The rest of a header's value after `prefix`, whose case does not matter (RFC 9110 §11.1).
+/// Strips `prefix` from a header value, ignoring case (RFC 9110 §11.1).
 fn after_prefix<'v>(value: &'v [u8], prefix: &str) -> Option<&'v [u8]> {
     let (start, rest) = value.split_at_checked(prefix.len())?;
     let is_same = start.eq_ignore_ascii_case(prefix.as_bytes());
     is_same.then(|| rest.trim_ascii())
 }
 
-/// Whether an application reads `key` as the parameter `name`: characters can be percent-encoded.
+/// Returns `true` if the query key `key` equals `name` after percent-decoding, as an application would compare it.
 fn is_parameter(key: &str, name: &str) -> bool {
     let mut rest = key.as_bytes();
     let digit = |byte: &u8| char::from(*byte).to_digit(16);

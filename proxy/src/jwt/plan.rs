@@ -1,6 +1,6 @@
-//! What the control plane sends about the issuers of tokens: plain data that can be compared and stored.
+//! JWT provider settings sent by the control plane, as plain data that can be compared and stored.
 //!
-//! Source: Consul docs, "JWT provider".
+//! See the Consul docs, "JWT provider".
 
 use std::sync::Arc;
 
@@ -11,29 +11,29 @@ use crate::control;
 /// A `jwt-provider` config entry with its keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtProviderPlan {
-    /// Name of the config entry, by which requirements refer to it.
+    /// Name of the config entry. Requirements refer to the provider by this name.
     pub name: String,
-    /// The issuer that tokens must name; empty: any.
+    /// Required `iss` claim. If empty, any issuer is accepted.
     pub issuer: String,
-    /// A token must be for one of them; empty: any.
+    /// Accepted audiences. A token must match at least one. If empty, any audience is accepted.
     pub audiences: Vec<String>,
-    /// Where requests can have a token.
+    /// Request locations to search for a token.
     pub locations: Vec<TokenLocation>,
-    /// Sends the claims of verified tokens to the application.
+    /// If set, the claims of verified tokens are forwarded to the application.
     pub forwarding: Option<PayloadForwarding>,
-    /// Accepted difference between the clocks of the issuer and of this machine.
+    /// Tolerated clock skew between the issuer and this host.
     pub clock_skew_seconds: u32,
     pub keys: ProviderKeysPlan,
 }
 
-/// A place in a request where a token can be.
+/// A location in a request that may contain a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TokenLocation {
     Header {
         name: String,
-        /// Precedes the token in the header's value, as in `Bearer …`; may be empty.
+        /// Prefix that precedes the token in the header value, as in `Bearer <token>`. May be empty.
         prefix: String,
-        /// Whether the application receives the header.
+        /// If true, the header is forwarded to the application.
         forwards: bool,
     },
     /// A query parameter, by name.
@@ -42,30 +42,30 @@ pub enum TokenLocation {
     Cookie(String),
 }
 
-/// How the claims of a token are sent to the application.
+/// Settings for forwarding a token's claims to the application.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PayloadForwarding {
-    /// Header for the token's payload, in base64url. Clients cannot send this header.
+    /// Header that carries the base64url-encoded token payload. The proxy strips this header from client requests.
     pub header: String,
-    /// Whether the text is padded with `=`.
+    /// If true, the encoded payload is padded with `=`.
     pub is_padded: bool,
 }
 
-/// The keys of an issuer, as far as the agent knows them.
+/// An issuer's keys, as last fetched by the agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProviderKeysPlan {
-    /// Where the keys are from: a URL, a path, or empty for keys in the config entry.
+    /// Source of the keys: a URL or a file path. Empty if the keys are inline in the config entry.
     pub source: String,
-    /// A JSON Web Key Set; `None`: not known.
+    /// The JSON Web Key Set, or `None` if it has not been fetched.
     pub key_set: Option<Arc<str>>,
-    /// The issuer had these keys, and no others, at this time. The largest value: they never change.
+    /// Time at which this key set was known to be current. Set to the maximum value for keys that never change.
     pub as_of: UnixMillis,
-    /// Whether they are not known although the agent has tried to fetch them.
+    /// True if no keys are available because the agent's attempt to fetch them failed.
     pub has_failed: bool,
 }
 
 impl JwtProviderPlan {
-    /// Where a token is if the config entry does not say it (RFC 6750 §2.1, §2.3).
+    /// Returns the token locations used if the config entry does not specify any (RFC 6750 §2.1, §2.3).
     #[must_use]
     pub fn default_locations() -> Vec<TokenLocation> {
         vec![
@@ -108,7 +108,8 @@ impl From<control::JwtProviderMessage> for JwtProviderPlan {
             name: message.name,
             issuer: message.issuer,
             audiences: message.audiences,
-            // An unknown place of a later version has no token: requests are refused.
+            // Skip unknown location types from newer versions. Tokens in such locations are not found, so the requests
+            // are rejected.
             locations: message
                 .locations
                 .into_iter()

@@ -1,7 +1,6 @@
-//! Verifies the tokens of one provider.
+//! Verifies the tokens of a single provider (RFC 7519 §4.1).
 //!
-//! Owns: which tokens of the provider are valid. Never: knows which claims a request needs.
-//! Source: RFC 7519 §4.1.
+//! Checks the signature and the standard claims. The caller checks any additional claims that a request requires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +17,7 @@ use super::cache::{TokenHash, VerifiedTokenCache};
 use super::plan::{JwtProviderPlan, TokenLocation};
 use super::refusal::TokenRefusal;
 
-/// A provider with its keys ready for use.
+/// A JWT provider with parsed keys.
 pub(super) struct ProviderVerifier {
     plan: JwtProviderPlan,
     keys: Option<KeySet>,
@@ -30,7 +29,7 @@ impl ProviderVerifier {
     pub(super) fn new(plan: &JwtProviderPlan) -> Self {
         let text = plan.keys.key_set.as_deref().unwrap_or_default();
         Self {
-            // The agent has read the keys already. An invalid set counts as unknown.
+            // The agent has already validated the keys. An invalid key set is treated as unavailable.
             keys: KeySet::parse(text.as_bytes()).ok(),
             keys_hash: hash(&[text.as_bytes()]),
             plan: plan.clone(),
@@ -41,14 +40,14 @@ impl ProviderVerifier {
         self.plan.name.eq_ignore_ascii_case(name)
     }
 
-    /// Header with the payload of verified tokens, which clients cannot send.
+    /// Returns the name of the header that carries verified token payloads. Clients are not allowed to set this header.
     pub(super) fn payload_header(&self) -> Option<&str> {
         let forwarding = self.plan.forwarding.as_ref();
         forwarding.map(|forwarding| forwarding.header.as_str())
     }
 
-    /// Verifies all tokens that the request has for this provider. `accepts` checks the claims of each; the changes for
-    /// the application are added to `verified`.
+    /// Verifies all of the request's tokens for this provider. `accepts` checks the claims of each token. The resulting
+    /// header changes are added to `verified`.
     pub(super) fn verify(
         &self,
         request: &RequestAttributes<'_>,
@@ -95,7 +94,7 @@ impl ProviderVerifier {
         Ok(())
     }
 
-    /// Returns the claims of a valid token.
+    /// Validates `token` and returns its claims.
     fn check(
         &self,
         token: &str,
@@ -120,7 +119,8 @@ impl ProviderVerifier {
         let claims = signed.unverified_claims().ok_or_else(|| {
             TokenRefusal::new("jwt.malformed", "the token is invalid: it has no claims")
         })?;
-        // A forged token gains nothing by valid claims, and a valid one with others needs no key.
+        // Check the claims first, so that a token with invalid claims is rejected without needing keys. This is safe
+        // because the signature is still verified below.
         self.check_claims(&claims, now)?;
         let keys = self.keys.as_ref().ok_or_else(|| self.without_keys())?;
         match signed.verify(keys) {
@@ -171,7 +171,7 @@ impl ProviderVerifier {
         Ok(())
     }
 
-    /// The refusal of a token while no keys are known.
+    /// Builds the error for a token that cannot be verified because no keys are available.
     fn without_keys(&self) -> TokenRefusal {
         let name = &self.plan.name;
         let detail = format!("the keys of {name} are not available; `weft proxy status` says why");
@@ -181,9 +181,11 @@ impl ProviderVerifier {
         }
     }
 
-    /// The refusal of a token whose key is not known. `first_seen`: when the token was seen for the first time.
+    /// Builds the error for a token signed with an unknown key. `first_seen` is the time at which the token was first
+    /// seen.
     ///
-    /// If the known keys are older than the token, the provider may have replaced them since.
+    /// If the cached keys are older than the token, the provider may have rotated its keys, so the error requests a key
+    /// refresh.
     fn unknown_key(&self, claims: &Value, first_seen: UnixMillis) -> TokenRefusal {
         let name = &self.plan.name;
         let known = self.plan.keys.as_of;

@@ -1,15 +1,16 @@
-//! Why a request does not have the tokens that it needs.
+//! Errors for requests that lack a required valid token.
 //!
-//! Owns: the reason ids `jwt.…`, their HTTP statuses, and which of several refusals the response names.
+//! Defines the HTTP status of each `jwt.*` reason ID, and which error is reported when several providers reject a
+//! request.
 
-/// A request lacks a token that satisfies a requirement.
+/// Error returned when a request has no token that satisfies a requirement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenRefusal {
     /// Stable reason id.
     pub reason: &'static str,
-    /// Description for the client. Contains nothing that the client has sent.
+    /// Error message for the client. Never contains data from the request.
     pub detail: String,
-    /// The provider whose newest keys may verify the token; `None`: they would change nothing.
+    /// Name of the provider for which a key refresh could make the token valid. `None` if a refresh would not help.
     pub waits_for: Option<String>,
 }
 
@@ -22,8 +23,8 @@ impl TokenRefusal {
         }
     }
 
-    /// The HTTP status: 401 if another token may help, 403 if the token is valid but has other claims, 503 if the
-    /// keys to verify it are missing. With 401, applications send their users to the login.
+    /// Returns the HTTP status for this error: 403 if the token is valid but lacks the required claims, 503 if the keys
+    /// are unavailable, and 401 otherwise. Applications typically react to 401 by redirecting the user to log in.
     #[must_use]
     pub fn status(&self) -> u16 {
         match self.reason {
@@ -33,8 +34,11 @@ impl TokenRefusal {
         }
     }
 
-    /// If several providers refuse a request, the highest rank counts: a token that cannot be judged may be valid, and a
-    /// provider that the token is not from says little about it.
+    /// Returns the priority of this error. If several providers reject a request, the error with the highest rank is
+    /// reported.
+    ///
+    /// Unavailable keys rank highest, because the token may be valid. An issuer mismatch ranks low, because the token
+    /// was probably intended for a different provider.
     pub(super) fn rank(&self) -> u8 {
         match self.reason {
             "jwt.keys_unavailable" => 4,

@@ -1,4 +1,4 @@
-//! An issuer's key, which signs tokens without the library that verifies them.
+//! Signing keys for tests. Tokens are signed independently of the library that verifies them.
 
 use aws_lc_rs::rand::SystemRandom;
 use aws_lc_rs::rsa::KeySize;
@@ -50,7 +50,7 @@ impl TestKey {
         let encode = |bytes: &[u8]| URL_SAFE_NO_PAD.encode(bytes);
         let mut jwk = match &self.private {
             PrivateKey::Rsa(key, _) => {
-                // PKCS #1 with a modulus of 2,048 bits and an exponent of 3 bytes.
+                // The DER is a PKCS #1 public key with a 2,048-bit modulus and a 3-byte exponent.
                 let der = key.public_key().as_ref();
                 json!({"kty": "RSA", "n": encode(&der[9..265]), "e": encode(&der[der.len() - 3..])})
             }
@@ -91,7 +91,7 @@ impl TestKey {
     }
 }
 
-/// The key set of an issuer with these keys.
+/// Returns a JSON Web Key Set that contains `keys`.
 pub(crate) fn key_set(keys: &[&TestKey]) -> String {
     let keys: Vec<Value> = keys.iter().map(|key| key.jwk()).collect();
     json!({ "keys": keys }).to_string()

@@ -7,14 +7,14 @@ use weft_catalog::intention::intentions;
 use super::test_key::{TestKey, key_set};
 use super::*;
 
-/// Time of the requests, in seconds of Unix time.
+/// Current time used by the tests, in Unix seconds.
 const NOW: i64 = 1_800_000_000;
 
 fn at(seconds: i64) -> UnixMillis {
     UnixMillis(seconds as u64 * 1_000)
 }
 
-/// The provider `corp`, whose keys were fetched a minute ago.
+/// Builds the provider `corp`, with keys that were fetched one minute ago.
 fn corp(keys: &[&TestKey]) -> JwtProviderPlan {
     JwtProviderPlan {
         name: "corp".to_owned(),
@@ -31,7 +31,7 @@ fn corp(keys: &[&TestKey]) -> JwtProviderPlan {
     }
 }
 
-/// Claims that `corp` accepts, with changes. `null` removes a claim.
+/// Returns claims that `corp` accepts, with `changes` applied. A `null` value removes a claim.
 fn claims(changes: &Value) -> Value {
     let mut claims = json!({
         "iss": "https://id.corp.example", "aud": "orders", "iat": NOW - 300, "exp": NOW + 600, "role": "buyer",
@@ -46,7 +46,7 @@ fn claims(changes: &Value) -> Value {
     claims
 }
 
-/// A requirement as written in an intention: `Providers`.
+/// Builds a JWT requirement from the `Providers` field of an intention.
 fn requirement(providers: Value) -> JwtRequirement {
     let entry =
         json!({"Kind": "service-intentions", "Name": "orders", "JWT": {"Providers": providers}});
@@ -54,7 +54,7 @@ fn requirement(providers: Value) -> JwtRequirement {
     intentions(&entry).unwrap().jwt.clone().unwrap()
 }
 
-/// `lines`: headers as `name: value`, separated by `|`.
+/// Calls `then` with a test request. `lines` contains headers in the form `name: value`, separated by `|`.
 fn with_request<T>(lines: &str, query: &str, then: impl FnOnce(&RequestAttributes<'_>) -> T) -> T {
     let fields: Vec<(&str, &str)> = lines
         .split('|')
@@ -95,7 +95,7 @@ fn reason(result: &Result<VerifiedTokens, TokenRefusal>) -> &'static str {
 }
 
 #[test]
-fn a_token_needs_the_providers_signature_and_valid_standard_claims() {
+fn token_requires_valid_signature_and_standard_claims() {
     let key = TestKey::new("k1", "ES256");
     let other = TestKey::new("k1", "ES256");
     let unknown = TestKey::new("k2", "ES256");
@@ -207,7 +207,7 @@ fn a_token_needs_the_providers_signature_and_valid_standard_claims() {
 }
 
 #[test]
-fn a_token_needs_the_claims_of_the_intention() {
+fn token_must_contain_claims_required_by_intention() {
     let key = TestKey::new("k1", "ES256");
     let verifier = RequestTokenVerifier::new(&[corp(&[&key])]);
     let sign = |changes: Value| key.sign(&claims(&changes));
@@ -233,13 +233,13 @@ fn a_token_needs_the_claims_of_the_intention() {
     }
 }
 
-/// `expected`: the reason of the refusal; empty: the token is accepted.
+/// Asserts that `token` is rejected with the reason `expected`, or accepted if `expected` is empty.
 fn assert_token(verifier: &RequestTokenVerifier, what: &str, token: &str, expected: &str) {
     let providers =
         json!([{"Name": "corp", "VerifyClaims": [{"Path": ["role"], "Value": "buyer"}]}]);
     let lines = format!("authorization: Bearer {token}");
     let mut cache = VerifiedTokenCache::default();
-    // The second time, valid tokens are known.
+    // Verify twice, so that the second iteration exercises the cache.
     for _ in 0..2 {
         let result = verify(verifier, providers.clone(), &mut cache, &lines, "", NOW);
         assert_eq!(reason(&result), expected, "{what}: {result:?}");
@@ -247,7 +247,7 @@ fn assert_token(verifier: &RequestTokenVerifier, what: &str, token: &str, expect
 }
 
 #[test]
-fn all_algorithms_with_a_public_key_are_verified() {
+fn all_public_key_algorithms_are_supported() {
     for algorithm in [
         "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "EdDSA",
     ] {
@@ -261,7 +261,7 @@ fn all_algorithms_with_a_public_key_are_verified() {
 }
 
 #[test]
-fn a_known_token_is_refused_when_it_expires_and_when_the_keys_change() {
+fn cached_token_is_rejected_after_expiry_or_key_change() {
     let old = TestKey::new("k1", "EdDSA");
     let new = TestKey::new("k1", "EdDSA");
     let lines = format!("authorization: Bearer {}", old.sign(&claims(&json!({}))));
@@ -285,7 +285,7 @@ fn a_known_token_is_refused_when_it_expires_and_when_the_keys_change() {
 }
 
 #[test]
-fn tokens_are_found_at_the_providers_locations() {
+fn tokens_are_extracted_from_configured_locations() {
     let key = TestKey::new("k1", "EdDSA");
     let token = key.sign(&claims(&json!({})));
     let payload = token.split('.').nth(1).unwrap().to_owned();
@@ -319,7 +319,7 @@ fn tokens_are_found_at_the_providers_locations() {
         ),
         (&default, "x-token: {t}", "", "jwt.missing", vec![]),
         (&default, "", "a=1&access_token={t}", "", vec![]),
-        // Applications may use another token than the first one.
+        // Multiple tokens are rejected, because the application might not use the first token.
         (
             &default,
             "authorization: Bearer {t}|authorization: Bearer x",
@@ -378,7 +378,7 @@ fn tokens_are_found_at_the_providers_locations() {
 }
 
 #[test]
-fn one_provider_of_a_requirement_is_enough_and_all_requirements_count() {
+fn every_requirement_must_be_satisfied_by_at_least_one_provider() {
     let corp_key = TestKey::new("k1", "EdDSA");
     let bank_key = TestKey::new("k1", "EdDSA");
     let bank = JwtProviderPlan {
@@ -413,7 +413,7 @@ fn one_provider_of_a_requirement_is_enough_and_all_requirements_count() {
 }
 
 #[test]
-fn a_token_waits_for_the_newest_keys_once() {
+fn token_with_unknown_key_waits_for_key_refresh_only_once() {
     let known = TestKey::new("k1", "EdDSA");
     let new = TestKey::new("k2", "EdDSA");
     let lines = format!(
@@ -442,7 +442,8 @@ fn a_token_waits_for_the_newest_keys_once() {
     let unavailable = "jwt.keys_unavailable";
     assert_eq!(ask(keys(&[&known], NOW - 60), NOW), (unavailable, true));
     assert_eq!(ask(keys(&[&known, &new], NOW), NOW), ("", false));
-    // A fetch after the token was seen first has not found its key. It is not waited for again.
+    // The keys were refreshed after the token was first seen and still lack its key, so the token is rejected without
+    // waiting again.
     assert_eq!(ask(keys(&[&known], NOW + 1), NOW), ("jwt.signature", false));
     assert_eq!(
         ask(keys(&[&known], NOW + 1), NOW + 9),

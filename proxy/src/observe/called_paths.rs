@@ -1,19 +1,20 @@
-//! What callers request of a service: methods, and the beginnings of paths.
+//! Counts the requests to a service by method and path prefix.
 //!
-//! Owns: how a path is shortened, and the number of different ones. Never: keeps a query string or an id.
+//! The number of distinct prefixes is bounded. Query strings and IDs in paths are never stored.
 
-/// Maximum number of rows.
+/// Maximum number of distinct method and prefix combinations.
 const ROWS_MAX: usize = 32;
-/// Longer segments of a path are taken for ids.
+/// Path segments longer than this are treated as IDs.
 const SEGMENT_BYTES_MAX: usize = 40;
-/// Stands for an id in a path.
+/// Placeholder that replaces an ID in a path.
 const ANY_ID: &str = "*";
 
-/// Number of requests by method and prefix. A prefix is the first two segments of the path, with `*` for an id.
+/// Request counts by method and path prefix. The prefix consists of the first two path segments, with IDs replaced by
+/// `*`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CalledPaths {
     rows: Vec<PathCount>,
-    /// Whether there were more than 32 different ones. The others are not counted.
+    /// True if more than 32 distinct method and prefix combinations were seen. The excess combinations are not counted.
     pub is_overflown: bool,
 }
 
@@ -25,13 +26,13 @@ struct PathCount {
 }
 
 impl CalledPaths {
-    /// Method, prefix and number of requests of each row.
+    /// Returns an iterator over `(method, prefix, request count)` rows.
     pub fn rows(&self) -> impl Iterator<Item = (&str, &str, u64)> {
         let rows = self.rows.iter();
         rows.map(|row| (&*row.method, &*row.prefix, row.requests))
     }
 
-    /// Counts a request. `path` has no query string. Allocates only for a new row.
+    /// Counts a request. `path` must not include the query string. Allocates only when a new row is added.
     pub fn count(&mut self, method: &str, path: &str) {
         let segments = prefix_of(path);
         let is_same =
@@ -75,14 +76,14 @@ impl CalledPaths {
     }
 }
 
-/// The first two segments of a path; empty if there are fewer.
+/// Returns the first two segments of `path`, with IDs replaced by `*`. Missing segments are empty.
 fn prefix_of(path: &str) -> [&str; 2] {
     let segments = path.split('/').filter(|segment| !segment.is_empty());
     let mut segments = segments.map(|segment| if is_id(segment) { ANY_ID } else { segment });
     [(); 2].map(|()| segments.next().unwrap_or_default())
 }
 
-/// Whether `prefix` consists of these segments.
+/// Returns `true` if `prefix` consists of exactly the given segments.
 fn is_made_of(prefix: &str, [first, second]: [&str; 2]) -> bool {
     let rest = prefix
         .strip_prefix('/')
@@ -93,7 +94,7 @@ fn is_made_of(prefix: &str, [first, second]: [&str; 2]) -> bool {
     }
 }
 
-/// Whether a segment looks like an id: a number, a UUID, or a long text.
+/// Returns `true` if a path segment looks like an ID: a number, a UUID, or a very long string.
 fn is_id(segment: &str) -> bool {
     let is_uuid = || {
         let mut bytes = segment.bytes().enumerate();
@@ -113,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_counted_by_its_beginning_without_ids() {
+    fn path_is_counted_by_prefix_with_ids_masked() {
         let long = format!("/{}/x", "a".repeat(SEGMENT_BYTES_MAX + 1));
         let uuid = "/users/00f067aa-0ba9-02b7-4bf9-2f3577b34da6";
         for (path, prefix) in [
@@ -131,7 +132,7 @@ mod tests {
             (long.as_str(), "/*/x"),
         ] {
             let mut paths = CalledPaths::default();
-            // The second request finds the row of the first one.
+            // Count the path twice to check that the second request reuses the existing row.
             paths.count("GET", path);
             paths.count("GET", path);
             let rows: Vec<_> = paths.rows().collect();
@@ -140,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn methods_and_similar_prefixes_are_different_rows() {
+    fn distinct_methods_and_prefixes_are_counted_separately() {
         let mut paths = CalledPaths::default();
         for path in ["/a", "/ab", "/a/b", "/a/bc", "/a"] {
             paths.count("GET", path);
@@ -163,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_cannot_make_rows_without_end() {
+    fn number_of_path_rows_is_bounded() {
         let mut paths = CalledPaths::default();
         for number in 0..ROWS_MAX {
             paths.count("GET", &format!("/page-{number}"));

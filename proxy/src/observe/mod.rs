@@ -1,4 +1,4 @@
-//! What the proxies record about connections and requests: metrics, access logs, traces and failures.
+//! Observability for the proxies: metrics, access logs, traces and failure records.
 
 pub mod access_log;
 pub mod called_paths;

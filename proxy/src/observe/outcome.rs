@@ -1,40 +1,41 @@
-//! The outcome of a request, as its client has experienced it.
+//! The outcome of a request from the client's point of view.
 //!
-//! Owns: whether a request has failed. Metrics, logs, spans and outlier detection take that from here, and canaries, alerts
-//! and `weft explain` from them.
-//! Never: decides about a retry, which happens before the client sees anything.
+//! This module is the single definition of whether a request failed. Metrics, logs, spans and outlier detection use it
+//! directly, and canaries, alerts and `weft explain` build on that data. Retries are decided elsewhere, before the
+//! client sees a response.
 
 use std::time::Duration;
 
 use crate::http::grpc::{GrpcStatus, refusal_code};
 
-/// Reason id: the response had begun, and was broken off.
+/// Reason ID for a response that was interrupted after it had started.
 pub const ANSWER_CUT: &str = "proxy.answer_cut";
-/// Reason id: the client gave up before it had what it waited for.
+/// Reason ID for a request that the client abandoned while waiting for the response.
 pub const CLIENT_GONE: &str = "proxy.client_gone";
-/// A client's deadline starts before its request arrives here.
+/// Allowance for the time between the start of a client's deadline and the arrival of its request at the proxy.
 const DEADLINE_LEAD: Duration = Duration::from_millis(50);
 
-/// The final response to a request, as far as it has arrived.
+/// Summary of the final response to a request. The response may be incomplete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ResponseSummary {
-    /// 0: there was none.
+    /// HTTP status, or 0 if there was no response.
     pub status: u16,
     pub grpc_status: Option<GrpcStatus>,
-    /// Sizes of the request's and the response's body.
+    /// Sizes of the request body and the response body, in bytes.
     pub bytes: (u64, u64),
-    /// Whether a timeout has broken it off.
+    /// True if the response was interrupted by a timeout.
     pub is_late: bool,
-    /// Whether the upstream has broken it off.
+    /// True if the response was interrupted by the upstream.
     pub is_lost: bool,
 }
 
-/// How the proxy's work on a request has ended.
+/// The way in which the proxy finished handling a request.
 #[derive(Clone, Copy, Debug)]
 pub enum RequestEnd {
     /// The upstream has sent a response.
     Answered,
-    /// The proxy responds itself. `reason`: `None` if that is no failure, as with a redirect.
+    /// The proxy generated the response itself. `reason` is `None` if the response is not a failure, such as a
+    /// redirect.
     Refused {
         status: u16,
         grpc_status: Option<u8>,
@@ -44,7 +45,7 @@ pub enum RequestEnd {
     ClientClosed,
 }
 
-/// What the outcome of a gRPC call also depends on.
+/// Timing information needed to classify the outcome of a gRPC call.
 #[derive(Clone, Copy, Debug)]
 pub struct GrpcCall {
     pub timeout: Option<Duration>,
@@ -52,7 +53,10 @@ pub struct GrpcCall {
 }
 
 impl GrpcCall {
-    /// At its deadline a client resets the stream, just as when it cancels. Clients round their timeouts up.
+    /// Returns `true` if the call has approximately reached its deadline.
+    ///
+    /// This distinguishes a timeout from a cancellation, because a client resets the stream in both cases. The
+    /// comparison allows some slack, because clients round their timeouts up.
     fn is_past_deadline(self) -> bool {
         self.timeout
             .is_some_and(|timeout| self.took + timeout / 50 + DEADLINE_LEAD >= timeout)
@@ -62,16 +66,16 @@ impl GrpcCall {
 /// The outcome of one request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ClientOutcome {
-    /// 0: no response has begun.
+    /// HTTP status, or 0 if no response was started.
     pub http_status: u16,
-    /// `None`: it is no gRPC call, or its client has cancelled it.
+    /// gRPC status. `None` if the request is not a gRPC call or the client cancelled the call.
     pub grpc_status: Option<GrpcStatus>,
-    /// Why the client did not get the application's response.
+    /// Reason ID, if the client did not receive the application's response.
     pub reason: Option<&'static str>,
 }
 
 impl ClientOutcome {
-    /// `grpc`: `None` for other requests.
+    /// Classifies a finished request. `grpc` is `None` for non-gRPC requests.
     #[must_use]
     pub fn new(end: RequestEnd, response: ResponseSummary, grpc: Option<GrpcCall>) -> Self {
         let for_grpc = |status| grpc.map(|_| status);
@@ -88,7 +92,7 @@ impl ClientOutcome {
                     reason,
                 };
             }
-            // Without a status, a client derives an error from that of HTTP.
+            // If the response has no gRPC status, a gRPC client derives an error from the HTTP status.
             RequestEnd::Answered => (
                 response
                     .grpc_status
@@ -106,7 +110,7 @@ impl ClientOutcome {
                 (Some(GrpcStatus::DEADLINE_EXCEEDED), Some(CLIENT_GONE))
             }
             RequestEnd::ClientClosed if response.status == 0 => (None, Some(CLIENT_GONE)),
-            // Every watch and every stream of events ends like this.
+            // This is not a failure, because watches and event streams normally end with the client disconnecting.
             RequestEnd::ClientClosed => (None, None),
         };
         Self {
@@ -116,7 +120,7 @@ impl ClientOutcome {
         }
     }
 
-    /// The status by which the request is counted; 0: the client has no usable response.
+    /// Returns the status used for metrics, or 0 if the client received no usable response.
     #[must_use]
     pub fn status(self) -> u16 {
         match (self.http_status, self.grpc_status) {
@@ -126,7 +130,7 @@ impl ClientOutcome {
         }
     }
 
-    /// Whether the application has answered, and not with an error of its own.
+    /// Returns `true` if the application responded and the status is not a server error.
     #[must_use]
     pub fn is_success(self) -> bool {
         self.reason.is_none() && (1..500).contains(&self.status())
@@ -139,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_counted_as_its_client_has_experienced_it() {
+    fn outcome_reflects_response_seen_by_client() {
         let grpc = |millis| {
             Some(GrpcCall {
                 timeout: Some(Duration::from_secs(5)),

@@ -1,6 +1,6 @@
-//! Taps: people select requests that the proxies record although they have not failed.
+//! Request taps, which let users record selected requests, including successful requests.
 //!
-//! Owns: which requests a tap selects, and how many of them it records. Never: writes a record.
+//! This module matches requests against taps and enforces each tap's rate limit. The records are written elsewhere.
 
 use std::sync::Arc;
 
@@ -10,15 +10,16 @@ use weft_proto::v1;
 use crate::observe::telemetry::ServicePair;
 use crate::observe::writer::RecordLimit;
 
-/// Header that marks a request for the tap with this id. Proxies forward it to each other, but not to applications.
+/// Header that marks a request for a tap. The value is the tap ID. Proxies forward this header to each other, but not
+/// to applications.
 pub const EXPLAIN: &str = "x-weft-explain";
-/// Maximum number of taps; further ones are ignored.
+/// Maximum number of taps. Additional taps are ignored.
 const TAPS_MAX: usize = 32;
-/// Limit of a tap that sets none, and the highest one.
+/// Default and maximum number of records per second for a tap.
 const PER_SECOND: u32 = 10;
 const PER_SECOND_MAX: u32 = 100;
 
-/// A tap with its limit, which all shards share.
+/// A tap and its rate limiter, shared by all shards.
 #[derive(Debug)]
 pub struct ActiveTap {
     plan: v1::RequestTap,
@@ -26,7 +27,7 @@ pub struct ActiveTap {
 }
 
 impl ActiveTap {
-    /// Taps that have not recorded anything yet.
+    /// Creates taps from `plans`, each with a fresh rate limiter.
     #[must_use]
     pub fn new(plans: &[v1::RequestTap]) -> Arc<[Self]> {
         let plans = plans.iter().take(TAPS_MAX);
@@ -37,19 +38,20 @@ impl ActiveTap {
         taps.collect()
     }
 
-    /// Whether `taps` are what [`ActiveTap::new`] makes of `plans`.
+    /// Returns `true` if `taps` have the same settings as the result of calling [`ActiveTap::new`] with `plans`.
     #[must_use]
     pub fn are_of(taps: &[Self], plans: &[v1::RequestTap]) -> bool {
         let plans = plans.iter().take(TAPS_MAX);
         taps.iter().map(|tap| &tap.plan).eq(plans)
     }
 
-    /// Whether it selects only the requests with this value of the header [`EXPLAIN`].
+    /// Returns `true` if this tap selects only marked requests and its ID equals the [`EXPLAIN`] header `value`.
     pub(crate) fn is_marked_by(&self, value: &[u8]) -> bool {
         self.plan.only_marked && self.plan.id.as_bytes() == value
     }
 
-    /// Whether the tap can select a request, or a connection without requests, as far as its beginning shows.
+    /// Returns `true` if the request matches the tap's conditions that can be checked before the response. `request` is
+    /// `None` for a TCP connection.
     fn may_select(&self, pair: &ServicePair, request: Option<&RequestAttributes<'_>>) -> bool {
         let tap = &self.plan;
         let fits =
@@ -69,7 +71,8 @@ impl ActiveTap {
             && (!tap.only_marked || is_marked())
     }
 
-    /// Whether the tap selects a finished request. `status` 0: there was no response.
+    /// Returns `true` if a finished request matches the tap's outcome conditions. `status` is 0 if there was no
+    /// response.
     fn selects(&self, status: u16, is_well: bool) -> bool {
         u32::from(status) >= self.plan.status_min && !(is_well && self.plan.only_failures)
     }
@@ -82,7 +85,7 @@ impl ActiveTap {
     }
 }
 
-/// The taps that can select a request; there is at least one.
+/// The non-empty set of taps that may select a request, depending on its outcome.
 #[derive(Debug)]
 pub(crate) struct CandidateTaps {
     all: Arc<[ActiveTap]>,
@@ -91,7 +94,8 @@ pub(crate) struct CandidateTaps {
 }
 
 impl CandidateTaps {
-    /// `request`: `None` for a connection without requests. The result is `None` if no tap can select it.
+    /// Returns the taps that may select `request`, or `None` if no tap matches. `request` is `None` for a TCP
+    /// connection.
     pub(crate) fn of(
         all: &Arc<[ActiveTap]>,
         pair: &ServicePair,
@@ -106,8 +110,8 @@ impl CandidateTaps {
         })
     }
 
-    /// Ids of the taps that record the finished request, each with the number of requests that it has skipped before.
-    /// `now`: seconds on the clock that all shards share.
+    /// Returns the IDs of the taps that record the finished request. Each ID is paired with the number of requests that
+    /// the tap skipped since its last record. `now` is in seconds on the clock shared by all shards.
     pub(crate) fn select(
         &self,
         (status, is_well): (u16, bool),
@@ -145,7 +149,8 @@ mod tests {
         }
     }
 
-    /// How often a tap records a request for `/api/x` with this mark and status.
+    /// Evaluates `tap` against `requests` identical requests for `/api/x` with the given `mark` and `status`. Returns
+    /// the number of requests recorded.
     fn recorded(tap: v1::RequestTap, mark: &str, status: u16, requests: usize) -> usize {
         let taps = ActiveTap::new(&[tap]);
         let marks = |name: &str| match name {
@@ -165,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn every_condition_of_a_tap_counts() {
+    fn tap_records_only_requests_matching_all_conditions() {
         type Change = fn(&mut v1::RequestTap);
         let cases: &[(Change, &str, u16, usize)] = &[
             (|_| (), "", 200, 1),
@@ -193,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_has_neither_method_nor_path() {
+    fn tap_with_http_conditions_does_not_match_tcp_connection() {
         let may = |tap| CandidateTaps::of(&ActiveTap::new(&[tap]), &pair(), None).is_some();
         assert!(may(tap(|tap| tap.source = "web".to_owned())));
         assert!(!may(tap(|tap| tap.path_prefix = "/".to_owned())));
@@ -201,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tap_records_no_more_than_its_limit() {
+    fn tap_records_are_rate_limited() {
         let counts = [0, 3, 1_000].map(|limit| {
             let tap = tap(|tap| tap.per_second = limit);
             recorded(tap, "", 200, 200)
@@ -210,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_taps_need_no_new_state() {
+    fn unchanged_tap_plans_are_detected() {
         let one = tap(|_| ());
         let two = tap(|tap| tap.per_second = 1);
         let taps = ActiveTap::new(&[one.clone(), two.clone()]);

@@ -1,6 +1,7 @@
-//! The CPU time and memory of the process that runs the proxies.
+//! CPU and memory usage of the proxy process.
 //!
-//! The process reads them itself: it may have another user and another view of `/proc` than its agent.
+//! The process measures its own usage, because it may run as a different user and see a different `/proc` than the
+//! agent.
 
 use weft_base::platform;
 

@@ -1,6 +1,6 @@
-//! What a proxy that runs as the sidecar task of a job reports to its agent (ADR 53).
+//! The report that a proxy running as a job's sidecar task sends to its agent (ADR 53).
 //!
-//! Owns: the report and its encoding. Never: decides what the agent believes of it.
+//! Defines the report and its encoding. The agent decides which parts of a report to trust.
 
 use std::io;
 use std::time::Duration;
@@ -12,20 +12,20 @@ use super::telemetry::ProxyMetrics;
 use crate::control;
 use crate::data_plane::SnapshotFault;
 
-/// One report of a sidecar task.
+/// A single report from a sidecar task.
 #[derive(Clone, Debug, Default)]
 pub struct SidecarReport {
-    /// Since the process started; `None`: unchanged.
+    /// Cumulative metrics since the process started, or `None` if unchanged.
     pub metrics: Option<ProxyMetrics>,
-    /// Records of requests, and what the proxy needs of the agent.
+    /// Request records and lookup requests for the agent.
     pub lines: LineBatch,
-    /// Faults of the plan in use.
+    /// Errors from applying the current plan.
     pub faults: Vec<SnapshotFault>,
     pub uptime: Duration,
 }
 
 impl SidecarReport {
-    /// The form in which it is sent.
+    /// Encodes the report as protobuf.
     #[must_use]
     pub fn encode(self) -> Vec<u8> {
         let message = control::SidecarReportMessage {
@@ -37,10 +37,10 @@ impl SidecarReport {
         message.encode_to_vec()
     }
 
-    /// The inverse of [`Self::encode`].
+    /// Decodes a report produced by [`Self::encode`].
     ///
     /// # Errors
-    /// The bytes are not a report.
+    /// Returns an error if `bytes` is not a valid report.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         let message = control::SidecarReportMessage::decode(bytes).map_err(io::Error::other)?;
         Ok(Self {

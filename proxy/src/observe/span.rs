@@ -1,7 +1,7 @@
-//! The span of a request, as a line of OTLP's JSON.
+//! Serializes the span of a request as a line of OTLP JSON.
 //!
-//! Owns: its name, attributes and status. Never: includes the query, which may have secrets.
-//! Source: OpenTelemetry, semantic conventions 1.44 for HTTP spans and for gRPC.
+//! The query string is never included, because it may contain secrets. Names, attributes and statuses follow the
+//! OpenTelemetry semantic conventions 1.44 for HTTP and gRPC spans.
 
 use std::io::Write as _;
 use std::time::Duration;
@@ -12,26 +12,27 @@ use super::access_log::AccessRecord;
 use super::trace::TraceContext;
 use crate::http::grpc::{self, GrpcStatus};
 
-/// Other methods have no name of their own, because any client can make them up.
+/// HTTP methods that may appear in span names. Other methods are reported as `_OTHER`, because clients can send
+/// arbitrary method names.
 const METHODS: [&str; 10] = [
     "GET", "POST", "PUT", "DELETE", "HEAD", "OPTIONS", "PATCH", "CONNECT", "TRACE", "QUERY",
 ];
 
-/// The values are those of OTLP.
+/// Kind of a span. The discriminants match the OTLP enum values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpanKind {
     Server = 2,
     Client = 3,
 }
 
-/// A span that has ended.
+/// A finished span.
 pub struct RequestSpan<'a, 'r> {
     pub context: TraceContext,
     pub kind: SpanKind,
-    /// Unix time, like `ended`.
+    /// Start time. `began` and `ended` are durations since the Unix epoch.
     pub began: Duration,
     pub ended: Duration,
-    /// The path by which a route has matched, such as `/orders*`; empty: none.
+    /// Path pattern of the matched route, such as `/orders*`. Empty if no route matched on the path.
     pub route: &'a str,
     pub scheme: &'a str,
     pub record: &'a AccessRecord<'a>,
@@ -39,7 +40,7 @@ pub struct RequestSpan<'a, 'r> {
 }
 
 impl RequestSpan<'_, '_> {
-    // Writing to a vector cannot fail.
+    // Write errors are ignored below, because writing to a `Vec` cannot fail.
     pub(super) fn write(&self, line: &mut Vec<u8>) {
         let context = self.context;
         let record = self.record;
@@ -87,7 +88,7 @@ impl RequestSpan<'_, '_> {
         line.extend_from_slice(b"}}\n");
     }
 
-    /// Returns the name of the span.
+    /// Writes the HTTP attributes and returns the span name.
     fn put_http(&self, attributes: &mut SpanAttributes<'_>) -> String {
         let record = self.record;
         let request = self.request;
@@ -145,7 +146,8 @@ impl RequestSpan<'_, '_> {
         }
     }
 
-    /// `None`: the span has no error. A mistake of the client is one only for the client.
+    /// Returns the `error.type` attribute, or `None` if the span succeeded. A 4xx status is an error only for client
+    /// spans.
     fn error_type(&self) -> Option<String> {
         let record = self.record;
         let first_error = if self.kind == SpanKind::Client {
@@ -163,11 +165,11 @@ impl RequestSpan<'_, '_> {
     }
 }
 
-/// Writes attributes, each with a comma after it.
+/// Writer for span attributes. Appends a trailing comma after each attribute.
 struct SpanAttributes<'a>(&'a mut Vec<u8>);
 
 impl SpanAttributes<'_> {
-    /// An empty text is left out.
+    /// Writes a string attribute. Empty strings are omitted.
     fn text(&mut self, key: &str, text: &str) {
         if !text.is_empty() {
             self.put(key, "stringValue", text);
@@ -178,7 +180,7 @@ impl SpanAttributes<'_> {
         self.put(key, "intValue", itoa::Buffer::new().format(number));
     }
 
-    /// Writes host and port under a key each. Port 0 is left out.
+    /// Writes the host and port of `address` as two separate attributes. Port 0 is omitted.
     fn address(&mut self, keys: [&str; 2], address: &str, default_port: u16) {
         let parts = address
             .rsplit_once(':')

@@ -1,7 +1,7 @@
-//! Metrics of a shard: plain numbers without locks, copied when they are queried.
+//! Per-shard metrics, stored as plain lock-free counters and copied when queried.
 //!
-//! Owns: counts by direction, source and destination, and their bound.
-//! Never: formats or locks anything, or does work per transferred byte.
+//! Counts are keyed by direction, source and destination, and the number of keys is bounded. This module does no
+//! formatting and no per-byte work.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,32 +19,32 @@ use crate::observe::called_paths::CalledPaths;
 use crate::observe::outcome::ClientOutcome;
 use crate::tunnel::ConnectionOutcome;
 
-/// Maximum number of pairs with counts of their own; all others share one row with empty names.
+/// Maximum number of service pairs tracked individually. Additional pairs share an overflow row with empty names.
 const PAIRS_MAX: usize = 4_096;
-/// Maximum number of reason ids from other processes that are distinguished.
+/// Maximum number of distinct reason IDs accepted from other processes.
 const REASONS_MAX: usize = 256;
-/// Upper bounds of the buckets for connection durations, in milliseconds; one more bucket is unbounded.
+/// Upper bounds of the connection duration histogram buckets, in milliseconds. An additional final bucket is unbounded.
 pub const DURATION_BOUNDS_MILLIS: [u64; 7] = [10, 100, 1_000, 10_000, 60_000, 600_000, 3_600_000];
 
-/// Request metrics of one pair.
+/// Request metrics for one service pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestMetrics {
-    /// Requests by the first digit of their status; 0: without a response.
+    /// Request counts by the first digit of the status. Index 0 counts requests without a response.
     pub classes: [u64; 6],
-    /// Requests by duration, see [`REQUEST_BOUNDS_MICROS`].
+    /// Histogram of request durations. See [`REQUEST_BOUNDS_MICROS`].
     pub durations: [u64; REQUEST_BOUNDS_MICROS.len() + 1],
-    /// In microseconds.
+    /// Sum of request durations, in microseconds.
     pub duration_sum: u64,
 }
 
-/// Requests of a pair whose route mirrors them.
+/// Mirroring metrics for one service pair.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MirrorMetrics {
-    /// The copy and the original had statuses of the same class.
+    /// Number of mirrored requests that received the same status class as the original request.
     pub equal: u64,
-    /// The classes of the two statuses were different, or there was no response to the copy.
+    /// Number of mirrored requests that received a different status class than the original request, or no response.
     pub different: u64,
-    /// No copy was sent: the body was too large, or there were too many copies at once.
+    /// Number of requests not mirrored because the body was too large or too many mirrored requests were in flight.
     pub skipped: u64,
 }
 
@@ -67,14 +67,14 @@ impl MirrorMetrics {
 /// Direction of a connection, as seen by the local service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TrafficDirection {
-    /// Calls to a service of this node.
+    /// Traffic to a service on this node.
     Inbound,
-    /// Calls by a service of this node.
+    /// Traffic from a service on this node.
     Outbound,
 }
 
 impl TrafficDirection {
-    /// Bytes from the caller, and bytes sent to it.
+    /// Returns the number of bytes received from the caller and the number of bytes sent to the caller.
     #[must_use]
     pub const fn bytes(self, outcome: &ConnectionOutcome) -> (u64, u64) {
         match self {
@@ -83,7 +83,7 @@ impl TrafficDirection {
         }
     }
 
-    /// The value of the `direction` label in metrics and logs.
+    /// Returns the value of the `direction` label in metrics and logs.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -93,20 +93,20 @@ impl TrafficDirection {
     }
 }
 
-/// Source and destination of connections.
+/// The source and destination services of traffic. Used as the key for metrics.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ServicePair {
     pub direction: TrafficDirection,
     /// Name of the calling service.
     pub source: Arc<str>,
-    /// Name of the called service.
+    /// Name of the destination service.
     pub destination: Arc<str>,
-    /// Registration id of the proxy that counts.
+    /// Registration ID of the proxy that records the metrics.
     pub instance: Arc<str>,
 }
 
 impl ServicePair {
-    /// Connections from outside the mesh to a gateway.
+    /// Returns the pair used for connections from clients outside the mesh to `gateway`.
     #[must_use]
     pub fn of_clients(gateway: &Arc<str>) -> Self {
         Self {
@@ -118,37 +118,40 @@ impl ServicePair {
     }
 }
 
-/// Metrics of one pair.
+/// Metrics for one service pair.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PairMetrics {
     pub opened: u64,
     pub closed: u64,
-    /// Bytes from the caller.
+    /// Bytes received from the caller.
     pub request_bytes: u64,
-    /// Bytes to the caller.
+    /// Bytes sent to the caller.
     pub response_bytes: u64,
-    /// Closed connections by duration, see [`DURATION_BOUNDS_MILLIS`].
+    /// Histogram of the durations of closed connections. See [`DURATION_BOUNDS_MILLIS`].
     pub durations: [u64; DURATION_BOUNDS_MILLIS.len() + 1],
-    /// In milliseconds.
+    /// Sum of connection durations, in milliseconds.
     pub duration_sum: u64,
-    /// Connections that failed or ended early, and requests that the application did not answer, by reason id.
+    /// Failure counts by reason ID. Covers connections that failed or closed early, and requests that the application
+    /// did not respond to.
     pub reasons: BTreeMap<&'static str, u64>,
     pub requests: RequestMetrics,
     /// Responses by HTTP status.
     pub statuses: BTreeMap<u32, u64>,
-    /// Requests that have ended with a status of gRPC.
+    /// Number of gRPC calls by gRPC status.
     pub grpc_calls: BTreeMap<GrpcStatus, u64>,
-    /// Requests without mutual TLS. They are forwarded as TCP, so their outcome is unknown, and `requests` lacks them.
+    /// Number of requests without mTLS. These requests are forwarded as TCP, so their outcome is unknown and they are
+    /// not included in `requests`.
     pub plaintext_requests: u64,
-    /// Requests and connections that went to another target than the preferred one.
+    /// Number of requests and connections sent to a failover target.
     pub failovers: u64,
-    /// Retried requests, and those that were not retried because of the limit.
+    /// Number of retries performed, and number of retries prevented by the retry budget.
     pub retries: (u64, u64),
-    /// Copies of requests for another service.
+    /// Metrics for requests mirrored to another service.
     pub mirrors: MirrorMetrics,
-    /// What a service of this node was called for, without denied requests. Empty for outbound pairs.
+    /// Methods and path prefixes requested from the local service, excluding denied requests. Empty for outbound pairs.
     pub paths: CalledPaths,
-    /// For outbound pairs: end of the last request with a status below 400, Unix time in milliseconds; 0: none.
+    /// Completion time of the last request with a status below 400, in Unix milliseconds. Zero if there was no such
+    /// request. Only set for outbound pairs.
     pub last_success_millis: u64,
 }
 
@@ -174,7 +177,8 @@ impl PairMetrics {
         sum_by_key(&mut self.reasons, &other.reasons);
     }
 
-    /// Difference to `before`; all counts if they were reset in between, which a lower count shows. `paths` is empty.
+    /// Returns the change since `before`. If any counter has decreased, assumes that the counters were reset and
+    /// returns the current values. `paths` is always empty in the result.
     #[must_use]
     pub fn since(&self, before: &Self) -> Self {
         let difference = self.checked_since(before);
@@ -222,8 +226,8 @@ impl PairMetrics {
     }
 }
 
-/// A static copy of a reason id that another process has sent. It is never freed. There are a few dozen; beyond the
-/// maximum the result is `proxy.other`.
+/// Interns a reason ID received from another process. The string is leaked, which is acceptable because there are only
+/// a few dozen IDs. Returns `proxy.other` for new IDs once `REASONS_MAX` is reached.
 pub(crate) fn static_reason(reason: &str) -> &'static str {
     static KNOWN: Mutex<BTreeMap<String, &'static str>> = Mutex::new(BTreeMap::new());
     let mut known = KNOWN.lock();
@@ -250,7 +254,7 @@ fn sum_by_key<K: Ord + Clone>(ours: &mut BTreeMap<K, u64>, theirs: &BTreeMap<K, 
     }
 }
 
-/// The counts that have risen; `None`: one has fallen.
+/// Returns the increase of each counter that has changed, or `None` if any counter has decreased.
 fn difference_by_key<K: Ord + Copy>(
     now: &BTreeMap<K, u64>,
     before: &BTreeMap<K, u64>,
@@ -272,22 +276,24 @@ fn difference<const N: usize>(now: &[u64; N], before: &[u64; N]) -> Option<[u64;
     Some(increments)
 }
 
-/// Metrics of one shard, or the sum of several.
+/// Metrics of a single shard, or the sum over several shards.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProxyMetrics {
     pairs: BTreeMap<ServicePair, PairMetrics>,
-    /// Failed handshakes and other refusals of callers without a verified identity, by called service and reason id.
+    /// Number of failed handshakes and other rejections of unauthenticated callers, keyed by destination service and
+    /// reason ID.
     pub handshakes: BTreeMap<(Arc<str>, &'static str), u64>,
     /// Connections to hosts outside the mesh.
     pub outside: OutsideCalls,
-    /// Ejections by outlier detection, by the service of the instance.
+    /// Number of outlier ejections, keyed by the service of the ejected instance.
     pub ejections: BTreeMap<Arc<str>, u64>,
-    /// Inbound requests and TCP connections in progress, by the id of the proxy.
+    /// Number of in-flight inbound requests and open TCP connections, keyed by proxy ID.
     pub open_inbound: BTreeMap<String, u64>,
 }
 
 impl ProxyMetrics {
-    /// After the clock was set back, such a time would hide all later successes, and count as one for ever.
+    /// Clears last-success timestamps that are later than `now_millis`. After the clock is set back, a future timestamp
+    /// would mask newer successes and keep appearing as a recent success.
     pub(crate) fn forget_successes_after(&mut self, now_millis: u64) {
         for counts in self
             .pairs
@@ -298,7 +304,7 @@ impl ProxyMetrics {
         }
     }
 
-    /// Metrics that another process has sent.
+    /// Builds metrics from rows received from another process.
     pub(crate) fn of_rows(
         pairs: BTreeMap<ServicePair, PairMetrics>,
         handshakes: BTreeMap<(Arc<str>, &'static str), u64>,
@@ -315,7 +321,7 @@ impl ProxyMetrics {
         self.of(pair).opened += 1;
     }
 
-    /// Counts a closed connection. Its bytes were counted while they flowed.
+    /// Counts a closed connection. Bytes are counted separately as they are transferred.
     pub fn closed(&mut self, pair: &ServicePair, outcome: &ConnectionOutcome, took: Duration) {
         let counts = self.of(pair);
         counts.closed += 1;
@@ -329,12 +335,13 @@ impl ProxyMetrics {
         }
     }
 
-    /// Counts a connection that could not be established, or that only passes in audit mode.
+    /// Counts a connection that could not be established, or that was allowed only because of audit mode.
     pub fn refused(&mut self, pair: &ServicePair, reason: &'static str) {
         *self.of(pair).reasons.entry(reason).or_default() += 1;
     }
 
-    /// Counts a finished request, whose bytes were counted while they flowed. Returns the metrics of the pair.
+    /// Counts a finished request and returns the metrics of `pair`. Bytes are counted separately as they are
+    /// transferred.
     pub fn count_request(
         &mut self,
         pair: &ServicePair,
@@ -348,8 +355,10 @@ impl ProxyMetrics {
         counts
     }
 
-    /// Counts a finished request. `reason`: set if the application did not answer it; `status` 0: no response at all.
-    /// `bytes`: sizes of the request's and the response's body. Returns the metrics of the pair, for further counts.
+    /// Counts a finished request and returns the metrics of `pair` for further updates.
+    ///
+    /// `status` is 0 if there was no response, and `reason` is set if the application did not respond. `bytes` contains
+    /// the request and response body sizes.
     pub fn answered(
         &mut self,
         pair: &ServicePair,
@@ -376,14 +385,14 @@ impl ProxyMetrics {
         counts
     }
 
-    /// Counts a retry (`may`), or one that the limit of retries prevented.
+    /// Counts a retry. `may` is false if the retry was prevented by the retry budget.
     pub fn retried(&mut self, pair: &ServicePair, may: bool) {
         let retries = &mut self.of(pair).retries;
         retries.0 += u64::from(may);
         retries.1 += u64::from(!may);
     }
 
-    /// Counts of the pair's mirrored requests.
+    /// Returns the mirroring metrics of `pair`.
     pub fn mirrors(&mut self, pair: &ServicePair) -> &mut MirrorMetrics {
         &mut self.of(pair).mirrors
     }
@@ -396,7 +405,7 @@ impl ProxyMetrics {
             .or_default() += 1;
     }
 
-    /// Metrics by pair.
+    /// Returns the metrics of each service pair.
     #[must_use]
     pub fn pairs(&self) -> &BTreeMap<ServicePair, PairMetrics> {
         &self.pairs
@@ -420,7 +429,8 @@ impl ProxyMetrics {
         self.pairs.retain(|pair, _| is_kept(pair));
     }
 
-    /// Adds the metrics of a proxy that has ended, without its id: those of all such proxies of a service share their rows.
+    /// Adds the metrics of a proxy that has exited. The proxy ID is dropped, so that all exited proxies of a service
+    /// share the same rows.
     pub fn add_ended(&mut self, mut ended: Self) {
         ended.open_inbound.clear();
         for (pair, mut counts) in std::mem::take(&mut ended.pairs) {
@@ -449,20 +459,20 @@ impl ProxyMetrics {
 }
 
 impl RequestMetrics {
-    /// Number of requests.
+    /// Returns the total number of requests.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.classes.iter().sum()
     }
 
-    /// Requests without a response, or with a 5xx status.
+    /// Returns the number of requests that received a 5xx status or no response.
     #[must_use]
     pub fn failures(&self) -> u64 {
         self.classes[0] + self.classes[5]
     }
 
-    /// Duration within which this `share` of the requests was answered, interpolated from the buckets; `None`: no
-    /// requests.
+    /// Returns the latency at the quantile `share`, interpolated from the histogram buckets. Returns `None` if there
+    /// are no requests.
     #[must_use]
     pub fn within(&self, share: f64) -> Option<Duration> {
         let all: u64 = self.durations.iter().sum();
@@ -473,9 +483,10 @@ impl RequestMetrics {
             if *count > 0 && reached as f64 >= wanted {
                 let bound = |at: usize| REQUEST_BOUNDS_MICROS[at] as f64;
                 let floor = if at == 0 { 0.0 } else { bound(at - 1) };
-                // The last bucket is unbounded; its lower bound is used.
+                // The last bucket has no upper bound, so use its lower bound instead.
                 let ceiling = bound(at.min(REQUEST_BOUNDS_MICROS.len() - 1)).max(floor);
-                // The buckets of seconds are wide. In the last one that is used, the sum shows where its requests are.
+                // Buckets above one second are wide. For the highest non-empty bucket, use the duration sum to estimate
+                // a tighter upper bound.
                 let is_narrowed = floor >= 1e6 && reached == all && self.duration_sum > 0;
                 let ceiling = if is_narrowed {
                     let lower = (1..at).map(|at| self.durations[at] as f64 * bound(at - 1));
@@ -644,7 +655,7 @@ fn path_message((method, prefix, requests): (&str, &str, u64)) -> control::Calle
     }
 }
 
-/// Copies counts of another version, which may have more or fewer buckets.
+/// Converts histogram counts from a different version of weft, which may use more or fewer buckets.
 fn array<const N: usize>(counts: &[u64]) -> [u64; N] {
     std::array::from_fn(|at| counts.get(at).copied().unwrap_or_default())
 }
@@ -692,7 +703,7 @@ mod tests {
     }
 
     #[test]
-    fn shares_are_read_off_the_buckets() {
+    fn latency_quantiles_are_interpolated_from_buckets() {
         let mut telemetry = ProxyMetrics::default();
         let pair = pair(TrafficDirection::Inbound, "web");
         assert_eq!(RequestMetrics::default().within(0.5), None);
@@ -709,7 +720,7 @@ mod tests {
     }
 
     #[test]
-    fn two_instances_of_a_service_are_counted_apart() {
+    fn service_instances_are_counted_separately() {
         let mut telemetry = ProxyMetrics::default();
         let one = pair(TrafficDirection::Inbound, "web");
         let other = ServicePair {
@@ -726,7 +737,7 @@ mod tests {
     }
 
     #[test]
-    fn a_difference_has_no_paths() {
+    fn metrics_delta_omits_paths() {
         let mut telemetry = ProxyMetrics::default();
         let pair = pair(TrafficDirection::Inbound, "web");
         let mut answer = || {
@@ -737,7 +748,7 @@ mod tests {
         let before = answer();
         let now = answer();
         assert_eq!(now.paths.rows().next(), Some(("GET", "/a", 2)));
-        // The second difference is that after a restart of the proxies.
+        // The second delta simulates a counter reset after a proxy restart.
         for difference in [now.since(&before), before.since(&now)] {
             assert_eq!(difference.requests.count(), 1);
             assert_eq!(difference.paths, CalledPaths::default());
@@ -745,7 +756,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_without_end_share_a_row() {
+    fn pairs_over_limit_share_overflow_row() {
         let mut telemetry = ProxyMetrics::default();
         for n in 0..PAIRS_MAX + 100 {
             telemetry.opened(&pair(TrafficDirection::Inbound, &format!("web-{n}")));

@@ -27,7 +27,7 @@ pub use crate::control::generated::{SpanEncoding, SpanExport};
 pub struct TracePlan {
     /// URL of a trace collector, `http://host:port/v1/traces`.
     pub endpoint: String,
-    /// Share of requests that are sampled if their headers contain no decision, in parts of [`ALL`].
+    /// Fraction of requests to sample if their headers contain no sampling decision, where [`ALL`] is 100 %.
     pub share: u32,
     pub export: Arc<SpanExport>,
 }
@@ -46,7 +46,7 @@ pub struct RequestTracer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceContext {
     pub(super) trace: u128,
-    /// Id of the parent span; 0: this is the root span.
+    /// ID of the parent span, or 0 for a root span.
     pub(super) parent: u64,
     pub(super) span: u64,
     /// Whether the parent span was taken from a `traceparent` header.
@@ -55,7 +55,8 @@ pub struct TraceContext {
     /// The random flag of the received `traceparent`. New traces do not set the flag, because many releases of
     /// OpenTelemetry for Go discard a header with the flags `03`.
     has_random_id: bool,
-    /// Whether B3 headers have only the lower 64 bits of the trace id, as they had in the request.
+    /// True if the request's B3 headers used a 64-bit trace ID. Forwarded B3 headers then also contain only the lower
+    /// 64 bits.
     has_short_b3_id: bool,
     formats: HeaderFormats,
 }
@@ -65,12 +66,12 @@ pub struct TraceContext {
 struct HeaderFormats {
     traceparent: bool,
     b3_single: bool,
-    /// `X-B3-TraceId` and its companions.
+    /// The B3 multi-header format (`X-B3-TraceId` and related headers).
     b3_multi: bool,
 }
 
 impl RequestTracer {
-    /// A tracer for `service` that sends its spans to `outbox`.
+    /// Creates a tracer for `service` that sends its spans to `outbox`.
     #[must_use]
     pub fn new(plan: &TracePlan, service: &str, outbox: Arc<LineQueue>) -> Self {
         Self {
@@ -85,7 +86,7 @@ impl RequestTracer {
         }
     }
 
-    /// Trace context of a request: a child of the received span, or the root of a new trace.
+    /// Starts a span for a request, either as a child of the received span or as the root of a new trace.
     pub fn begin(&self, request: &RequestAttributes<'_>, rng: &mut impl Rng) -> TraceContext {
         let headers = ReceivedHeaders::parse(request);
         let received = headers.preferred();
@@ -104,7 +105,8 @@ impl RequestTracer {
                 .unwrap_or_else(|| (rng.random_range(0..ALL) < self.share).into()),
             has_random_id: received.has_random_id,
             has_short_b3_id: headers.has_short_id_of(trace),
-            // A header that is not updated would give an application that reads it the wrong parent.
+            // Update every format that was received, because a stale header would give the application the wrong parent
+            // span.
             formats: HeaderFormats {
                 traceparent: headers.traceparent.is_some() || received.parent.is_none(),
                 b3_single: headers.b3_single.is_some(),
@@ -122,7 +124,7 @@ impl RequestTracer {
 }
 
 impl TraceContext {
-    /// The context of a span within this one.
+    /// Returns the context for a new child span.
     #[must_use]
     pub fn child(self, rng: &mut impl Rng) -> Self {
         Self {
@@ -132,8 +134,8 @@ impl TraceContext {
         }
     }
 
-    /// Trace headers to send upstream: every format that the request had, `traceparent` for a new trace, and the
-    /// `X-B3-` headers if spans go to Zipkin.
+    /// Returns the trace headers to send upstream: every format present in the request, `traceparent` for a new trace,
+    /// and the `X-B3-` headers if spans are exported to Zipkin.
     #[must_use]
     pub fn fields(&self) -> Vec<(&'static str, String)> {
         let trace = hex_of(&self.trace.to_be_bytes());
@@ -147,7 +149,7 @@ impl TraceContext {
         let mut fields = Vec::new();
         if self.formats.traceparent {
             let mut value = ["00-", &trace, "-", &span, "-00"].concat();
-            // The defined flags fit into the last digit.
+            // All defined flags fit in the last hex digit.
             value.pop();
             value.push(char::from(b'0' + self.w3c_flags()));
             fields.push((TRACEPARENT, value));
@@ -170,25 +172,26 @@ impl TraceContext {
         fields
     }
 
-    /// Whether the context continues a received `traceparent`: only then does `tracestate` belong to this trace.
+    /// Returns `true` if this context continues a received `traceparent`. The `tracestate` header is only valid for the
+    /// trace in that case.
     #[must_use]
     pub const fn keeps_state(&self) -> bool {
         self.continues_traceparent
     }
 
-    /// Whether the span is the first of its trace.
+    /// Returns `true` if this is the root span of its trace.
     #[must_use]
     pub const fn is_root(&self) -> bool {
         self.parent == 0
     }
 
-    /// Whether a span will be created.
+    /// Returns `true` if the span is sampled and will be exported.
     #[must_use]
     pub const fn is_sampled(&self) -> bool {
         !matches!(self.sampling, SamplingDecision::Deny)
     }
 
-    /// W3C Trace Context requires flags that it does not define to be zero.
+    /// Returns the `traceparent` flags. Undefined flags are zero, as required by W3C Trace Context.
     const fn w3c_flags(&self) -> u8 {
         let sampled = if self.is_sampled() { SAMPLED_FLAG } else { 0 };
         let random = if self.has_random_id { RANDOM_FLAG } else { 0 };
@@ -196,8 +199,8 @@ impl TraceContext {
     }
 }
 
-/// Id of the trace that a request belongs to, as hexadecimal digits; empty: none. `context`: that of the proxy, if
-/// tracing is enabled.
+/// Returns the hex-encoded trace ID of a request, or an empty string if the request is not part of a trace. `context`
+/// is the proxy's trace context, if tracing is enabled.
 #[must_use]
 pub fn trace_id(context: Option<TraceContext>, request: &RequestAttributes<'_>) -> String {
     let own = context.map(|context| context.trace);
@@ -210,7 +213,8 @@ pub fn trace_id(context: Option<TraceContext>, request: &RequestAttributes<'_>) 
 
 fn hex_of(id: &[u8]) -> String {
     let mut digits = vec![0; 2 * id.len()];
-    // The length fits. `hex::encode` collects single characters, which is slow, and each request has two ids.
+    // This cannot fail, because the buffer has the exact size. `hex::encode` is avoided because it collects one
+    // character at a time, which is slow for two IDs per request.
     let _ = hex::encode_to_slice(id, &mut digits);
     String::from_utf8(digits).unwrap_or_default()
 }
@@ -285,8 +289,10 @@ mod tests {
         (tracer, context)
     }
 
-    /// Compares the headers that a proxy sets with `expected`. Both lists have lines `name: value`, with placeholders
-    /// for the ids: `SPAN` is the proxy's span, and `NEW` a trace that the proxy has begun.
+    /// Asserts that the proxy forwards the `expected` trace headers for a request with the `received` headers.
+    ///
+    /// Headers are written as `name: value`. The placeholder `SPAN` is replaced by the proxy's span ID, and `NEW` by
+    /// the ID of a trace that the proxy started.
     #[track_caller]
     fn check_forwarded(encoding: SpanEncoding, received: &[&str], expected: &[&str]) {
         let with_ids = |line: &&str| {
@@ -362,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn b3_trace_id_keeps_its_length() {
+    fn b3_trace_id_length_is_preserved() {
         let check =
             |received, expected| check_forwarded(SpanEncoding::OtlpJson, received, expected);
         check(&["b3: SHORT-PARENT-1"], &["b3: SHORT-SPAN-1"]);
@@ -386,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn every_received_format_is_updated() {
+    fn all_received_trace_header_formats_are_updated() {
         let check =
             |received, expected| check_forwarded(SpanEncoding::OtlpJson, received, expected);
         // The B3 headers belong to another trace, and `traceparent` takes precedence.
@@ -420,7 +426,7 @@ mod tests {
     }
 
     #[test]
-    fn a_trace_context_is_forwarded_in_its_own_format() {
+    fn trace_context_is_forwarded_in_received_format() {
         let span = "00f067aa0ba902b7";
         let parent = format!("00-{TRACE}-{span}-01");
         let (_, context) = begun(&[("traceparent", &parent)], 0);
@@ -462,7 +468,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unreadable_trace_context_starts_a_new_trace() {
+    fn invalid_trace_context_starts_new_trace() {
         let twice = format!("00-{TRACE}-00f067aa0ba902b7-01");
         let odd = [
             vec![("traceparent", "00-1-2-3")],
@@ -501,7 +507,7 @@ mod tests {
     }
 
     #[test]
-    fn b3_decides_without_a_trace_too() {
+    fn b3_sampling_decision_is_honored_without_trace_id() {
         let id = "00f067aa0ba902b7";
         let cases: &[(&[(&str, &str)], bool)] = &[
             (&[("b3", "0")], false),
@@ -520,7 +526,7 @@ mod tests {
             ),
         ];
         for (fields, is_sampled) in cases {
-            // The sampling rate has no influence.
+            // The received decision overrides the configured sampling rate.
             for share in [0, ALL] {
                 let (_, context) = begun(fields, share);
                 assert_eq!(context.is_sampled(), *is_sampled, "{fields:?}");
@@ -531,7 +537,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_goes_on_with_its_parent_alone() {
+    fn tracestate_is_kept_only_with_valid_traceparent() {
         let parent = format!("00-{TRACE}-00f067aa0ba902b7-01");
         assert!(begun(&[("traceparent", &parent)], 0).1.keeps_state());
         assert!(!begun(&[("traceparent", "00-1-2-3")], 0).1.keeps_state());
@@ -539,7 +545,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_has_the_outcome_of_the_request() {
+    fn span_records_request_outcome() {
         let (tracer, context) = begun(&[], ALL);
         let pair = ServicePair {
             direction: TrafficDirection::Outbound,

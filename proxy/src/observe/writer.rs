@@ -1,8 +1,7 @@
-//! Records of requests and connections that have failed, were refused, or are selected by a tap, for people who look at
-//! the cluster.
+//! Writes diagnostic records for requests and connections that failed, were rejected, or were selected by a tap.
 //!
-//! Owns: the form of a record, which is a line of JSON, its maximum size, and how many are written.
-//! Never: counts requests ([`telemetry`](crate::observe::telemetry) does), or decides whether one has failed.
+//! Each record is a line of JSON. Records are limited in both size and rate. Requests are counted in
+//! [`telemetry`](crate::observe::telemetry), and the caller decides whether a request failed.
 
 use std::sync::Arc;
 
@@ -13,22 +12,23 @@ use weft_proto::v1;
 use crate::observe::access_log::line_queue::{LineDestination, LineQueue};
 use crate::observe::telemetry::ServicePair;
 
-/// Number of failures that a shard records per second, of whichever services.
+/// Maximum number of failures that a shard records per second, across all services.
 const FAILURES_PER_SECOND: u32 = 20;
-/// Number of pairs of services whose first failures in a second are recorded even beyond that. Otherwise a service that
-/// fails all the time would hide the failures of all others.
+/// Maximum number of service pairs that may record their first failures of each second regardless of
+/// `FAILURES_PER_SECOND`. This exemption prevents a constantly failing service from hiding failures of other services.
 const FAILED_PAIRS_MAX: usize = 64;
-/// Number of those first failures. `weft explain` needs three to name an instance, which may be ejected within the second.
+/// Number of failures per pair and second that are exempt from `FAILURES_PER_SECOND`. `weft explain` needs three
+/// failures to identify an instance, and the instance may be ejected within that second.
 const FAILURES_PER_PAIR: u32 = 3;
-/// Maximum length of a path and of a detail. Both may contain what a client has sent.
+/// Maximum length of the `path` and `detail` fields, which may contain client-controlled data.
 const LONG_TEXT_BYTES_MAX: usize = 1_024;
-/// Maximum length of all other texts.
+/// Maximum length of all other string fields.
 const SHORT_TEXT_BYTES_MAX: usize = 256;
 
 /// Writes the records of a shard.
 #[derive(Debug)]
 pub(crate) struct ObservationWriter {
-    /// `None`: no agent receives them.
+    /// Queue for the records, or `None` if no agent consumes them.
     outbox: Option<Arc<LineQueue>>,
     failures: RecordLimit,
     failed_pairs: Mutex<FailedPairs>,
@@ -43,8 +43,7 @@ impl ObservationWriter {
         }
     }
 
-    /// Writes the record of a failure, unless there were too many in this second. `now`: seconds on any clock that does
-    /// not jump.
+    /// Writes a failure record, subject to the per-second rate limit. `now` is in seconds on a monotonic clock.
     pub(crate) fn write_failure(
         &self,
         now: u64,
@@ -67,7 +66,8 @@ impl ObservationWriter {
         }
     }
 
-    /// Records one failure of a pair per second. The others use up none of the limit that all pairs share.
+    /// Records at most one failure per service pair per second. These samples do not count towards the shared
+    /// `FAILURES_PER_SECOND` limit.
     pub(crate) fn write_sample(
         &self,
         now: u64,
@@ -79,7 +79,7 @@ impl ObservationWriter {
         }
     }
 
-    /// Requests the newest keys of a `jwt-provider`. Returns whether an agent may answer.
+    /// Requests a key refresh for a `jwt-provider`. Returns `false` if there is no agent to handle the request.
     pub(crate) fn request_token_keys(&self, provider: &str) -> bool {
         let Some(outbox) = &self.outbox else {
             return false;
@@ -91,7 +91,7 @@ impl ObservationWriter {
         true
     }
 
-    /// Writes a record, whose number is limited by its tap.
+    /// Writes a record without rate limiting. For tap records, the tap has already applied its own limit.
     pub(crate) fn write(&self, record: &v1::ObservedRequest) {
         if let Some(outbox) = &self.outbox {
             outbox.push(&LineDestination::Observed, |line| write_line(record, line));
@@ -99,16 +99,17 @@ impl ObservationWriter {
     }
 }
 
-/// The pairs of services with a failure in one second.
+/// The service pairs that have had a failure in the current second.
 #[derive(Debug, Default)]
 struct FailedPairs {
     second: u64,
-    /// Each with the number of its failures that were admitted.
+    /// Service pairs and the number of failures admitted for each pair.
     pairs: Vec<(ServicePair, u32)>,
 }
 
 impl FailedPairs {
-    /// Returns whether this is one of the pair's first `limit` failures in the second `now`, and there was room for the pair.
+    /// Returns `true` if this failure is among the first `limit` failures of `pair` in the second `now`. Returns
+    /// `false` for a new pair if `FAILED_PAIRS_MAX` pairs are already tracked.
     fn admit(&mut self, now: u64, pair: &ServicePair, limit: u32) -> bool {
         if self.second != now {
             self.second = now;
@@ -124,22 +125,22 @@ impl FailedPairs {
     }
 }
 
-/// A limit of records per second.
+/// A per-second rate limiter for records.
 #[derive(Debug, Default)]
 pub(crate) struct RecordLimit(Mutex<RecordedSecond>);
 
 #[derive(Debug, Default)]
 struct RecordedSecond {
-    /// The second that `written` belongs to.
+    /// The second in which `written` was counted.
     number: u64,
     written: u32,
-    /// Number of records that were not written since the last one that was.
+    /// Number of records skipped since the last written record.
     skipped: u64,
 }
 
 impl RecordLimit {
-    /// Whether another record may be written in the second `now`: the number of those that were skipped before it, or
-    /// `None`.
+    /// Tries to admit a record in the second `now`. Returns the number of records skipped since the last admitted
+    /// record, or `None` if the limit has been reached.
     pub(crate) fn admit(&self, now: u64, per_second: u32) -> Option<u64> {
         let mut second = self.0.lock();
         if second.number != now {
@@ -155,7 +156,7 @@ impl RecordLimit {
     }
 }
 
-/// Appends a record as a line. Texts are cut to their maximum length.
+/// Appends `record` as a line of JSON, truncating strings to their maximum length.
 fn write_line(record: &v1::ObservedRequest, line: &mut Vec<u8>) {
     let short = |text: &str| Value::from(cut(text, SHORT_TEXT_BYTES_MAX));
     let long = |text: &str| Value::from(cut(text, LONG_TEXT_BYTES_MAX));
@@ -182,7 +183,7 @@ fn write_line(record: &v1::ObservedRequest, line: &mut Vec<u8>) {
         "skipped": record.skipped,
         "progress": short(&record.progress),
     });
-    // Writing to a vector cannot fail.
+    // Writing to a `Vec` cannot fail.
     let _ = serde_json::to_writer(&mut *line, &json);
     line.push(b'\n');
 }
@@ -191,13 +192,13 @@ fn cut(text: &str, most: usize) -> &str {
     &text[..text.floor_char_boundary(most)]
 }
 
-/// Reads a line of [`LineDestination::Observed`]; `None`: it is no record.
+/// Parses a [`LineDestination::Observed`] line. Returns `None` if the line is not a valid record.
 ///
-/// Without a `tap`, it is a failure. A request that taps select has a record for each of them, and one more if it has
-/// failed.
+/// A record with an empty `tap` is a failure record. A request produces one record for each tap that selects it, plus a
+/// failure record if it failed.
 ///
-/// `began_millis` is by this machine's clock, and `number` is 0. Fields that a proxy of an older version does not write
-/// are empty.
+/// `began_millis` uses this host's clock, and `number` is always 0. Fields that older proxies do not write are left
+/// empty.
 #[must_use]
 pub fn parse_line(line: &[u8]) -> Option<v1::ObservedRequest> {
     let Ok(Value::Object(record)) = serde_json::from_slice(line) else {
@@ -276,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_arrives_as_it_was() {
+    fn record_round_trips_through_json() {
         for record in [record(), v1::ObservedRequest::default()] {
             assert_eq!(parse_line(&line(&record)), Some(record));
         }
@@ -290,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_cannot_make_a_record_large() {
+    fn oversized_record_fields_are_truncated() {
         let record = v1::ObservedRequest {
             path: format!("/{}", "ü".repeat(100_000)),
             request_id: "x".repeat(100_000),
@@ -299,12 +300,12 @@ mod tests {
         let line = line(&record);
         assert!(line.len() < 4_096, "{}", line.len());
         let read = parse_line(&line).unwrap();
-        // The character at the limit is left out as a whole.
+        // Truncation drops the whole multi-byte character that straddles the limit.
         assert_eq!(read.path.len(), LONG_TEXT_BYTES_MAX - 1);
         assert_eq!(read.request_id.len(), SHORT_TEXT_BYTES_MAX);
     }
 
-    /// The records that are written for these failures, each with its second and its destination.
+    /// Reports each `(second, destination)` failure to a writer and returns the records that were written.
     fn written(failures: impl IntoIterator<Item = (u64, usize)>) -> Vec<v1::ObservedRequest> {
         let outbox = Arc::new(LineQueue::default());
         let writer = ObservationWriter::new(Some(outbox.clone()));
@@ -329,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_beyond_the_limit_are_counted_in_the_next_record() {
+    fn skipped_failures_are_counted_in_next_record() {
         let flood = [(7, 0); FAILURES_PER_SECOND as usize + 5];
         let records = written(flood.into_iter().chain([(8, 0); 2]));
         let skipped: Vec<u64> = records.iter().map(|record| record.skipped).collect();
@@ -339,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flood_of_failures_does_not_hide_those_of_other_services() {
+    fn failure_flood_does_not_hide_failures_of_other_services() {
         let second = |now| [(now, 0); 100].into_iter().chain([(now, 1); 5]);
         let records = written(second(7).chain(second(8)));
         let others = records.iter().filter(|record| record.destination == "1");
@@ -347,7 +348,7 @@ mod tests {
     }
 
     #[test]
-    fn the_number_of_pairs_is_limited() {
+    fn number_of_failed_pairs_per_second_is_limited() {
         let records = written((0..1_000).map(|destination| (7, destination)));
         assert_eq!(records.len(), FAILED_PAIRS_MAX);
     }

@@ -11,72 +11,80 @@ use weft_pod_records::PodService;
 
 use crate::control::{self, invalid_value};
 
-/// The network in which a proxy receives the calls of its application, and connects to it (ADR 55).
+/// The container network in which a proxy captures its application's connections and connects to the application (ADR
+/// 55).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ContainerPlan {
-    /// Socket of `weft capture`.
+    /// Path of the socket of the `weft capture` helper.
     pub helper: PathBuf,
     pub namespace: PathBuf,
-    /// Its own addresses; empty for a pod.
+    /// IP addresses of the container. Empty for a pod.
     pub addresses: Vec<IpAddr>,
-    /// The subnets of its networks; empty: not known.
+    /// Subnets of the container's networks. Empty if unknown.
     pub subnets: Vec<IpNet>,
-    /// Addresses in these subnets of containers that have ended. They count for all containers of the host.
+    /// Addresses in `subnets` that belonged to containers that have exited. These addresses apply to all containers on
+    /// the host.
     pub former_addresses: Vec<FormerAddress>,
-    /// Whether it was sent its stop signal.
+    /// True if the container has been sent its stop signal.
     pub is_stopping: bool,
-    /// Whether it has the identity of its service without being an instance.
+    /// True for a one-off container, which uses its service's identity but is not registered as an instance.
     pub is_one_off: bool,
-    /// The name that the engine's DNS has for it in its project; empty: none.
+    /// Compose service name under which the container engine's DNS resolves this container within its project. Empty if
+    /// not set.
     pub compose_service: String,
-    /// Virtual address of the service; `None`: not known yet.
+    /// Virtual address of the service, or `None` if not known yet.
     pub virtual_address: Option<Ipv4Addr>,
     /// The container's own DNS server.
     pub resolver: Option<Ipv4Addr>,
     pub agent_dns: Option<SocketAddr>,
-    /// The domain that `agent_dns` answers, in lowercase and without dots at its ends.
+    /// DNS domain served by `agent_dns`, in lowercase and without leading or trailing dots.
     pub domain: String,
-    /// `None`: the names that it looks up are those of `default`.
+    /// Project that the container belongs to. If `None`, the container resolves service names in the `default`
+    /// namespace.
     pub project: Option<ProjectPlan>,
     pub pod: Option<PodPlan>,
 }
 
-/// An address that callers may have cached.
+/// The address of an exited container, which callers may still have cached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FormerAddress {
     pub address: IpAddr,
-    /// Key of the service that it leads to.
+    /// Key of the service that the address routes to.
     pub service: String,
     pub virtual_address: Option<Ipv4Addr>,
 }
 
-/// The Compose project or Kubernetes namespace whose services a name without a namespace means (ADR 64).
+/// The Compose project or Kubernetes namespace in which unqualified service names are resolved (ADR 64).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProjectPlan {
-    /// As in the metadata of its instances.
+    /// Project name, as it appears in the metadata of the project's instances.
     pub name: String,
-    /// Empty: it has none. Some or all of its services may be in `default` nevertheless.
+    /// Mesh namespace of the project, or empty if it has no namespace. Even if set, some or all of the project's
+    /// services may be in `default`.
     pub namespace: String,
-    /// Names that the project has even while they have no instance.
+    /// Service names that belong to the project, even while they have no instances.
     pub services: BTreeSet<String>,
-    /// Whether other projects may call this container by the name of its service.
+    /// If true, other projects may reach this container by its service name.
     pub is_shared: bool,
 }
 
-/// A pod has a proxy for each of its names. They accept callers in its network, at its own ports (ADR 56).
+/// Settings of one proxy of a pod. A pod has one proxy per service name, and each proxy accepts connections in the
+/// pod's network namespace on the pod's own ports (ADR 56).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PodPlan {
     pub address: IpAddr,
-    /// That of the other IP version.
+    /// Address in the other IP family, for a dual-stack pod.
     pub second_address: Option<IpAddr>,
-    /// The ports of this name.
+    /// The service name that this proxy serves, and its ports.
     pub name: PodService,
-    /// Whether the pod makes its calls under this name. The sockets in the pod belong to that proxy.
+    /// True if the pod's outbound connections use this service name. The proxy for that name owns the sockets in the
+    /// pod.
     pub is_caller: bool,
 }
 
 impl PodPlan {
-    /// As the instance in a server name, it marks a call to a pod's own address and port, not to one of its Services.
+    /// Instance label in a server name that marks a connection made directly to a pod's address and port, rather than
+    /// to one of its Services.
     pub const ADDRESS_LABEL: &str = "0000000000000000";
 
     #[must_use]
@@ -86,24 +94,26 @@ impl PodPlan {
 }
 
 impl ContainerPlan {
-    /// Where its connections are redirected to.
+    /// Address to which the container's outbound connections are redirected.
     pub const CAPTURED: SocketAddr =
         SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), weft_capture::CALLS_PORT);
-    /// Where the connections of a pod's callers are redirected to.
+    /// Address to which inbound connections to a pod are redirected.
     pub(crate) const CALLERS: SocketAddr = SocketAddr::new(
         IpAddr::V4(Ipv4Addr::UNSPECIFIED),
         weft_capture::CALLERS_PORT,
     );
-    /// Where its DNS queries are redirected to.
+    /// Address to which the container's DNS queries are redirected.
     pub(crate) const NAMES: SocketAddr =
         SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), weft_capture::DNS_PORT);
 
-    /// Whether the engine connects it to a container with this address.
+    /// Returns `true` if `address` is on one of the container's networks, or if the subnets are unknown.
     pub(crate) fn is_neighbour(&self, address: IpAddr) -> bool {
         self.subnets.is_empty() || self.subnets.iter().any(|subnet| subnet.contains(&address))
     }
 
-    /// Whether the route to `caller` has `own` as its source, so that the rules can swap the two.
+    /// Returns `true` if the proxy can present `caller` as the source of a connection to the application's address
+    /// `own`. This requires `own` to be the source address of the route to `caller`, so that the packet filter rules
+    /// can swap the two addresses.
     pub(crate) fn can_show_caller(&self, caller: IpAddr, own: IpAddr) -> bool {
         match &self.pod {
             Some(pod) => {
@@ -235,7 +245,7 @@ mod tests {
     use crate::plan::ServicePlan;
 
     #[test]
-    fn a_process_that_does_not_know_containers_captures_nothing_for_them() {
+    fn captured_address_is_hidden_from_versions_without_container_support() {
         let container = ContainerPlan {
             helper: "/run/helper".into(),
             namespace: "/run/netns/web".into(),

@@ -1,7 +1,7 @@
-//! The fields of `envoy.service.auth.v3.Authorization/Check` that the proxy uses.
+//! The subset of the `envoy.service.auth.v3.Authorization/Check` messages that the proxy uses.
 //!
-//! Declared here because the generated types of all of Envoy's API would make the proxy much larger.
-//! Source: Envoy docs, "Authorization service (proto)", "Attribute context (proto)".
+//! The types are declared by hand because generating Envoy's entire API would make the proxy much larger. See the Envoy
+//! docs, "Authorization service (proto)" and "Attribute context (proto)".
 
 use std::collections::BTreeMap;
 
@@ -60,14 +60,14 @@ pub(super) struct AttributeRequest {
 pub(super) struct AttributeHttp {
     #[prost(string, tag = "1")]
     pub(super) id: String,
-    /// Size of the body; -1: unknown.
+    /// Size of the body, or -1 if unknown.
     #[prost(int64, tag = "9")]
     pub(super) size: i64,
     #[prost(string, tag = "2")]
     pub(super) method: String,
     #[prost(btree_map = "string, string", tag = "3")]
     pub(super) headers: BTreeMap<String, String>,
-    /// With the query.
+    /// Request path, including the query string.
     #[prost(string, tag = "4")]
     pub(super) path: String,
     #[prost(string, tag = "5")]
@@ -92,7 +92,7 @@ pub(super) struct CheckResponse {
     pub(super) ok: Option<OkResponse>,
 }
 
-/// A status of gRPC or of HTTP: both have the code in their first field.
+/// A gRPC or HTTP status. Both message types store the code in field 1.
 #[derive(Message)]
 pub(super) struct StatusCode {
     #[prost(int32, tag = "1")]

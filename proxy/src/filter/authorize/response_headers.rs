@@ -1,12 +1,13 @@
-//! Headers that an authorization service puts into the response of an allowed request.
+//! Headers that an authorization service adds to the response of an allowed request.
 //!
-//! Source: Envoy docs, `config.core.v3.HeaderValueOption`.
+//! See `config.core.v3.HeaderValueOption` in the Envoy docs.
 
 use super::messages::HeaderOption;
 use super::{HeaderList, header_of};
 use crate::filter::headers::HeaderChanges;
 
-/// How a header is combined with those of the same name. Envoy applies the actions in this order.
+/// Specifies how a header is combined with existing headers of the same name. Envoy applies the actions in the order
+/// declared here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum AppendAction {
     Append,
@@ -15,7 +16,7 @@ pub enum AppendAction {
     OverwriteIfExists,
 }
 
-/// A header for the response, with its name in lower case.
+/// A header to add to the response. The name is lowercase.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ResponseHeader {
     pub name: String,
@@ -33,8 +34,8 @@ impl ResponseHeader {
         headers.into_iter().map(appended).collect()
     }
 
-    /// The deprecated field `append` takes precedence over `append_action`. As in Envoy, a header with an unknown action
-    /// is ignored.
+    /// Converts an Envoy header option. The deprecated `append` field takes precedence over `append_action`. As in
+    /// Envoy, a header with an unknown action is ignored.
     pub(super) fn from_option(option: &HeaderOption) -> Option<Self> {
         let append = option.append.as_ref().map(|append| append.value);
         let action = match (append, option.append_action) {
@@ -52,7 +53,8 @@ impl ResponseHeader {
         })
     }
 
-    /// The `changes` of a route, followed by `headers`. `is_present`: whether the unchanged response has a header.
+    /// Applies `headers` on top of a route's header `changes`. `is_present` reports whether the original response
+    /// contains a given header.
     pub fn apply_all(
         headers: &[Self],
         mut changes: HeaderChanges,
@@ -88,8 +90,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn append_and_append_action_decide_as_in_envoy() {
-        // `expected`: the resulting values if the application's response has the header, and if the response lacks it.
+    fn append_and_append_action_match_envoy_behavior() {
+        // `expected` holds two results: the first if the application's response contains the header, the second if the
+        // header is absent.
         for (append, append_action, expected) in [
             (None, 0, ["app new", "new"]),
             (None, 1, ["app", "new"]),

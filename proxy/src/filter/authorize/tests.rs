@@ -1,4 +1,4 @@
-//! Questions and answers of an authorization service that speaks HTTP, and answers of gRPC that decide nothing.
+//! Tests for HTTP authorization requests and responses, and for invalid gRPC responses.
 
 use weft_catalog::config_entry::filters::RouteFilters;
 
@@ -33,7 +33,7 @@ fn request() -> CheckedRequest<'static> {
 }
 
 #[test]
-fn the_service_gets_the_request_line_and_the_allowed_headers() {
+fn authorization_request_includes_request_line_and_allowed_headers() {
     let (head, _) = over_http().question(&request()).unwrap();
 
     assert_eq!(
@@ -44,7 +44,7 @@ fn the_service_gets_the_request_line_and_the_allowed_headers() {
 }
 
 #[test]
-fn a_client_cannot_bring_the_headers_that_the_service_sets() {
+fn client_cannot_spoof_headers_set_by_authorization_service() {
     let answer = b"HTTP/1.1 200 OK\r\nX-User: ann\r\nx-other: 1\r\ncontent-length: 0\r\n\r\n";
 
     let expected = AuthorizationDecision::Allow {
@@ -57,7 +57,7 @@ fn a_client_cannot_bring_the_headers_that_the_service_sets() {
 }
 
 #[test]
-fn only_a_whole_answer_that_says_yes_allows() {
+fn incomplete_or_unsuccessful_response_does_not_allow_request() {
     let over_grpc = authorizer(r#"{"GrpcService": {}}"#);
     for (authorizer, answer) in [
         (&over_http(), ""),
@@ -94,7 +94,7 @@ fn only_a_whole_answer_that_says_yes_allows() {
 }
 
 #[test]
-fn the_service_changes_the_query_and_a_client_cannot_keep_its_own_value() {
+fn query_changes_from_service_override_client_parameters() {
     let mut ok = OkResponse {
         parameters_to_remove: vec!["key".to_owned()],
         ..OkResponse::default()

@@ -8,7 +8,7 @@ use super::super::http2::forwarded_response;
 use super::*;
 use crate::testing::{pair, run};
 
-/// Response timeout, longer than any test takes.
+/// Response timeouts that are long enough never to expire during a test.
 const TIMEOUTS: ResponseTimeouts = ResponseTimeouts {
     beginning: Duration::from_secs(50),
     whole: Duration::ZERO,
@@ -19,7 +19,7 @@ impl RelayStream for TcpStream {
     fn abort(&self) {}
 }
 
-/// A client and an application with an exchange between them.
+/// Test fixture: a client and an application connected by a running exchange.
 struct Between {
     client: TcpStream,
     application: TcpStream,
@@ -82,9 +82,9 @@ async fn read(from: &mut TcpStream, end: &str) -> String {
 }
 
 #[test]
-fn a_request_goes_and_its_answer_comes() {
-    // Each case: the client's request, the request that the application receives, its response, the response that the
-    // client receives, and whether each connection can be reused.
+fn request_and_response_are_forwarded() {
+    // Each case lists: the request sent by the client, the request received by the application, the response sent by
+    // the application, the response received by the client, and whether each connection is reusable.
     type Case<'a> = (&'a str, &'a str, &'a str, &'a str, (bool, bool));
     let cases: &[Case<'_>] = &[
         (
@@ -159,7 +159,7 @@ fn a_request_goes_and_its_answer_comes() {
 }
 
 #[test]
-fn an_answer_without_length_ends_with_the_connection() {
+fn response_without_length_ends_when_connection_closes() {
     run(async {
         let mut world = between("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
         read(&mut world.application, "\r\n\r\n").await;
@@ -178,7 +178,7 @@ fn an_answer_without_length_ends_with_the_connection() {
 }
 
 #[test]
-fn large_bodies_cross_both_ways_at_once() {
+fn large_bodies_stream_in_both_directions_concurrently() {
     run(async {
         const BYTES: usize = 5_000_000;
         let head = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {BYTES}\r\n\r\n");
@@ -210,7 +210,7 @@ fn large_bodies_cross_both_ways_at_once() {
 }
 
 #[test]
-fn a_client_that_expects_100_continue_gets_it_from_the_application() {
+fn application_100_continue_is_forwarded_to_client() {
     run(async {
         let request =
             "PUT / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
@@ -225,7 +225,7 @@ fn a_client_that_expects_100_continue_gets_it_from_the_application() {
         world.application.write_all(thanks).await.unwrap();
         assert!(world.outcome.await.unwrap().unwrap().downstream_reusable);
 
-        // The application refuses the body before it is sent.
+        // The application rejects the request before the client sends the body.
         let mut world = between(request).await;
         read(&mut world.application, "\r\n\r\n").await;
         let refusal = b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n";
@@ -238,7 +238,7 @@ fn a_client_that_expects_100_continue_gets_it_from_the_application() {
 }
 
 #[test]
-fn each_failure_of_an_exchange_has_its_own_error() {
+fn exchange_failures_map_to_distinct_errors() {
     run(async {
         let get = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
         let mut world = between(get).await;
@@ -271,7 +271,7 @@ fn each_failure_of_an_exchange_has_its_own_error() {
             "{broken:?}"
         );
 
-        // The connection stays open, and no empty line follows.
+        // The application sends a non-HTTP response without an empty line and leaves the connection open.
         let mut world = between(get).await;
         read(&mut world.application, "\r\n\r\n").await;
         let other = b"-ERR unknown command 'GET'\r\n";

@@ -1,6 +1,7 @@
-//! One message on its way from one connection to another.
+//! Streams a single HTTP message from one connection to another.
 //!
-//! Owns: its buffers, and what is kept for a retry or a copy. Never: looks at a head.
+//! Manages the message's buffers, including data retained for retries and mirroring. The head is treated as opaque
+//! bytes.
 
 use std::io;
 use std::pin::Pin;
@@ -18,53 +19,55 @@ use crate::http::grpc::GrpcStatus;
 use crate::http::head::{BodyLength, MessageRefusal};
 use crate::observe::outcome::ResponseSummary;
 
-/// Maximum number of bytes that wait to be written; reading stops above it.
+/// Maximum number of buffered bytes waiting to be written. Reading pauses when this limit is reached.
 const OUT_BYTES_MAX: usize = 64 * 1024;
-/// Maximum number of bytes for which room is made before it is known that they belong to the message.
+/// Maximum buffer capacity to reserve speculatively for unparsed input, which may not belong to this message.
 const SMALL_BYTES_MAX: usize = 1024;
-/// Maximum size of a request body that is kept for a retry. A proxy that refuses a request without reading its body
-/// accepts no more than this, so that such a request can always be retried.
+/// Maximum size of a request body that is buffered for retries. A proxy that rejects a request without reading the body
+/// accepts at most this many bytes, so such a request can always be retried.
 const KEPT_BYTES_MAX: usize = 64 * 1024;
 
 /// A message that is being forwarded: its head, and a body that is read from one connection and written to another.
 pub struct MessageTransfer {
     pub(super) body: BodyParser,
     pub(super) chunked: bool,
-    /// The head, then the body as far as it was read. Written bytes stay here if they are kept for a retry.
+    /// Output buffer: the head, followed by the body bytes read so far. Written bytes remain in the buffer while they
+    /// are needed for a retry.
     out: BytesMut,
     /// Number of bytes in `out` that were written.
     written: usize,
-    /// Written parts before `out` that are kept for a retry.
+    /// Already written buffers that precede `out`, retained for a retry.
     kept: Vec<BytesMut>,
-    /// Length of the head, which is at the start of the first part.
+    /// Length of the head, which is at the start of the first buffer.
     head_bytes: usize,
-    /// Length of the encoded body behind the head.
+    /// Length of the encoded body that follows the head.
     pub(super) body_bytes: usize,
-    /// Whether written parts of the body are kept for a retry.
+    /// True if written body data is retained for a retry.
     keeps: bool,
-    /// Whether the message cannot be repeated: a part of the body was written and not kept, or the body is malformed.
+    /// True if the message can no longer be resent, because written body data was discarded or the body is malformed.
     has_lost_some: bool,
     unflushed: bool,
-    /// Whether the current connection has accepted a byte of the message.
+    /// True if at least one byte of the message has been written to the current connection.
     has_written: bool,
     pub(super) bytes: u64,
     is_over: bool,
     /// Copy of the body, for a mirrored request.
     copy: Option<BodyCopy>,
     pub(super) encoder: Option<Box<BodyEncoder>>,
-    /// For a request: whether the rest of its body is forwarded after an early response, so that both connections stay open.
+    /// If true, the rest of the request body is still forwarded after an early response, so that both connections
+    /// remain reusable. Only used for requests.
     pub outlasts_response: bool,
-    /// For a request: how far its last exchange got.
+    /// Stage reached by the most recent exchange. Only used for requests.
     pub progress: ExchangeProgress,
-    /// For a request: what its last exchange has forwarded of the response.
+    /// Summary of the response forwarded by the most recent exchange. Only used for requests.
     pub response: ResponseSummary,
-    /// For a request: counts the bytes of both bodies.
+    /// Counter for request and response body bytes. Only used for requests.
     pub counter: ByteCounter,
-    /// For a response: from its trailers.
+    /// gRPC status from the trailers. Only used for responses.
     pub(super) grpc_status: Option<GrpcStatus>,
 }
 
-/// How far a request got.
+/// The stage that an exchange has reached.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ExchangeProgress {
     #[default]
@@ -78,7 +81,7 @@ pub enum ExchangeProgress {
 }
 
 impl ExchangeProgress {
-    /// The name in records and in the HTTP API.
+    /// Returns the name used in request records and in the HTTP API.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -99,7 +102,7 @@ pub(super) enum TransferError {
 }
 
 impl MessageTransfer {
-    /// A message with this `head` and a body of this `length`.
+    /// Creates a transfer for a message with the given serialized `head` and body `length`.
     #[must_use]
     pub fn new(head: BytesMut, length: BodyLength) -> Self {
         Self {
@@ -126,18 +129,18 @@ impl MessageTransfer {
         }
     }
 
-    /// Copies the body while it is forwarded.
+    /// Starts recording a copy of the body as it is forwarded.
     pub fn copy_body(&mut self) {
         self.copy = Some(BodyCopy::default());
     }
 
-    /// The copy of the whole body; `None`: it was too large, or was not read completely.
+    /// Takes the recorded copy of the body. Returns `None` if the body was too large or has not been read completely.
     pub fn take_copy(&mut self) -> Option<BytesMut> {
         let is_whole = self.is_over || self.body.is_over();
         self.copy.take().filter(|_| is_whole)?.into_bytes()
     }
 
-    /// Sets whether the body is kept for a retry, up to a maximum size.
+    /// Sets whether the body is buffered for retries, up to `KEPT_BYTES_MAX`.
     pub fn keep(&mut self, keeps: bool) {
         self.keeps = keeps && !self.has_lost_some;
         if !self.keeps {
@@ -145,18 +148,18 @@ impl MessageTransfer {
         }
     }
 
-    /// Whether the message can be sent again from the beginning.
+    /// Returns `true` if the message can be sent again from the beginning.
     #[must_use]
     pub const fn can_restart(&self) -> bool {
         !self.has_lost_some
     }
 
-    /// Starts again from the beginning, with another `head`. Empty: the connection that the message will be written to
-    /// has the head already.
+    /// Rewinds the message and replaces its head. Pass an empty `head` if the head has already been given to the
+    /// destination connection.
     ///
-    /// Only valid if [`MessageTransfer::can_restart`].
+    /// Must only be called if [`MessageTransfer::can_restart`] returns `true`.
     pub fn restart(&mut self, head: BytesMut) {
-        // The connection may send its head only when it is flushed.
+        // If the connection already has the head, it may need a flush to send it.
         let unflushed = head.is_empty();
         let mut before = std::mem::replace(&mut self.head_bytes, head.len());
         let last = std::mem::replace(&mut self.out, head);
@@ -172,18 +175,19 @@ impl MessageTransfer {
         self.has_written = false;
     }
 
-    /// Whether a byte was written since the message was created or [restarted](MessageTransfer::restart).
+    /// Returns `true` if any byte has been written since the message was created or
+    /// [restarted](MessageTransfer::restart).
     #[must_use]
     pub const fn has_written(&self) -> bool {
         self.has_written
     }
 
-    /// Number of bytes that wait to be written.
+    /// Returns the number of buffered bytes that have not been written yet.
     pub(super) fn waiting(&self) -> usize {
         self.out.len() - self.written
     }
 
-    /// Frees buffers after their contents were written, unless they are kept.
+    /// Frees the buffers that have been written completely, including buffers retained for a retry.
     fn release(&mut self) {
         self.kept = Vec::new();
         if self.waiting() == 0 {
@@ -194,7 +198,8 @@ impl MessageTransfer {
         }
     }
 
-    /// Appends encoded bytes of the body. `unread`: number of bytes of the input that they come from, and that follow.
+    /// Appends encoded body bytes. `unread` is a capacity hint: the number of buffered input bytes, including the bytes
+    /// that `parts` was produced from.
     fn append(&mut self, parts: &[&[u8]], unread: usize) {
         if self.keeps && self.body_bytes.saturating_sub(self.waiting()) > KEPT_BYTES_MAX {
             self.keeps = false;
@@ -202,11 +207,11 @@ impl MessageTransfer {
             self.release();
         }
         if self.keeps && self.written > 0 && self.waiting() == 0 {
-            // Appending would copy the written bytes when the buffer grows.
+            // Start a new buffer, because growing the existing buffer would copy the bytes that were already written.
             self.kept.push(std::mem::take(&mut self.out));
             self.written = 0;
         }
-        // All parts of a small message fit, so the buffer grows at most once.
+        // Reserve enough for an entire small message, so that the buffer grows at most once.
         self.out.reserve(unread.min(SMALL_BYTES_MAX));
         for bytes in parts {
             self.body_bytes += bytes.len();
@@ -217,7 +222,7 @@ impl MessageTransfer {
         }
     }
 
-    /// Forwards the message; ready when all of it is written.
+    /// Forwards the message. Returns `Ready` once the entire message has been written.
     pub(super) fn poll<A, B>(
         &mut self,
         from: &mut HttpConnection<A>,
@@ -293,13 +298,13 @@ impl MessageTransfer {
         self.is_over = true;
     }
 
-    /// Encodes the next part of the body. Returns whether there may be another one in the input.
+    /// Encodes the next piece of the body. Returns `true` if the input may contain more pieces.
     fn gather<A: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         from: &mut HttpConnection<A>,
     ) -> Result<bool, MessageRefusal> {
         let may_be_more = self.write_next(from);
-        // The bytes behind a malformed body cannot be interpreted.
+        // A malformed body cannot be retried, because the bytes after the error cannot be parsed.
         self.has_lost_some |= may_be_more.is_err();
         may_be_more
     }

@@ -1,7 +1,7 @@
-//! Notices that an application is still reading a request's body from the socket buffers.
+//! Detects whether an application is still reading a request body from the socket buffers.
 //!
-//! Writes show progress only when the buffers have room again, and none after the last byte. While the proxy waits for the
-//! application, it therefore samples how many bytes are unread.
+//! Writes only reveal progress when buffer space frees up, and reveal nothing after the last byte has been written. The
+//! proxy therefore samples the number of unread bytes while it waits for the application.
 
 use std::time::Duration;
 
@@ -15,17 +15,18 @@ const INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// Minimum number of samples within a timeout.
 const SAMPLES_PER_TIMEOUT: u32 = 4;
 
-/// The samples since the proxy last forwarded a part of the body.
+/// Sampling state since the proxy last forwarded body data.
 #[derive(Default)]
 pub(super) struct UploadWatch {
     next_sample: Option<Instant>,
     unread_bytes: Option<u64>,
-    /// Further samples are pointless: everything was read, or the connection does not report progress.
+    /// True if sampling has stopped, because the application has read everything or the connection cannot report unread
+    /// bytes.
     is_finished: bool,
 }
 
 impl UploadWatch {
-    /// The time of the next sample; `None`: no sample is needed.
+    /// Returns the time of the next sample, or `None` if no further sample is needed.
     pub(super) fn next_sample(&mut self, timeouts: ResponseTimeouts) -> Option<Instant> {
         if !self.is_finished {
             let timeout = deadline::sooner(timeouts.beginning, timeouts.idle);
@@ -35,7 +36,7 @@ impl UploadWatch {
         self.next_sample
     }
 
-    /// Records a sample. Returns whether the application has read bytes since the previous sample.
+    /// Records a sample. Returns `true` if the application has read any bytes since the previous sample.
     pub(super) fn record(&mut self, unread_bytes: Option<u64>) -> bool {
         self.next_sample = None;
         self.is_finished = matches!(unread_bytes, None | Some(0));
@@ -49,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_shrinking_queue_is_progress() {
+    fn progress_is_reported_only_when_unread_bytes_decrease() {
         let timeouts = ResponseTimeouts {
             beginning: Duration::from_secs(15),
             ..ResponseTimeouts::default()

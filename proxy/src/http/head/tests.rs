@@ -1,6 +1,6 @@
 use super::*;
 
-/// Parses a request with `|` between the lines.
+/// Parses a request written with `|` as the line separator.
 fn request(lines: &str) -> Result<(RequestHead, Vec<u8>), MessageRefusal> {
     let bytes = (lines.replace('|', "\r\n") + "\r\n\r\n").into_bytes();
     let mut head = RequestHead::default();
@@ -17,7 +17,7 @@ fn refused(lines: &str) -> (u16, &'static str) {
 }
 
 #[test]
-fn a_request_is_read() {
+fn parses_request_line_and_headers() {
     let (head, bytes) = request(
         "POST /a?b=c HTTP/1.1|Host: web.example:80|x-Twice: 1|X-Twice:\t 2 |Content-Length: \
          12|Empty:",
@@ -37,7 +37,7 @@ fn a_request_is_read() {
 }
 
 #[test]
-fn targets_have_one_meaning() {
+fn request_target_is_split_into_authority_and_path() {
     let cases: &[(&str, &str, &str)] = &[
         ("GET / HTTP/1.1|Host: a", "a", "/"),
         ("OPTIONS * HTTP/1.1|Host: a", "a", "*"),
@@ -56,10 +56,10 @@ fn targets_have_one_meaning() {
 }
 
 #[test]
-fn an_ambiguous_request_line_or_header_is_refused() {
+fn ambiguous_request_line_or_header_is_rejected() {
     let malformed = (400, "http.malformed");
     let cases: &[(&str, (u16, &str))] = &[
-        // the first line
+        // Invalid request lines.
         ("GET / HTTP/1.1", malformed),
         ("GET  / HTTP/1.1|Host: a", malformed),
         ("GET / HTTP/1.1 |Host: a", malformed),
@@ -82,7 +82,7 @@ fn an_ambiguous_request_line_or_header_is_refused() {
         ("GET / HTTP/2.0|Host: a", (505, "http.version")),
         ("GET / HTTP/0.9|Host: a", (505, "http.version")),
         ("CONNECT a:80 HTTP/1.1|Host: a", (405, "http.connect")),
-        // fields
+        // Invalid headers.
         ("GET / HTTP/1.1|Host: a|Host: a", malformed),
         ("GET / HTTP/1.1|Host:", malformed),
         ("GET / HTTP/1.1|Host: a b", malformed),
@@ -122,7 +122,7 @@ fn an_ambiguous_request_line_or_header_is_refused() {
 }
 
 #[test]
-fn an_ambiguous_body_length_is_refused() {
+fn ambiguous_body_length_is_rejected() {
     let framing = (400, "http.framing");
     let cases: &[(&str, (u16, &str))] = &[
         (
@@ -199,7 +199,7 @@ fn an_ambiguous_body_length_is_refused() {
 }
 
 #[test]
-fn connections_stay_open_if_both_sides_keep_them_alive() {
+fn keep_alive_depends_on_version_and_connection_header() {
     let cases = [
         ("GET / HTTP/1.1|Host: a", true),
         ("GET / HTTP/1.1|Host: a|Connection: Close", false),
@@ -234,7 +234,7 @@ fn headers_named_in_connection_are_hop_by_hop() {
 }
 
 #[test]
-fn upgrades_and_expectations_are_recognized() {
+fn upgrade_and_expect_continue_headers_are_recognized() {
     let upgrade = "GET / HTTP/1.1|Host: a|Connection: keep-alive, Upgrade|Upgrade: websocket";
     assert!(request(upgrade).unwrap().0.upgrades);
     let without = "GET / HTTP/1.1|Host: a|Upgrade: websocket";
@@ -250,7 +250,7 @@ fn upgrades_and_expectations_are_recognized() {
 }
 
 #[test]
-fn a_head_comes_in_pieces_and_has_an_end() {
+fn head_is_parsed_incrementally_within_size_limits() {
     let whole = b"\r\nGET / HTTP/1.1\r\nHost: a\r\n\r\nGET ";
     let mut head = RequestHead::default();
     let length = whole.len() - 4;
@@ -272,7 +272,7 @@ fn a_head_comes_in_pieces_and_has_an_end() {
     assert_eq!(too_large.status, 431);
     assert_eq!(too_large.detail, TOO_LARGE_BY_DEFAULT);
 
-    // Another maximum, with room for what the proxies add.
+    // A custom limit also leaves room for headers added by proxies.
     head.bytes_max = 100_000;
     let room = HEAD_BYTES_MAX - 60 * 1024;
     let largest = 100_000 + room;
@@ -289,7 +289,7 @@ fn a_head_comes_in_pieces_and_has_an_end() {
 }
 
 #[test]
-fn a_value_ends_before_the_first_control_character() {
+fn header_value_ends_at_first_control_character() {
     for byte in 0..=u8::MAX {
         for at in 0..20 {
             let mut text = *b"a\tlong value\xff with \r";
@@ -308,7 +308,7 @@ fn response(lines: &str, request: RequestSummary) -> Result<ResponseHead, Messag
 }
 
 #[test]
-fn the_length_of_a_response_follows_from_its_head() {
+fn response_body_length_is_determined_from_head() {
     let get = RequestSummary {
         head: false,
         upgrade: false,
@@ -417,7 +417,7 @@ fn the_length_of_a_response_follows_from_its_head() {
 }
 
 #[test]
-fn malformed_response_heads_are_refused() {
+fn malformed_response_heads_are_rejected() {
     let get = RequestSummary {
         head: false,
         upgrade: false,

@@ -1,7 +1,6 @@
-//! The parts of a message behind its head, between an HTTP/2 stream and HTTP/1.
+//! Converts message bodies and trailers between HTTP/2 streams and HTTP/1, and handles stream flow control.
 //!
-//! Owns: the conversion of bodies and trailers in both directions, and the stream's flow control.
-//! Never: has a task of its own. The task that reads or writes the HTTP/1 side does the work.
+//! No task is spawned: the task that reads or writes the HTTP/1 side drives the conversion.
 
 use std::io;
 use std::task::{Context, Poll, ready};
@@ -17,19 +16,19 @@ use crate::http::body::{BodyParser, BodyPiece, SIZE_LINE_MAX, chunk_size_line};
 use crate::http::grpc::GrpcStatus;
 use crate::http::head::BodyLength;
 
-/// Maximum size of a request's first data that does not wait for flow control. Flow control permits nothing before the
-/// stream is open, so headers and data would be sent separately.
+/// Maximum size of the first request body chunk that is queued without waiting for flow control capacity. No capacity
+/// is granted until the stream is open, so waiting would cause the headers and data to be written separately.
 const EARLY_BYTES_MAX: usize = 16 * 1024;
-/// Room for the status and a short message of gRPC.
+/// Initial buffer capacity for trailers, enough for a gRPC status and a short message.
 const TRAILER_BYTES_USUAL: usize = 128;
 
-/// Reads a message of an HTTP/2 stream as HTTP/1.
+/// Adapter that reads the message on an HTTP/2 stream as HTTP/1 bytes.
 pub(super) struct Http2MessageReader {
-    /// Converted, but not read yet.
+    /// Bytes that have been converted to HTTP/1 but not read yet.
     unread: Bytes,
     stream: ReceivedBody,
     is_chunked: bool,
-    /// A reset by the application is converted to the status that its client would see.
+    /// If true, a stream reset by the application is converted to the gRPC status that a client would report.
     pub(super) is_grpc_response: bool,
     next: MessagePart,
 }
@@ -43,7 +42,7 @@ enum MessagePart {
 }
 
 impl Http2MessageReader {
-    /// A message with this `head`, which is HTTP/1 already, and a body of this `length`.
+    /// Creates a reader from a serialized HTTP/1 `head` and a body with the given `length`.
     pub(super) fn new(head: Bytes, stream: ReceivedBody, length: BodyLength) -> Self {
         Self {
             unread: head,
@@ -57,8 +56,10 @@ impl Http2MessageReader {
         }
     }
 
-    /// Reads all that has arrived and fits into `into`, so that a small message is forwarded at once. Ready: the message
-    /// has ended. Pending: `into` is full, or the task is woken when more arrives.
+    /// Reads all available data that fits in `into`, so that a small message can be forwarded in a single write.
+    ///
+    /// Returns `Ready` at the end of the message. Returns `Pending` if `into` is full or no more data is available. In
+    /// the latter case, the task is woken when data arrives.
     pub(super) fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
@@ -97,12 +98,12 @@ impl Http2MessageReader {
         }
     }
 
-    /// Adds the head of a message that was created without it.
+    /// Sets the head of a reader that was created with an empty head.
     pub(super) fn put_head(&mut self, head: Bytes) {
         self.unread = head;
     }
 
-    /// The stream, if nothing more can arrive on it.
+    /// Returns the underlying stream if it has been received completely.
     pub(super) fn into_ended(self) -> Option<RecvStream> {
         self.stream.into_ended()
     }
@@ -124,7 +125,7 @@ impl Http2MessageReader {
     }
 }
 
-/// The end of a chunked body.
+/// Encodes the final chunk of a chunked body, including any trailers.
 fn last_chunk(trailers: Option<&HeaderMap>) -> Bytes {
     let Some(trailers) = trailers else {
         return Bytes::from_static(b"0\r\n\r\n");
@@ -147,11 +148,11 @@ pub(super) fn put_unread(unread: &mut Bytes, into: &mut ReadBuf<'_>) {
 pub(super) struct Http2BodyWriter {
     stream: SendStream<Bytes>,
     parser: BodyParser,
-    /// Waits for flow control.
+    /// Data that is waiting for flow control capacity.
     waiting: Bytes,
-    /// Whether the next data is the first of a request.
+    /// True until the first chunk of a request body has been sent.
     is_opening: bool,
-    /// The first data, if it did not wait for flow control.
+    /// The first body chunk, if it was queued without waiting for flow control.
     early: Option<Bytes>,
 }
 
@@ -166,7 +167,7 @@ impl Http2BodyWriter {
         }
     }
 
-    /// For the body of a request whose head was just sent.
+    /// Creates a writer for a request body, immediately after the request head has been sent.
     pub(super) fn of_request(stream: SendStream<Bytes>, length: BodyLength) -> Self {
         Self {
             is_opening: true,
@@ -174,18 +175,19 @@ impl Http2BodyWriter {
         }
     }
 
-    /// Number of bytes that wait for flow control.
+    /// Returns the number of bytes waiting for flow control capacity.
     pub(super) fn waiting(&self) -> usize {
         self.waiting.len()
     }
 
-    /// Ready when the peer has reset the stream.
+    /// Returns `Ready` once the peer has reset the stream.
     pub(super) fn poll_reset(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         self.stream.poll_reset(cx).map(|_| ())
     }
 
-    /// Sends the part of the message that `input` begins with. Ready when the message has ended. Pending while it waits
-    /// for flow control, or for more input. `has_ended`: no more input follows.
+    /// Sends the body data at the start of `input`. `has_ended` is true if no more input will follow.
+    ///
+    /// Returns `Ready` when the message is complete, and `Pending` while waiting for flow control or more input.
     pub(super) fn poll_send(
         &mut self,
         input: &mut BytesMut,
@@ -201,7 +203,7 @@ impl Http2BodyWriter {
                         self.waiting.split_to(room.min(self.waiting.len()))
                     }
                 };
-                // Saves an empty frame at the end.
+                // Set END_STREAM on the last data frame where possible, to avoid sending an extra empty frame.
                 let is_last = self.waiting.is_empty() && self.skip_end(input);
                 let sent = self.stream.send_data(part, is_last);
                 sent.map_err(io::Error::other)?;
@@ -230,20 +232,20 @@ impl Http2BodyWriter {
         }
     }
 
-    /// Takes the first data of a request, unless it is large.
+    /// Takes the first chunk of a request body, if it is no larger than `EARLY_BYTES_MAX`.
     fn take_early(&mut self) -> Option<Bytes> {
         let is_first = std::mem::take(&mut self.is_opening);
         if !is_first || self.waiting.len() > EARLY_BYTES_MAX {
             return None;
         }
-        // Nothing else shares the copy, so its references show whether it was sent.
+        // Copy the data into a fresh buffer, so that the reference count reveals whether `h2` has sent it.
         let early = Bytes::copy_from_slice(&self.waiting);
         self.waiting = Bytes::new();
         self.early = Some(early.clone());
         Some(early)
     }
 
-    /// Resets the stream if its first data was not sent yet. Returns whether it did.
+    /// Resets the stream if the first body chunk has not been sent yet. Returns `true` if the stream was reset.
     pub(super) fn cancel_unsent(&mut self) -> bool {
         let early = self.early.as_ref();
         let is_unsent = early.is_some_and(|early| !early.is_unique());
@@ -253,12 +255,13 @@ impl Http2BodyWriter {
         is_unsent
     }
 
-    /// Ends the message before its body is complete.
+    /// Ends the message early by sending `trailers`.
     pub(super) fn break_off(&mut self, trailers: HeaderMap) -> Result<(), h2::Error> {
         self.stream.send_trailers(trailers)
     }
 
-    /// Whether the message has no more data and no trailers. If so, its end is removed from `input`.
+    /// Returns `true` if the message has no more data and no trailers. In that case, also consumes the end-of-body
+    /// marker from `input`.
     fn skip_end(&mut self, input: &mut BytesMut) -> bool {
         if self.parser.is_over() {
             return true;
@@ -270,7 +273,7 @@ impl Http2BodyWriter {
                 self.parser = ahead;
                 true
             }
-            // Errors are found again by the next call.
+            // A parse error is ignored here, because the next call to the parser reports it again.
             _ => false,
         }
     }
@@ -285,7 +288,7 @@ impl Http2BodyWriter {
         ended.map_err(io::Error::other)
     }
 
-    /// Number of bytes that flow control permits; more than 0.
+    /// Waits for flow control capacity and returns the number of bytes that can be sent (always nonzero).
     fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.stream.reserve_capacity(self.waiting.len());
         let room = self.stream.capacity();

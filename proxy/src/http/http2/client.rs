@@ -25,7 +25,7 @@ use crate::http::forward::HeaderSink as _;
 use crate::http::head::{BodyLength, HEAD_BYTES_MAX, RequestHead};
 use crate::http::spoken_protocol::SpokenProtocol;
 
-/// Why a request has no response.
+/// The reason why a request received no response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MissingResponse {
     /// The connection was lost.
@@ -33,15 +33,16 @@ pub enum MissingResponse {
     Lost,
     /// The application reset the stream, so it has received the request.
     Reset,
-    /// The application has not processed the request: its stream was refused, never opened, or above the last stream id
-    /// of GOAWAY (RFC 9113 §6.8, §8.7).
+    /// The application did not process the request: the stream was refused, was never opened, or had an ID above the
+    /// last stream ID in GOAWAY (RFC 9113 §6.8, §8.7).
     Unprocessed,
 }
 
 impl MissingResponse {
-    /// The outcome of a request that was sent and failed with `error`.
+    /// Classifies the `error` of a request that has already been sent.
     fn by(error: &h2::Error) -> Self {
-        // Streams that the application still processes after GOAWAY do not end with this error.
+        // A remote GOAWAY error is only reported for streams above the last stream ID, which the application has not
+        // processed.
         let is_beyond = error.is_remote() && error.is_go_away();
         match error.reason() {
             _ if is_beyond => Self::Unprocessed,
@@ -52,9 +53,10 @@ impl MissingResponse {
     }
 }
 
-/// A connection that accepts requests as HTTP/1, one after the other, and sends each on an HTTP/2 stream of its own.
+/// Adapter that accepts sequential HTTP/1 requests and sends each request on a new HTTP/2 stream.
 ///
-/// One task must read and write it, because the conversion has no task of its own: each call continues both directions.
+/// Reads and writes must come from the same task. There is no background task, so each call drives the conversion in
+/// both directions.
 pub struct Http1OverHttp2 {
     conversion: Box<RequestConversion>,
     /// See [`Http2Connection::given`].
@@ -63,38 +65,40 @@ pub struct Http1OverHttp2 {
 }
 
 impl Http1OverHttp2 {
-    /// Why the last request had no response. Only valid after the connection has ended.
+    /// Returns the reason why the last request received no response. Only meaningful after the connection has closed.
     #[must_use]
     pub fn unanswered(&self) -> MissingResponse {
         self.conversion.unanswered
     }
 
-    /// What the application speaks, by the first bytes that it has sent.
+    /// Returns the application's protocol, detected from the first bytes it sent.
     #[must_use]
     pub fn greeting(&self) -> SpokenProtocol {
         self.conversion.received.greeting()
     }
 
-    /// Whether the HTTP/2 connection below accepts further requests.
+    /// Returns `true` if the underlying HTTP/2 connection accepts more requests.
     #[must_use]
     pub fn may_go_on(&self) -> bool {
         !self.is_over.get() && !self.conversion.uploads.any()
     }
 
-    /// The `:scheme` of the requests on this connection.
+    /// Returns the `:scheme` used for requests on this connection.
     #[must_use]
     pub fn scheme(&self) -> Scheme {
         self.conversion.scheme.clone()
     }
 
-    /// Begins a request with this head, which replaces the one in the text of HTTP/1: only the body, of this `length`,
-    /// has to be written. The next write or flush sends the head. If `head` is an error, the connection ends.
+    /// Starts a request from an already parsed `head`, so that the caller only needs to write a body of the given
+    /// `length`.
+    ///
+    /// The head is sent on the next write or flush. If `head` is an error, the connection is closed.
     pub fn begin(&mut self, head: io::Result<Request<()>>, length: BodyLength) {
         let head = head.map(|head| self.conversion.begin(head, length));
         self.check(head);
     }
 
-    /// Ends the connection if `sent` is an error, which the other side sees by that.
+    /// Closes the connection if `sent` is an error. The caller observes the failure as a closed connection.
     fn check(&mut self, sent: io::Result<()>) {
         if sent.is_err() {
             self.conversion.end();
@@ -154,7 +158,7 @@ impl AsyncWrite for Http1OverHttp2 {
         Poll::Ready(Ok(count))
     }
 
-    /// Always ready: what waits for flow control is sent while the response is read, or by further calls.
+    /// Always returns `Ready`. Data blocked by flow control is sent later, during subsequent reads, writes or flushes.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let sent = this.conversion.send(cx);
@@ -168,8 +172,8 @@ impl AsyncWrite for Http1OverHttp2 {
     }
 }
 
-/// Counts the requests of a connection whose bodies the application does not accept at present. In many servers they use up
-/// the window of the whole connection, so new requests need another one.
+/// Counts the requests on a connection that have a body blocked by flow control. With many servers, such uploads
+/// exhaust the connection-level window, so new requests must use a different connection.
 #[derive(Clone, Debug, Default)]
 #[expect(
     clippy::redundant_allocation,
@@ -187,64 +191,64 @@ impl BlockedUploads {
     }
 }
 
-/// Converts requests from HTTP/1, and their responses to it.
+/// Converts HTTP/1 requests to HTTP/2, and HTTP/2 responses back to HTTP/1.
 struct RequestConversion {
     received: Rc<ReceivedData>,
     uploads: BlockedUploads,
-    /// Held while the body of the request waits for flow control.
+    /// Guard that is held while the request body is blocked by flow control.
     blocked: Option<Rc<()>>,
     requests: SendRequest<Bytes>,
     scheme: Scheme,
-    /// Written, but not converted yet.
+    /// HTTP/1 bytes that have been written but not converted yet.
     input: BytesMut,
     head: RequestHead,
     request: Http2RequestProgress,
     response: ResponseProgress,
-    /// Interim response that was converted, but not read yet.
+    /// An interim response that has been converted but not read yet.
     interim: Bytes,
     unanswered: MissingResponse,
     has_ended: bool,
 }
 
-/// How much of a request was sent.
+/// Send state of a request.
 enum Http2RequestProgress {
-    /// Its head is incomplete.
+    /// The request head has not been fully written yet.
     None,
-    /// It waits until the application accepts another stream.
+    /// The request is waiting for the application to allow another stream.
     Opening(Request<()>),
     Body {
         writer: Http2BodyWriter,
-        /// The library has all of the body. A part may still wait for flow control.
+        /// True once the entire body has been passed to `h2`. Part of the body may still be blocked by flow control.
         has_ended: bool,
     },
-    /// There is no body.
+    /// The request has no body and has been sent completely.
     All,
-    /// The application accepts no more of the body; its response explains why.
+    /// The application stopped accepting the request body. The response carries the reason.
     Unwanted,
 }
 
-/// How much of a response was received.
+/// Receive state of a response.
 enum ResponseProgress {
-    /// There is no request.
+    /// No request is in flight.
     None,
     Head {
         answer: ResponseFuture,
-        /// The method of the request is `HEAD`.
+        /// True if the request method is `HEAD`.
         is_head: bool,
     },
     Message(Http2MessageReader),
-    /// There is none until the next request. Dropping the last stream would wake the task of the HTTP/2 connection, which
-    /// the next request does anyway.
+    /// The response is complete. Its stream is retained until the next request, because dropping the last stream would
+    /// wake the HTTP/2 connection task unnecessarily.
     Finished {
         _last: RecvStream,
     },
 }
 
 impl RequestConversion {
-    /// Number of bytes that can be written.
+    /// Returns the number of bytes that can currently be written.
     fn room(&self) -> usize {
         let waiting = match &self.request {
-            // The proxy has written the head itself, and checked its size before.
+            // No limit is needed here, because the proxy serialized the head itself and has already checked its size.
             Http2RequestProgress::None => return usize::MAX,
             Http2RequestProgress::Body { writer, .. } => writer.waiting(),
             _ => 0,
@@ -255,11 +259,11 @@ impl RequestConversion {
     fn begin(&mut self, request: Request<()>, length: BodyLength) {
         self.head.length = length;
         self.request = Http2RequestProgress::Opening(request);
-        // Correct until the stream is opened.
+        // The request counts as unprocessed until its stream has been opened.
         self.unanswered = MissingResponse::Unprocessed;
     }
 
-    /// Resets the stream unless request and response are complete.
+    /// Closes this HTTP/1 connection. Resets the stream unless both the request and the response are complete.
     fn end(&mut self) {
         self.has_ended = true;
         self.blocked = None;
@@ -320,7 +324,8 @@ impl RequestConversion {
         }
     }
 
-    /// Reads as much of the response as has arrived and fits into `into`. Ready: the connection has ended.
+    /// Reads as much of the response as is available and fits in `into`. Returns `Ready` once the connection has
+    /// closed.
     fn poll_read(&mut self, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         while !self.has_ended {
             self.send(cx)?;
@@ -335,22 +340,23 @@ impl RequestConversion {
             if was_sent {
                 self.request = Http2RequestProgress::None;
                 if !self.input.is_empty() {
-                    // The next request has waited for this, and perhaps its writer.
+                    // The next request is already buffered and its writer may be blocked, so poll again to start
+                    // sending it.
                     cx.waker().wake_by_ref();
                 }
             } else {
-                // An unread rest of the request's body is still in the connection, so it cannot be reused.
+                // The connection still contains unsent request body data, so it cannot be reused.
                 self.end();
             }
             if self.input.is_empty() {
-                // Idle connections hold no memory.
+                // Free the buffer so that idle connections use no memory.
                 self.input = BytesMut::new();
             }
         }
         Poll::Ready(Ok(()))
     }
 
-    /// Ready: the response has ended.
+    /// Reads the response into `into`. Returns `Ready` once the response is complete.
     fn poll_response(
         &mut self,
         cx: &mut Context<'_>,
@@ -362,7 +368,7 @@ impl RequestConversion {
                 _ if !self.interim.is_empty() => return Poll::Pending,
                 ResponseProgress::None | ResponseProgress::Finished { .. } => return Poll::Pending,
                 ResponseProgress::Head { answer, is_head } => {
-                    // An error is returned again with the response.
+                    // Errors can be ignored here, because polling the final response returns them again.
                     if let Some(Ok(interim)) = ready!(answer.poll_informational(cx)) {
                         let status = interim.status();
                         let fields = interim.headers();
@@ -398,19 +404,20 @@ impl RequestConversion {
 pub struct Http2Connection {
     requests: SendRequest<Bytes>,
     scheme: Scheme,
-    /// Number of [`Http1OverHttp2`] connections in use; each has one request at a time.
+    /// Number of [`Http1OverHttp2`] adapters in use. Each adapter carries one request at a time.
     given: Rc<Cell<usize>>,
-    /// Set when the connection has ended or the application has refused a request: a new connection is needed.
+    /// Set when the connection has closed or the application has refused a stream. New requests then need a new
+    /// connection.
     is_over: Rc<Cell<bool>>,
     received: Rc<ReceivedData>,
     uploads: BlockedUploads,
 }
 
 impl Http2Connection {
-    /// Starts HTTP/2 on a new connection.
+    /// Performs the HTTP/2 handshake on a new connection.
     ///
     /// # Errors
-    /// The application closed the connection, or does not support HTTP/2.
+    /// Returns an error if the application closes the connection or does not support HTTP/2.
     pub async fn new<Io>(io: Io, distance: PeerDistance) -> io::Result<Self>
     where
         Io: AsyncRead + AsyncWrite + Unpin + 'static,
@@ -422,7 +429,7 @@ impl Http2Connection {
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .data_frame_budget(SMALL_FRAME_BUDGET)
-            // Frames that were on their way when callers cancelled must not close the connection for the others.
+            // Frames that are still in flight for cancelled streams must not cause the shared connection to be closed.
             .max_local_error_reset_streams(None)
             .handshake(MeteredConnection {
                 io,
@@ -434,7 +441,7 @@ impl Http2Connection {
         let mut windows =
             ConnectionWindows::new(received.clone(), connection.ping_pong(), distance);
         spawn_local(async move {
-            // Requests in progress receive the error on their own streams.
+            // Ignore the connection error here, because in-flight requests receive it on their own streams.
             let _ = poll_fn(|cx| {
                 if let Some(sizes) = windows.update(cx) {
                     connection.set_target_window_size(sizes.connection);
@@ -468,18 +475,19 @@ impl Http2Connection {
         Self { scheme, ..self }
     }
 
-    /// Waits until the connection is ready for a request; `false` if it was closed or is shutting down.
+    /// Waits until the connection is ready for a request. Returns `false` if the connection is closed or shutting down.
     pub async fn is_open(&self) -> bool {
         !self.is_over() && self.requests.clone().ready().await.is_ok()
     }
 
-    /// Whether the connection accepts no further requests.
+    /// Returns `true` if the connection no longer accepts requests.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.is_over.get()
     }
 
-    /// Whether another request can start immediately, within the application's limit of concurrent streams.
+    /// Returns `true` if another request can start immediately without exceeding the application's concurrent stream
+    /// limit.
     #[must_use]
     pub fn has_room(&self) -> bool {
         self.given.get()
@@ -490,13 +498,13 @@ impl Http2Connection {
             && !self.uploads.any()
     }
 
-    /// Whether no request uses it, and none is expected to.
+    /// Returns `true` if no `Http1OverHttp2` adapter is using this connection.
     #[must_use]
     pub fn is_unused(&self) -> bool {
         self.given.get() == 0
     }
 
-    /// A connection for HTTP/1 requests, one after the other.
+    /// Creates an adapter that sends sequential HTTP/1 requests over this connection.
     #[must_use]
     pub fn connection(&self) -> Http1OverHttp2 {
         self.given.set(self.given.get() + 1);
@@ -508,7 +516,8 @@ impl Http2Connection {
             scheme: self.scheme.clone(),
             input: BytesMut::new(),
             head: RequestHead {
-                // The proxy has written the head itself, and checked its size before.
+                // No limit is needed here, because the proxy serialized the head itself and has already checked its
+                // size.
                 bytes_max: u32::MAX,
                 ..RequestHead::default()
             },
@@ -526,7 +535,7 @@ impl Http2Connection {
     }
 }
 
-/// A response as HTTP/1. `is_head`: the method of the request is `HEAD`.
+/// Converts an HTTP/2 response to a reader of HTTP/1 bytes. `is_head` is true if the request method was `HEAD`.
 fn message_of(
     response: Response<RecvStream>,
     is_head: bool,
@@ -538,7 +547,7 @@ fn message_of(
             head.status,
             StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED
         );
-    // In responses to HEAD and with status 304, the length is that of the response to GET.
+    // In HEAD and 304 responses, `Content-Length` describes the body that a GET would return.
     let is_of_get = is_head || head.status == StatusCode::NOT_MODIFIED;
     let length = length_of(&head.headers, body.is_end_stream() && !is_of_get);
     let declared = match length {
@@ -553,7 +562,8 @@ fn message_of(
     message
 }
 
-/// The head of a response as HTTP/1. `is_empty`: it has an empty body, rather than none.
+/// Serializes an HTTP/1 response head. If `is_empty` is true, the response has a zero-length body and `content-length:
+/// 0` is added.
 fn response_head(
     status: StatusCode,
     fields: &HeaderMap,
@@ -572,7 +582,8 @@ fn response_head(
     out.freeze()
 }
 
-/// Whether the request itself was incomplete or malformed, rather than the connection to the application.
+/// Returns `true` if `error` was caused by an incomplete or malformed request, rather than by the connection to the
+/// application.
 fn is_of_asker(error: &io::Error) -> bool {
     matches!(
         error.kind(),

@@ -1,7 +1,7 @@
-//! Heads that are forwarded to applications and clients with HTTP/2.
+//! Builds the heads forwarded to HTTP/2 applications and clients.
 //!
-//! Owns: their conversion from the received HTTP/1 head, without writing the forwarded one as text first.
-//! Never: decides which headers are forwarded; [`forward`] does.
+//! Converts directly from the received HTTP/1 head, without serializing an intermediate HTTP/1 head. [`forward`]
+//! decides which headers are forwarded.
 
 use std::io;
 
@@ -14,15 +14,15 @@ use crate::http::forward::{self, HeaderOverrides, HeaderSink};
 use crate::http::head::{BodyLength, KnownHeader, RequestHead};
 use crate::http::parsed_heads::ForwardedResponse;
 
-/// Number of headers that the proxies usually add.
+/// Typical number of headers added by proxies. Used for preallocation.
 const ADDED_USUAL: usize = 8;
-/// Has another value in each request.
+/// Name of the request ID header, which has a unique value in every request.
 const REQUEST_ID: &str = "x-request-id";
 
-/// Like [`forward::request`], for an application with HTTP/2.
+/// Like [`forward::request`], but for an HTTP/2 application.
 ///
 /// # Errors
-/// HTTP/2 cannot express the request.
+/// Returns an error if the request cannot be represented in HTTP/2.
 pub fn forwarded_request(
     head: &RequestHead,
     bytes: &[u8],
@@ -56,7 +56,8 @@ pub fn forwarded_request(
     Ok(request)
 }
 
-/// Writes the head of a forwarded response, like [`forward::response`], in the form that `out` has.
+/// Writes the head of a forwarded response like [`forward::response`], as HTTP/1 or HTTP/2 depending on the variant of
+/// `out`.
 pub fn forwarded_response(
     answered: ReceivedResponse<'_>,
     knows_chunks: bool,
@@ -84,12 +85,12 @@ fn http2_response(
 
 struct Http2Headers {
     map: HeaderMap,
-    /// Why a header cannot be sent.
+    /// Error from a header that could not be converted.
     error: Option<http::Error>,
 }
 
 impl Http2Headers {
-    /// `count`: number of lines in the received head.
+    /// Creates a header map with capacity for `count` received headers plus the headers added by proxies.
     fn for_lines(count: usize) -> Self {
         Self {
             map: HeaderMap::with_capacity(count + ADDED_USUAL),
@@ -107,8 +108,8 @@ impl Http2Headers {
     fn append(&mut self, name: &[u8], value: &[u8]) -> Result<(), http::Error> {
         let name = HeaderName::from_bytes(name)?;
         let mut value = HeaderValue::from_bytes(value)?;
-        // HPACK's table has room for a few dozen headers. Values that never occur again would replace those that do, such
-        // as the caller's certificate.
+        // Exclude request IDs from the HPACK table, which only holds a few dozen headers. Unique values would evict
+        // reusable entries such as the caller's certificate.
         value.set_sensitive(name == REQUEST_ID);
         self.map.try_append(name, value)?;
         Ok(())
@@ -117,7 +118,7 @@ impl Http2Headers {
 
 impl HeaderSink for Http2Headers {
     fn put(&mut self, name: &[u8], value: &[u8]) {
-        // The others are hop-by-hop, or HTTP/2 expresses them differently.
+        // All other known headers are hop-by-hop or are represented differently in HTTP/2.
         let is_carried = matches!(
             KnownHeader::of(name),
             KnownHeader::Other | KnownHeader::Te | KnownHeader::Expect | KnownHeader::ContentLength

@@ -1,10 +1,10 @@
-//! Received data of an HTTP/2 connection that waits for its readers (ADR 62).
+//! Receive buffering and flow control for an HTTP/2 connection (ADR 62).
 //!
-//! A reader that stalls must not stop the other streams. So the connection's window has room for the windows of all
-//! streams. And waiting data is taken out of the library, which keeps some hundred bytes for each frame and closes the
-//! connection if too many small ones are unread.
+//! A stalled reader must not block other streams, so the connection window is sized to cover all stream windows. Unread
+//! data is also moved out of `h2`, which uses a few hundred bytes per frame and closes the connection if too many small
+//! frames are unread.
 //!
-//! Owns: that data, and the sizes of the windows. Never: lets a stream's sender go on before its data was read.
+//! A stream's flow control capacity is released only after its data has been read.
 
 use std::cell::{Cell, RefCell};
 use std::io::{self, IoSlice};
@@ -21,45 +21,47 @@ use tokio::time::Instant;
 use crate::http::spoken_protocol::SpokenProtocol;
 use crate::receive_window::{ReceiveWindow, RoundTripProbe, WindowFit, WindowMemory};
 
-/// First flow control window of a stream.
+/// Initial flow control window of a stream.
 pub(super) const STREAM_WINDOW: u32 = 256 * 1024;
-/// Flow control window of a connection, in addition to those of its streams.
+/// Base size of the connection's flow control window. The stream windows are added on top.
 pub(super) const CONNECTION_WINDOW: u32 = 2 * 1024 * 1024;
-/// Waiting data is collected each time that the connection has read this much.
+/// Number of bytes read from the connection after which unread data is moved out of `h2`.
 const COLLECT_EVERY_BYTES: usize = 64 * 1024;
-/// What the library may keep for small frames. It counts 255 for the smallest one, which has 10 bytes on the wire.
+/// Memory budget in `h2` for unread small frames. `h2` charges 255 bytes for the smallest frame, which is 10 bytes on
+/// the wire.
 pub(super) const SMALL_FRAME_BUDGET: usize = 4 * COLLECT_EVERY_BYTES / 10 * 255;
-/// Size of the pieces in which collected data is read.
+/// Maximum size of the chunks in which buffered data is returned to the reader.
 const PIECE_BYTES: usize = 16 * 1024;
-/// A wide window applies to all streams of a connection. It is taken back when stalled ones hold this much beyond the first.
+/// Maximum number of bytes that stalled streams may buffer beyond their initial windows. At this limit the stream
+/// window, which applies to all streams of the connection, shrinks back to its initial size.
 const EXCESS_BYTES_MAX: u32 = 16 << 20;
-/// RFC 9113 §6.9.1.
+/// Maximum flow control window size (RFC 9113 §6.9.1).
 const WINDOW_MAX: u32 = (1 << 31) - 1;
 
-/// Where the other end of a connection is.
+/// Location of a connection's peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerDistance {
     ThisMachine,
-    /// Windows follow the round-trip time.
+    /// The peer may be remote, so window sizes adapt to the round-trip time.
     Unknown,
 }
 
-/// What the parts of one connection share.
+/// Receive state shared by a connection and its streams.
 #[derive(Debug, Default)]
 pub(super) struct ReceivedData {
     bodies: RefCell<Vec<Weak<RefCell<BodyBuffer>>>>,
-    /// Bytes from the connection since waiting data was collected.
+    /// Number of bytes read from the connection since the last call to `collect`.
     arrived: Cell<usize>,
-    /// Bytes that readers have taken since the window was last checked.
+    /// Number of bytes consumed by readers since the window size was last evaluated.
     read: Cell<usize>,
-    /// A narrower window was announced, and is not in force yet.
+    /// True if a smaller stream window has been announced but has not taken effect yet.
     is_narrowing: Cell<bool>,
-    /// The first bytes from the peer, and their number.
+    /// The first bytes received from the peer, and the number of valid bytes in the array.
     greeting: Cell<([u8; 5], usize)>,
 }
 
 impl ReceivedData {
-    /// What a server speaks, by the first bytes that it has sent.
+    /// Returns the server's protocol, detected from the first bytes it sent.
     pub(super) fn greeting(&self) -> SpokenProtocol {
         let (bytes, known) = self.greeting.get();
         SpokenProtocol::of_server(&bytes[..known])
@@ -85,14 +87,16 @@ impl ReceivedData {
         }
     }
 
-    /// Collects the waiting data. Returns the number of bodies, and the bytes by which they exceed [`STREAM_WINDOW`].
+    /// Moves unread data from `h2` into per-stream buffers. Returns the number of open bodies and the total number of
+    /// buffered bytes in excess of [`STREAM_WINDOW`].
     fn collect(&self) -> (u32, u32) {
         self.arrived.set(0);
         let mut count = 0;
         let mut excess = 0;
         for body in self.bodies.borrow().iter().filter_map(Weak::upgrade) {
             let body = &mut *body.borrow_mut();
-            // The library wakes the task that has polled last. The reader gets an end or an error again.
+            // Poll with the reader's waker, because `h2` only wakes the task that polled last. EOF and errors can be
+            // ignored, because the reader's next poll returns them again.
             let mut cx = Context::from_waker(&body.reader);
             while let Poll::Ready(Some(Ok(data))) = body.stream.poll_data(&mut cx) {
                 body.collected.extend_from_slice(&data);
@@ -103,7 +107,8 @@ impl ReceivedData {
         (count, excess)
     }
 
-    /// The library holds small window updates back. Streams need them once their window is narrow, and it does not check that.
+    /// Triggers the window updates that streams need after their window has shrunk. `h2` defers small updates and does
+    /// not re-check them when the window size changes.
     fn finish_narrowing(&self) {
         for body in self.bodies.borrow().iter().filter_map(Weak::upgrade) {
             let mut body = body.borrow_mut();
@@ -123,7 +128,7 @@ struct BodyBuffer {
     stream: RecvStream,
     collected: BytesMut,
     reader: Waker,
-    /// Whether its window was wide when [`ReceivedData::finish_narrowing`] last looked.
+    /// True if the stream's window was above its initial size at the last call to [`ReceivedData::finish_narrowing`].
     is_wide: bool,
 }
 
@@ -135,7 +140,7 @@ pub(super) struct ReceivedBody {
 }
 
 impl ReceivedBody {
-    /// The next piece, for which the peer may then send more.
+    /// Returns the next chunk of data and releases the corresponding flow control capacity.
     pub(super) fn poll_data(&self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, h2::Error>> {
         let body = &mut *self.buffer.borrow_mut();
         body.reader.clone_from(cx.waker());
@@ -161,29 +166,30 @@ impl ReceivedBody {
         self.buffer.borrow_mut().stream.poll_trailers(cx)
     }
 
-    /// The stream, if nothing more can arrive on it.
+    /// Returns the underlying stream if it has been received completely.
     pub(super) fn into_ended(self) -> Option<RecvStream> {
         Some(Rc::into_inner(self.buffer)?.into_inner().stream).filter(RecvStream::is_end_stream)
     }
 }
 
-/// Sizes that the task of a connection has to set.
+/// Window sizes for the connection task to apply.
 pub(super) struct WindowSizes {
     pub(super) connection: u32,
-    /// `None`: unchanged.
+    /// New stream window size, or `None` if unchanged.
     pub(super) stream: Option<u32>,
-    /// Stalled streams with wide windows may use up that of the connection, so new requests need another one.
+    /// True if stalled streams with enlarged windows may exhaust the connection window. New requests must then use a
+    /// different connection.
     pub(super) is_crowded: bool,
 }
 
-/// Decides about the windows of one connection.
+/// Computes the flow control window sizes for a connection.
 pub(super) struct ConnectionWindows {
     data: Rc<ReceivedData>,
     stream: ReceiveWindow,
     announced: u32,
-    /// For what stalled streams hold beyond [`STREAM_WINDOW`].
+    /// Memory reserved for data that stalled streams buffer beyond [`STREAM_WINDOW`].
     excess: WindowMemory,
-    /// `None`: the peer is on this machine.
+    /// Ping handle for measuring the round-trip time. `None` if the peer is on the same host.
     pings: Option<PingPong>,
     round_trip: RoundTripProbe,
 }
@@ -204,11 +210,13 @@ impl ConnectionWindows {
         }
     }
 
-    /// To be called before each poll of the connection, which reads no more otherwise.
+    /// Collects unread data when due and returns the new window sizes. Must be called before each poll of the
+    /// connection, or the connection stops reading.
     pub(super) fn update(&mut self, cx: &mut Context<'_>) -> Option<WindowSizes> {
         let is_due = self.data.arrived.get() >= COLLECT_EVERY_BYTES;
         if let Some(pings) = &mut self.pings {
-            // Only while data arrives: servers of gRPC close the connection after other pings.
+            // Only ping while data is being received, because gRPC servers close the connection if they are pinged
+            // while idle.
             if is_due && self.round_trip.begin(Instant::now()) {
                 let _ = pings.send_ping(Ping::opaque());
             }
@@ -232,7 +240,7 @@ impl ConnectionWindows {
                 .stream
                 .half_read(Instant::now(), self.round_trip.shortest());
             if fit == WindowFit::Narrow && self.announced == window {
-                // Twice, because the next change has to wait a round trip for the acknowledgement of this one.
+                // Grow twice at once, because the next change must wait a round trip until this change is acknowledged.
                 self.stream.grow();
                 self.stream.grow();
             }
@@ -258,7 +266,8 @@ impl ConnectionWindows {
     }
 }
 
-/// A connection that stops reading until [`ConnectionWindows::update`] has collected the waiting data.
+/// I/O wrapper that pauses reading every `COLLECT_EVERY_BYTES` until [`ConnectionWindows::update`] has collected the
+/// unread data.
 pub(super) struct MeteredConnection<Io> {
     pub(super) io: Io,
     pub(super) data: Rc<ReceivedData>,
@@ -274,7 +283,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for MeteredConnection<Io> {
             self.data.finish_narrowing();
         }
         if self.data.arrived.get() >= COLLECT_EVERY_BYTES {
-            // The readers run first, so that only the data of stalled ones is copied.
+            // Yield so that readers run first. Then only the data of stalled streams has to be copied.
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -307,7 +316,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for MeteredConnection<Io> {
         parts: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         match parts {
-            // The system call for one part is cheaper.
+            // For a single slice, a plain write is cheaper than a vectored write.
             [part] => Pin::new(&mut self.io).poll_write(cx, part),
             parts => Pin::new(&mut self.io).poll_write_vectored(cx, parts),
         }

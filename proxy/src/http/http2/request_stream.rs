@@ -1,7 +1,7 @@
-//! One request of an HTTP/2 client, as a connection that carries this request and its response as HTTP/1.
+//! Presents a single HTTP/2 request stream as an HTTP/1 connection.
 //!
-//! Owns: the conversion in both directions, directly between the reader's buffers and the HTTP/2 stream.
-//! Never: accepts a second request: reads return the end of the connection after the response.
+//! Data is converted in both directions, directly between the caller's buffers and the HTTP/2 stream. The connection
+//! carries exactly one request: reads return EOF once the response is complete.
 
 use std::io;
 use std::pin::Pin;
@@ -27,17 +27,17 @@ use crate::http::head::{
 use crate::http::parsed_heads::ParsedHeads;
 use crate::relay::RelayStream;
 
-/// Number of headers for which memory is allocated at once.
+/// Number of headers to preallocate space for.
 const FIELDS_USUAL: usize = 16;
 
-/// An HTTP/1 connection with one request. If it is dropped before the response has ended, the client receives a reset,
-/// or the gRPC status `UNAVAILABLE`.
+/// An HTTP/2 stream presented as an HTTP/1 connection with a single request. If dropped before the response is
+/// complete, the client receives a stream reset, or the status `UNAVAILABLE` for gRPC.
 pub struct Http2RequestStream {
-    /// Head of the request, until it is taken or read.
+    /// The request head. `None` once it has been taken or read.
     head: Option<RequestText>,
-    /// The rest of the request.
+    /// Reader for the request body and trailers.
     request: Http2MessageReader,
-    /// `None`: the response has ended, or the client has reset the stream.
+    /// Response writer. `None` once the response is complete or the client has reset the stream.
     response: Option<Http2ResponseWriter>,
 }
 
@@ -91,7 +91,7 @@ impl Http2RequestStream {
         self.break_off(GrpcStatus::UNAVAILABLE);
     }
 
-    /// Number of bytes of the response that wait for flow control.
+    /// Returns the number of response bytes blocked by flow control.
     fn waiting(&self) -> usize {
         self.response
             .as_ref()
@@ -106,7 +106,7 @@ impl Drop for Http2RequestStream {
 }
 
 impl RelayStream for Http2RequestStream {
-    // Dropping it resets the stream, because the response is incomplete.
+    // This is a no-op, because dropping a stream with an incomplete response already resets it.
     fn abort(&self) {}
 
     fn parsed_heads(&mut self) -> Option<&mut dyn ParsedHeads> {
@@ -124,7 +124,8 @@ impl ParsedHeads for Http2RequestStream {
         if head.interpret(&text, 0..first_line, fields).is_ok() {
             return Some(text);
         }
-        // The parser finds the error as well, and its refusal is the response.
+        // The head is invalid. Pass it to the HTTP/1 parser, which finds the same error and produces the error
+        // response.
         self.request.put_head(text.freeze());
         None
     }
@@ -141,7 +142,8 @@ impl ParsedHeads for Http2RequestStream {
         if let Some(mut response) = self.response.take()
             && !(response.is_grpc && response.send_status(status).is_ok())
         {
-            // CANCEL would mean that the response is not wanted any more, and clients would not try again.
+            // Use INTERNAL_ERROR, because CANCEL signals that the response is no longer needed and clients would not
+            // retry.
             response.answer.send_reset(Reason::INTERNAL_ERROR);
         }
     }
@@ -168,7 +170,7 @@ impl AsyncRead for Http2RequestStream {
         }
         let before = into.filled().len();
         let is_reset = match this.request.poll_read(cx, into) {
-            // The request has ended; only a reset can follow.
+            // The request has been read completely, so only a stream reset can follow.
             Poll::Ready(Ok(())) if into.filled().len() == before => {
                 response.poll_reset(cx).is_ready()
             }
@@ -176,7 +178,7 @@ impl AsyncRead for Http2RequestStream {
             Poll::Ready(Ok(())) | Poll::Pending => false,
         };
         if is_reset {
-            // To the reader, the connection was closed.
+            // Report the reset to the reader as EOF.
             this.cancel();
         } else if into.filled().len() == before && into.remaining() > 0 {
             return Poll::Pending;
@@ -208,7 +210,7 @@ impl AsyncWrite for Http2RequestStream {
         Poll::Ready(Ok(count))
     }
 
-    /// Ready when the HTTP/2 connection has taken everything.
+    /// Returns `Ready` once all buffered data has been passed to the HTTP/2 connection.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         if this.waiting() > 0 {
@@ -233,23 +235,23 @@ impl AsyncWrite for Http2RequestStream {
     }
 }
 
-/// Converts a response from HTTP/1.
+/// Converts an HTTP/1 response to HTTP/2.
 struct Http2ResponseWriter {
     answer: SendResponse<Bytes>,
     summary: RequestSummary,
     is_grpc: bool,
-    /// Not converted yet.
+    /// HTTP/1 bytes that have not been converted yet.
     input: BytesMut,
-    /// No more input follows.
+    /// True if no more input will be written.
     has_ended: bool,
     head: ResponseHead,
-    /// `None`: the final head was not sent yet.
+    /// Body writer. `None` until the final response head has been sent.
     body: Option<Http2BodyWriter>,
 }
 
 impl Http2ResponseWriter {
     fn waiting(&self) -> usize {
-        // Heads do not wait.
+        // Only body data counts, because heads are not subject to flow control.
         match self.body.as_ref().map_or(0, Http2BodyWriter::waiting) {
             0 => 0,
             waiting => waiting + self.input.len(),
@@ -263,7 +265,8 @@ impl Http2ResponseWriter {
         }
     }
 
-    /// Ends a gRPC call. No reset stands for `UNAVAILABLE` once the request may have been processed.
+    /// Ends a gRPC call with `status`. A stream reset cannot be used, because no reset code maps to `UNAVAILABLE` once
+    /// the request may have been processed.
     fn send_status(&mut self, status: GrpcStatus) -> Result<(), h2::Error> {
         let trailers = grpc_trailers(status, "the response was interrupted (proxy.answer_cut)");
         if let Some(body) = &mut self.body {
@@ -276,7 +279,8 @@ impl Http2ResponseWriter {
         self.answer.send_response(head, true).map(drop)
     }
 
-    /// Ready when the response has ended. Pending while it waits for flow control, or for more input.
+    /// Sends buffered response data. Returns `Ready` when the response is complete, and `Pending` while waiting for
+    /// flow control or more input.
     fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         loop {
             if let Some(body) = &mut self.body {
@@ -301,7 +305,7 @@ impl Http2ResponseWriter {
         }
     }
 
-    /// Sends the head of a response with a body of this `length`. Returns whether the response has ended with it.
+    /// Sends a response head for a body with the given `length`. Returns `true` if the head completes the response.
     fn send_head(&mut self, head: Response<()>, length: BodyLength) -> io::Result<bool> {
         if head.status().is_informational() {
             let sent = self.answer.send_informational(head);
@@ -317,10 +321,10 @@ impl Http2ResponseWriter {
     }
 }
 
-/// The head of a request as HTTP/1, and its lines, which need not be parsed again.
+/// A request head serialized as HTTP/1, along with its header positions so that it does not need to be parsed again.
 struct RequestText {
     text: BytesMut,
-    /// Length of the first line.
+    /// Length of the request line.
     first_line: usize,
     fields: Vec<HeaderLine>,
 }
@@ -343,7 +347,7 @@ impl RequestText {
             first_line,
             fields: Vec::with_capacity(FIELDS_USUAL),
         };
-        // At least one of the two is present; the library checks that they are equal.
+        // At least one of `host` and `:authority` is present. If both are, `h2` has checked that they are equal.
         let host = head
             .headers
             .get(http::header::HOST)
@@ -363,7 +367,7 @@ impl RequestText {
 
 impl HeaderSink for RequestText {
     fn put(&mut self, name: &[u8], value: &[u8]) {
-        // Like the parser's result.
+        // Trim whitespace to match the output of the HTTP/1 parser.
         let value = value.trim_ascii();
         let from = self.text.len();
         self.text.put(name, value);

@@ -14,13 +14,16 @@ use super::request_stream::Http2RequestStream;
 use crate::config::HttpSettings;
 use crate::http::head::RequestHead;
 
-/// Maximum number of concurrent streams per connection, unless the settings have another.
+/// Default maximum number of concurrent streams per connection.
 pub const STREAMS_MAX: u32 = 1_024;
-/// Maximum number of streams that are reset before they were accepted; protects from rapid resets (CVE-2023-44487).
+/// Maximum number of streams that may be reset before being accepted. Protects against rapid reset attacks
+/// (CVE-2023-44487).
 const UNSEEN_RESETS_MAX: usize = 20;
 
-/// Serves an HTTP/2 connection of an application. Each request is converted to HTTP/1 on a connection of its own, which
-/// is passed to `open`. When `leaves` completes, the application is asked to close the connection (GOAWAY).
+/// Serves an HTTP/2 connection from an application.
+///
+/// Each request is wrapped as a separate HTTP/1 connection and passed to `open`. When the `leaves` future completes,
+/// the connection is shut down gracefully with GOAWAY.
 pub async fn serve<Io>(
     io: Io,
     http: HttpSettings,
@@ -51,7 +54,7 @@ pub async fn serve<Io>(
             io,
             data: received.clone(),
         });
-    // On a protocol error, the library has informed the client.
+    // If the handshake fails with a protocol error, `h2` has already notified the client.
     let Ok(mut connection) = handshake.await else {
         return;
     };
@@ -72,7 +75,7 @@ pub async fn serve<Io>(
                 is_crowded = sizes.is_crowded;
             }
             if !is_leaving && (is_crowded || leaves.as_mut().poll(cx).is_ready()) {
-                // Requests in progress continue; the client opens another connection for new ones.
+                // In-flight requests continue, and the client opens a new connection for further requests.
                 connection.graceful_shutdown();
                 is_leaving = true;
             }

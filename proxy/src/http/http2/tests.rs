@@ -14,9 +14,9 @@ use crate::http::head::RequestHead;
 use crate::http::parsed_heads::ParsedHeads as _;
 use crate::testing::{long_link, run};
 
-/// An empty response of an application, as HTTP/1.
+/// An empty application response after conversion to HTTP/1.
 const EMPTY_ANSWER: &[u8] = b"HTTP/1.1 200 \r\ncontent-length: 0\r\n\r\n";
-/// What a proxy changes in a forwarded request.
+/// Example header overrides that a proxy applies to a forwarded request.
 const CHANGED: HeaderOverrides<'static> = HeaderOverrides {
     set: &[("x-request-id", "1"), ("x-forwarded-client-cert", "By=db")],
     add: &[("X-Added", "1")],
@@ -43,7 +43,7 @@ fn serve_for_ever(
     )
 }
 
-/// A client and an application that both use HTTP/2, with an HTTP/1 connection in between.
+/// Connects an HTTP/2 client to an HTTP/2 application through an HTTP/1 hop. Returns the client handle.
 async fn between() -> h2::client::SendRequest<Bytes> {
     let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
     let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
@@ -78,7 +78,8 @@ async fn send_data(to: &mut SendStream<Bytes>, mut data: Bytes) -> io::Result<()
     Ok(())
 }
 
-/// Starts the response immediately, returns the body in upper case while it arrives, and its length in a trailer.
+/// Runs an echo server that responds immediately, streams the request body back in uppercase, and sends the body length
+/// in a trailer.
 async fn application_of(io: tokio::io::DuplexStream) {
     let mut connection = h2::server::handshake(io).await.unwrap();
     while let Some(Ok((request, mut answer))) = connection.accept().await {
@@ -112,7 +113,7 @@ async fn application_of(io: tokio::io::DuplexStream) {
 }
 
 #[test]
-fn both_ways_flow_at_once_and_trailers_arrive() {
+fn bidirectional_streaming_delivers_data_and_trailers() {
     run(async {
         let requests = between().await;
         let mut ready = requests.clone().ready().await.unwrap();
@@ -146,7 +147,7 @@ fn both_ways_flow_at_once_and_trailers_arrive() {
 }
 
 #[test]
-fn interim_responses_arrive_before_the_answer() {
+fn interim_responses_are_forwarded_before_final_response() {
     run(async {
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
         spawn_local(async move {
@@ -173,7 +174,7 @@ fn interim_responses_arrive_before_the_answer() {
 }
 
 #[test]
-fn a_response_without_body_keeps_the_length_of_the_one_to_get() {
+fn head_and_304_responses_preserve_content_length() {
     run(async {
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
         spawn_local(async move {
@@ -205,7 +206,7 @@ fn a_response_without_body_keeps_the_length_of_the_one_to_get() {
 }
 
 #[test]
-fn a_small_body_is_sent_together_with_the_headers() {
+fn small_body_is_sent_together_with_headers() {
     run(async {
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
         let (tell, reported) = tokio::sync::oneshot::channel();
@@ -227,13 +228,14 @@ fn a_small_body_is_sent_together_with_the_headers() {
 }
 
 #[test]
-fn a_connection_is_reused_if_the_whole_request_was_sent() {
+fn connection_is_reused_only_if_request_was_fully_sent() {
     // The last body is larger than the application's flow control window.
     reuse_until_the_last(65_535, &[0, 3, 0, 300_000]);
     reuse_until_the_last(0, &[0, 3]);
 }
 
-/// Sends bodies of these sizes to an application with this window, which answers without reading them.
+/// Sends requests with the given body sizes to an application that uses the given flow control `window` and responds
+/// without reading the bodies.
 fn reuse_until_the_last(window: u32, bodies: &[usize]) {
     run(async {
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
@@ -268,7 +270,7 @@ fn reuse_until_the_last(window: u32, bodies: &[usize]) {
 }
 
 #[test]
-fn large_bodies_and_many_requests_share_a_connection() {
+fn concurrent_large_requests_share_single_connection() {
     run(async {
         let requests = between().await;
         let one = |n: usize| {
@@ -304,10 +306,11 @@ fn large_bodies_and_many_requests_share_a_connection() {
 }
 
 #[test]
-fn a_response_is_complete_or_reset() {
+fn incomplete_response_resets_stream() {
     run(async {
         let ok = "HTTP/1.1 200 OK\r\n";
-        // What is written, whether the connection is closed regularly, and the received body; `None`: a reset.
+        // Each case lists the headers and body written, whether the writer shuts down cleanly, and the body the client
+        // should receive (`None` for a reset).
         for (fields, body, closes, expected) in [
             ("content-length: 4\r\n", "body", false, Some("body")),
             ("content-length: 5\r\n", "body", true, None),
@@ -334,7 +337,7 @@ fn a_response_is_complete_or_reset() {
                     query.write_all(written.as_bytes()).await.unwrap();
                     query.flush().await.unwrap();
                     if closes {
-                        // Fails if the response is incomplete.
+                        // Ignore the result, because shutdown fails if the response is incomplete.
                         let _ = query.shutdown().await;
                     }
                 });
@@ -365,7 +368,7 @@ fn a_response_is_complete_or_reset() {
 }
 
 #[test]
-fn a_cancelled_stream_ends_its_request() {
+fn cancelled_stream_is_reported_as_eof() {
     run(async {
         let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
         let (tell, mut reported) = tokio::sync::mpsc::unbounded_channel();
@@ -388,14 +391,14 @@ fn a_cancelled_stream_ends_its_request() {
         assert!(answer.await.is_err());
         let (ended, bytes) = reported.recv().await.unwrap();
         assert!(ended);
-        // Whether the reset is sent before or after the head depends on the runtime.
+        // Depending on scheduling, the reset may be processed before or after the head is read.
         assert!(bytes.is_empty() || bytes.starts_with(b"GET /slow HTTP/1.1\r\nhost: db\r\n"));
         let _ = poll_fn(|_| Poll::Ready(())).await;
     });
 }
 
 #[test]
-fn an_application_sees_the_same_request_with_and_without_text() {
+fn parsed_and_serialized_heads_produce_same_http2_request() {
     run(async {
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
         let (tell, mut reported) = tokio::sync::mpsc::unbounded_channel();
@@ -469,7 +472,7 @@ fn an_application_sees_the_same_request_with_and_without_text() {
 }
 
 #[test]
-fn request_ids_do_not_fill_the_table_of_headers() {
+fn request_id_is_excluded_from_hpack_table() {
     let text = b"GET / HTTP/1.1\r\nHost: db\r\n\r\n";
     let mut head = RequestHead::default();
     head.parse(text).unwrap().unwrap();
@@ -481,7 +484,7 @@ fn request_ids_do_not_fill_the_table_of_headers() {
 }
 
 #[test]
-fn a_client_needs_no_text() {
+fn server_stream_exchanges_heads_in_parsed_form() {
     run(async {
         let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
         spawn_local(serve_for_ever(near, |mut query| {
@@ -518,10 +521,10 @@ fn a_client_needs_no_text() {
 }
 
 #[test]
-fn the_parser_reads_the_heads_that_it_refuses() {
+fn invalid_head_falls_back_to_http1_parser() {
     run(async {
         let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
-        // Longer than any known method.
+        // The method exceeds the maximum length of 32 bytes.
         let method = "A".repeat(33);
         let expected = method.clone();
         spawn_local(serve_for_ever(near, move |mut query| {
@@ -547,7 +550,8 @@ fn the_parser_reads_the_heads_that_it_refuses() {
     });
 }
 
-/// An application whose response to `/SIZE/COUNT` has so many frames of this size. It reads no body of a request.
+/// Runs a server that responds to `/SIZE/COUNT` with COUNT frames of SIZE bytes each. The server never reads request
+/// bodies.
 async fn streaming_application(io: tokio::io::DuplexStream) {
     let mut connection = h2::server::handshake(io).await.unwrap();
     while let Some(Ok((request, mut answer))) = connection.accept().await {
@@ -592,7 +596,7 @@ async fn finish_download(mut stream: Http1OverHttp2, (size, count): (usize, usiz
 }
 
 #[test]
-fn stalled_readers_stop_no_other_stream_and_lose_nothing() {
+fn stalled_readers_do_not_block_other_streams_or_lose_data() {
     for (readers, frames) in [(24, (16_384, 32)), (1, (8, 40_000))] {
         let test = async move {
             tokio::time::pause();
@@ -605,7 +609,7 @@ fn stalled_readers_stop_no_other_stream_and_lose_nothing() {
             for _ in 0..readers {
                 stalled.push(begin_download(&called, frames).await);
             }
-            // Paused time advances once the application has sent all that it may.
+            // With the clock paused, this sleep returns once the application has filled all flow control windows.
             tokio::time::sleep(Duration::from_secs(1)).await;
             finish_download(
                 begin_download(&called, (1_000, 1_000)).await,
@@ -616,13 +620,14 @@ fn stalled_readers_stop_no_other_stream_and_lose_nothing() {
                 finish_download(stream, frames).await;
             }
         };
-        // Requests are tasks, which take turns with that of the connection. The future of `run` gets far fewer turns.
+        // Spawn the test as a task, like a real request, so that it is scheduled fairly with the connection task. The
+        // future passed to `run` is polled much less often.
         run(async { spawn_local(test).await.unwrap() });
     }
 }
 
 #[test]
-fn a_connection_with_a_stalled_upload_takes_no_new_request() {
+fn connection_with_stalled_upload_has_no_capacity_for_new_requests() {
     run(async {
         tokio::time::pause();
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
@@ -649,7 +654,7 @@ fn a_connection_with_a_stalled_upload_takes_no_new_request() {
 }
 
 #[test]
-fn windows_grow_on_a_long_link_and_shrink_for_stalled_readers() {
+fn windows_grow_on_high_latency_link_and_shrink_for_stalled_readers() {
     run(async {
         tokio::time::pause();
         let (far, application) = long_link(Duration::from_millis(40));
@@ -660,7 +665,7 @@ fn windows_grow_on_a_long_link_and_shrink_for_stalled_readers() {
         let began = tokio::time::Instant::now();
         let frames = (1 << 20, 40);
         finish_download(begin_download(&called, frames).await, frames).await;
-        // In simulated time. The first window needs 160.
+        // Count round trips in simulated time. With the initial window size, the download would take 160 round trips.
         let round_trips = began.elapsed().as_millis() / 80;
         assert!(round_trips <= 12, "{round_trips}");
 
@@ -678,7 +683,7 @@ fn windows_grow_on_a_long_link_and_shrink_for_stalled_readers() {
 }
 
 #[test]
-fn a_broken_response_is_unavailable_for_grpc_and_never_cancelled() {
+fn interrupted_response_yields_grpc_unavailable_or_internal_error_reset() {
     run(async {
         let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
         let (opened, mut streams) = tokio::sync::mpsc::channel(1);

@@ -1,7 +1,6 @@
-//! Formats access log lines by Envoy's command operators.
+//! Formats access log lines using Envoy's command operators.
 //!
-//! Owns: the value of each operator, and which headers are redacted.
-//! Never: decides whether a line is written.
+//! Computes the value of each operator and redacts sensitive headers. The caller decides which requests are logged.
 
 use std::time::Duration;
 
@@ -21,10 +20,10 @@ const SECRET_FIELDS: [&str; 5] = [
     "x-consul-token",
     "x-vault-token",
 ];
-/// Header with the path that the client has sent, if a route has rewritten it.
+/// Header that contains the client's original path if a route has rewritten the path.
 const ORIGINAL_PATH: &str = "x-envoy-original-path";
 
-/// The default JSON format: Consul's fields in their order, then weft's own.
+/// The default JSON format: Consul's fields in Consul's order, followed by weft-specific fields.
 const USUAL: [(&str, &str); 31] = [
     ("start_time", "START_TIME"),
     ("route_name", "ROUTE_NAME"),
@@ -68,20 +67,20 @@ const USUAL: [(&str, &str); 31] = [
     ("grpc_status", "GRPC_STATUS(SNAKE_STRING)"),
 ];
 
-/// A parsed format.
+/// A parsed access log format.
 #[derive(Debug, PartialEq, Eq)]
 pub struct AccessLogFormat {
     sections: Vec<FormatSection>,
-    /// Texts of [`FormatSection::repeated`], one for each section.
+    /// Cache of the rendered [`FormatSection::repeated`] parts, with one string per section.
     repeated: RepeatedTexts,
 }
 
-/// The parts of a format up to a value that differs from line to line.
+/// A section of a format: a run of cacheable parts, followed by one value that changes with every line.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct FormatSection {
-    /// Texts and values that are the same for all successful requests between two services.
+    /// Literal text and values that are identical for all successful requests between two services.
     repeated: Vec<FormatPart>,
-    /// `None`: the line ends.
+    /// The per-line value that ends this section, or `None` for the last section.
     value: Option<(LogOperator, ValuePlace)>,
 }
 
@@ -94,7 +93,7 @@ enum FormatPart {
 #[derive(Debug, PartialEq, Eq)]
 enum LogOperator {
     Start,
-    /// The first of these that is present, cut to a maximum length.
+    /// The first of the listed request attributes that is present, optionally truncated to a maximum length.
     Field(Vec<LoggedRequestPart>, Option<usize>),
     Protocol,
     Status,
@@ -119,11 +118,11 @@ enum LogOperator {
     Destination,
     Reason,
     Detail,
-    /// A known operator that never has a value here.
+    /// An Envoy operator that is recognized but never has a value in weft.
     Nothing,
 }
 
-/// What `REQ` can refer to.
+/// A request attribute that the `REQ` operator can refer to.
 #[derive(Debug, PartialEq, Eq)]
 enum LoggedRequestPart {
     Method,
@@ -135,7 +134,7 @@ enum LoggedRequestPart {
 }
 
 impl AccessLogFormat {
-    /// Parses a format. Also returns the operators that are unknown and stay without a value.
+    /// Parses a format. Also returns any unknown operators, which are logged as having no value.
     #[must_use]
     pub fn new(plan: &LogFormatPlan) -> (Self, Vec<String>) {
         let mut unknown = Vec::new();
@@ -178,7 +177,7 @@ impl AccessLogFormat {
         (format, unknown)
     }
 
-    /// Writes a record as a line.
+    /// Formats `record` and appends it to `line`.
     pub fn write(
         &self,
         record: &AccessRecord<'_>,
@@ -238,7 +237,7 @@ fn sections_of(parts: Vec<FormatPart>) -> Vec<FormatSection> {
     sections
 }
 
-/// Appends to the last part if that is text.
+/// Appends literal text, merging it into the last part if that part is also text.
 fn text(parts: &mut Vec<FormatPart>, more: &str) {
     match parts.last_mut() {
         Some(FormatPart::Text(text)) => text.push_str(more),
@@ -281,7 +280,7 @@ fn value(json: &Json, parts: &mut Vec<FormatPart>, unknown: &mut Vec<String>) {
     }
 }
 
-/// Splits a format into texts (`Ok`) and operators (`Err`).
+/// Splits a format string into literal text (`Ok`) and operators (`Err`).
 fn pieces(form: &str) -> impl Iterator<Item = Result<&str, &str>> {
     let mut rest = form;
     std::iter::from_fn(move || {
@@ -298,7 +297,7 @@ fn pieces(form: &str) -> impl Iterator<Item = Result<&str, &str>> {
         }
         let inner = &rest[1..];
         match inner.find('%') {
-            // `%%` stands for one `%`.
+            // `%%` is an escaped `%`.
             Some(0) => {
                 rest = &inner[1..];
                 Some(Ok("%"))
@@ -312,7 +311,8 @@ fn pieces(form: &str) -> impl Iterator<Item = Result<&str, &str>> {
     })
 }
 
-/// Adds an operator; text in its place if it never has a value here. An unknown one is also added to `unknown`.
+/// Appends an operator to `parts`. An operator that never has a value is replaced by placeholder text. Unknown
+/// operators are also recorded in `unknown`.
 fn add_operator(
     parts: &mut Vec<FormatPart>,
     operator: &str,
@@ -356,7 +356,8 @@ impl LogOperator {
             "WEFT(DESTINATION)" => Self::Destination,
             "WEFT(REASON)" => Self::Reason,
             "WEFT(DETAIL)" => Self::Detail,
-            // Routes have no names, and connections to other proxies are shared between requests.
+            // These operators have no value, because routes are unnamed and connections to other proxies are shared
+            // between requests.
             "ROUTE_NAME" | "UPSTREAM_LOCAL_ADDRESS" | "REQUESTED_SERVER_NAME" => Self::Nothing,
             _ => {
                 let (names, rest) = operator.strip_prefix("REQ(")?.split_once(')')?;
@@ -371,7 +372,8 @@ impl LogOperator {
         Some(found)
     }
 
-    /// Whether all successful requests between two services have the same value, if their statuses are equal.
+    /// Returns `true` if the operator has the same value for all successful requests with the same status between two
+    /// services.
     fn is_repeated(&self) -> bool {
         match self {
             Self::Protocol
@@ -403,7 +405,7 @@ impl LogOperator {
         }
     }
 
-    // Inlined, each operator goes straight to the code for its kind of value.
+    // Inlining lets each operator jump directly to the formatting code for its value type.
     #[inline(always)]
     fn write(
         &self,
@@ -483,7 +485,7 @@ impl LogOperator {
 }
 
 impl LoggedRequestPart {
-    /// The part with Envoy's name for it.
+    /// Parses an attribute name as used in Envoy's `REQ` operator.
     fn parse(name: &str) -> Self {
         let name = name.to_ascii_lowercase();
         match name.as_str() {
@@ -500,7 +502,7 @@ impl LoggedRequestPart {
         matches!(self, Self::Header(name) if name == "x-request-id")
     }
 
-    /// The part's value, redacted; `None`: the request does not have it.
+    /// Returns the attribute's value with secrets redacted, or `None` if the request lacks the attribute.
     fn value<'q>(&self, request: &LoggedRequest<'q>) -> Option<LoggedValue<'q>> {
         let name = match self {
             Self::Method => return Some(LoggedValue::Text(request.method.into())),
@@ -517,7 +519,7 @@ impl LoggedRequestPart {
     }
 }
 
-/// Envoy's name of a status, such as `NotFound`.
+/// Returns Envoy's CamelCase name for a gRPC status, such as `NotFound`.
 fn camel_case(status: GrpcStatus) -> LoggedValue<'static> {
     let words = status
         .name()
@@ -530,7 +532,7 @@ fn camel_case(status: GrpcStatus) -> LoggedValue<'static> {
     }
 }
 
-/// Envoy's response flags for weft's reason ids.
+/// Maps a weft reason ID to Envoy's response flags.
 fn flags(reason: &str) -> &'static str {
     match reason {
         "" => "",

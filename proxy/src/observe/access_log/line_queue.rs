@@ -1,8 +1,7 @@
-//! Queue of lines between the shards and the process that writes them: access logs, spans, requested addresses and keys,
-//! and records of failures.
+//! Queue of lines from the shards to the process that writes them. Carries access logs, spans, address and key lookup
+//! requests, and failure records.
 //!
-//! Owns: the destination of each line, and the bound of the queue. Never: blocks. Lines that do not fit are dropped and
-//! counted.
+//! The queue is bounded and never blocks. Lines that do not fit are dropped and counted.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -13,18 +12,19 @@ use tokio::sync::Notify;
 
 use crate::control;
 
-/// Maximum size of the queue: what a loaded proxy logs in about a second without an agent.
-const BYTES_MAX: usize = 4 << 20;
-/// Size of the queue from which on records of requests are dropped, so that access logs have the rest while no agent is
+/// Maximum queue size in bytes. A busy proxy logs about this much per second, which accumulates if no agent is
 /// connected.
+const BYTES_MAX: usize = 4 << 20;
+/// Queue size at which request records start being dropped. This reserves the remaining space for access logs while no
+/// agent is connected.
 const OBSERVED_BYTES_MAX: usize = 1 << 20;
-/// Lines that arrive within this time are sent together.
+/// Batching delay. Lines that arrive within this time are sent together.
 const GATHER: Duration = Duration::from_millis(50);
-/// Maximum capacity of the buffer for a line that a thread keeps.
+/// Maximum capacity of the thread-local line buffer that is retained for reuse.
 const LINE_BYTES_KEPT: usize = 16 << 10;
 
 thread_local! {
-    /// The buffer in which a shard writes its lines.
+    /// Scratch buffer in which a shard formats a line.
     static LINE: Cell<Vec<u8>> = const { Cell::new(Vec::new()) };
 }
 
@@ -46,26 +46,27 @@ pub enum LineDestination {
         service: String,
         export: Arc<control::SpanExport>,
     },
-    /// Virtual addresses that a service has called, or server names that a mesh gateway has received, and that the proxy
-    /// does not know. The agent looks them up. Gateways also report the names in use.
+    /// Lookup requests for the agent: unknown virtual addresses that a service has connected to, or unknown server
+    /// names that a mesh gateway has received. Gateways also use this destination to report names that are still in
+    /// use.
     RequestedAddresses {
-        /// Id of the proxy's registration.
+        /// Registration ID of the proxy.
         service: String,
     },
     /// Records of failed requests and connections, see [`parse_line`](crate::observe::writer::parse_line).
     Observed,
-    /// Names of `jwt-provider` entries whose newest keys are needed, because a token has an unknown key.
+    /// Names of `jwt-provider` entries that need a key refresh because a token was signed with an unknown key.
     TokenKeys,
 }
 
 /// Lines that are sent together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LineBatch {
-    /// Whole lines, by destination.
+    /// Complete lines, grouped by destination.
     pub parts: Vec<(LineDestination, Vec<u8>)>,
     /// Number of lines.
     pub lines: u64,
-    /// Number of lines that were dropped, without records of requests.
+    /// Number of dropped lines, not counting request records.
     pub lost: u64,
 }
 
@@ -86,18 +87,19 @@ pub struct LineQueue {
 struct QueuedLines {
     batch: LineBatch,
     bytes: usize,
-    /// A little more than the size of recent batches; reserving it avoids reallocations as the next one grows.
+    /// Initial buffer capacity for the next batch. Slightly larger than recent batches, to avoid reallocation.
     usual: usize,
 }
 
 impl LineQueue {
-    /// Appends the line that `write` writes. `write` must not use the queue.
+    /// Appends the line produced by the `write` callback. The callback must not access the queue.
     pub fn push(&self, sink: &LineDestination, write: impl FnOnce(&mut Vec<u8>)) {
-        // Written in place, a line needs no copy.
+        // If the lock is free, format directly into the queue to avoid a copy.
         if let Some(waiting) = self.waiting.try_lock() {
             return self.append(waiting, sink, write);
         }
-        // Another shard has the queue. Writing the line meanwhile takes about as long.
+        // Another shard holds the lock. Format into a scratch buffer in the meantime, which takes about as long as
+        // waiting.
         let mut line = LINE.take();
         line.clear();
         write(&mut line);
@@ -158,7 +160,9 @@ impl LineQueue {
         self.has_lines.notify_one();
     }
 
-    /// Waits for lines, and a little longer for more of them. Cancel-safe: a dropped future loses no line.
+    /// Waits for a line, then waits briefly for more lines and returns the batch.
+    ///
+    /// This method is cancel safe: no lines are lost if the future is dropped.
     pub async fn next(&self) -> LineBatch {
         loop {
             let has_lines = self.has_lines.notified();
@@ -182,7 +186,8 @@ impl LineQueue {
     }
 }
 
-/// Fetches the memory for the next line into the CPU's cache. Otherwise, unlocking the queue waits for it piece by piece.
+/// Prefetches the memory for the next log line into the CPU cache. Without this, unlocking the queue stalls on a series
+/// of cache misses.
 #[cfg(target_arch = "x86_64")]
 fn prefetch_next_line(lines: &mut Vec<u8>) {
     const CACHE_LINE_BYTES: usize = 64;
@@ -202,8 +207,8 @@ fn part<'a>(
 ) -> &'a mut Vec<u8> {
     let at = parts.iter().position(|(known, _)| known == sink);
     let at = at.unwrap_or_else(|| {
-        // `usual` is the size of all destinations together: only the first one in a batch is likely to need it. With
-        // few different sizes, the allocator can reuse the memory of an earlier batch.
+        // `usual` covers all destinations together, so preallocate it only for the first destination in a batch.
+        // Rounding up to a power of two lets the allocator reuse the memory of earlier batches.
         let room = if parts.is_empty() { usual } else { 0 };
         parts.push((sink.clone(), Vec::with_capacity(room.next_power_of_two())));
         parts.len() - 1

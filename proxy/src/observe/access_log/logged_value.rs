@@ -1,7 +1,6 @@
-//! Values in access log lines.
+//! Formats and escapes the values in access log lines, and redacts sensitive query parameters.
 //!
-//! Owns: the text of each kind of value, its escaping, and which query parameters are redacted.
-//! Never: allocates for an ordinary value, because each request has some thirty of them.
+//! Common values are written without allocating, because each request logs about thirty values.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -15,7 +14,7 @@ use weft_proto::ids::UnixMillis;
 
 /// Replacement for redacted values.
 pub(super) const HIDDEN: &str = "***";
-/// Query parameters are redacted if their names contain one of these.
+/// A query parameter is redacted if its name contains any of these substrings.
 const SECRET_PARAMETERS: [&str; 10] = [
     "auth",
     "code",
@@ -28,7 +27,7 @@ const SECRET_PARAMETERS: [&str; 10] = [
     "ticket",
     "token",
 ];
-/// The result of [`letters_of`] for each of [`SECRET_PARAMETERS`].
+/// Precomputed [`letters_of`] bitmask for each entry of [`SECRET_PARAMETERS`].
 const SECRET_LETTERS: [u32; SECRET_PARAMETERS.len()] = {
     let mut letters = [0; SECRET_PARAMETERS.len()];
     let mut at = 0;
@@ -38,7 +37,7 @@ const SECRET_LETTERS: [u32; SECRET_PARAMETERS.len()] = {
     }
     letters
 };
-/// The digits of each part of an IPv4 address, followed by dots.
+/// Decimal representation of each IPv4 octet, padded with dots to 4 bytes.
 static OCTET_TEXTS: [[u8; 4]; 256] = {
     let mut texts = [[b'.'; 4]; 256];
     let mut octet = 0;
@@ -50,28 +49,28 @@ static OCTET_TEXTS: [[u8; 4]; 256] = {
     }
     texts
 };
-/// Length of a time in RFC 3339, and the position of its milliseconds.
+/// Length of an RFC 3339 timestamp, and the offset of its milliseconds field.
 const TIME_BYTES: usize = "0000-00-00T00:00:00.000Z".len();
 const MILLIS_AT: usize = "0000-00-00T00:00:00.".len();
 
 thread_local! {
-    /// The last second whose time was written, and its text.
+    /// Cache of the most recently formatted second and its timestamp string.
     static SECOND: Cell<(u64, [u8; TIME_BYTES])> = const { Cell::new((u64::MAX, [0; TIME_BYTES])) };
 }
 
-/// An address that a log line can contain.
+/// An address that can be written to a log line.
 pub trait LoggedAddress: Display {
     /// Appends the same text as `Display`, but faster.
     fn write_to(&self, line: &mut Vec<u8>);
 
-    /// Whether it is an IP address with a port, and not a path.
+    /// Returns `true` for an IP address and port, and `false` for a Unix socket path.
     fn is_ip(&self) -> bool;
 }
 
 impl LoggedAddress for SocketAddr {
     fn write_to(&self, line: &mut Vec<u8>) {
         let Self::V4(address) = self else {
-            // Writing to a vector cannot fail.
+            // Writing to a `Vec` cannot fail.
             let _ = write!(line, "{self}");
             return;
         };
@@ -94,19 +93,19 @@ impl LoggedAddress for SocketAddr {
     }
 }
 
-/// The place of a value in a format.
+/// The context in which a value appears in a format, which determines how it is escaped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ValuePlace {
-    /// In a line of text.
+    /// In a plain text line.
     Line,
-    /// Within a JSON string.
+    /// Inside a JSON string.
     JsonString,
-    /// In JSON, as a value of its own.
+    /// As a standalone JSON value.
     Json,
 }
 
 impl ValuePlace {
-    /// What stands there if there is no value.
+    /// Returns the placeholder for a missing value.
     pub(super) const fn nothing(self) -> &'static str {
         match self {
             Self::Line | Self::JsonString => "-",
@@ -122,12 +121,12 @@ pub(super) enum LoggedValue<'a> {
     Time(UnixMillis),
     Text(Cow<'a, [u8]>),
     Address(&'a dyn LoggedAddress),
-    /// Path and query. Secrets in the query are redacted when it is written.
+    /// Path and query. Secrets in the query are redacted when the value is written.
     Target(Cow<'a, [u8]>),
 }
 
 impl<'a> LoggedValue<'a> {
-    /// A text; empty: no value.
+    /// Creates a string value. An empty string is treated as a missing value.
     pub(super) fn text(text: &'a str) -> Self {
         match text {
             "" => Self::None,
@@ -135,7 +134,7 @@ impl<'a> LoggedValue<'a> {
         }
     }
 
-    /// The value as a text of at most `length` bytes.
+    /// Converts the value to a string and truncates it to at most `length` bytes.
     pub(super) fn cut(self, length: usize) -> Self {
         let mut bytes = Vec::new();
         self.write_unescaped(&mut bytes);
@@ -144,7 +143,7 @@ impl<'a> LoggedValue<'a> {
         Self::Text(text.into_bytes().into())
     }
 
-    /// Appends the value in the form that `place` requires.
+    /// Appends the value to `line`, quoted and escaped as required by `place`.
     #[inline(always)]
     pub(super) fn write(&self, place: ValuePlace, line: &mut Vec<u8>) {
         let is_plain = match self {
@@ -195,12 +194,12 @@ fn write_number(line: &mut Vec<u8>, number: u64) {
     }
 }
 
-/// The digits of `number`, followed by other bytes, and their number. Needs no branch, which the CPU would often predict
-/// wrongly.
+/// Formats `number` in decimal. Returns a buffer that starts with the digits, and the digit count. Branch-free, to
+/// avoid frequent branch mispredictions.
 const fn decimal(number: u16) -> ([u8; 8], usize) {
     let first = (number / 10_000) as u64;
     let rest = (number % 10_000) as u64;
-    // Two numbers below 100 are divided by 10 in one multiplication.
+    // Divide two numbers below 100 by 10 with a single multiplication.
     let pairs = (rest / 100) | ((rest % 100) << 16);
     let tens = ((pairs * 103) >> 10) & 0x000f_000f;
     let digits = first | (tens << 8) | ((pairs - tens * 10) << 16);
@@ -209,12 +208,12 @@ const fn decimal(number: u16) -> ([u8; 8], usize) {
     (text.to_le_bytes(), 5 - leading_zeros as usize)
 }
 
-/// Appends path and query, without the values that may be secrets.
+/// Appends the path and query, redacting parameter values that may be secrets.
 fn write_target(line: &mut Vec<u8>, target: &[u8]) {
     let Some(at) = memchr::memchr(b'?', target) else {
         return line.extend_from_slice(target);
     };
-    // The start of what was not appended yet, and of the current parameter.
+    // `from` is the offset of the first byte not yet appended. `begin` is the offset of the current parameter.
     let mut from = 0;
     let mut begin = at + 1;
     for parameter in target[begin..].split(|byte| *byte == b'&') {
@@ -230,7 +229,8 @@ fn write_target(line: &mut Vec<u8>, target: &[u8]) {
     line.extend_from_slice(&target[from..]);
 }
 
-/// Appends a time in RFC 3339. Most requests begin in the same second as the last one, so only the milliseconds change.
+/// Appends an RFC 3339 timestamp. The formatted second is cached, because consecutive requests usually differ only in
+/// the milliseconds.
 fn write_time(line: &mut Vec<u8>, time: UnixMillis) {
     let second = time.get() / 1_000;
     let millis = time.get() % 1_000;
@@ -248,7 +248,8 @@ fn write_time(line: &mut Vec<u8>, time: UnixMillis) {
 }
 
 fn is_secret(name: &[u8]) -> bool {
-    // Most names lack a letter of each word, which is much quicker to find out than searching for it.
+    // Use letter bitmasks as a fast pre-filter: a name can only contain a secret word if it contains all letters of
+    // that word.
     let missing = !letters_of(name);
     let words = SECRET_LETTERS.iter();
     words.fold(false, |may, needed| may | (needed & missing == 0)) && has_secret_word(name)
@@ -262,7 +263,7 @@ fn has_secret_word(name: &[u8]) -> bool {
     })
 }
 
-/// A bit for each letter of `text`, whatever its case. Other characters share these bits.
+/// Returns a case-insensitive bitmask of the letters in `text`. Non-letter bytes map onto the same 32 bits.
 const fn letters_of(text: &[u8]) -> u32 {
     let mut letters = 0;
     let mut at = 0;
@@ -273,10 +274,10 @@ const fn letters_of(text: &[u8]) -> u32 {
     letters
 }
 
-/// Whether `text` is the same in every place.
+/// Returns `true` if `text` needs no escaping in any output format.
 #[inline(never)]
 fn is_plain(text: &[u8]) -> bool {
-    // The parts may overlap, so no loop is needed for the last bytes.
+    // Cover the tail with an overlapping chunk, which avoids a byte-by-byte loop for the remainder.
     let special = match (text.last_chunk(), text.first_chunk::<4>()) {
         (Some(last), _) => {
             let words = text.as_chunks().0.iter();
@@ -294,25 +295,25 @@ fn is_plain(text: &[u8]) -> bool {
     special == 0
 }
 
-/// Zero unless one of the bytes is a quote, a backslash, a control character or outside of ASCII.
+/// Returns a nonzero value if any byte is a quote, a backslash, a control character or non-ASCII.
 #[inline(always)]
 const fn special_bits(bytes: [u8; 8]) -> u64 {
     const ONES: u64 = u64::from_le_bytes([1; 8]);
     let word = u64::from_le_bytes(bytes);
-    // A byte gets its highest bit if it is less than what is subtracted from it.
+    // Subtracting sets the high bit of each byte that is smaller than the subtracted value.
     let controls = word.wrapping_sub(ONES * b' ' as u64);
     let quotes = (word ^ (ONES * b'"' as u64)).wrapping_sub(ONES);
     let backslashes = (word ^ (ONES * b'\\' as u64)).wrapping_sub(ONES);
     (word | controls | quotes | backslashes) & (ONES * 0x80)
 }
 
-/// Makes what follows `begin` valid UTF-8, and escapes it as `place` requires.
+/// Converts `line[begin..]` to valid UTF-8 and escapes it as required by `place`.
 #[cold]
 fn escape(line: &mut Vec<u8>, begin: usize, place: ValuePlace) {
     let bytes = line.split_off(begin);
     let text = String::from_utf8_lossy(&bytes);
     match place {
-        // Control characters are replaced, so that an entry stays one line.
+        // Replace control characters with spaces, so that the entry remains on a single line.
         ValuePlace::Line => line.extend(text.bytes().map(|byte| byte.max(b' '))),
         ValuePlace::JsonString | ValuePlace::Json => {
             let quoted = Json::from(text).to_string();

@@ -1,19 +1,20 @@
-//! Texts that access log lines have in common, so that they are formatted only once.
+//! Caches the parts of access log lines that repeat, so that they are formatted only once.
 //!
-//! Owns: which lines have them in common: those of successful requests between two services with the same status.
-//! Never: formats a value, or keeps anything that a client chooses.
+//! Successful requests with the same source, destination and status share a cache entry. Client-controlled values are
+//! never cached.
 
 use std::sync::OnceLock;
 
 use super::AccessRecord;
 use crate::observe::telemetry::ServicePair;
 
-/// Maximum number of outcomes whose texts are kept. Lines of others are formatted as a whole.
+/// Maximum number of cached outcomes. Lines for any other outcome are formatted in full.
 const OUTCOMES_MAX: usize = 16;
-/// Size of the pieces in which a kept text is copied.
+/// Size of the blocks in which cached text is copied.
 const BLOCK_BYTES: usize = 64;
 
-/// A text in blocks of a fixed size, which are copied without a call. A line has more than a dozen short texts.
+/// A string stored in fixed-size blocks, which can be copied inline without calling `memcpy`. This matters because a
+/// line contains more than a dozen short strings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct TextBlocks {
     first: [u8; BLOCK_BYTES],
@@ -45,11 +46,11 @@ impl TextBlocks {
     }
 }
 
-/// The kept texts of a format. All shards read them without a lock.
+/// Cached text fragments of a format. Shards read the cache without locking.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct RepeatedTexts([OnceLock<OutcomeTexts>; OUTCOMES_MAX]);
 
-/// The texts of one outcome.
+/// Cached text fragments for one combination of service pair, protocol, status and attempt count.
 #[derive(Debug, PartialEq, Eq)]
 struct OutcomeTexts {
     pair: ServicePair,
@@ -61,8 +62,8 @@ struct OutcomeTexts {
 }
 
 impl RepeatedTexts {
-    /// The texts for `record`, in the order in which `make` has made them; empty: it has none. `is_request`: not a
-    /// connection.
+    /// Returns the cached fragments for `record`, calling `make` to build them on first use. Returns an empty slice for
+    /// failures or if the cache is full. `is_request` is false for TCP connections.
     pub(super) fn get(
         &self,
         record: &AccessRecord<'_>,

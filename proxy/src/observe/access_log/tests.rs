@@ -59,7 +59,7 @@ fn written(form: LogFormatPlan, change: impl FnOnce(&mut AccessRecord<'_>)) -> S
 }
 
 #[test]
-fn a_request_is_an_object_with_consuls_fields() {
+fn default_format_is_json_object_with_consul_fields() {
     let line: Value = serde_json::from_str(&written(LogFormatPlan::Usual, |_| {})).unwrap();
     assert_eq!(line.as_object().unwrap().len(), 31);
     for (name, expected) in [
@@ -97,7 +97,7 @@ fn a_request_is_an_object_with_consuls_fields() {
 }
 
 #[test]
-fn the_default_line_is_stable() {
+fn default_log_line_matches_expected_output() {
     let expected = concat!(
         r#"{"start_time":"2023-11-14T22:13:20.123Z","route_name":null,"method":"GET","#,
         r#""path":"/v1/kv/a?raw&token=***&page=3","protocol":"HTTP/1.1","response_code":200,"#,
@@ -113,7 +113,8 @@ fn the_default_line_is_stable() {
     assert_eq!(written(LogFormatPlan::Usual, |_| {}), expected);
 }
 
-/// Passes records to `check` that differ in what lines have in common, each with whether it is of a request.
+/// Calls `check` with records that differ in the cached fields. The second argument is true for a request and false for
+/// a connection.
 fn with_various_records(mut check: impl FnMut(&AccessRecord<'_>, bool)) {
     let service = |direction, source: &str, destination: &str| ServicePair {
         direction,
@@ -153,7 +154,7 @@ fn with_various_records(mut check: impl FnMut(&AccessRecord<'_>, bool)) {
 }
 
 #[test]
-fn a_line_does_not_depend_on_the_lines_before_it() {
+fn log_line_does_not_depend_on_previous_lines() {
     let request = LoggedRequest {
         method: b"GET",
         target: b"/",
@@ -181,7 +182,7 @@ fn a_line_does_not_depend_on_the_lines_before_it() {
 }
 
 #[test]
-fn texts_are_made_once_for_all_lines_that_have_them_in_common() {
+fn repeated_text_is_formatted_once_and_cached() {
     let texts = RepeatedTexts::default();
     let made = Cell::new(0);
     let make = || {
@@ -194,7 +195,7 @@ fn texts_are_made_once_for_all_lines_that_have_them_in_common() {
             found.push(texts.get(record, is_request, make).to_vec());
         });
     }
-    // A failure has texts of its own, and the number of kept ones is limited.
+    // Failures are not cached, and the cache is limited to 16 entries.
     assert_eq!(made.get(), 16);
     let (first, later) = found.split_at(found.len() / 3);
     assert_eq!([first, first].concat(), later);
@@ -205,7 +206,7 @@ fn texts_are_made_once_for_all_lines_that_have_them_in_common() {
 }
 
 #[test]
-fn operators_have_the_same_value_in_every_format() {
+fn operators_have_same_value_in_text_and_json_formats() {
     let pair = ServicePair {
         direction: TrafficDirection::Inbound,
         source: "web".into(),
@@ -247,7 +248,7 @@ fn operators_have_the_same_value_in_every_format() {
         form.write(&record, Some(&request), &mut line);
         String::from_utf8(line).unwrap()
     };
-    // What stands in a text, and within a JSON string.
+    // Each case lists the operator, its value in a text format, and its value inside a JSON string if that differs.
     for (operator, text, quoted) in [
         ("START_TIME", "1970-01-01T00:00:01.005Z", None),
         ("PROTOCOL", "HTTP/2", None),
@@ -318,7 +319,7 @@ fn operators_have_the_same_value_in_every_format() {
     }
 }
 
-/// Checks an operator in a text, within a JSON string, and as a JSON value of its own.
+/// Checks the output of an operator in a text format, inside a JSON string, and as a standalone JSON value.
 fn check(line: &dyn Fn(LogFormatPlan) -> String, operator: &str, expected: [&str; 3]) {
     let json = |value: &str| LogFormatPlan::Json(json!({ "a": value }).to_string());
     let form = format!("%{operator}%");
@@ -339,8 +340,8 @@ fn check(line: &dyn Fn(LogFormatPlan) -> String, operator: &str, expected: [&str
 }
 
 #[test]
-fn times_and_addresses_have_their_usual_text() {
-    // A second is reused, left, and returned to.
+fn timestamps_and_addresses_match_standard_formatting() {
+    // The sequence hits the cached second, moves to a different second, and then returns to an earlier second.
     for millis in [7, 999, 1_000, 1_700_000_000_010, 7, 1_700_000_000_999] {
         let mut line = Vec::new();
         LoggedValue::Time(UnixMillis(millis)).write(ValuePlace::Line, &mut line);
@@ -364,7 +365,7 @@ fn times_and_addresses_have_their_usual_text() {
 }
 
 #[test]
-fn numbers_and_texts_of_any_length_are_written_whole() {
+fn numbers_and_strings_of_any_length_are_not_truncated() {
     let json = |value: LoggedValue<'_>| {
         let mut line = Vec::new();
         value.write(ValuePlace::Json, &mut line);
@@ -389,7 +390,7 @@ fn numbers_and_texts_of_any_length_are_written_whole() {
 }
 
 #[test]
-fn every_byte_is_escaped_as_json_requires_at_every_position() {
+fn json_escaping_is_correct_for_every_byte_and_position() {
     for (length, byte) in (1..=17).flat_map(|length| (0..=255).map(move |byte| (length, byte))) {
         for at in 0..length {
             let mut text = vec![b'a'; length];
@@ -403,7 +404,7 @@ fn every_byte_is_escaped_as_json_requires_at_every_position() {
 }
 
 #[test]
-fn every_port_and_every_part_of_an_address_has_its_digits() {
+fn all_port_and_octet_values_are_formatted_correctly() {
     for port in 0..=u16::MAX {
         let [high, low] = port.to_be_bytes();
         let address = SocketAddr::from(([low, high, low, high], port));
@@ -415,7 +416,7 @@ fn every_port_and_every_part_of_an_address_has_its_digits() {
 }
 
 #[test]
-fn lines_of_several_shards_stay_whole() {
+fn concurrent_log_lines_are_not_interleaved() {
     let outbox = LineQueue::default();
     std::thread::scope(|scope| {
         for letter in [b'a', b'b', b'c', b'd'] {
@@ -424,7 +425,7 @@ fn lines_of_several_shards_stay_whole() {
                 for _ in 0..1_000 {
                     outbox.push(&LineDestination::Stdout, |line| {
                         line.push(letter);
-                        // The others find the queue locked meanwhile.
+                        // Yield mid-line so that other threads contend for the queue lock.
                         std::thread::yield_now();
                         line.push(letter);
                     });
@@ -439,7 +440,7 @@ fn lines_of_several_shards_stay_whole() {
 }
 
 #[test]
-fn only_the_values_of_secret_parameters_are_redacted() {
+fn only_secret_query_parameter_values_are_redacted() {
     for (target, expected) in [
         ("/key=1", "/key=1"),
         ("/?", "/?"),
@@ -456,7 +457,7 @@ fn only_the_values_of_secret_parameters_are_redacted() {
 }
 
 #[test]
-fn a_form_of_ones_own_is_kept_to() {
+fn custom_json_and_text_formats_are_applied() {
     let json = r#"{"a": {"code": "%RESPONSE_CODE%", "who": "from %WEFT(SOURCE)% \"%REQ(USER-AGENT):4%\""}, "b": 1,
         "c": "100%%", "d": "%REQ(AUTHORIZATION)%", "e": "%REQ(X-NONE)%", "f": "%REQ(X-NONE?:METHOD)%"}"#;
     let line: Value =
@@ -470,7 +471,7 @@ fn a_form_of_ones_own_is_kept_to() {
 }
 
 #[test]
-fn an_unknown_operator_is_named_in_the_error() {
+fn unknown_operators_are_reported() {
     let unknown = |form: &str| AccessLogFormat::new(&LogFormatPlan::Text(form.into())).1;
     assert_eq!(unknown("%START_TIME% %REQ(A?B):3%"), Vec::<String>::new());
     assert_eq!(
@@ -483,7 +484,7 @@ fn an_unknown_operator_is_named_in_the_error() {
 }
 
 #[test]
-fn failures_are_always_written_and_the_rest_by_its_share() {
+fn failures_are_always_logged_and_successes_are_sampled() {
     let log = |share| {
         let plan = AccessLogPlan {
             sink: LineDestination::Stdout,
@@ -506,7 +507,7 @@ fn failures_are_always_written_and_the_rest_by_its_share() {
 }
 
 #[test]
-fn lines_without_a_place_are_counted() {
+fn lines_dropped_from_full_queue_are_counted() {
     let outbox = LineQueue::default();
     let file = LineDestination::File("/var/log/access".to_owned());
     for n in 0..5_000 {
@@ -520,7 +521,7 @@ fn lines_without_a_place_are_counted() {
     let batch = outbox.take();
     assert_eq!(batch.lines + batch.lost, 5_000);
     assert!((4_190..4_200).contains(&batch.lines), "{}", batch.lines);
-    // Records of requests leave the rest of the queue to access logs.
+    // Request records may fill only part of the queue, leaving the rest for access logs.
     for _ in 0..5_000 {
         outbox.push(&LineDestination::Observed, |line| {
             line.extend_from_slice(&[b'x'; 1_000]);

@@ -1,30 +1,31 @@
 //! Parses the trace headers of a request.
 //!
-//! Source: W3C Trace Context, level 2; B3 Propagation.
+//! See W3C Trace Context (level 2) and B3 Propagation.
 
 use weft_catalog::request_conditions::RequestAttributes;
 
 pub(super) const TRACEPARENT: &str = "traceparent";
-/// Vendor-specific companion of `traceparent`; meaningless without it.
+/// Header with vendor-specific trace data. Only meaningful together with `traceparent`.
 pub const TRACESTATE: &str = "tracestate";
 pub(super) const B3: &str = "b3";
 pub(super) const B3_TRACE_ID: &str = "x-b3-traceid";
 pub(super) const B3_SPAN_ID: &str = "x-b3-spanid";
-/// Must be absent for the root span of a trace.
+/// B3 header with the parent span ID. Must be absent for a root span.
 pub const B3_PARENT_SPAN_ID: &str = "x-b3-parentspanid";
 pub(super) const B3_SAMPLED: &str = "x-b3-sampled";
 const B3_FLAGS: &str = "x-b3-flags";
 
-/// Bits of the flags in `traceparent`.
+/// Flag bits of the `traceparent` header.
 pub(super) const SAMPLED_FLAG: u8 = 1;
 pub(super) const RANDOM_FLAG: u8 = 2;
 
-/// Number of hexadecimal digits in an id of 64 bits.
+/// Number of hexadecimal digits in a 64-bit ID.
 pub(super) const SHORT_ID_DIGITS: usize = 16;
 
-/// In [`DIGIT_VALUES`]: the byte is no digit.
+/// Marker in [`DIGIT_VALUES`] for a byte that is not a hexadecimal digit.
 const NO_DIGIT: u8 = 0x10;
-/// Values of the hexadecimal digits. A table needs no branches, which random digits would make slow.
+/// Lookup table from byte to hexadecimal digit value. A table avoids branches, which would be mispredicted on random
+/// IDs.
 static DIGIT_VALUES: [u8; 256] = {
     let mut values = [NO_DIGIT; 256];
     let mut value = 0;
@@ -36,18 +37,18 @@ static DIGIT_VALUES: [u8; 256] = {
     values
 };
 
-/// The trace headers of a request in each format. `None`: the request has no header of that format.
+/// The parsed trace headers of a request, by format. A field is `None` if the request has no header in that format.
 pub(super) struct ReceivedHeaders {
     pub(super) traceparent: Option<ReceivedContext>,
     pub(super) b3_single: Option<ReceivedContext>,
     pub(super) b3_multi: Option<ReceivedContext>,
 }
 
-/// The content of the headers of one format. Invalid headers have neither a parent nor a sampling decision.
+/// Trace context parsed from one header format. For invalid headers, both `parent` and `sampling` are `None`.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ReceivedContext {
     pub(super) parent: Option<ParentSpan>,
-    /// B3 allows a decision without ids, and ids without a decision.
+    /// Sampling decision. Independent of `parent`, because B3 allows a decision without IDs and IDs without a decision.
     pub(super) sampling: Option<SamplingDecision>,
     /// The random flag of `traceparent`.
     pub(super) has_random_id: bool,
@@ -65,7 +66,7 @@ pub(super) struct ParentSpan {
 pub(super) enum SamplingDecision {
     Deny,
     Accept,
-    /// B3's request to record a trace regardless of any sampling rate.
+    /// B3's debug flag, which forces sampling regardless of the sampling rate.
     Debug,
 }
 
@@ -79,7 +80,8 @@ impl ReceivedHeaders {
         }
     }
 
-    /// The context to continue: the first with valid ids, or else the first with a sampling decision.
+    /// Returns the context to continue: the first context with valid IDs, falling back to the first context with a
+    /// sampling decision.
     pub(super) fn preferred(&self) -> ReceivedContext {
         self.contexts()
             .find(|context| context.parent.is_some())
@@ -87,7 +89,7 @@ impl ReceivedHeaders {
             .unwrap_or_default()
     }
 
-    /// Whether a B3 header identifies `trace` by its lower 64 bits.
+    /// Returns `true` if a B3 header identifies `trace` by its lower 64 bits.
     pub(super) fn has_short_id_of(&self, trace: u128) -> bool {
         let lower_bits = trace & u128::from(u64::MAX);
         self.contexts()
@@ -95,7 +97,7 @@ impl ReceivedHeaders {
             .any(|parent| parent.has_short_trace_id && parent.trace == lower_bits)
     }
 
-    /// In the order of precedence.
+    /// Returns the received contexts in order of precedence.
     fn contexts(&self) -> impl Iterator<Item = ReceivedContext> {
         [self.traceparent, self.b3_single, self.b3_multi]
             .into_iter()
@@ -119,7 +121,8 @@ impl From<bool> for SamplingDecision {
     }
 }
 
-/// A header's value, or `None` if the header is missing. The value of a repeated header is empty, and thus invalid.
+/// Returns a header's value, or `None` if the header is missing. A repeated header yields an empty string, which is
+/// treated as invalid.
 fn header<'q>(request: &RequestAttributes<'q>, name: &str) -> Option<&'q str> {
     match (request.field)(name)[..] {
         [] => None,
