@@ -34,20 +34,20 @@ const LATENCY_TOLERANCE: f64 = 2.0;
 const LATENCY_FAILED: Duration = Duration::from_secs(1);
 /// Minimum number of responses within [`OutlierDetection::interval`] for an endpoint to be included in failure rate
 /// outlier detection (Envoy's `success_rate_request_volume`).
-const RATED_ANSWERS: u32 = 100;
+const FAILURE_RATE_MIN_RESPONSES: u32 = 100;
 /// Minimum number of endpoints with enough responses for failure rate outlier detection to run (Envoy's
 /// `success_rate_minimum_hosts`).
-const RATED_ENDPOINTS: usize = 5;
+const FAILURE_RATE_MIN_ENDPOINTS: usize = 5;
 /// Standard deviations above the mean failure rate at which an endpoint is ejected (Envoy's
 /// `success_rate_stdev_factor`).
-const RATED_DEVIATIONS: f64 = 1.9;
+const FAILURE_RATE_STDEV_FACTOR: f64 = 1.9;
 /// Minimum fraction of its weight that a new endpoint is given during slow start (Envoy's `min_weight_percent`).
-const WARMTH_MIN: f64 = 0.1;
+const SLOW_START_FACTOR_MIN: f64 = 0.1;
 /// Maximum number of times to resample when the selected endpoint is still warming up. The limit prevents a few warm
 /// endpoints from receiving all requests.
 const WARM_DRAWS_MAX: u32 = 8;
 /// Base ejection time for an endpoint that has never accepted a connection.
-const UNKNOWN_EJECTION: Duration = Duration::from_secs(1);
+const NEVER_REACHED_EJECTION: Duration = Duration::from_secs(1);
 
 /// Load balancing policy. Consul's `LoadBalancer.BalancingPolicy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -374,15 +374,15 @@ impl EndpointBalancer {
         rng: &mut impl Rng,
     ) -> Option<&Endpoint> {
         let other = |e: &Endpoint| !e.is_instance_in(tried);
-        let found = self.pick_that(other, cursor, now, hashed, rng);
+        let found = self.pick_matching(other, cursor, now, hashed, rng);
         if found.is_some() || tried.iter().all(|key| key.instance.is_none()) {
             return found;
         }
         // Every instance has been tried, so fall back to reaching an instance through a different gateway.
-        self.pick_that(|e| !e.is_in(tried), cursor, now, hashed, rng)
+        self.pick_matching(|e| !e.is_in(tried), cursor, now, hashed, rng)
     }
 
-    fn pick_that(
+    fn pick_matching(
         &self,
         is_wanted: impl Fn(&Endpoint) -> bool,
         cursor: &mut RoundRobinCursor,
@@ -495,13 +495,13 @@ impl EndpointBalancer {
     ) -> bool {
         let state = &endpoint.state;
         state.requests.fetch_add(1, Relaxed);
-        let stands_out = self.compare(now);
+        let has_ejected_outlier = self.compare(now);
         let Some(failure) = failure else {
             state.record_success();
-            return stands_out;
+            return has_ejected_outlier;
         };
         state.failed_requests.fetch_add(1, Relaxed);
-        self.record_failure(endpoint, failure, now, rng) || stands_out
+        self.record_failure(endpoint, failure, now, rng) || has_ejected_outlier
     }
 
     /// Compares the endpoints' failure rates if the interval has passed.
@@ -520,19 +520,19 @@ impl EndpointBalancer {
         }
         let rates = self.endpoints.iter().filter_map(|endpoint| {
             let requests = endpoint.state.requests.swap(0, Relaxed);
-            let in_vain = endpoint.state.failed_requests.swap(0, Relaxed);
-            let rate = f64::from(in_vain) / f64::from(requests.max(1));
-            (requests >= RATED_ANSWERS).then_some((endpoint, rate))
+            let failed = endpoint.state.failed_requests.swap(0, Relaxed);
+            let rate = f64::from(failed) / f64::from(requests.max(1));
+            (requests >= FAILURE_RATE_MIN_RESPONSES).then_some((endpoint, rate))
         });
         let rates: Vec<_> = rates.collect();
         // The first comparison covers an interval of unknown length.
-        if rates.len() < RATED_ENDPOINTS || last == 0 {
+        if rates.len() < FAILURE_RATE_MIN_ENDPOINTS || last == 0 {
             return false;
         }
         let mean = |values: &mut dyn Iterator<Item = f64>| values.sum::<f64>() / rates.len() as f64;
         let usual = mean(&mut rates.iter().map(|(_, rate)| *rate));
         let spread = mean(&mut rates.iter().map(|(_, rate)| (rate - usual).powi(2))).sqrt();
-        let worst = usual + RATED_DEVIATIONS * spread;
+        let worst = usual + FAILURE_RATE_STDEV_FACTOR * spread;
         let bad = rates.iter().filter(|(_, rate)| *rate > worst);
         bad.fold(false, |any, (endpoint, _)| self.eject(endpoint, now) || any)
     }
@@ -552,16 +552,17 @@ impl EndpointBalancer {
         }
         // The longer the endpoint has been healthy since its last ejection, the shorter the next ejection.
         let ended = state.out_until_millis.load(Relaxed);
-        let well = saturating_millis(now).saturating_sub(ended);
+        let healthy_millis = saturating_millis(now).saturating_sub(ended);
         // Eject an endpoint that has never been reached only briefly. It may be starting up, because services are
         // registered before their proxies listen.
         let base = if state.is_known() {
             self.outlier.base_ejection
         } else {
-            self.outlier.base_ejection.min(UNKNOWN_EJECTION)
+            self.outlier.base_ejection.min(NEVER_REACHED_EJECTION)
         };
         let base = base.max(Duration::from_millis(1));
-        let forgiven = u32::try_from(well / saturating_millis(base).max(1)).unwrap_or(u32::MAX);
+        let forgiven =
+            u32::try_from(healthy_millis / saturating_millis(base).max(1)).unwrap_or(u32::MAX);
         let times = state.ejections.load(Relaxed).saturating_sub(forgiven) + 1;
         state.ejections.store(times, Relaxed);
         let longest = self.outlier.max_ejection.max(base);
@@ -585,10 +586,10 @@ impl EndpointBalancer {
         if self.slow_start.is_zero() {
             return Some(at);
         }
-        let oldest = self.warmth(self.first_seen(now), now);
+        let oldest = self.slow_start_factor(self.first_seen(now), now);
         for _ in 0..WARM_DRAWS_MAX {
             let seen = self.endpoints[at].state.seen_millis.load(Relaxed);
-            if rng.random_range(0.0..oldest) < self.warmth(seen, now) {
+            if rng.random_range(0.0..oldest) < self.slow_start_factor(seen, now) {
                 break;
             }
             at = draw(rng)?;
@@ -618,9 +619,9 @@ impl EndpointBalancer {
     }
 
     /// Returns the slow start weight factor for an endpoint first seen at `seen_millis`.
-    fn warmth(&self, seen_millis: u64, now: Duration) -> f64 {
+    fn slow_start_factor(&self, seen_millis: u64, now: Duration) -> f64 {
         let age = saturating_millis(now).saturating_sub(seen_millis) as f64;
-        (age / self.slow_start.as_millis().max(1) as f64).clamp(WARMTH_MIN, 1.0)
+        (age / self.slow_start.as_millis().max(1) as f64).clamp(SLOW_START_FACTOR_MIN, 1.0)
     }
 
     /// Returns the index of the first endpoint that satisfies `fits`, starting at `at` and wrapping around.

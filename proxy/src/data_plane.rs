@@ -84,7 +84,7 @@ pub struct DataPlane {
     /// Last configuration sent to the shards, and the [`ActiveTrust::round`] it was made with.
     given_last: Option<(u64, Arc<RunningConfig>)>,
     /// Listening sockets taken over from the previous process, by shard.
-    given: Vec<Vec<PassedListener>>,
+    inherited_listeners: Vec<Vec<PassedListener>>,
     ports: SharedPorts,
     outbox: Arc<LineQueue>,
     outside_calls: Arc<OpenOutsideCalls>,
@@ -95,7 +95,7 @@ pub struct DataPlane {
 /// A running service, with the plan it was made from.
 struct AppliedService {
     plan: Arc<ServicePlan>,
-    proof: PreparedIdentity,
+    prepared_identity: PreparedIdentity,
     service: Arc<MeshService>,
     inbound_open: ConcurrencyLimit,
     gates: HashMap<Arc<str>, ConcurrencyLimit>,
@@ -134,7 +134,7 @@ impl DataPlane {
             rates: RateStates::default(),
             generation: 0,
             given_last: None,
-            given: Vec::new(),
+            inherited_listeners: Vec::new(),
             ports: SharedPorts::default(),
             outbox: Arc::default(),
             outside_calls: Arc::default(),
@@ -159,8 +159,8 @@ impl DataPlane {
 
     /// Takes over the listening sockets of another process, as returned by its [`DataPlane::duplicate_listeners`].
     #[must_use]
-    pub fn with_sockets(mut self, given: Vec<Vec<PassedListener>>) -> Self {
-        self.given = given;
+    pub fn with_sockets(mut self, inherited_listeners: Vec<Vec<PassedListener>>) -> Self {
+        self.inherited_listeners = inherited_listeners;
         self
     }
 
@@ -335,19 +335,19 @@ impl DataPlane {
             1
         };
         for number in 0..useful_shards.min(self.shards_max) {
-            let given = self.given.get_mut(number).map(std::mem::take);
+            let inherited_listeners = self.inherited_listeners.get_mut(number).map(std::mem::take);
             let shard = ShardHandle::start_with(
                 number,
                 &trusted.tls,
                 self.clock.clone(),
                 self.seed,
-                (self.ports.clone(), given.unwrap_or_default()),
+                (self.ports.clone(), inherited_listeners.unwrap_or_default()),
                 self.is_observed.then(|| self.outbox.clone()),
             )?;
             self.shards.push(shard);
         }
         // Close leftover sockets, which exist if the previous process had more shards.
-        self.given.clear();
+        self.inherited_listeners.clear();
         Ok(())
     }
 
@@ -356,10 +356,14 @@ impl DataPlane {
         plan: &Arc<ServicePlan>,
         before: Option<&AppliedService>,
     ) -> Result<AppliedService, SnapshotFault> {
-        let mut proof = self.prepare_identity(plan, before)?;
-        let same_proof =
-            before.is_some_and(|kept| Arc::ptr_eq(&kept.proof.identity, &proof.identity));
-        if let Some(kept) = before.filter(|kept| same_proof && kept.plan == *plan) {
+        let mut prepared_identity = self.prepare_identity(plan, before)?;
+        let is_same_identity = before.is_some_and(|kept| {
+            Arc::ptr_eq(
+                &kept.prepared_identity.identity,
+                &prepared_identity.identity,
+            )
+        });
+        if let Some(kept) = before.filter(|kept| is_same_identity && kept.plan == *plan) {
             return Ok(kept.share());
         }
         let inbound_open = before.map_or_else(
@@ -374,13 +378,13 @@ impl DataPlane {
                     Some(same) => same,
                     None => Arc::new(InboundListener {
                         external: self.external(plan, wanted, before)?,
-                        ..inbound_of(wanted, &inbound_open)
+                        ..build_inbound_listener(wanted, &inbound_open)
                     }),
                 })
             }
         };
         // `kept.service.outbounds` has the same order as `kept.plan.upstreams`.
-        let running = before.filter(|_| same_proof).into_iter();
+        let running = before.filter(|_| is_same_identity).into_iter();
         let running =
             running.flat_map(|kept| kept.plan.upstreams.iter().zip(&kept.service.outbounds));
         let running: HashMap<_, _> = running.map(|pair| (&pair.0.name, pair)).collect();
@@ -403,7 +407,14 @@ impl DataPlane {
                 Some((_, outbound)) => Arc::clone(outbound),
                 None => {
                     let before = was.map_or(&[][..], |(_, outbound)| &outbound.branches);
-                    Arc::new(self.outbound(plan, wanted, &mut proof, gate, of_services, before)?)
+                    Arc::new(self.outbound(
+                        plan,
+                        wanted,
+                        &mut prepared_identity,
+                        gate,
+                        of_services,
+                        before,
+                    )?)
                 }
             });
         }
@@ -411,7 +422,7 @@ impl DataPlane {
         let service = MeshService {
             id: plan.id.as_str().into(),
             name: plan.name.clone(),
-            identity: proof.identity.clone(),
+            identity: prepared_identity.identity.clone(),
             inbound,
             outbounds,
             captured: plan.captured.map(|bind| CaptureListener {
@@ -445,7 +456,7 @@ impl DataPlane {
         };
         Ok(AppliedService {
             plan: plan.clone(),
-            proof,
+            prepared_identity,
             service: Arc::new(service),
             inbound_open,
             gates,
@@ -496,10 +507,11 @@ impl DataPlane {
             )
         })?;
         let changed = trusted.last_change(called_peers(plan));
-        let same = before
-            .filter(|kept| kept.proof.round >= changed && kept.plan.leaf.as_ref() == Some(leaf));
+        let same = before.filter(|kept| {
+            kept.prepared_identity.round >= changed && kept.plan.leaf.as_ref() == Some(leaf)
+        });
         if let Some(kept) = same {
-            return Ok(kept.proof.clone());
+            return Ok(kept.prepared_identity.clone());
         }
         let bad = |error: rustls::Error| SnapshotFault::of(&plan.id, "proxy.leaf", &error);
         let ready = ready(&trusted.tls, leaf).map_err(bad)?;
@@ -517,7 +529,7 @@ impl DataPlane {
         &mut self,
         service: &ServicePlan,
         plan: &UpstreamPlan,
-        proof: &mut PreparedIdentity,
+        prepared_identity: &mut PreparedIdentity,
         gate: ConcurrencyLimit,
         of_services: HashMap<Arc<str>, ConcurrencyLimit>,
         before: &[UpstreamBranch],
@@ -528,7 +540,7 @@ impl DataPlane {
             let key = gateway::service_gate_key(plan, branch);
             Ok::<_, SnapshotFault>(UpstreamBranch {
                 gate: key.and_then(|key| of_services.get(&key).cloned()),
-                ..self.branch(service, branch, proof, before)?
+                ..self.branch(service, branch, prepared_identity, before)?
             })
         });
         Ok(OutboundListener {
@@ -554,11 +566,11 @@ impl DataPlane {
         &mut self,
         service: &ServicePlan,
         plan: &BranchPlan,
-        proof: &mut PreparedIdentity,
+        prepared_identity: &mut PreparedIdentity,
         before: &[UpstreamTarget],
     ) -> Result<UpstreamBranch, SnapshotFault> {
         let targets = plan.targets.iter().enumerate().map(|(at, target)| {
-            let target = self.target(service, target, proof, before.get(at))?;
+            let target = self.target(service, target, prepared_identity, before.get(at))?;
             Ok::<_, SnapshotFault>(UpstreamTarget {
                 balancer: target.balancer.with_slow_start(plan.slow_start),
                 ..target
@@ -580,7 +592,7 @@ impl DataPlane {
         &mut self,
         service: &ServicePlan,
         plan: &TargetPlan,
-        proof: &mut PreparedIdentity,
+        prepared_identity: &mut PreparedIdentity,
         before: Option<&UpstreamTarget>,
     ) -> Result<UpstreamTarget, SnapshotFault> {
         if let Some(port) = plan.port.as_ref()
@@ -600,7 +612,7 @@ impl DataPlane {
             plan.expected.clone(),
             plan.server_name.clone(),
         );
-        let client = match proof.clients.get(&accepted) {
+        let client = match prepared_identity.clients.get(&accepted) {
             Some(client) => client.clone(),
             None => {
                 let tls = self.trusted.as_ref().map(|trusted| &trusted.tls);
@@ -612,10 +624,10 @@ impl DataPlane {
                     )
                 })?;
                 let (peer, expected, _) = accepted.clone();
-                let client = tls.client_of(&proof.leaf, expected, peer);
+                let client = tls.client_of(&prepared_identity.leaf, expected, peer);
                 let client =
                     client.map_err(|why| SnapshotFault::of(&service.id, "proxy.leaf", &why))?;
-                proof.clients.insert(accepted, client.clone());
+                prepared_identity.clients.insert(accepted, client.clone());
                 client
             }
         };
@@ -641,7 +653,7 @@ impl AppliedService {
     fn share(&self) -> Self {
         Self {
             plan: self.plan.clone(),
-            proof: self.proof.clone(),
+            prepared_identity: self.prepared_identity.clone(),
             service: self.service.clone(),
             inbound_open: self.inbound_open.clone(),
             gates: self.gates.clone(),
@@ -694,7 +706,7 @@ fn ready(tls: &ProxyTls, leaf: &LeafPlan) -> Result<PreparedLeaf, rustls::Error>
     tls.leaf(leaf.spiffe.clone(), &leaf.chain, leaf.key.reveal())
 }
 
-fn inbound_of(plan: &InboundPlan, open: &ConcurrencyLimit) -> InboundListener {
+fn build_inbound_listener(plan: &InboundPlan, open: &ConcurrencyLimit) -> InboundListener {
     InboundListener {
         bind: plan.bind,
         application: plan.application.clone(),

@@ -195,13 +195,13 @@ impl CalledHost {
         match received.first() {
             None => Self::Incomplete,
             // 0x16 is the content type of a TLS handshake record (RFC 8446 §5.1).
-            Some(0x16) => Self::of_client_hello(received),
-            Some(b'A'..=b'Z') => Self::of_request(received),
+            Some(0x16) => Self::from_client_hello(received),
+            Some(b'A'..=b'Z') => Self::from_http_request(received),
             Some(_) => Self::Unnamed,
         }
     }
 
-    fn of_client_hello(mut received: &[u8]) -> Self {
+    fn from_client_hello(mut received: &[u8]) -> Self {
         let mut acceptor = Acceptor::default();
         while !received.is_empty() {
             if acceptor.read_tls(&mut received).is_err() {
@@ -216,7 +216,7 @@ impl CalledHost {
         Self::Incomplete
     }
 
-    fn of_request(received: &[u8]) -> Self {
+    fn from_http_request(received: &[u8]) -> Self {
         let mut lines = received.split_inclusive(|byte| *byte == b'\n');
         let is_request = |line: &[u8]| {
             let line = line.trim_ascii_end();

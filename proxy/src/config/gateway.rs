@@ -108,12 +108,12 @@ impl GatewayListeners {
     /// Returns the listener for a connection. `server_name` is the SNI, or an empty string if the client sent no SNI.
     #[must_use]
     pub fn of_connection(&self, server_name: &str) -> Option<&GatewayListener> {
-        self.all.get(self.chosen(server_name))
+        self.all.get(self.listener_index(server_name))
     }
 
     /// Returns the index of the listener for `server_name`. Unknown names fall back to the first listener that
     /// terminates TLS.
-    fn chosen(&self, server_name: &str) -> usize {
+    fn listener_index(&self, server_name: &str) -> usize {
         let found = self.by_name.find(server_name);
         let first = || self.all.iter().position(|listener| !listener.passes_tls);
         found.copied().or_else(first).unwrap_or_default()
@@ -134,7 +134,7 @@ impl GatewayListeners {
         // settings. Browsers reuse a connection for all hosts in its certificate, including hosts that use TLS
         // passthrough.
         if listener.passes_tls
-            || self.use_tls && host != server_name && self.chosen(server_name) != at
+            || self.use_tls && host != server_name && self.listener_index(server_name) != at
         {
             return Err(HostMismatch::OtherListener);
         }

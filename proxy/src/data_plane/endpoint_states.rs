@@ -16,7 +16,7 @@ use crate::plan::{EndpointPlan, TargetPlan};
 
 /// Location of an endpoint.
 #[derive(PartialEq, Eq, Hash)]
-enum EndpointPlace {
+enum EndpointLocation {
     Address(SocketAddr),
     /// An instance behind a mesh gateway.
     Instance {
@@ -31,7 +31,7 @@ enum EndpointPlace {
 
 /// Key for endpoint state: service, named port and location. The port is included because one port of an instance may
 /// fail while another port works.
-type StateKey = (Arc<str>, Option<String>, EndpointPlace);
+type StateKey = (Arc<str>, Option<String>, EndpointLocation);
 
 /// The state of all endpoints in the configuration.
 #[derive(Default)]
@@ -48,7 +48,7 @@ impl EndpointStates {
         port: Option<&String>,
         address: SocketAddr,
     ) -> Arc<EndpointState> {
-        self.state(service, port, EndpointPlace::Address(address))
+        self.state(service, port, EndpointLocation::Address(address))
     }
 
     /// Builds the endpoints of `target`. `before` contains the target's previous endpoints, so that their state can be
@@ -83,7 +83,7 @@ impl EndpointStates {
                 let cluster = cluster.map_or_else(String::new, |name| {
                     format!("{} {}", name.place, name.domain)
                 });
-                let place = |gateway| EndpointPlace::Instance {
+                let place = |gateway| EndpointLocation::Instance {
                     cluster: cluster.clone(),
                     label: instance.clone(),
                     gateway,
@@ -110,7 +110,7 @@ impl EndpointStates {
         &mut self,
         service: &Arc<str>,
         port: Option<&String>,
-        place: EndpointPlace,
+        place: EndpointLocation,
     ) -> Arc<EndpointState> {
         let key = (service.clone(), port.cloned(), place);
         self.endpoints.entry(key).or_default().clone()

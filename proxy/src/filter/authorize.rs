@@ -114,7 +114,7 @@ pub enum AuthorizationDecision {
 }
 
 /// A complete response from the authorization service.
-struct ServiceAnswer {
+struct AuthorizerResponse {
     status: u16,
     /// Response headers, including trailers.
     headers: HeaderList,
@@ -169,8 +169,8 @@ impl RequestAuthorizer {
             (Some(_), _) if request.method.is_empty() => {
                 Err("an HttpService cannot decide about TCP connections".to_owned())
             }
-            (Some(http), _) => Ok(self.http_question(http, request)),
-            (None, Some(grpc)) => Ok(self.grpc_question(grpc, request)),
+            (Some(http), _) => Ok(self.http_check_request(http, request)),
+            (None, Some(grpc)) => Ok(self.grpc_check_request(grpc, request)),
             (None, None) => {
                 Err("its settings cannot be used; weft proxy status says why".to_owned())
             }
@@ -187,7 +187,7 @@ impl RequestAuthorizer {
         response: &[u8],
     ) -> Result<AuthorizationDecision, String> {
         let is_head = self.plan.http.is_some() && request.method == "HEAD";
-        let answer = ServiceAnswer::parse(response, is_head)
+        let answer = AuthorizerResponse::parse(response, is_head)
             .ok_or("its response is incomplete or malformed")?;
         let mut decision = match &self.plan.http {
             Some(http) => self.http_decision(http, request, answer)?,
@@ -209,7 +209,7 @@ impl RequestAuthorizer {
         Ok(decision)
     }
 
-    fn http_question(
+    fn http_check_request(
         &self,
         http: &HttpAuthorizer,
         request: &CheckedRequest<'_>,
@@ -247,7 +247,7 @@ impl RequestAuthorizer {
         message(request.method, &target, request.host, &headers, body)
     }
 
-    fn grpc_question(
+    fn grpc_check_request(
         &self,
         grpc: &GrpcAuthorizer,
         request: &CheckedRequest<'_>,
@@ -359,7 +359,7 @@ impl RequestAuthorizer {
         &self,
         http: &HttpAuthorizer,
         request: &CheckedRequest<'_>,
-        answer: ServiceAnswer,
+        answer: AuthorizerResponse,
     ) -> Result<AuthorizationDecision, String> {
         let select = |is_wanted: &dyn Fn(&str) -> bool| -> HeaderList {
             answer
@@ -376,7 +376,7 @@ impl RequestAuthorizer {
                 set.extend(
                     appended
                         .into_iter()
-                        .map(|header| after_own_values(request, header)),
+                        .map(|header| append_to_existing_values(request, header)),
                 );
                 let names = request.headers.iter().map(|(name, _)| name);
                 Ok(AuthorizationDecision::Allow {
@@ -410,7 +410,7 @@ impl RequestAuthorizer {
 
 fn grpc_decision(
     request: &CheckedRequest<'_>,
-    answer: &ServiceAnswer,
+    answer: &AuthorizerResponse,
 ) -> Result<AuthorizationDecision, String> {
     let code = answer.header("grpc-status");
     if (answer.status, code) != (200, Some("0")) {
@@ -446,7 +446,7 @@ fn grpc_decision(
     // client.
     let set = ok.headers.iter().map(|option| {
         if option.append.as_ref().is_some_and(|append| append.value) {
-            after_own_values(request, header_of(option))
+            append_to_existing_values(request, header_of(option))
         } else {
             header_of(option)
         }
@@ -507,7 +507,7 @@ fn changed_query(target: &str, ok: &OkResponse) -> Option<String> {
     })
 }
 
-impl ServiceAnswer {
+impl AuthorizerResponse {
     fn parse(mut bytes: &[u8], is_head: bool) -> Option<Self> {
         let mut head = ResponseHead::default();
         let summary = RequestSummary {
@@ -579,7 +579,7 @@ fn header_of(option: &HeaderOption) -> (String, String) {
 }
 
 /// Returns the header with the request's existing values prepended to `value`, separated by commas.
-fn after_own_values(
+fn append_to_existing_values(
     request: &CheckedRequest<'_>,
     (name, value): (String, String),
 ) -> (String, String) {

@@ -170,7 +170,7 @@ mod tests {
     }
 
     /// Returns the number of delayed requests and the number of aborted requests out of 100,000.
-    fn drawn(plan: &RouteFaultPlan, mark: &'static str) -> (u32, u32) {
+    fn count_injected_faults(plan: &RouteFaultPlan, mark: &'static str) -> (u32, u32) {
         let fault = FaultInjector::new(plan);
         let mut rng = SmallRng::seed_from_u64(5);
         let request = RequestAttributes {
@@ -196,12 +196,24 @@ mod tests {
 
     #[test]
     fn fault_affects_configured_fraction_of_requests_until_expiry() {
-        let (delayed, aborted) = drawn(&plan(NOW.get() + 1), "1");
+        let (delayed, aborted) = count_injected_faults(&plan(NOW.get() + 1), "1");
         assert!((24_000..26_000).contains(&delayed), "{delayed}");
         assert!((800..1_200).contains(&aborted), "{aborted}");
-        assert_eq!(drawn(&plan(NOW.get() + 1), "2"), (0, 0), "other header");
-        assert_eq!(drawn(&plan(NOW.get()), "1"), (0, 0), "it is over");
-        assert_ne!(drawn(&plan(NOW.get() + DAY), "1"), (0, 0));
-        assert_eq!(drawn(&plan(NOW.get() + DAY + 1), "1"), (0, 0), "too late");
+        assert_eq!(
+            count_injected_faults(&plan(NOW.get() + 1), "2"),
+            (0, 0),
+            "other header"
+        );
+        assert_eq!(
+            count_injected_faults(&plan(NOW.get()), "1"),
+            (0, 0),
+            "it is over"
+        );
+        assert_ne!(count_injected_faults(&plan(NOW.get() + DAY), "1"), (0, 0));
+        assert_eq!(
+            count_injected_faults(&plan(NOW.get() + DAY + 1), "1"),
+            (0, 0),
+            "too late"
+        );
     }
 }

@@ -28,7 +28,7 @@ impl HeaderChanges {
     pub fn new(headers: &HeaderModifiers) -> (Self, Vec<String>) {
         let mut refused = Vec::new();
         let mut good = |name: &str, value: &str| {
-            let is_good = may_change(name) && is_value(value);
+            let is_good = may_change(name) && is_valid_header_value(value);
             if !is_good {
                 refused.push(name.to_owned());
             }
@@ -81,7 +81,7 @@ impl HeaderChanges {
 }
 
 /// Returns `true` if `value` is a valid header value according to RFC 9110 §5.5 and contains only ASCII.
-fn is_value(value: &str) -> bool {
+fn is_valid_header_value(value: &str) -> bool {
     value.trim() == value
         && value
             .bytes()

@@ -12,9 +12,9 @@ use rand::{Rng, RngExt as _};
 use crate::control;
 
 /// Maximum delay before the first retry.
-const PAUSE: Duration = Duration::from_millis(25);
+const BACKOFF_BASE: Duration = Duration::from_millis(25);
 /// Maximum delay before any retry.
-const PAUSE_MAX: Duration = Duration::from_millis(250);
+const BACKOFF_MAX: Duration = Duration::from_millis(250);
 /// Maximum percentage of in-flight requests to a service that may be retries.
 const BUDGET_PERCENT: u32 = 20;
 /// Number of concurrent retries that is always allowed, regardless of the number of in-flight requests.
@@ -42,7 +42,7 @@ pub enum RetryCondition {
 }
 
 /// Names of the conditions in config entries.
-const WORDS: [(&str, RetryCondition); 12] = [
+const CONDITION_NAMES: [(&str, RetryCondition); 12] = [
     ("5xx", RetryCondition::ServerError),
     ("gateway-error", RetryCondition::GatewayError),
     ("reset", RetryCondition::Reset),
@@ -62,14 +62,14 @@ impl RetryCondition {
     #[must_use]
     pub fn parse(word: &str) -> Option<Self> {
         let word = word.trim();
-        let found = WORDS.iter().find(|(known, _)| *known == word);
+        let found = CONDITION_NAMES.iter().find(|(known, _)| *known == word);
         found.map(|(_, condition)| *condition)
     }
 
     /// Returns the name of the condition as used in config entries.
     #[must_use]
     pub fn word(self) -> &'static str {
-        let found = WORDS.iter().find(|(_, known)| *known == self);
+        let found = CONDITION_NAMES.iter().find(|(_, known)| *known == self);
         found.map_or("", |(word, _)| word)
     }
 }
@@ -156,8 +156,8 @@ impl RouteRetryPolicy {
     /// lockstep.
     #[must_use]
     pub fn pause(number: u32, rng: &mut impl Rng) -> Duration {
-        let most = PAUSE.saturating_mul((1_u32 << number.min(8)) - 1);
-        most.min(PAUSE_MAX).mul_f64(rng.random_range(0.0..1.0))
+        let most = BACKOFF_BASE.saturating_mul((1_u32 << number.min(8)) - 1);
+        most.min(BACKOFF_MAX).mul_f64(rng.random_range(0.0..1.0))
     }
 
     /// Returns the maximum number of concurrent retries when `open` requests are in flight.

@@ -36,7 +36,7 @@ pub struct RouteRateLimit {
 pub(crate) struct ClientAllowances {
     due: HashMap<ClientKey, u64>,
     /// Theoretical arrival time shared by all clients beyond `CLIENTS_MAX`.
-    others_due: u64,
+    overflow_due: u64,
     swept_at: u64,
 }
 
@@ -114,7 +114,7 @@ impl ClientAllowances {
         if self.due.len() < CLIENTS_MAX || self.due.contains_key(&key) {
             self.due.entry(key).or_default()
         } else {
-            &mut self.others_due
+            &mut self.overflow_due
         }
     }
 }

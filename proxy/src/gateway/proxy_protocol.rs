@@ -6,9 +6,9 @@
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 /// Signature at the start of a version 2 header.
-const SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
+const V2_SIGNATURE: &[u8; 12] = b"\r\n\r\n\0\r\nQUIT\n";
 /// Prefix of a version 1 header.
-const WORD: &[u8; 6] = b"PROXY ";
+const V1_PREFIX: &[u8; 6] = b"PROXY ";
 /// Maximum length of a version 1 header.
 const LINE_BYTES_MAX: usize = 107;
 /// Maximum length of a version 2 header after the fixed 16 bytes. This part contains the addresses and optional TLVs,
@@ -37,7 +37,7 @@ pub enum ProxyHeaderError {
 /// Returns `true` if `bytes` starts with a PROXY protocol signature.
 #[must_use]
 pub fn is_header(bytes: &[u8]) -> bool {
-    bytes.starts_with(SIGNATURE) || bytes.starts_with(WORD)
+    bytes.starts_with(V2_SIGNATURE) || bytes.starts_with(V1_PREFIX)
 }
 
 /// Parses the header at the start of `bytes`. Returns `None` if more input is needed.
@@ -51,13 +51,13 @@ pub fn parse(bytes: &[u8]) -> Result<Option<ProxyHeader>, ProxyHeaderError> {
             .zip(with)
             .all(|(byte, expected)| byte == expected)
     };
-    if begins(SIGNATURE) {
+    if begins(V2_SIGNATURE) {
         return match bytes.split_first_chunk::<16>() {
             None => Ok(None),
             Some((head, rest)) => parse_binary(head, rest),
         };
     }
-    if !begins(WORD) {
+    if !begins(V1_PREFIX) {
         return Err(ProxyHeaderError::Missing);
     }
     let line = &bytes[..bytes.len().min(LINE_BYTES_MAX)];
@@ -138,7 +138,7 @@ mod tests {
 
     fn binary(command: u8, family: u8, rest: &[u8]) -> Vec<u8> {
         let length = (rest.len() as u16).to_be_bytes();
-        [SIGNATURE, &[command, family][..], &length, rest].concat()
+        [V2_SIGNATURE, &[command, family][..], &length, rest].concat()
     }
 
     #[test]
@@ -199,7 +199,7 @@ mod tests {
     proptest! {
         #[test]
         fn parser_does_not_panic_on_arbitrary_input(rest in proptest::collection::vec(any::<u8>(), 0..64), is_binary: bool) {
-            let beginning = if is_binary { &SIGNATURE[..] } else { WORD };
+            let beginning = if is_binary { &V2_SIGNATURE[..] } else { V1_PREFIX };
             let bytes = [beginning, &rest].concat();
             if let Ok(Some(header)) = parse(&bytes) {
                 prop_assert!(header.length <= bytes.len());

@@ -63,7 +63,7 @@ const SIZE: BodyState = BodyState::Size {
     ends: false,
 };
 
-const fn wrong(detail: &'static str) -> MessageRefusal {
+const fn chunk_error(detail: &'static str) -> MessageRefusal {
     MessageRefusal {
         status: 400,
         reason: "http.chunks",
@@ -125,7 +125,7 @@ impl BodyParser {
                     match (bytes[at], *had_cr) {
                         (b'\r', false) => *had_cr = true,
                         (b'\n', true) => self.0 = SIZE,
-                        _ => return Err(wrong("a chunk is longer than its size")),
+                        _ => return Err(chunk_error("a chunk is longer than its size")),
                     }
                     at += 1;
                 }
@@ -154,12 +154,12 @@ impl BodyParser {
                     size => BodyState::Chunk(size),
                 };
             }
-            _ if *ends => return Err(wrong("a chunk's size line has a CR in it")),
+            _ if *ends => return Err(chunk_error("a chunk's size line has a CR in it")),
             b'\r' if *digits > 0 => *ends = true,
             b';' if *digits > 0 && *extension == 0 => *extension = 1,
             _ if *extension > 0 => {
                 if !is_value(&byte) || *extension == EXTENSION_BYTES_MAX {
-                    return Err(wrong(
+                    return Err(chunk_error(
                         "a chunk extension is too long or has control characters",
                     ));
                 }
@@ -167,9 +167,10 @@ impl BodyParser {
             }
             _ => {
                 let digit = char::from(byte).to_digit(16);
-                let digit = digit.ok_or(wrong("a chunk's size is not a hexadecimal number"))?;
+                let digit =
+                    digit.ok_or(chunk_error("a chunk's size is not a hexadecimal number"))?;
                 if *digits == SIZE_DIGITS_MAX {
-                    return Err(wrong("a chunk's size is too large"));
+                    return Err(chunk_error("a chunk's size is too large"));
                 }
                 *size = *size << 4 | u64::from(digit);
                 *digits += 1;
@@ -191,12 +192,12 @@ impl BodyParser {
                 });
             }
             if !is_field(&rest[line..line + length]) {
-                return Err(wrong("a trailer is malformed"));
+                return Err(chunk_error("a trailer is malformed"));
             }
             line += length + 2;
         }
         if rest.len() > TRAILER_BYTES_MAX {
-            return Err(wrong("the trailers are larger than 8 KiB"));
+            return Err(chunk_error("the trailers are larger than 8 KiB"));
         }
         Ok(BodyPiece::More(at))
     }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 /// Substitute for timeouts that are too long to represent as an `Instant`.
-const FAR_AWAY: Duration = Duration::from_hours(24 * 365 * 30);
+const FAR_FUTURE: Duration = Duration::from_hours(24 * 365 * 30);
 
 /// A timer that is reused for successive deadlines.
 #[derive(Default)]
@@ -44,7 +44,7 @@ impl ConnectionTimer {
 pub fn start(deadline: &mut Option<Instant>, limit: Duration) {
     if deadline.is_none() && !limit.is_zero() {
         let now = Instant::now();
-        *deadline = Some(now.checked_add(limit).unwrap_or_else(|| now + FAR_AWAY));
+        *deadline = Some(now.checked_add(limit).unwrap_or_else(|| now + FAR_FUTURE));
     }
 }
 
@@ -65,10 +65,10 @@ mod tests {
             let mut timer = ConnectionTimer::default();
             let seconds = Duration::from_secs;
             // Each case contains the timeout to wait for, and a timeout that is started first and then abandoned.
-            for (awaited, given_up) in [(5, 9), (20, 1), (1, 60), (30, 31), (2, 2)] {
+            for (awaited, abandoned) in [(5, 9), (20, 1), (1, 60), (30, 31), (2, 2)] {
                 let began = Instant::now();
                 let mut deadline = None;
-                start(&mut deadline, seconds(given_up));
+                start(&mut deadline, seconds(abandoned));
                 let first = poll_fn(|cx| Poll::Ready(timer.poll(deadline, cx))).await;
                 assert!(first.is_pending());
                 deadline = Some(began + seconds(awaited));

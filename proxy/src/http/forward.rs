@@ -12,7 +12,7 @@ use crate::filter::headers::HeaderChanges;
 use crate::http::grpc::refusal_code;
 
 /// Capacity reserved for headers that the proxy adds.
-const GROWTH: usize = 256;
+const ADDED_HEADERS_CAPACITY: usize = 256;
 
 /// Changes to the headers of a forwarded message.
 #[derive(Clone, Copy, Debug)]
@@ -71,15 +71,15 @@ pub fn request(
     sent: HeaderOverrides<'_>,
 ) -> BytesMut {
     let set: usize = sent.set.iter().map(|(_, value)| value.len()).sum();
-    let mut out = BytesMut::with_capacity(bytes.len() + set + GROWTH);
+    let mut out = BytesMut::with_capacity(bytes.len() + set + ADDED_HEADERS_CAPACITY);
     out.extend_from_slice(&bytes[head.method.clone()]);
     out.extend_from_slice(b" ");
     out.extend_from_slice(target.as_bytes());
     out.extend_from_slice(b" HTTP/1.1\r\n");
     put(&mut out, b"host", request_host(head, bytes, sent));
-    let takes_trailers = put_request_headers(head, bytes, sent, &mut out);
+    let accepts_trailers = put_request_headers(head, bytes, sent, &mut out);
     // `TE` is hop-by-hop and must be listed in `Connection` (RFC 9110 §10.1.4).
-    match (head.upgrades, takes_trailers) {
+    match (head.upgrades, accepts_trailers) {
         (true, true) => put_upgrade(&mut out, b"te, upgrade", &head.fields, bytes),
         (true, false) => put_upgrade(&mut out, b"upgrade", &head.fields, bytes),
         (false, true) => put(&mut out, b"connection", b"te"),
@@ -111,35 +111,35 @@ pub(super) fn put_request_headers(
     sent: HeaderOverrides<'_>,
     out: &mut impl HeaderSink,
 ) -> bool {
-    let mut takes_trailers = false;
+    let mut accepts_trailers = false;
     for field in &head.fields {
         let value = &bytes[field.value.clone()];
-        let goes_on = match field.known {
+        let is_forwarded = match field.known {
             KnownHeader::Other => !sent.replaces(&bytes[field.name.clone()]),
             KnownHeader::Expect => head.expects_continue && !sent.replaces(b"expect"),
             KnownHeader::Explain => sent.is_for_proxy,
             KnownHeader::Te => {
-                takes_trailers |= names_trailers(value);
+                accepts_trailers |= names_trailers(value);
                 false
             }
             _ => false,
         };
-        if goes_on {
+        if is_forwarded {
             out.put(&bytes[field.name.clone()], value);
         }
     }
     sent.put(out);
-    if takes_trailers {
+    if accepts_trailers {
         out.put(b"te", b"trailers");
     }
-    takes_trailers
+    accepts_trailers
 }
 
-/// Writes the head of a forwarded response. `knows_chunks` is true if the client uses HTTP/1.1 and therefore supports
+/// Writes the head of a forwarded response. `supports_chunked` is true if the client uses HTTP/1.1 and therefore supports
 /// chunked encoding.
 pub fn response(
-    answered: ReceivedResponse<'_>,
-    knows_chunks: bool,
+    received: ReceivedResponse<'_>,
+    supports_chunked: bool,
     sent: HeaderOverrides<'_>,
     out: &mut BytesMut,
 ) {
@@ -148,23 +148,23 @@ pub fn response(
         bytes,
         closes,
         ..
-    } = answered;
-    out.reserve(bytes.len() + GROWTH);
+    } = received;
+    out.reserve(bytes.len() + ADDED_HEADERS_CAPACITY);
     out.extend_from_slice(b"HTTP/1.1 ");
     out.extend_from_slice(itoa::Buffer::new().format(head.status).as_bytes());
     out.extend_from_slice(b" ");
     out.extend_from_slice(&bytes[head.phrase.clone()]);
     out.extend_from_slice(b"\r\n");
-    put_response_headers(answered, sent, out);
+    put_response_headers(received, sent, out);
     let is_chunked = head.length == BodyLength::Chunked;
-    if is_chunked && knows_chunks {
+    if is_chunked && supports_chunked {
         put(out, b"transfer-encoding", b"chunked");
     }
     if head.status == 101 {
         put_upgrade(out, b"upgrade", &head.fields, bytes);
-    } else if closes || is_chunked && !knows_chunks {
+    } else if closes || is_chunked && !supports_chunked {
         put(out, b"connection", b"close");
-    } else if !knows_chunks {
+    } else if !supports_chunked {
         // HTTP/1.0 clients expect the connection to be closed unless this header is present.
         put(out, b"connection", b"keep-alive");
     }
@@ -173,7 +173,7 @@ pub fn response(
 
 /// Writes the response headers that are the same for HTTP/1 and HTTP/2.
 pub(super) fn put_response_headers(
-    answered: ReceivedResponse<'_>,
+    received: ReceivedResponse<'_>,
     sent: HeaderOverrides<'_>,
     out: &mut impl HeaderSink,
 ) {
@@ -182,7 +182,7 @@ pub(super) fn put_response_headers(
         bytes,
         is_compressed,
         ..
-    } = answered;
+    } = received;
     for field in &head.fields {
         if is_compressed
             && put_for_compressed(&bytes[field.name.clone()], &bytes[field.value.clone()], out)
@@ -192,7 +192,7 @@ pub(super) fn put_response_headers(
         // Forward `Content-Length` even without a body, because it is meaningful in HEAD and 304 responses. Drop it
         // from 1xx and 204 responses, where it is forbidden (RFC 9110 §8.6) and causes HTTP/2 clients to treat the
         // response as malformed.
-        let goes_on = match field.known {
+        let is_forwarded = match field.known {
             KnownHeader::Other => !sent.replaces(&bytes[field.name.clone()]),
             KnownHeader::Host | KnownHeader::Expect => true,
             KnownHeader::ContentLength => {
@@ -200,7 +200,7 @@ pub(super) fn put_response_headers(
             }
             _ => false,
         };
-        if goes_on {
+        if is_forwarded {
             out.put(&bytes[field.name.clone()], &bytes[field.value.clone()]);
         }
     }
@@ -258,7 +258,7 @@ impl ProxyResponse<'_> {
         let text = self.body.unwrap_or(text.as_bytes());
         let has_body = !matches!(self.status, 204 | 304);
         let text = if has_body { text } else { &[] };
-        let mut out = BytesMut::with_capacity(GROWTH + text.len());
+        let mut out = BytesMut::with_capacity(ADDED_HEADERS_CAPACITY + text.len());
         let first = format!(
             "HTTP/1.1 {} {}\r\n",
             self.status,
@@ -283,7 +283,7 @@ impl ProxyResponse<'_> {
     /// Serializes the response for a gRPC client, using the `grpc-status` and `grpc-message` headers.
     #[must_use]
     pub fn grpc(&self) -> BytesMut {
-        let mut out = BytesMut::with_capacity(GROWTH + self.detail.len());
+        let mut out = BytesMut::with_capacity(ADDED_HEADERS_CAPACITY + self.detail.len());
         out.extend_from_slice(b"HTTP/1.1 200 OK\r\n");
         put(&mut out, b"content-type", b"application/grpc");
         let code = self.grpc_status.unwrap_or(refusal_code(self.status));
@@ -301,7 +301,7 @@ impl ProxyResponse<'_> {
 
     /// Returns `true` if the proxy controls the header `name` in this response. The route's value for such a header is
     /// skipped, because it is intended for application responses.
-    fn describes_itself_by(&self, name: &str) -> bool {
+    fn is_set_by_proxy(&self, name: &str) -> bool {
         match name {
             _ if self.body.is_some() => false,
             "content-type" | "content-encoding" | "grpc-status" | "grpc-message" => true,
@@ -331,7 +331,7 @@ impl ProxyResponse<'_> {
             put(out, b"retry-after", self.retry_after.to_string().as_bytes());
         }
         for (name, value) in self.headers {
-            if !self.describes_itself_by(name) {
+            if !self.is_set_by_proxy(name) {
                 put(out, name.as_bytes(), value.as_bytes());
             }
         }
@@ -468,7 +468,7 @@ mod tests {
     use super::super::head::{RequestSummary, ResponseHead};
     use super::*;
 
-    fn sent_on(lines: &str, target: &str, sent: HeaderOverrides<'_>) -> String {
+    fn forwarded_head(lines: &str, target: &str, sent: HeaderOverrides<'_>) -> String {
         let bytes = lines.replace('|', "\r\n") + "\r\n\r\n";
         let mut head = RequestHead::default();
         head.parse(bytes.as_bytes()).unwrap().unwrap();
@@ -519,7 +519,10 @@ mod tests {
             ),
         ];
         for (lines, expected) in cases {
-            assert_eq!(sent_on(lines, "/x", HeaderOverrides::default()), expected);
+            assert_eq!(
+                forwarded_head(lines, "/x", HeaderOverrides::default()),
+                expected
+            );
         }
         for (is_for_proxy, expected) in [
             (false, "GET / HTTP/1.1|host: a"),
@@ -530,7 +533,7 @@ mod tests {
                 ..HeaderOverrides::default()
             };
             let marked = "GET / HTTP/1.1|Host: a|X-Weft-Explain: one";
-            assert_eq!(sent_on(marked, "/", sent), expected);
+            assert_eq!(forwarded_head(marked, "/", sent), expected);
         }
         let changes = HeaderChanges {
             set: vec![("x-a".to_owned(), "2".to_owned())],
@@ -542,7 +545,7 @@ mod tests {
             ..HeaderOverrides::default()
         };
         assert_eq!(
-            sent_on("GET / HTTP/1.1|Host: a|X-A: 1|X_B: 1|X-C: 1", "/", changed),
+            forwarded_head("GET / HTTP/1.1|Host: a|X-A: 1|X_B: 1|X-C: 1", "/", changed),
             "GET / HTTP/1.1|host: a|X_B: 1|x-a: 2|x-b: 2"
         );
         let overrides = HeaderOverrides {
@@ -551,7 +554,7 @@ mod tests {
             ..HeaderOverrides::default()
         };
         assert_eq!(
-            sent_on(
+            forwarded_head(
                 "GET / HTTP/1.1|Host: a|X-Forwarded-Client-Cert: URI=them|X-INTERNAL: 1",
                 "/",
                 overrides
@@ -618,7 +621,7 @@ mod tests {
                 "HTTP/1.1 101 Switching|X: 1|connection: upgrade|upgrade: websocket",
             ),
         ];
-        for (lines, knows_chunks, closes, expected) in cases {
+        for (lines, supports_chunked, closes, expected) in cases {
             let bytes = lines.replace('|', "\r\n") + "\r\n\r\n";
             let summary = RequestSummary {
                 head: false,
@@ -627,7 +630,7 @@ mod tests {
             };
             let mut head = ResponseHead::default();
             head.parse(bytes.as_bytes(), summary).unwrap().unwrap();
-            let answered = ReceivedResponse {
+            let received = ReceivedResponse {
                 is_compressed: Default::default(),
                 can_go_again: false,
                 head: &head,
@@ -639,7 +642,7 @@ mod tests {
                 removed: &["x-dropped"],
                 ..HeaderOverrides::default()
             };
-            response(answered, knows_chunks, sent, &mut out);
+            response(received, supports_chunked, sent, &mut out);
             let out = String::from_utf8(out.to_vec())
                 .unwrap()
                 .replace("\r\n", "|");

@@ -337,7 +337,7 @@ impl RequestHead {
             self.names |= HeaderNames::of(&bytes[field.name.clone()]);
         }
         let seen = FramingHeaders::of(bytes, &mut self.fields)?;
-        self.take_host(bytes, seen.host.clone())?;
+        self.set_authority(bytes, seen.host.clone())?;
         self.length = match (seen.length, seen.encoding) {
             (Some(_), Some(_)) => {
                 return Err(framing(
@@ -379,7 +379,7 @@ impl RequestHead {
 
     /// Validates and sets the authority. A host in the request line takes precedence over the `Host` header (RFC 9112
     /// §3.2.2).
-    fn take_host(
+    fn set_authority(
         &mut self,
         bytes: &[u8],
         host: Option<Range<usize>>,
@@ -478,7 +478,7 @@ struct FramingHeaders {
     names_upgrade: bool,
     other_upgrade: bool,
     closes: bool,
-    asks_to_keep: bool,
+    has_keep_alive: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -551,7 +551,7 @@ impl FramingHeaders {
             match word {
                 b"" => {}
                 word if word.eq_ignore_ascii_case(b"close") => self.closes = true,
-                word if word.eq_ignore_ascii_case(b"keep-alive") => self.asks_to_keep = true,
+                word if word.eq_ignore_ascii_case(b"keep-alive") => self.has_keep_alive = true,
                 word if word.eq_ignore_ascii_case(b"upgrade") => self.names_upgrade = true,
                 word if !word.iter().all(is_token) => {
                     return Err(bad("the Connection header has an invalid name"));
@@ -568,7 +568,7 @@ impl FramingHeaders {
     }
 
     fn keeps_alive(&self, is_1_1: bool) -> bool {
-        !self.closes && (is_1_1 || self.asks_to_keep)
+        !self.closes && (is_1_1 || self.has_keep_alive)
     }
 }
 
@@ -699,16 +699,16 @@ fn field_refusal(bytes: &[u8], from: usize, end: usize, count: usize) -> Message
 /// allowed.
 fn value_end(text: &[u8]) -> usize {
     /// A word with every byte set to 0x01.
-    const EACH: u64 = u64::MAX / 255;
+    const LOW_BITS: u64 = u64::MAX / 255;
     let mut at = 0;
     while let Some(eight) = text[at..].first_chunk::<8>() {
         // Check 8 bytes at once by setting the high bit of each control byte. Bytes after a control byte can be false
         // positives.
         let word = u64::from_le_bytes(*eight);
-        let without_delete = word ^ (EACH * 0x7f);
-        let controls = word.wrapping_sub(EACH * 0x20) & !word
-            | without_delete.wrapping_sub(EACH) & !without_delete;
-        if controls & (EACH * 0x80) != 0
+        let without_delete = word ^ (LOW_BITS * 0x7f);
+        let controls = word.wrapping_sub(LOW_BITS * 0x20) & !word
+            | without_delete.wrapping_sub(LOW_BITS) & !without_delete;
+        if controls & (LOW_BITS * 0x80) != 0
             && let Some(end) = eight.iter().position(|byte| !is_value(byte))
         {
             return at + end;

@@ -79,7 +79,7 @@ pub fn canonical(path: &str, rules: PathNormalization) -> Result<Cow<'_, str>, P
                 }
             }
             "" if rules.merge_slashes && !is_last => {}
-            _ if is_led_up(segment) => return Err(PathError::EscapedSlash),
+            _ if hides_parent_segment(segment) => return Err(PathError::EscapedSlash),
             _ => {
                 out.push('/');
                 out.push_str(segment);
@@ -104,7 +104,7 @@ fn is_plain(path: &[u8], rules: PathNormalization) -> bool {
 }
 
 /// Returns `true` if decoding `%2F` and `%5C` would reveal a `..` segment.
-fn is_led_up(segment: &str) -> bool {
+fn hides_parent_segment(segment: &str) -> bool {
     let has_slash = segment.contains("%2F") || segment.contains("%5C");
     has_slash
         && segment

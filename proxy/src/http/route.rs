@@ -121,14 +121,16 @@ impl RequestRoute {
         let mut sum = 0;
         let splits = plan.splits.iter().enumerate().map(|(at, split)| {
             sum += split.weight;
-            let twins = plan.splits[..at].iter();
-            let twins = twins.filter(|other| other.label == split.label).count();
+            let duplicates = plan.splits[..at].iter();
+            let duplicates = duplicates
+                .filter(|other| other.label == split.label)
+                .count();
             let share = TrafficSplit {
                 weight: split.weight,
                 branch: split.branch,
                 request: split.request.clone(),
                 response: split.response.clone(),
-                id: split_id(&split.label, twins),
+                id: split_id(&split.label, duplicates),
             };
             (sum, share)
         });
@@ -201,14 +203,14 @@ impl RequestRoute {
     }
 }
 
-/// Returns a hash of a split's label. `twins` is the number of earlier splits with the same label.
-fn split_id(label: &str, twins: usize) -> u64 {
-    let hasher = Sha256::new().chain_update((twins as u64).to_be_bytes());
-    first_number(hasher.chain_update(label))
+/// Returns a hash of a split's label. `duplicates` is the number of earlier splits with the same label.
+fn split_id(label: &str, duplicates: usize) -> u64 {
+    let hasher = Sha256::new().chain_update((duplicates as u64).to_be_bytes());
+    digest_prefix(hasher.chain_update(label))
 }
 
 /// Returns the first eight bytes of the digest as a big-endian integer, so that the result is platform-independent.
-fn first_number(hasher: Sha256) -> u64 {
+fn digest_prefix(hasher: Sha256) -> u64 {
     let digest = hasher.finalize();
     let first = digest[..8].iter();
     first.fold(0, |sum, byte| sum << 8 | u64::from(*byte))
@@ -330,7 +332,7 @@ pub fn hash_request(
             break;
         }
     }
-    hasher.map(first_number)
+    hasher.map(digest_prefix)
 }
 
 fn cookie<'a>(lines: &[&'a [u8]], name: &str) -> Option<&'a [u8]> {

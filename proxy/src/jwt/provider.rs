@@ -122,7 +122,10 @@ impl ProviderVerifier {
         // Check the claims first, so that a token with invalid claims is rejected without needing keys. This is safe
         // because the signature is still verified below.
         self.check_claims(&claims, now)?;
-        let keys = self.keys.as_ref().ok_or_else(|| self.without_keys())?;
+        let keys = self
+            .keys
+            .as_ref()
+            .ok_or_else(|| self.keys_unavailable_error())?;
         match signed.verify(keys) {
             Some(claims) => {
                 let claims = Arc::new(claims);
@@ -133,7 +136,7 @@ impl ProviderVerifier {
                 "jwt.signature",
                 "the token is forged or was changed: its signature is wrong",
             )),
-            None => Err(self.unknown_key(&claims, cache.first_seen(hash, now))),
+            None => Err(self.unknown_key_error(&claims, cache.first_seen(hash, now))),
         }
     }
 
@@ -144,8 +147,9 @@ impl ProviderVerifier {
             let detail = format!("the token was not issued by {}", plan.issuer);
             return Err(TokenRefusal::new("jwt.issuer", detail));
         }
-        let is_meant = |name: &&str| plan.audiences.iter().any(|accepted| accepted == name);
-        if !plan.audiences.is_empty() && !audiences(claims).iter().any(is_meant) {
+        let is_accepted_audience =
+            |name: &&str| plan.audiences.iter().any(|accepted| accepted == name);
+        if !plan.audiences.is_empty() && !audiences(claims).iter().any(is_accepted_audience) {
             let accepted = plan.audiences.join(", ");
             let detail = format!("the token is not for this service, whose audience is {accepted}");
             return Err(TokenRefusal::new("jwt.audience", detail));
@@ -172,7 +176,7 @@ impl ProviderVerifier {
     }
 
     /// Builds the error for a token that cannot be verified because no keys are available.
-    fn without_keys(&self) -> TokenRefusal {
+    fn keys_unavailable_error(&self) -> TokenRefusal {
         let name = &self.plan.name;
         let detail = format!("the keys of {name} are not available; `weft proxy status` says why");
         TokenRefusal {
@@ -186,7 +190,7 @@ impl ProviderVerifier {
     ///
     /// If the cached keys are older than the token, the provider may have rotated its keys, so the error requests a key
     /// refresh.
-    fn unknown_key(&self, claims: &Value, first_seen: UnixMillis) -> TokenRefusal {
+    fn unknown_key_error(&self, claims: &Value, first_seen: UnixMillis) -> TokenRefusal {
         let name = &self.plan.name;
         let known = self.plan.keys.as_of;
         let issued = time_claim(claims, "iat").ok().flatten();

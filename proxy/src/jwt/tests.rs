@@ -266,7 +266,7 @@ fn cached_token_is_rejected_after_expiry_or_key_change() {
     let new = TestKey::new("k1", "EdDSA");
     let lines = format!("authorization: Bearer {}", old.sign(&claims(&json!({}))));
     let cache = &mut VerifiedTokenCache::default();
-    let mut ask = |keys: &TestKey, now| {
+    let mut verify_with = |keys: &TestKey, now| {
         let verifier = RequestTokenVerifier::new(&[corp(&[keys])]);
         reason(&verify(
             &verifier,
@@ -277,11 +277,11 @@ fn cached_token_is_rejected_after_expiry_or_key_change() {
             now,
         ))
     };
-    assert_eq!(ask(&old, NOW), "");
-    assert_eq!(ask(&old, NOW + 630), "");
-    assert_eq!(ask(&old, NOW + 631), "jwt.expired");
-    assert_eq!(ask(&new, NOW), "jwt.signature");
-    assert_eq!(ask(&old, NOW), "");
+    assert_eq!(verify_with(&old, NOW), "");
+    assert_eq!(verify_with(&old, NOW + 630), "");
+    assert_eq!(verify_with(&old, NOW + 631), "jwt.expired");
+    assert_eq!(verify_with(&new, NOW), "jwt.signature");
+    assert_eq!(verify_with(&old, NOW), "");
 }
 
 #[test]
@@ -421,7 +421,7 @@ fn token_with_unknown_key_waits_for_key_refresh_only_once() {
         new.sign(&claims(&json!({"iat": NOW})))
     );
     let cache = &mut VerifiedTokenCache::default();
-    let mut ask = |keys: ProviderKeysPlan, now| {
+    let mut verify_with = |keys: ProviderKeysPlan, now| {
         let provider = JwtProviderPlan {
             keys,
             ..corp(&[&known])
@@ -440,13 +440,19 @@ fn token_with_unknown_key_waits_for_key_refresh_only_once() {
         ..ProviderKeysPlan::default()
     };
     let unavailable = "jwt.keys_unavailable";
-    assert_eq!(ask(keys(&[&known], NOW - 60), NOW), (unavailable, true));
-    assert_eq!(ask(keys(&[&known, &new], NOW), NOW), ("", false));
+    assert_eq!(
+        verify_with(keys(&[&known], NOW - 60), NOW),
+        (unavailable, true)
+    );
+    assert_eq!(verify_with(keys(&[&known, &new], NOW), NOW), ("", false));
     // The keys were refreshed after the token was first seen and still lack its key, so the token is rejected without
     // waiting again.
-    assert_eq!(ask(keys(&[&known], NOW + 1), NOW), ("jwt.signature", false));
     assert_eq!(
-        ask(keys(&[&known], NOW + 1), NOW + 9),
+        verify_with(keys(&[&known], NOW + 1), NOW),
+        ("jwt.signature", false)
+    );
+    assert_eq!(
+        verify_with(keys(&[&known], NOW + 1), NOW + 9),
         ("jwt.signature", false)
     );
     let pending = ProviderKeysPlan::default();
@@ -454,6 +460,6 @@ fn token_with_unknown_key_waits_for_key_refresh_only_once() {
         has_failed: true,
         ..ProviderKeysPlan::default()
     };
-    assert_eq!(ask(pending, NOW), (unavailable, true));
-    assert_eq!(ask(failed, NOW), (unavailable, false));
+    assert_eq!(verify_with(pending, NOW), (unavailable, true));
+    assert_eq!(verify_with(failed, NOW), (unavailable, false));
 }

@@ -35,8 +35,9 @@ impl CalledPaths {
     /// Counts a request. `path` must not include the query string. Allocates only when a new row is added.
     pub fn count(&mut self, method: &str, path: &str) {
         let segments = prefix_of(path);
-        let is_same =
-            |row: &&mut PathCount| *row.method == *method && is_made_of(&row.prefix, segments);
+        let is_same = |row: &&mut PathCount| {
+            *row.method == *method && matches_segments(&row.prefix, segments)
+        };
         match self.rows.iter_mut().find(is_same) {
             Some(row) => row.requests += 1,
             None => {
@@ -84,7 +85,7 @@ fn prefix_of(path: &str) -> [&str; 2] {
 }
 
 /// Returns `true` if `prefix` consists of exactly the given segments.
-fn is_made_of(prefix: &str, [first, second]: [&str; 2]) -> bool {
+fn matches_segments(prefix: &str, [first, second]: [&str; 2]) -> bool {
     let rest = prefix
         .strip_prefix('/')
         .and_then(|rest| rest.strip_prefix(first));

@@ -16,7 +16,7 @@ pub const EXPLAIN: &str = "x-weft-explain";
 /// Maximum number of taps. Additional taps are ignored.
 const TAPS_MAX: usize = 32;
 /// Default and maximum number of records per second for a tap.
-const PER_SECOND: u32 = 10;
+const PER_SECOND_DEFAULT: u32 = 10;
 const PER_SECOND_MAX: u32 = 100;
 
 /// A tap and its rate limiter, shared by all shards.
@@ -73,13 +73,13 @@ impl ActiveTap {
 
     /// Returns `true` if a finished request matches the tap's outcome conditions. `status` is 0 if there was no
     /// response.
-    fn selects(&self, status: u16, is_well: bool) -> bool {
-        u32::from(status) >= self.plan.status_min && !(is_well && self.plan.only_failures)
+    fn selects(&self, status: u16, is_success: bool) -> bool {
+        u32::from(status) >= self.plan.status_min && !(is_success && self.plan.only_failures)
     }
 
     fn per_second(&self) -> u32 {
         match self.plan.per_second {
-            0 => PER_SECOND,
+            0 => PER_SECOND_DEFAULT,
             limit => limit.min(PER_SECOND_MAX),
         }
     }
@@ -114,11 +114,11 @@ impl CandidateTaps {
     /// the tap skipped since its last record. `now` is in seconds on the clock shared by all shards.
     pub(crate) fn select(
         &self,
-        (status, is_well): (u16, bool),
+        (status, is_success): (u16, bool),
         now: u64,
     ) -> impl Iterator<Item = (&str, u64)> {
         let taps = self.chosen.iter().map(|at| &self.all[*at]);
-        let taps = taps.filter(move |tap| tap.selects(status, is_well));
+        let taps = taps.filter(move |tap| tap.selects(status, is_success));
         taps.filter_map(move |tap| {
             let skipped = tap.limit.admit(now, tap.per_second())?;
             Some((&*tap.plan.id, skipped))

@@ -385,11 +385,11 @@ impl ProxyMetrics {
         counts
     }
 
-    /// Counts a retry. `may` is false if the retry was prevented by the retry budget.
-    pub fn retried(&mut self, pair: &ServicePair, may: bool) {
+    /// Counts a retry. `is_allowed` is false if the retry was prevented by the retry budget.
+    pub fn retried(&mut self, pair: &ServicePair, is_allowed: bool) {
         let retries = &mut self.of(pair).retries;
-        retries.0 += u64::from(may);
-        retries.1 += u64::from(!may);
+        retries.0 += u64::from(is_allowed);
+        retries.1 += u64::from(!is_allowed);
     }
 
     /// Returns the mirroring metrics of `pair`.

@@ -138,8 +138,8 @@ impl TraceContext {
     /// and the `X-B3-` headers if spans are exported to Zipkin.
     #[must_use]
     pub fn fields(&self) -> Vec<(&'static str, String)> {
-        let trace = hex_of(&self.trace.to_be_bytes());
-        let span = hex_of(&self.span.to_be_bytes());
+        let trace = hex_encode(&self.trace.to_be_bytes());
+        let span = hex_encode(&self.span.to_be_bytes());
         let b3_trace = if self.has_short_b3_id {
             &trace[SHORT_ID_DIGITS..]
         } else {
@@ -165,7 +165,7 @@ impl TraceContext {
             fields.push((B3_TRACE_ID, b3_trace.to_owned()));
             fields.push((B3_SPAN_ID, span));
             if !self.is_root() {
-                fields.push((B3_PARENT_SPAN_ID, hex_of(&self.parent.to_be_bytes())));
+                fields.push((B3_PARENT_SPAN_ID, hex_encode(&self.parent.to_be_bytes())));
             }
             fields.push((B3_SAMPLED, sampled.to_owned()));
         }
@@ -211,7 +211,7 @@ pub fn trace_id(context: Option<TraceContext>, request: &RequestAttributes<'_>) 
         .unwrap_or_default()
 }
 
-fn hex_of(id: &[u8]) -> String {
+fn hex_encode(id: &[u8]) -> String {
     let mut digits = vec![0; 2 * id.len()];
     // This cannot fail, because the buffer has the exact size. `hex::encode` is avoided because it collects one
     // character at a time, which is slow for two IDs per request.
@@ -257,11 +257,11 @@ mod tests {
     const SHORT_TRACE: &str = "a3ce929d0e0e4736";
     const PARENT: &str = "00f067aa0ba902b7";
 
-    fn begun(fields: &[(&str, &str)], share: u32) -> (RequestTracer, TraceContext) {
-        begun_with(fields, share, SpanEncoding::OtlpJson)
+    fn begin_trace(fields: &[(&str, &str)], share: u32) -> (RequestTracer, TraceContext) {
+        begin_trace_with(fields, share, SpanEncoding::OtlpJson)
     }
 
-    fn begun_with(
+    fn begin_trace_with(
         fields: &[(&str, &str)],
         share: u32,
         encoding: SpanEncoding,
@@ -305,7 +305,7 @@ mod tests {
             .iter()
             .map(|line| line.split_once(": ").unwrap())
             .collect();
-        let (_, context) = begun_with(&fields, ALL, encoding);
+        let (_, context) = begin_trace_with(&fields, ALL, encoding);
         let expected: Vec<String> = expected
             .iter()
             .map(with_ids)
@@ -429,7 +429,7 @@ mod tests {
     fn trace_context_is_forwarded_in_received_format() {
         let span = "00f067aa0ba902b7";
         let parent = format!("00-{TRACE}-{span}-01");
-        let (_, context) = begun(&[("traceparent", &parent)], 0);
+        let (_, context) = begin_trace(&[("traceparent", &parent)], 0);
         assert!(context.is_sampled(), "it was decided");
         let [(name, text)] = &context.fields()[..] else {
             panic!("one field")
@@ -454,7 +454,7 @@ mod tests {
         );
         assert!(!text.contains(span), "it has a span of its own: {text}");
 
-        let (_, context) = begun(&[("b3", &format!("{TRACE}-{span}-0"))], ALL);
+        let (_, context) = begin_trace(&[("b3", &format!("{TRACE}-{span}-0"))], ALL);
         assert!(!context.is_sampled());
         assert!(context.fields()[0].1.ends_with("-0"));
         let multi = [
@@ -462,7 +462,7 @@ mod tests {
             ("x-b3-spanid", span),
             ("x-b3-sampled", "1"),
         ];
-        let (_, context) = begun(&multi, 0);
+        let (_, context) = begin_trace(&multi, 0);
         let fields = context.fields();
         assert_eq!((fields.len(), fields[2].1.as_str()), (4, span));
     }
@@ -496,13 +496,13 @@ mod tests {
             vec![],
         ];
         for fields in odd {
-            let (_, context) = begun(&fields, ALL);
+            let (_, context) = begin_trace(&fields, ALL);
             assert!(
                 context.is_root() && context.formats.traceparent,
                 "{fields:?}"
             );
             assert!(context.is_sampled() && context.trace != 0);
-            assert!(!begun(&fields, 0).1.is_sampled());
+            assert!(!begin_trace(&fields, 0).1.is_sampled());
         }
     }
 
@@ -528,7 +528,7 @@ mod tests {
         for (fields, is_sampled) in cases {
             // The received decision overrides the configured sampling rate.
             for share in [0, ALL] {
-                let (_, context) = begun(fields, share);
+                let (_, context) = begin_trace(fields, share);
                 assert_eq!(context.is_sampled(), *is_sampled, "{fields:?}");
                 let sent = context.fields();
                 assert!(sent.iter().any(|(name, _)| name.contains("b3")), "{sent:?}");
@@ -539,14 +539,18 @@ mod tests {
     #[test]
     fn tracestate_is_kept_only_with_valid_traceparent() {
         let parent = format!("00-{TRACE}-00f067aa0ba902b7-01");
-        assert!(begun(&[("traceparent", &parent)], 0).1.keeps_state());
-        assert!(!begun(&[("traceparent", "00-1-2-3")], 0).1.keeps_state());
-        assert!(!begun(&[("b3", &parent[3..])], 0).1.keeps_state());
+        assert!(begin_trace(&[("traceparent", &parent)], 0).1.keeps_state());
+        assert!(
+            !begin_trace(&[("traceparent", "00-1-2-3")], 0)
+                .1
+                .keeps_state()
+        );
+        assert!(!begin_trace(&[("b3", &parent[3..])], 0).1.keeps_state());
     }
 
     #[test]
     fn span_records_request_outcome() {
-        let (tracer, context) = begun(&[], ALL);
+        let (tracer, context) = begin_trace(&[], ALL);
         let pair = ServicePair {
             direction: TrafficDirection::Outbound,
             source: "web".into(),

@@ -158,8 +158,8 @@ impl RecordLimit {
 
 /// Appends `record` as a line of JSON, truncating strings to their maximum length.
 fn write_line(record: &v1::ObservedRequest, line: &mut Vec<u8>) {
-    let short = |text: &str| Value::from(cut(text, SHORT_TEXT_BYTES_MAX));
-    let long = |text: &str| Value::from(cut(text, LONG_TEXT_BYTES_MAX));
+    let short = |text: &str| Value::from(truncated(text, SHORT_TEXT_BYTES_MAX));
+    let long = |text: &str| Value::from(truncated(text, LONG_TEXT_BYTES_MAX));
     let json = json!({
         "began_millis": record.began_millis,
         "outbound": record.outbound,
@@ -188,7 +188,7 @@ fn write_line(record: &v1::ObservedRequest, line: &mut Vec<u8>) {
     line.push(b'\n');
 }
 
-fn cut(text: &str, most: usize) -> &str {
+fn truncated(text: &str, most: usize) -> &str {
     &text[..text.floor_char_boundary(most)]
 }
 

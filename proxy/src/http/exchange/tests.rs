@@ -20,27 +20,27 @@ impl RelayStream for TcpStream {
 }
 
 /// Test fixture: a client and an application connected by a running exchange.
-struct Between {
+struct ExchangeFixture {
     client: TcpStream,
     application: TcpStream,
     outcome: JoinHandle<Result<ExchangeOutcome, ExchangeError>>,
 }
 
-async fn between(request: &str) -> Between {
+async fn start_exchange(request: &str) -> ExchangeFixture {
     let (mut client, a) = pair().await;
     let (b, application) = pair().await;
     client.write_all(request.as_bytes()).await.unwrap();
     let outcome = spawn_local(async move {
-        let mut asker = HttpConnection::new(a);
-        let mut answerer = HttpConnection::new(b);
+        let mut downstream = HttpConnection::new(a);
+        let mut upstream = HttpConnection::new(b);
         let mut head = RequestHead::default();
         let length = loop {
-            if let Some(length) = head.parse(&asker.input).unwrap() {
+            if let Some(length) = head.parse(&downstream.input).unwrap() {
                 break length;
             }
-            assert!(poll_fn(|cx| asker.poll_more(cx)).await.unwrap() > 0);
+            assert!(poll_fn(|cx| downstream.poll_more(cx)).await.unwrap() > 0);
         };
-        let bytes = asker.input.split_to(length);
+        let bytes = downstream.input.split_to(length);
         let sent = forward::request(&head, &bytes, "/", HeaderOverrides::default());
         let mut flow = MessageTransfer::new(sent, head.length);
         let request_summary = RequestSummary::by(&head, &bytes);
@@ -54,8 +54,8 @@ async fn between(request: &str) -> Between {
             true
         };
         exchange(
-            &mut asker,
-            &mut answerer,
+            &mut downstream,
+            &mut upstream,
             &mut flow,
             request_summary,
             TIMEOUTS,
@@ -63,7 +63,7 @@ async fn between(request: &str) -> Between {
         )
         .await
     });
-    Between {
+    ExchangeFixture {
         client,
         application,
         outcome,
@@ -133,26 +133,26 @@ fn request_and_response_are_forwarded() {
     ];
     run(async {
         for (request, request_summary, answer, answered, stays) in cases {
-            let mut world = between(request).await;
+            let mut fixture = start_exchange(request).await;
             let end = &request_summary[request_summary.len() - 4..];
-            let mut seen = read(&mut world.application, end).await;
+            let mut seen = read(&mut fixture.application, end).await;
             while seen.len() < request_summary.len() {
-                seen += &read(&mut world.application, end).await;
+                seen += &read(&mut fixture.application, end).await;
             }
             assert_eq!(seen, *request_summary);
-            world
+            fixture
                 .application
                 .write_all(answer.as_bytes())
                 .await
                 .unwrap();
-            let done = world.outcome.await.unwrap().unwrap();
+            let done = fixture.outcome.await.unwrap().unwrap();
             assert_eq!(
                 (done.downstream_reusable, done.upstream_reusable),
                 *stays,
                 "{request}"
             );
             let mut found = String::new();
-            world.client.read_to_string(&mut found).await.unwrap();
+            fixture.client.read_to_string(&mut found).await.unwrap();
             assert_eq!(found, *answered);
         }
     });
@@ -161,15 +161,15 @@ fn request_and_response_are_forwarded() {
 #[test]
 fn response_without_length_ends_when_connection_closes() {
     run(async {
-        let mut world = between("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
-        read(&mut world.application, "\r\n\r\n").await;
+        let mut fixture = start_exchange("GET / HTTP/1.1\r\nHost: a\r\n\r\n").await;
+        read(&mut fixture.application, "\r\n\r\n").await;
         let answer = b"HTTP/1.1 200 OK\r\n\r\nall there is";
-        world.application.write_all(answer).await.unwrap();
-        drop(world.application);
-        let done = world.outcome.await.unwrap().unwrap();
+        fixture.application.write_all(answer).await.unwrap();
+        drop(fixture.application);
+        let done = fixture.outcome.await.unwrap().unwrap();
         assert!(!done.downstream_reusable && !done.upstream_reusable);
         let mut found = String::new();
-        world.client.read_to_string(&mut found).await.unwrap();
+        fixture.client.read_to_string(&mut found).await.unwrap();
         assert!(
             found.ends_with("connection: close\r\n\r\nall there is"),
             "{found}"
@@ -182,10 +182,10 @@ fn large_bodies_stream_in_both_directions_concurrently() {
     run(async {
         const BYTES: usize = 5_000_000;
         let head = format!("POST / HTTP/1.1\r\nHost: a\r\nContent-Length: {BYTES}\r\n\r\n");
-        let world = between(&head).await;
-        let mut client = world.client;
-        let mut application = world.application;
-        let talking = spawn_local(async move {
+        let fixture = start_exchange(&head).await;
+        let mut client = fixture.client;
+        let mut application = fixture.application;
+        let echo_task = spawn_local(async move {
             read(&mut application, "\r\n\r\n").await;
             let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {BYTES}\r\n\r\n");
             application.write_all(head.as_bytes()).await.unwrap();
@@ -203,9 +203,9 @@ fn large_bodies_stream_in_both_directions_concurrently() {
         let (sent, found) = tokio::join!(sending, receiving);
         sent.unwrap();
         assert!(found.ends_with(&body));
-        let done = world.outcome.await.unwrap().unwrap();
+        let done = fixture.outcome.await.unwrap().unwrap();
         assert_eq!(done.bytes, (BYTES as u64, BYTES as u64));
-        assert_eq!(talking.await.unwrap(), BYTES as u64);
+        assert_eq!(echo_task.await.unwrap(), BYTES as u64);
     });
 }
 
@@ -214,25 +214,25 @@ fn application_100_continue_is_forwarded_to_client() {
     run(async {
         let request =
             "PUT / HTTP/1.1\r\nHost: a\r\nExpect: 100-continue\r\nContent-Length: 2\r\n\r\n";
-        let mut world = between(request).await;
-        read(&mut world.application, "\r\n\r\n").await;
+        let mut fixture = start_exchange(request).await;
+        read(&mut fixture.application, "\r\n\r\n").await;
         let go_on = b"HTTP/1.1 100 Continue\r\n\r\n";
-        world.application.write_all(go_on).await.unwrap();
-        read(&mut world.client, "Continue\r\n\r\n").await;
-        world.client.write_all(b"hi").await.unwrap();
-        read(&mut world.application, "hi").await;
+        fixture.application.write_all(go_on).await.unwrap();
+        read(&mut fixture.client, "Continue\r\n\r\n").await;
+        fixture.client.write_all(b"hi").await.unwrap();
+        read(&mut fixture.application, "hi").await;
         let thanks = b"HTTP/1.1 204 Done\r\n\r\n";
-        world.application.write_all(thanks).await.unwrap();
-        assert!(world.outcome.await.unwrap().unwrap().downstream_reusable);
+        fixture.application.write_all(thanks).await.unwrap();
+        assert!(fixture.outcome.await.unwrap().unwrap().downstream_reusable);
 
         // The application rejects the request before the client sends the body.
-        let mut world = between(request).await;
-        read(&mut world.application, "\r\n\r\n").await;
+        let mut fixture = start_exchange(request).await;
+        read(&mut fixture.application, "\r\n\r\n").await;
         let refusal = b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n";
-        world.application.write_all(refusal).await.unwrap();
-        let seen = read(&mut world.client, "\r\n\r\n").await;
+        fixture.application.write_all(refusal).await.unwrap();
+        let seen = read(&mut fixture.client, "\r\n\r\n").await;
         assert!(seen.contains("connection: close"), "{seen}");
-        let done = world.outcome.await.unwrap().unwrap();
+        let done = fixture.outcome.await.unwrap().unwrap();
         assert!(!done.downstream_reusable && !done.upstream_reusable);
     });
 }
@@ -241,57 +241,63 @@ fn application_100_continue_is_forwarded_to_client() {
 fn exchange_failures_map_to_distinct_errors() {
     run(async {
         let get = "GET / HTTP/1.1\r\nHost: a\r\n\r\n";
-        let mut world = between(get).await;
-        read(&mut world.application, "\r\n\r\n").await;
-        drop(world.application);
-        let broken = world.outcome.await.unwrap().unwrap_err();
+        let mut fixture = start_exchange(get).await;
+        read(&mut fixture.application, "\r\n\r\n").await;
+        drop(fixture.application);
+        let broken = fixture.outcome.await.unwrap().unwrap_err();
         assert!(
             matches!(broken, ExchangeError::Upstream { begun: false, .. }),
             "{broken:?}"
         );
 
-        let mut world = between(get).await;
-        read(&mut world.application, "\r\n\r\n").await;
+        let mut fixture = start_exchange(get).await;
+        read(&mut fixture.application, "\r\n\r\n").await;
         let half = b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\n\r\nhalf";
-        world.application.write_all(half).await.unwrap();
-        drop(world.application);
-        let broken = world.outcome.await.unwrap().unwrap_err();
+        fixture.application.write_all(half).await.unwrap();
+        drop(fixture.application);
+        let broken = fixture.outcome.await.unwrap().unwrap_err();
         assert!(
             matches!(broken, ExchangeError::Upstream { begun: true, .. }),
             "{broken:?}"
         );
 
-        let mut world = between(get).await;
-        read(&mut world.application, "\r\n\r\n").await;
+        let mut fixture = start_exchange(get).await;
+        read(&mut fixture.application, "\r\n\r\n").await;
         let both = b"HTTP/1.1 200 OK\r\nContent-Length: 9\r\nContent-Length: 8\r\n\r\n";
-        world.application.write_all(both).await.unwrap();
-        let broken = world.outcome.await.unwrap().unwrap_err();
+        fixture.application.write_all(both).await.unwrap();
+        let broken = fixture.outcome.await.unwrap().unwrap_err();
         assert!(
             matches!(broken, ExchangeError::Answer { begun: false, .. }),
             "{broken:?}"
         );
 
         // The application sends a non-HTTP response without an empty line and leaves the connection open.
-        let mut world = between(get).await;
-        read(&mut world.application, "\r\n\r\n").await;
+        let mut fixture = start_exchange(get).await;
+        read(&mut fixture.application, "\r\n\r\n").await;
         let other = b"-ERR unknown command 'GET'\r\n";
-        world.application.write_all(other).await.unwrap();
-        let broken = world.outcome.await.unwrap().unwrap_err();
+        fixture.application.write_all(other).await.unwrap();
+        let broken = fixture.outcome.await.unwrap().unwrap_err();
         assert!(
             matches!(broken, ExchangeError::Answer { begun: false, .. }),
             "{broken:?}"
         );
 
         let chunked = "PUT / HTTP/1.1\r\nHost: a\r\nTransfer-Encoding: chunked\r\n\r\nx";
-        let broken = between(chunked).await.outcome.await.unwrap().unwrap_err();
+        let broken = start_exchange(chunked)
+            .await
+            .outcome
+            .await
+            .unwrap()
+            .unwrap_err();
         assert!(
             matches!(broken, ExchangeError::Request { begun: false, .. }),
             "{broken:?}"
         );
 
-        let world = between("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nx").await;
-        drop(world.client);
-        let broken = world.outcome.await.unwrap().unwrap_err();
+        let fixture =
+            start_exchange("PUT / HTTP/1.1\r\nHost: a\r\nContent-Length: 3\r\n\r\nx").await;
+        drop(fixture.client);
+        let broken = fixture.outcome.await.unwrap().unwrap_err();
         assert!(matches!(broken, ExchangeError::Downstream(_)), "{broken:?}");
     });
 }

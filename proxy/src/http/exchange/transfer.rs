@@ -45,7 +45,7 @@ pub struct MessageTransfer {
     /// True if written body data is retained for a retry.
     keeps: bool,
     /// True if the message can no longer be resent, because written body data was discarded or the body is malformed.
-    has_lost_some: bool,
+    is_unrepeatable: bool,
     unflushed: bool,
     /// True if at least one byte of the message has been written to the current connection.
     has_written: bool,
@@ -114,7 +114,7 @@ impl MessageTransfer {
             kept: Vec::new(),
             body_bytes: 0,
             keeps: false,
-            has_lost_some: false,
+            is_unrepeatable: false,
             outlasts_response: false,
             progress: ExchangeProgress::default(),
             response: ResponseSummary::default(),
@@ -142,7 +142,7 @@ impl MessageTransfer {
 
     /// Sets whether the body is buffered for retries, up to `KEPT_BYTES_MAX`.
     pub fn keep(&mut self, keeps: bool) {
-        self.keeps = keeps && !self.has_lost_some;
+        self.keeps = keeps && !self.is_unrepeatable;
         if !self.keeps {
             self.release();
         }
@@ -151,7 +151,7 @@ impl MessageTransfer {
     /// Returns `true` if the message can be sent again from the beginning.
     #[must_use]
     pub const fn can_restart(&self) -> bool {
-        !self.has_lost_some
+        !self.is_unrepeatable
     }
 
     /// Rewinds the message and replaces its head. Pass an empty `head` if the head has already been given to the
@@ -194,7 +194,7 @@ impl MessageTransfer {
             self.out = BytesMut::new();
             self.written = 0;
             self.head_bytes = 0;
-            self.has_lost_some |= self.body_bytes > 0;
+            self.is_unrepeatable |= self.body_bytes > 0;
         }
     }
 
@@ -203,7 +203,7 @@ impl MessageTransfer {
     fn append(&mut self, parts: &[&[u8]], unread: usize) {
         if self.keeps && self.body_bytes.saturating_sub(self.waiting()) > KEPT_BYTES_MAX {
             self.keeps = false;
-            self.has_lost_some = true;
+            self.is_unrepeatable = true;
             self.release();
         }
         if self.keeps && self.written > 0 && self.waiting() == 0 {
@@ -235,7 +235,7 @@ impl MessageTransfer {
     {
         loop {
             while !self.is_over && self.waiting() < OUT_BYTES_MAX {
-                if !self.gather(from).map_err(TransferError::Body)? {
+                if !self.encode_next_piece(from).map_err(TransferError::Body)? {
                     break;
                 }
             }
@@ -299,13 +299,13 @@ impl MessageTransfer {
     }
 
     /// Encodes the next piece of the body. Returns `true` if the input may contain more pieces.
-    fn gather<A: AsyncRead + AsyncWrite + Unpin>(
+    fn encode_next_piece<A: AsyncRead + AsyncWrite + Unpin>(
         &mut self,
         from: &mut HttpConnection<A>,
     ) -> Result<bool, MessageRefusal> {
         let may_be_more = self.write_next(from);
         // A malformed body cannot be retried, because the bytes after the error cannot be parsed.
-        self.has_lost_some |= may_be_more.is_err();
+        self.is_unrepeatable |= may_be_more.is_err();
         may_be_more
     }
 

@@ -243,8 +243,8 @@ fn upgrade_and_expect_continue_headers_are_recognized() {
     assert!(!request(old).unwrap().0.upgrades);
     let other = "GET / HTTP/1.1|Host: a|Connection: Upgrade|Upgrade: h2c";
     assert!(!request(other).unwrap().0.upgrades);
-    let patient = "PUT / HTTP/1.1|Host: a|Expect: 100-Continue|Content-Length: 1";
-    assert!(request(patient).unwrap().0.expects_continue);
+    let with_body = "PUT / HTTP/1.1|Host: a|Expect: 100-Continue|Content-Length: 1";
+    assert!(request(with_body).unwrap().0.expects_continue);
     let nothing_to_wait_for = "PUT / HTTP/1.1|Host: a|Expect: 100-continue";
     assert!(!request(nothing_to_wait_for).unwrap().0.expects_continue);
 }

@@ -199,7 +199,7 @@ impl Http2BodyWriter {
                 let part = match self.take_early() {
                     Some(part) => part,
                     None => {
-                        let room = ready!(self.poll_room(cx))?;
+                        let room = ready!(self.poll_send_capacity(cx))?;
                         self.waiting.split_to(room.min(self.waiting.len()))
                     }
                 };
@@ -289,7 +289,7 @@ impl Http2BodyWriter {
     }
 
     /// Waits for flow control capacity and returns the number of bytes that can be sent (always nonzero).
-    fn poll_room(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+    fn poll_send_capacity(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
         self.stream.reserve_capacity(self.waiting.len());
         let room = self.stream.capacity();
         if room > 0 {

@@ -43,9 +43,9 @@ impl MissingResponse {
     fn by(error: &h2::Error) -> Self {
         // A remote GOAWAY error is only reported for streams above the last stream ID, which the application has not
         // processed.
-        let is_beyond = error.is_remote() && error.is_go_away();
+        let is_above_last_stream_id = error.is_remote() && error.is_go_away();
         match error.reason() {
-            _ if is_beyond => Self::Unprocessed,
+            _ if is_above_last_stream_id => Self::Unprocessed,
             Some(Reason::REFUSED_STREAM) if error.is_remote() => Self::Unprocessed,
             Some(_) => Self::Reset,
             None => Self::Lost,
@@ -59,8 +59,8 @@ impl MissingResponse {
 /// both directions.
 pub struct Http1OverHttp2 {
     conversion: Box<RequestConversion>,
-    /// See [`Http2Connection::given`].
-    given: Rc<Cell<usize>>,
+    /// See [`Http2Connection::active_adapters`].
+    active_adapters: Rc<Cell<usize>>,
     is_over: Rc<Cell<bool>>,
 }
 
@@ -111,7 +111,7 @@ impl Http1OverHttp2 {
 
 impl Drop for Http1OverHttp2 {
     fn drop(&mut self) {
-        self.given.set(self.given.get() - 1);
+        self.active_adapters.set(self.active_adapters.get() - 1);
     }
 }
 
@@ -313,7 +313,7 @@ impl RequestConversion {
                     match sent {
                         Poll::Pending => return Ok(()),
                         Poll::Ready(Ok(())) => *has_ended = true,
-                        Poll::Ready(Err(gone)) if is_of_asker(&gone) => return Err(gone),
+                        Poll::Ready(Err(cause)) if is_request_error(&cause) => return Err(cause),
                         Poll::Ready(Err(_)) => self.request = Http2RequestProgress::Unwanted,
                     }
                 }
@@ -382,7 +382,7 @@ impl RequestConversion {
                     let is_head = *is_head;
                     let answer = answer.map_err(io::Error::other)?;
                     self.response =
-                        ResponseProgress::Message(message_of(answer, is_head, &self.received));
+                        ResponseProgress::Message(response_reader(answer, is_head, &self.received));
                 }
                 ResponseProgress::Message(message) => {
                     ready!(message.poll_read(cx, into))?;
@@ -405,7 +405,7 @@ pub struct Http2Connection {
     requests: SendRequest<Bytes>,
     scheme: Scheme,
     /// Number of [`Http1OverHttp2`] adapters in use. Each adapter carries one request at a time.
-    given: Rc<Cell<usize>>,
+    active_adapters: Rc<Cell<usize>>,
     /// Set when the connection has closed or the application has refused a stream. New requests then need a new
     /// connection.
     is_over: Rc<Cell<bool>>,
@@ -461,7 +461,7 @@ impl Http2Connection {
         Ok(Self {
             requests,
             scheme: Scheme::HTTP,
-            given: Rc::default(),
+            active_adapters: Rc::default(),
             is_over,
             received,
             uploads: BlockedUploads::default(),
@@ -490,7 +490,7 @@ impl Http2Connection {
     /// limit.
     #[must_use]
     pub fn has_room(&self) -> bool {
-        self.given.get()
+        self.active_adapters.get()
             < self
                 .requests
                 .current_max_send_streams()
@@ -501,13 +501,13 @@ impl Http2Connection {
     /// Returns `true` if no `Http1OverHttp2` adapter is using this connection.
     #[must_use]
     pub fn is_unused(&self) -> bool {
-        self.given.get() == 0
+        self.active_adapters.get() == 0
     }
 
     /// Creates an adapter that sends sequential HTTP/1 requests over this connection.
     #[must_use]
     pub fn connection(&self) -> Http1OverHttp2 {
-        self.given.set(self.given.get() + 1);
+        self.active_adapters.set(self.active_adapters.get() + 1);
         let conversion = RequestConversion {
             received: self.received.clone(),
             uploads: self.uploads.clone(),
@@ -529,20 +529,20 @@ impl Http2Connection {
         };
         Http1OverHttp2 {
             conversion: Box::new(conversion),
-            given: self.given.clone(),
+            active_adapters: self.active_adapters.clone(),
             is_over: self.is_over.clone(),
         }
     }
 }
 
 /// Converts an HTTP/2 response to a reader of HTTP/1 bytes. `is_head` is true if the request method was `HEAD`.
-fn message_of(
+fn response_reader(
     response: Response<RecvStream>,
     is_head: bool,
     received: &Rc<ReceivedData>,
 ) -> Http2MessageReader {
     let (head, body) = response.into_parts();
-    let has_none = is_head
+    let has_no_body = is_head
         || matches!(
             head.status,
             StatusCode::NO_CONTENT | StatusCode::NOT_MODIFIED
@@ -551,12 +551,16 @@ fn message_of(
     let is_of_get = is_head || head.status == StatusCode::NOT_MODIFIED;
     let length = length_of(&head.headers, body.is_end_stream() && !is_of_get);
     let declared = match length {
-        BodyLength::Chunked if has_none => BodyLength::None,
+        BodyLength::Chunked if has_no_body => BodyLength::None,
         length => length,
     };
-    let is_empty = length == BodyLength::None && !has_none;
+    let is_empty = length == BodyLength::None && !has_no_body;
     let text = response_head(head.status, &head.headers, declared, is_empty);
-    let length = if has_none { BodyLength::None } else { length };
+    let length = if has_no_body {
+        BodyLength::None
+    } else {
+        length
+    };
     let mut message = Http2MessageReader::new(text, received.body(body), length);
     message.is_grpc_response = is_grpc(&head.headers);
     message
@@ -584,7 +588,7 @@ fn response_head(
 
 /// Returns `true` if `error` was caused by an incomplete or malformed request, rather than by the connection to the
 /// application.
-fn is_of_asker(error: &io::Error) -> bool {
+fn is_request_error(error: &io::Error) -> bool {
     matches!(
         error.kind(),
         io::ErrorKind::UnexpectedEof | io::ErrorKind::InvalidData

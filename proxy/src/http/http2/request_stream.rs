@@ -44,7 +44,7 @@ pub struct Http2RequestStream {
 impl Http2RequestStream {
     pub(super) fn new(
         request: Request<RecvStream>,
-        answer: SendResponse<Bytes>,
+        responder: SendResponse<Bytes>,
         received: &Rc<ReceivedData>,
     ) -> Self {
         let (head, body) = request.into_parts();
@@ -58,7 +58,7 @@ impl Http2RequestStream {
             head: Some(RequestText::new(&head, length)),
             request: Http2MessageReader::new(Bytes::new(), received.body(body), length),
             response: Some(Http2ResponseWriter {
-                answer,
+                responder,
                 summary,
                 is_grpc: is_grpc(&head.headers),
                 input: BytesMut::new(),
@@ -144,13 +144,13 @@ impl ParsedHeads for Http2RequestStream {
         {
             // Use INTERNAL_ERROR, because CANCEL signals that the response is no longer needed and clients would not
             // retry.
-            response.answer.send_reset(Reason::INTERNAL_ERROR);
+            response.responder.send_reset(Reason::INTERNAL_ERROR);
         }
     }
 
     fn require_http1(&mut self) {
         if let Some(mut response) = self.response.take() {
-            response.answer.send_reset(Reason::HTTP_1_1_REQUIRED);
+            response.responder.send_reset(Reason::HTTP_1_1_REQUIRED);
         }
     }
 }
@@ -237,7 +237,7 @@ impl AsyncWrite for Http2RequestStream {
 
 /// Converts an HTTP/1 response to HTTP/2.
 struct Http2ResponseWriter {
-    answer: SendResponse<Bytes>,
+    responder: SendResponse<Bytes>,
     summary: RequestSummary,
     is_grpc: bool,
     /// HTTP/1 bytes that have not been converted yet.
@@ -261,7 +261,7 @@ impl Http2ResponseWriter {
     fn poll_reset(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         match &mut self.body {
             Some(body) => body.poll_reset(cx),
-            None => self.answer.poll_reset(cx).map(|_| ()),
+            None => self.responder.poll_reset(cx).map(|_| ()),
         }
     }
 
@@ -276,7 +276,7 @@ impl Http2ResponseWriter {
         *head.headers_mut() = trailers;
         head.headers_mut()
             .insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-        self.answer.send_response(head, true).map(drop)
+        self.responder.send_response(head, true).map(drop)
     }
 
     /// Sends buffered response data. Returns `Ready` when the response is complete, and `Pending` while waiting for
@@ -308,11 +308,11 @@ impl Http2ResponseWriter {
     /// Sends a response head for a body with the given `length`. Returns `true` if the head completes the response.
     fn send_head(&mut self, head: Response<()>, length: BodyLength) -> io::Result<bool> {
         if head.status().is_informational() {
-            let sent = self.answer.send_informational(head);
+            let sent = self.responder.send_informational(head);
             return sent.map(|()| false).map_err(io::Error::other);
         }
         let is_empty = length == BodyLength::None;
-        let sent = self.answer.send_response(head, is_empty);
+        let sent = self.responder.send_response(head, is_empty);
         let stream = sent.map_err(io::Error::other)?;
         if !is_empty {
             self.body = Some(Http2BodyWriter::new(stream, length));

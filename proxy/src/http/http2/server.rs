@@ -18,18 +18,18 @@ use crate::http::head::RequestHead;
 pub const STREAMS_MAX: u32 = 1_024;
 /// Maximum number of streams that may be reset before being accepted. Protects against rapid reset attacks
 /// (CVE-2023-44487).
-const UNSEEN_RESETS_MAX: usize = 20;
+const PENDING_ACCEPT_RESETS_MAX: usize = 20;
 
 /// Serves an HTTP/2 connection from an application.
 ///
-/// Each request is wrapped as a separate HTTP/1 connection and passed to `open`. When the `leaves` future completes,
+/// Each request is wrapped as a separate HTTP/1 connection and passed to `open`. When the `shutdown_signal` future completes,
 /// the connection is shut down gracefully with GOAWAY.
 pub async fn serve<Io>(
     io: Io,
     http: HttpSettings,
     distance: PeerDistance,
     open: impl Fn(Http2RequestStream),
-    leaves: impl Future<Output = ()>,
+    shutdown_signal: impl Future<Output = ()>,
 ) where
     Io: AsyncRead + AsyncWrite + Unpin,
 {
@@ -48,7 +48,7 @@ pub async fn serve<Io>(
         .max_header_list_size(limit)
         .initial_window_size(STREAM_WINDOW)
         .initial_connection_window_size(CONNECTION_WINDOW)
-        .max_pending_accept_reset_streams(UNSEEN_RESETS_MAX)
+        .max_pending_accept_reset_streams(PENDING_ACCEPT_RESETS_MAX)
         .data_frame_budget(SMALL_FRAME_BUDGET)
         .handshake::<_, Bytes>(MeteredConnection {
             io,
@@ -58,8 +58,8 @@ pub async fn serve<Io>(
     let Ok(mut connection) = handshake.await else {
         return;
     };
-    tokio::pin!(leaves);
-    let mut is_leaving = false;
+    tokio::pin!(shutdown_signal);
+    let mut is_shutting_down = false;
     let mut windows = ConnectionWindows::new(received.clone(), connection.ping_pong(), distance);
     loop {
         let accepted = poll_fn(|cx| {
@@ -74,10 +74,10 @@ pub async fn serve<Io>(
                 }
                 is_crowded = sizes.is_crowded;
             }
-            if !is_leaving && (is_crowded || leaves.as_mut().poll(cx).is_ready()) {
+            if !is_shutting_down && (is_crowded || shutdown_signal.as_mut().poll(cx).is_ready()) {
                 // In-flight requests continue, and the client opens a new connection for further requests.
                 connection.graceful_shutdown();
-                is_leaving = true;
+                is_shutting_down = true;
             }
             connection.poll_accept(cx)
         })

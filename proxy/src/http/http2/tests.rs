@@ -15,9 +15,9 @@ use crate::http::parsed_heads::ParsedHeads as _;
 use crate::testing::{long_link, run};
 
 /// An empty application response after conversion to HTTP/1.
-const EMPTY_ANSWER: &[u8] = b"HTTP/1.1 200 \r\ncontent-length: 0\r\n\r\n";
+const EMPTY_RESPONSE: &[u8] = b"HTTP/1.1 200 \r\ncontent-length: 0\r\n\r\n";
 /// Example header overrides that a proxy applies to a forwarded request.
-const CHANGED: HeaderOverrides<'static> = HeaderOverrides {
+const OVERRIDES: HeaderOverrides<'static> = HeaderOverrides {
     set: &[("x-request-id", "1"), ("x-forwarded-client-cert", "By=db")],
     add: &[("X-Added", "1")],
     removed: &["old"],
@@ -44,10 +44,10 @@ fn serve_for_ever(
 }
 
 /// Connects an HTTP/2 client to an HTTP/2 application through an HTTP/1 hop. Returns the client handle.
-async fn between() -> h2::client::SendRequest<Bytes> {
+async fn start_http1_bridge() -> h2::client::SendRequest<Bytes> {
     let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
     let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
-    spawn_local(application_of(application));
+    spawn_local(uppercase_echo_server(application));
     let called = Http2Connection::new(far, PeerDistance::ThisMachine)
         .await
         .unwrap();
@@ -80,7 +80,7 @@ async fn send_data(to: &mut SendStream<Bytes>, mut data: Bytes) -> io::Result<()
 
 /// Runs an echo server that responds immediately, streams the request body back in uppercase, and sends the body length
 /// in a trailer.
-async fn application_of(io: tokio::io::DuplexStream) {
+async fn uppercase_echo_server(io: tokio::io::DuplexStream) {
     let mut connection = h2::server::handshake(io).await.unwrap();
     while let Some(Ok((request, mut answer))) = connection.accept().await {
         spawn_local(async move {
@@ -115,7 +115,7 @@ async fn application_of(io: tokio::io::DuplexStream) {
 #[test]
 fn bidirectional_streaming_delivers_data_and_trailers() {
     run(async {
-        let requests = between().await;
+        let requests = start_http1_bridge().await;
         let mut ready = requests.clone().ready().await.unwrap();
         let request = Request::post("http://db/call?x=1")
             .header("te", "trailers")
@@ -160,15 +160,15 @@ fn interim_responses_are_forwarded_before_final_response() {
                 answer.send_response(Response::new(()), true).unwrap();
             }
         });
-        let mut asking = Http2Connection::new(far, PeerDistance::ThisMachine)
+        let mut adapter = Http2Connection::new(far, PeerDistance::ThisMachine)
             .await
             .unwrap()
             .connection();
         let request = b"GET / HTTP/1.1\r\nhost: db\r\n\r\n";
-        asking.write_all(request).await.unwrap();
+        adapter.write_all(request).await.unwrap();
         let expected = "HTTP/1.1 103 \r\nlink: x\r\n\r\nHTTP/1.1 200 \r\ncontent-length: 0\r\n\r\n";
         let mut received = vec![0; expected.len()];
-        asking.read_exact(&mut received).await.unwrap();
+        adapter.read_exact(&mut received).await.unwrap();
         assert_eq!(String::from_utf8(received).unwrap(), expected);
     });
 }
@@ -190,16 +190,16 @@ fn head_and_304_responses_preserve_content_length() {
         let called = Http2Connection::new(far, PeerDistance::ThisMachine)
             .await
             .unwrap();
-        let mut asking = called.connection();
+        let mut adapter = called.connection();
         for (request, expected) in [
             ("HEAD /200", "HTTP/1.1 200 \r\ncontent-length: 42\r\n\r\n"),
             ("GET /304", "HTTP/1.1 304 \r\ncontent-length: 42\r\n\r\n"),
             ("GET /204", "HTTP/1.1 204 \r\n\r\n"),
         ] {
             let request = format!("{request} HTTP/1.1\r\nhost: db\r\n\r\n");
-            asking.write_all(request.as_bytes()).await.unwrap();
+            adapter.write_all(request.as_bytes()).await.unwrap();
             let mut received = vec![0; expected.len()];
-            asking.read_exact(&mut received).await.unwrap();
+            adapter.read_exact(&mut received).await.unwrap();
             assert_eq!(String::from_utf8(received).unwrap(), expected);
         }
     });
@@ -209,20 +209,20 @@ fn head_and_304_responses_preserve_content_length() {
 fn small_body_is_sent_together_with_headers() {
     run(async {
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
-        let (tell, reported) = tokio::sync::oneshot::channel();
+        let (report_tx, reported) = tokio::sync::oneshot::channel();
         spawn_local(async move {
             let mut connection = h2::server::handshake(application).await.unwrap();
             let (request, _answer) = connection.accept().await.unwrap().unwrap();
             let mut body = request.into_body();
             let has_data = poll_fn(|cx| Poll::Ready(body.poll_data(cx).is_ready())).await;
-            tell.send(has_data).unwrap();
+            report_tx.send(has_data).unwrap();
         });
-        let mut asking = Http2Connection::new(far, PeerDistance::ThisMachine)
+        let mut adapter = Http2Connection::new(far, PeerDistance::ThisMachine)
             .await
             .unwrap()
             .connection();
         let request = b"PUT / HTTP/1.1\r\nhost: db\r\ncontent-length: 3\r\n\r\nabc";
-        asking.write_all(request).await.unwrap();
+        adapter.write_all(request).await.unwrap();
         assert!(reported.await.unwrap());
     });
 }
@@ -230,13 +230,13 @@ fn small_body_is_sent_together_with_headers() {
 #[test]
 fn connection_is_reused_only_if_request_was_fully_sent() {
     // The last body is larger than the application's flow control window.
-    reuse_until_the_last(65_535, &[0, 3, 0, 300_000]);
-    reuse_until_the_last(0, &[0, 3]);
+    assert_reused_until_last_request(65_535, &[0, 3, 0, 300_000]);
+    assert_reused_until_last_request(0, &[0, 3]);
 }
 
 /// Sends requests with the given body sizes to an application that uses the given flow control `window` and responds
 /// without reading the bodies.
-fn reuse_until_the_last(window: u32, bodies: &[usize]) {
+fn assert_reused_until_last_request(window: u32, bodies: &[usize]) {
     run(async {
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
         spawn_local(async move {
@@ -253,18 +253,18 @@ fn reuse_until_the_last(window: u32, bodies: &[usize]) {
         let called = Http2Connection::new(far, PeerDistance::ThisMachine)
             .await
             .unwrap();
-        let mut asking = called.connection();
+        let mut adapter = called.connection();
         let expected = "HTTP/1.1 200 \r\ncontent-length: 0\r\n\r\n";
         for &bytes in bodies {
             let head = format!("PUT / HTTP/1.1\r\nhost: db\r\ncontent-length: {bytes}\r\n\r\n");
             let request = [head.into_bytes(), vec![b'x'; bytes]].concat();
-            asking.write_all(&request).await.unwrap();
+            adapter.write_all(&request).await.unwrap();
             let mut received = vec![0; expected.len()];
-            asking.read_exact(&mut received).await.unwrap();
+            adapter.read_exact(&mut received).await.unwrap();
             assert_eq!(String::from_utf8(received).unwrap(), expected);
         }
-        assert_eq!(asking.read(&mut [0]).await.unwrap(), 0);
-        assert!(asking.write_all(b"GET ").await.is_err());
+        assert_eq!(adapter.read(&mut [0]).await.unwrap(), 0);
+        assert!(adapter.write_all(b"GET ").await.is_err());
         assert!(called.has_room() && !called.is_over());
     });
 }
@@ -272,7 +272,7 @@ fn reuse_until_the_last(window: u32, bodies: &[usize]) {
 #[test]
 fn concurrent_large_requests_share_single_connection() {
     run(async {
-        let requests = between().await;
+        let requests = start_http1_bridge().await;
         let one = |n: usize| {
             let requests = requests.clone();
             async move {
@@ -284,7 +284,7 @@ fn concurrent_large_requests_share_single_connection() {
                     send_data(&mut stream, sent.clone().into()).await.unwrap();
                     stream.send_data(Bytes::new(), true).unwrap();
                 };
-                let hearing = async {
+                let receiving = async {
                     let mut body = answer.await.unwrap().into_body();
                     let mut received = Vec::new();
                     while let Some(data) = body.data().await {
@@ -294,7 +294,7 @@ fn concurrent_large_requests_share_single_connection() {
                     }
                     received
                 };
-                let ((), received) = tokio::join!(sending, hearing);
+                let ((), received) = tokio::join!(sending, receiving);
                 assert!(received == sent.to_ascii_uppercase(), "request {n}");
             }
         };
@@ -349,7 +349,7 @@ fn incomplete_response_resets_stream() {
             let mut ready = requests.ready().await.unwrap();
             let request = Request::get("http://db/").body(()).unwrap();
             let (answer, _) = ready.send_request(request, true).unwrap();
-            let hearing = async {
+            let receiving = async {
                 let mut body = answer.await?.into_body();
                 let mut received = Vec::new();
                 while let Some(data) = body.data().await {
@@ -357,7 +357,7 @@ fn incomplete_response_resets_stream() {
                 }
                 Ok::<_, h2::Error>(received)
             };
-            let received = hearing.await.ok();
+            let received = receiving.await.ok();
             assert_eq!(
                 received.as_deref(),
                 expected.map(str::as_bytes),
@@ -371,13 +371,13 @@ fn incomplete_response_resets_stream() {
 fn cancelled_stream_is_reported_as_eof() {
     run(async {
         let (client, near) = tokio::io::duplex(BETWEEN_BYTES);
-        let (tell, mut reported) = tokio::sync::mpsc::unbounded_channel();
+        let (report_tx, mut reported) = tokio::sync::mpsc::unbounded_channel();
         spawn_local(serve_for_ever(near, move |mut query| {
-            let tell = tell.clone();
+            let report_tx = report_tx.clone();
             spawn_local(async move {
                 let mut bytes = Vec::new();
                 let ended = query.read_to_end(&mut bytes).await.is_ok();
-                tell.send((ended, bytes)).unwrap();
+                report_tx.send((ended, bytes)).unwrap();
             });
         }));
         let (requests, connection) = h2::client::handshake(client).await.unwrap();
@@ -401,7 +401,7 @@ fn cancelled_stream_is_reported_as_eof() {
 fn parsed_and_serialized_heads_produce_same_http2_request() {
     run(async {
         let (far, application) = tokio::io::duplex(BETWEEN_BYTES);
-        let (tell, mut reported) = tokio::sync::mpsc::unbounded_channel();
+        let (report_tx, mut reported) = tokio::sync::mpsc::unbounded_channel();
         spawn_local(async move {
             let mut connection = h2::server::handshake(application).await.unwrap();
             let mut unread = Vec::new();
@@ -409,10 +409,12 @@ fn parsed_and_serialized_heads_produce_same_http2_request() {
                 answer.send_response(Response::new(()), true).unwrap();
                 let (head, body) = request.into_parts();
                 unread.push(body);
-                tell.send((head.method, head.uri, head.headers)).unwrap();
+                report_tx
+                    .send((head.method, head.uri, head.headers))
+                    .unwrap();
             }
         });
-        let mut asking = Http2Connection::new(far, PeerDistance::ThisMachine)
+        let mut adapter = Http2Connection::new(far, PeerDistance::ThisMachine)
             .await
             .unwrap()
             .connection();
@@ -446,24 +448,24 @@ fn parsed_and_serialized_heads_produce_same_http2_request() {
             let mut seen = Vec::new();
             for has_text in [true, false] {
                 if has_text {
-                    let written = forward::request(&head, text.as_bytes(), "/x?y=1", CHANGED);
-                    asking.write_all(&written).await.unwrap();
+                    let written = forward::request(&head, text.as_bytes(), "/x?y=1", OVERRIDES);
+                    adapter.write_all(&written).await.unwrap();
                 } else {
                     let request = forwarded_request(
                         &head,
                         text.as_bytes(),
                         http::uri::Scheme::HTTP,
                         "/x?y=1",
-                        CHANGED,
+                        OVERRIDES,
                     );
-                    asking.begin(request, head.length);
+                    adapter.begin(request, head.length);
                 }
-                asking.write_all(body.as_bytes()).await.unwrap();
-                asking.flush().await.unwrap();
+                adapter.write_all(body.as_bytes()).await.unwrap();
+                adapter.flush().await.unwrap();
                 seen.push(reported.recv().await.unwrap());
-                let mut answer = [0; EMPTY_ANSWER.len()];
-                asking.read_exact(&mut answer).await.unwrap();
-                assert_eq!(answer, EMPTY_ANSWER);
+                let mut answer = [0; EMPTY_RESPONSE.len()];
+                adapter.read_exact(&mut answer).await.unwrap();
+                assert_eq!(answer, EMPTY_RESPONSE);
             }
             assert_eq!(seen[0], seen[1], "{lines}");
             assert_eq!(seen[0].2["x-added"], "1");
@@ -476,7 +478,7 @@ fn request_id_is_excluded_from_hpack_table() {
     let text = b"GET / HTTP/1.1\r\nHost: db\r\n\r\n";
     let mut head = RequestHead::default();
     head.parse(text).unwrap().unwrap();
-    let request = forwarded_request(&head, text, http::uri::Scheme::HTTPS, "/", CHANGED).unwrap();
+    let request = forwarded_request(&head, text, http::uri::Scheme::HTTPS, "/", OVERRIDES).unwrap();
     assert_eq!(request.uri().scheme_str(), Some("https"));
     let is_sensitive = |name: &str| request.headers()[name].is_sensitive();
     assert!(is_sensitive("x-request-id"));

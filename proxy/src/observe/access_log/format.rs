@@ -24,7 +24,7 @@ const SECRET_FIELDS: [&str; 5] = [
 const ORIGINAL_PATH: &str = "x-envoy-original-path";
 
 /// The default JSON format: Consul's fields in Consul's order, followed by weft-specific fields.
-const USUAL: [(&str, &str); 31] = [
+const DEFAULT_FIELDS: [(&str, &str); 31] = [
     ("start_time", "START_TIME"),
     ("route_name", "ROUTE_NAME"),
     ("method", "REQ(:METHOD)"),
@@ -142,7 +142,7 @@ impl AccessLogFormat {
         match plan {
             LogFormatPlan::Usual => {
                 let mut between = '{';
-                for (name, operator) in USUAL {
+                for (name, operator) in DEFAULT_FIELDS {
                     text(&mut parts, &format!("{between}\"{name}\":"));
                     add_operator(&mut parts, operator, ValuePlace::Json, &mut unknown);
                     between = ',';
@@ -428,7 +428,7 @@ impl LogOperator {
             address.map_or(LoggedValue::None, LoggedValue::Address)
         };
         let millis = |time: Duration| LoggedValue::Number(saturating_millis(time));
-        let has_answer = record.status != 0;
+        let has_response = record.status != 0;
         match self {
             Self::Start => LoggedValue::Time(record.began),
             Self::Field(names, length) => {
@@ -466,7 +466,7 @@ impl LogOperator {
             Self::Took => millis(record.took),
             Self::Waited => record
                 .waited
-                .filter(|_| has_answer)
+                .filter(|_| has_response)
                 .map_or(LoggedValue::None, millis),
             Self::Upstream => address(record.upstream),
             Self::Cluster => text(&record.pair.destination),

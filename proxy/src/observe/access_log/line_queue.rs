@@ -19,7 +19,7 @@ const BYTES_MAX: usize = 4 << 20;
 /// agent is connected.
 const OBSERVED_BYTES_MAX: usize = 1 << 20;
 /// Batching delay. Lines that arrive within this time are sent together.
-const GATHER: Duration = Duration::from_millis(50);
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// Maximum capacity of the thread-local line buffer that is retained for reuse.
 const LINE_BYTES_KEPT: usize = 16 << 10;
 
@@ -88,7 +88,7 @@ struct QueuedLines {
     batch: LineBatch,
     bytes: usize,
     /// Initial buffer capacity for the next batch. Slightly larger than recent batches, to avoid reallocation.
-    usual: usize,
+    capacity_hint: usize,
 }
 
 impl LineQueue {
@@ -124,8 +124,8 @@ impl LineQueue {
         if waiting.bytes >= BYTES_MAX {
             waiting.batch.lost += 1;
         } else {
-            let usual = waiting.usual;
-            let lines = part(&mut waiting.batch.parts, sink, usual);
+            let capacity_hint = waiting.capacity_hint;
+            let lines = part(&mut waiting.batch.parts, sink, capacity_hint);
             let before = lines.len();
             write(lines);
             prefetch_next_line(lines);
@@ -167,7 +167,7 @@ impl LineQueue {
         loop {
             let has_lines = self.has_lines.notified();
             if !self.waiting.lock().batch.is_empty() {
-                tokio::time::sleep(GATHER).await;
+                tokio::time::sleep(BATCH_DELAY).await;
                 return self.take();
             }
             has_lines.await;
@@ -179,7 +179,8 @@ impl LineQueue {
     pub fn take(&self) -> LineBatch {
         let mut waiting = self.waiting.lock();
         let next = QueuedLines {
-            usual: (waiting.bytes + waiting.bytes / 4).max(waiting.usual - waiting.usual / 8),
+            capacity_hint: (waiting.bytes + waiting.bytes / 4)
+                .max(waiting.capacity_hint - waiting.capacity_hint / 8),
             ..QueuedLines::default()
         };
         std::mem::replace(&mut *waiting, next).batch
@@ -203,13 +204,13 @@ fn prefetch_next_line(_lines: &[u8]) {}
 fn part<'a>(
     parts: &'a mut Vec<(LineDestination, Vec<u8>)>,
     sink: &LineDestination,
-    usual: usize,
+    capacity_hint: usize,
 ) -> &'a mut Vec<u8> {
     let at = parts.iter().position(|(known, _)| known == sink);
     let at = at.unwrap_or_else(|| {
-        // `usual` covers all destinations together, so preallocate it only for the first destination in a batch.
+        // `capacity_hint` covers all destinations together, so preallocate it only for the first destination in a batch.
         // Rounding up to a power of two lets the allocator reuse the memory of earlier batches.
-        let room = if parts.is_empty() { usual } else { 0 };
+        let room = if parts.is_empty() { capacity_hint } else { 0 };
         parts.push((sink.clone(), Vec::with_capacity(room.next_power_of_two())));
         parts.len() - 1
     });

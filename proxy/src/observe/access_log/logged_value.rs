@@ -55,7 +55,7 @@ const MILLIS_AT: usize = "0000-00-00T00:00:00.".len();
 
 thread_local! {
     /// Cache of the most recently formatted second and its timestamp string.
-    static SECOND: Cell<(u64, [u8; TIME_BYTES])> = const { Cell::new((u64::MAX, [0; TIME_BYTES])) };
+    static CACHED_SECOND: Cell<(u64, [u8; TIME_BYTES])> = const { Cell::new((u64::MAX, [0; TIME_BYTES])) };
 }
 
 /// An address that can be written to a log line.
@@ -234,11 +234,11 @@ fn write_target(line: &mut Vec<u8>, target: &[u8]) {
 fn write_time(line: &mut Vec<u8>, time: UnixMillis) {
     let second = time.get() / 1_000;
     let millis = time.get() % 1_000;
-    let (known, mut text) = SECOND.get();
+    let (known, mut text) = CACHED_SECOND.get();
     if known != second {
         let whole = rfc3339(UnixMillis(second * 1_000));
         text = whole.as_bytes().try_into().unwrap_or(text);
-        SECOND.set((second, text));
+        CACHED_SECOND.set((second, text));
     }
     let digits = [millis / 100, millis / 10 % 10, millis % 10];
     for (place, digit) in text[MILLIS_AT..].iter_mut().zip(digits) {

@@ -142,11 +142,11 @@ impl AccessLog {
         }
     }
 
-    /// Returns `true` if a request or connection should be logged. Successes (`is_well`) are sampled, and failures are
+    /// Returns `true` if a request or connection should be logged. Successes (`is_success`) are sampled, and failures are
     /// always logged.
     #[must_use]
-    pub fn wants(&self, is_well: bool, rng: &mut impl Rng) -> bool {
-        !is_well || self.share >= ALL || rng.random_range(0..ALL) < self.share
+    pub fn wants(&self, is_success: bool, rng: &mut impl Rng) -> bool {
+        !is_success || self.share >= ALL || rng.random_range(0..ALL) < self.share
     }
 
     /// Writes a log line. `request` is `None` for TCP connections and for requests that could not be parsed.

@@ -494,9 +494,11 @@ fn failures_are_always_logged_and_successes_are_sampled() {
         AccessLog::new(&plan, Arc::default())
     };
     let mut rng = SmallRng::seed_from_u64(1);
-    let mut count = |share, is_well| {
+    let mut count = |share, is_success| {
         let log = log(share);
-        (0..1_000).filter(|_| log.wants(is_well, &mut rng)).count()
+        (0..1_000)
+            .filter(|_| log.wants(is_success, &mut rng))
+            .count()
     };
     assert_eq!(
         (count(0, false), count(0, true), count(ALL, true)),
