@@ -1,27 +1,27 @@
-//! Flow control windows that fit the link, for tunnels and HTTP/2 (ADR 62).
+//! Adaptive flow control windows for tunnels and HTTP/2 (ADR 62).
 //!
-//! A sender can have one window in flight, so the window has to exceed the link's rate times its round-trip time. But all
-//! of it may have to be buffered when the reader stalls.
+//! A sender can have at most one window in flight, so the window must exceed the link's bandwidth-delay product.
+//! However, a full window may have to be buffered if the reader stalls.
 //!
-//! Owns: when a window grows and shrinks, and the memory that the wide windows of a process share.
-//! Never: reads a clock, or sends a frame.
+//! This module decides when a window grows or shrinks, and tracks the memory budget shared by all large windows in the
+//! process. It performs no I/O: the caller passes in the time and sends the frames.
 
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// Windows up to this size need no part of the shared memory.
+/// Windows up to this size do not count against the shared memory budget.
 pub(crate) const ORDINARY_BYTES: u32 = 1 << 20;
-/// At least half of it is in flight: 200 MB/s at a round-trip time of 80 ms.
+/// Maximum window size. At least half of a window is in flight, which allows 200 MB/s at a round-trip time of 80 ms.
 const WINDOW_BYTES_MAX: u32 = 32 << 20;
 const SHARED_BYTES: u32 = 256 << 20;
-/// On shorter links, the measured time is mostly that of scheduling.
+/// Minimum round-trip time at which a window grows. Shorter measurements mostly reflect scheduling delay.
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(2);
 
 static FREE_BYTES: AtomicU32 = AtomicU32::new(SHARED_BYTES);
 
-/// A part of the shared memory, which is returned when this is dropped.
+/// A reservation from the shared memory budget, released on drop.
 #[derive(Debug)]
 pub(crate) struct WindowMemory {
     bytes: u32,
@@ -42,8 +42,8 @@ impl WindowMemory {
         self.bytes
     }
 
-    /// Changes the size, and returns whether it could. It grows to at most a quarter of what is free, so that some is left
-    /// for later transfers.
+    /// Resizes the reservation and returns `true` on success. A reservation can grow to at most a quarter of the
+    /// available budget, so that memory remains for later transfers.
     pub(crate) fn resize(&mut self, bytes: u32) -> bool {
         if bytes == self.bytes {
             return true;
@@ -65,7 +65,7 @@ impl Drop for WindowMemory {
     }
 }
 
-/// The number of bytes that a peer may send ahead of the reader.
+/// Flow control window: the number of bytes that a peer may send before the reader consumes them.
 #[derive(Debug)]
 pub(crate) struct ReceiveWindow {
     bytes: u32,
@@ -73,7 +73,7 @@ pub(crate) struct ReceiveWindow {
     half_read_at: Option<Instant>,
 }
 
-/// How a window compares with what is read in a round trip.
+/// Size of a window relative to the amount of data read per round trip.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WindowFit {
     Narrow,
@@ -94,7 +94,8 @@ impl ReceiveWindow {
         self.bytes
     }
 
-    /// To be called each time that half of the window has been read. `round_trip`: `None` if it is not known yet.
+    /// Records that half of the window has been read, and returns how well the window fits the link. `round_trip` is
+    /// `None` if it has not been measured yet.
     pub(crate) fn half_read(&mut self, now: Instant, round_trip: Option<Duration>) -> WindowFit {
         let took = self.half_read_at.replace(now).map(|before| now - before);
         match took.zip(round_trip) {
@@ -104,12 +105,12 @@ impl ReceiveWindow {
         }
     }
 
-    /// Doubles the window, unless it has its maximum or there is no memory for it.
+    /// Doubles the window, unless it is already at the maximum size or the shared budget is exhausted.
     pub(crate) fn grow(&mut self) {
         self.resize((2 * self.bytes).min(WINDOW_BYTES_MAX));
     }
 
-    /// Halves a window that needs shared memory.
+    /// Halves the window if it is large enough to count against the shared budget.
     pub(crate) fn shrink(&mut self) {
         if self.bytes > ORDINARY_BYTES {
             self.resize(self.bytes / 2);
@@ -123,7 +124,7 @@ impl ReceiveWindow {
     }
 }
 
-/// The shortest of a few round trips: the others have waited in a queue.
+/// Estimates the round-trip time as the minimum of a few pings, because slower samples include queueing delay.
 #[derive(Debug, Default)]
 pub(crate) struct RoundTripProbe {
     shortest: Option<Duration>,
@@ -151,7 +152,7 @@ impl RoundTripProbe {
         self.sent_at.is_some()
     }
 
-    /// Returns whether a ping is to be sent now.
+    /// Starts a measurement if one is due. Returns `true` if the caller should send a ping now.
     pub(crate) fn begin(&mut self, now: Instant) -> bool {
         let is_due = !self.is_waiting() && self.samples < Self::SAMPLES;
         if is_due {
@@ -161,7 +162,7 @@ impl RoundTripProbe {
         is_due
     }
 
-    /// Records the answer to the ping.
+    /// Records that the ping was acknowledged.
     pub(crate) fn end(&mut self, now: Instant) {
         let took = self.sent_at.take().map(|sent| now - sent);
         self.shortest = took.into_iter().chain(self.shortest).min();
@@ -173,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_window_is_narrow_only_if_a_long_link_could_carry_more() {
+    fn window_is_too_narrow_only_when_filled_on_high_latency_link() {
         for (round_trip_micros, took_micros, expected) in [
             (80_000, 90_000, WindowFit::Narrow),
             (80_000, 300_000, WindowFit::Enough),
@@ -192,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn wide_windows_share_a_bounded_memory_and_return_it() {
+    fn large_windows_respect_shared_budget_and_release_it_on_drop() {
         static FREE: AtomicU32 = AtomicU32::new(SHARED_BYTES);
         let widest = |_| {
             let mut window = ReceiveWindow::new(1 << 16);

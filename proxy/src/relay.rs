@@ -1,8 +1,8 @@
-//! Copies bytes between two connections, where no tunnel is used: to peers without tunnel support, and between services
-//! on one node.
+//! Copies bytes between two connections when no tunnel is used, i.e. for peers without tunnel support and between
+//! services on the same node.
 //!
-//! Owns: bytes that one side has not accepted yet, which side has closed, and the end of both.
-//! Never: connects, or authorizes. A connection that is no longer allowed is stopped through its [`RelayHandle`].
+//! Handles backpressure, half-close and shutdown. The caller is responsible for connecting and authorizing, and stops a
+//! connection that is no longer allowed through its [`RelayHandle`].
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -21,21 +21,21 @@ use crate::scratch;
 use crate::tunnel::{ConnectionOutcome, ShardClock, StreamPipe};
 use crate::wire::ResetReason;
 
-/// Reads from one side before other tasks get a turn.
+/// Maximum number of reads from one side before yielding to other tasks.
 const READS_A_TURN: usize = 4;
 
 /// One of the two connections of a relay.
 pub trait RelayStream: AsyncRead + AsyncWrite + Unpin {
-    /// Makes closing the connection signal an error instead of a regular end.
+    /// Arranges for the connection to be reset instead of shut down cleanly when it is closed.
     fn abort(&self);
 
-    /// For HTTP/2 streams: the interface for parsed heads.
+    /// Returns access to already parsed message heads if this is an HTTP/2 stream.
     fn parsed_heads(&mut self) -> Option<&mut dyn ParsedHeads> {
         None
     }
 
-    /// The number of written bytes that the peer is known not to have read yet; `None`: the connection does not report progress. This
-    /// takes several system calls.
+    /// Returns the number of written bytes that the peer has not read yet, or `None` if the connection cannot report
+    /// this. Costs several system calls.
     fn unread_bytes(&self) -> Option<u64> {
         None
     }
@@ -62,7 +62,7 @@ impl<E: RelayStream> RelayStream for &mut E {
 }
 
 impl<Io: AsyncRead + AsyncWrite + Unpin> RelayStream for crate::tls::DirectTlsStream<Io> {
-    // Without a close_notify the peer notices the truncation.
+    // Nothing to do: the peer detects the truncation because no `close_notify` is sent.
     fn abort(&self) {}
 }
 
@@ -77,7 +77,7 @@ impl<Io: RelayStream, F: FnMut(&[u8])> RelayStream for InspectReader<Io, F> {
     }
 }
 
-/// Handle of a relay: when it last transferred bytes, and how to stop it.
+/// A handle for stopping a relay and checking how long it has been idle.
 #[derive(Debug)]
 pub struct RelayHandle {
     tick: ShardClock,
@@ -87,7 +87,7 @@ pub struct RelayHandle {
 }
 
 impl RelayHandle {
-    /// A handle with an idle time that begins now.
+    /// Creates a handle. The idle time is measured from now.
     #[must_use]
     pub fn new(tick: ShardClock) -> Rc<Self> {
         let touched = Cell::new(tick.get());
@@ -99,19 +99,21 @@ impl RelayHandle {
         })
     }
 
-    /// Seconds since bytes were last transferred.
+    /// Returns the number of seconds since bytes were last transferred.
     #[must_use]
     pub fn idle_seconds(&self) -> u32 {
         self.tick.get().saturating_sub(self.touched.get())
     }
 
-    /// Whether it was stopped while it was in use, so that the client has to notice.
+    /// Returns `true` if the relay was stopped for a reason other than idleness, in which case the client must see an
+    /// error.
     pub fn is_cut_off(&self) -> bool {
         let reason = self.stopped.get();
         reason.is_some_and(|reason| reason != ResetReason::Idle)
     }
 
-    /// Completes when [`RelayHandle::stop`] is called; for connections that are not a [`ConnectionRelay`].
+    /// Completes when [`RelayHandle::stop`] is called. Used for connections that are not driven by a
+    /// [`ConnectionRelay`].
     pub async fn stopped(&self) {
         std::future::poll_fn(|cx| {
             if self.stopped.get().is_some() {
@@ -126,7 +128,7 @@ impl RelayHandle {
         .await;
     }
 
-    /// Ends the relay with `reason`.
+    /// Stops the relay with `reason`.
     pub fn stop(&self, reason: ResetReason) {
         self.stopped.set(Some(reason));
         if let Some(waker) = self.waker.borrow().as_ref() {
@@ -135,7 +137,7 @@ impl RelayHandle {
     }
 }
 
-/// Copies bytes in both directions until both have ended.
+/// Copies bytes in both directions until both directions are closed.
 pub struct ConnectionRelay<A, B> {
     a: A,
     b: B,
@@ -156,7 +158,7 @@ struct RelayDirection {
 }
 
 impl<A: RelayStream, B: RelayStream> ConnectionRelay<A, B> {
-    /// A relay between `a`, whose bytes count as sent, and `b`.
+    /// Creates a relay between `a` and `b`. Bytes read from `a` are counted as sent.
     pub fn new(a: A, b: B, relay_handle: Rc<RelayHandle>, counter: ByteCounter) -> Self {
         Self {
             a,
@@ -212,7 +214,7 @@ impl<A: RelayStream, B: RelayStream> Future for ConnectionRelay<A, B> {
 }
 
 impl RelayDirection {
-    /// Copies bytes until the source has ended and the destination was closed for writing.
+    /// Copies bytes until the source reaches EOF and the destination has been shut down for writing.
     fn carry(
         &mut self,
         from: &mut impl RelayStream,
@@ -249,7 +251,7 @@ impl RelayDirection {
         Poll::Pending
     }
 
-    /// Reads once and writes as much as the destination accepts; only the rest is buffered.
+    /// Reads once and writes as much as the destination accepts. Only the unwritten remainder is buffered.
     fn read(
         &mut self,
         from: &mut impl RelayStream,
@@ -292,7 +294,7 @@ mod tests {
     use super::*;
     use crate::testing::{pair, run};
 
-    /// Two applications with a relay between them.
+    /// Returns two application sockets connected through a relay.
     async fn relayed() -> (
         TcpStream,
         TcpStream,
@@ -312,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ways_end_by_themselves_and_nothing_is_lost() {
+    fn relay_delivers_all_bytes_and_supports_half_close() {
         run(async {
             let (mut one, mut other, _, outcome) = relayed().await;
             let sent: Vec<u8> = (0..3_000_000_u32).map(|n| (n * 7) as u8).collect();
@@ -337,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stop_and_a_reset_are_seen_by_both_sides() {
+    fn stop_and_reset_propagate_as_connection_reset() {
         run(async {
             let (mut one, mut other, relay_handle, outcome) = relayed().await;
             relay_handle.stop(ResetReason::Denied);
@@ -358,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn a_side_that_does_not_read_blocks_the_writer() {
+    fn slow_reader_applies_backpressure_to_writer() {
         run(async {
             let (mut one, _other, _, _outcome) = relayed().await;
             let flood = vec![0_u8; 64 << 20];

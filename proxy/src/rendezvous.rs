@@ -1,22 +1,25 @@
-//! Weighted rendezvous hashing: which of several options a hash value selects, without any shared state.
+//! Weighted rendezvous hashing, which maps a hash value to one of several options without shared state.
 //!
-//! Owns: the distance between a hash value and an option; the nearest option is selected. If an option is removed, or its
-//! weight is reduced, only keys that had selected it move.
-//! Never: changes the function. All proxies have to agree, and with another one every client would move.
-//! Source: Thaler and Ravishankar, "Using Name-Based Mappings to Increase Hit Rates"; Steele, Lea and Flood, "SplitMix".
+//! The option with the smallest distance to the hash value is selected. If an option is removed or its weight is
+//! reduced, only the keys mapped to that option move.
+//!
+//! The distance function must never change: all proxies have to agree on it, and changing it would remap every client.
+//!
+//! See Thaler and Ravishankar, "Using Name-Based Mappings to Increase Hit Rates", and Steele, Lea and Flood,
+//! "SplitMix".
 
-/// Distance between the hash value `number` and an option with this id; an option of weight 0 is never the nearest.
+/// Returns the distance between the hash value `number` and the option `id`. The distance is infinite if `weight` is 0.
 pub(crate) fn distance(number: u64, id: u64, weight: u32) -> f64 {
     if weight == 0 {
         return f64::INFINITY;
     }
     let mixed = mix(number ^ mix(id));
-    // Within (0, 1].
+    // Map the hash to the range (0, 1].
     let chance = ((mixed >> 11) + 1) as f64 / (1_u64 << 53) as f64;
     -chance.ln() / f64::from(weight)
 }
 
-/// Distributes similar inputs evenly over all values.
+/// Mixes the bits of `number`, so that similar inputs produce uniformly distributed outputs.
 const fn mix(number: u64) -> u64 {
     let number = number.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let number = (number ^ number >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

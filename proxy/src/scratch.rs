@@ -1,4 +1,4 @@
-//! Buffers per thread for reads and writes, so that idle connections hold none.
+//! Per-thread read and write buffers, so that idle connections do not need to hold a buffer.
 
 use std::cell::{Cell, RefCell};
 
@@ -6,18 +6,18 @@ use bytes::BytesMut;
 
 use crate::wire::RECORD_BYTES;
 
-/// Room for a full stream window, which is four TLS records; the last one is read together with its content type, a
-/// byte.
+/// Size of the scratch buffer: a full stream window (four TLS records), plus one byte for the content type of the last
+/// record.
 pub(crate) const SCRATCH_BYTES: usize = 4 * RECORD_BYTES + 1;
-/// Maximum number of TLS records that a tunnel encrypts or decrypts at once, at least four. More of them save system
-/// calls and wake-ups, but other connections of the thread wait longer.
+/// Maximum number of TLS records that a tunnel encrypts or decrypts in one batch. Must be at least four. Larger batches
+/// save system calls and wakeups, but delay other connections on the thread.
 pub(crate) const BATCH_RECORDS: usize = 16;
 /// Maximum payload of a batch.
 pub(crate) const BATCH_BYTES: usize = BATCH_RECORDS * RECORD_BYTES;
 
 thread_local! {
     static SCRATCH: RefCell<Box<[u8]>> = RefCell::new(vec![0; BATCH_BYTES + 1].into_boxed_slice());
-    /// For the next tunnel that sends a batch.
+    /// Spare output buffer, reused by the next tunnel that sends a batch.
     static OUTPUT: Cell<BytesMut> = Cell::new(BytesMut::new());
 }
 
@@ -27,12 +27,13 @@ pub(crate) fn with<R>(use_it: impl FnOnce(&mut [u8]) -> R) -> R {
     with_batch(|scratch| use_it(&mut scratch[..SCRATCH_BYTES]))
 }
 
-/// Like [`with`], with room for [`BATCH_RECORDS`].
+/// Like [`with`], but the buffer is large enough for [`BATCH_RECORDS`] records.
 pub(crate) fn with_batch<R>(use_it: impl FnOnce(&mut [u8]) -> R) -> R {
     SCRATCH.with_borrow_mut(|scratch| use_it(scratch))
 }
 
-/// Makes room for a batch in `out`. The buffer for it is reused: a new one of this size would cost page faults.
+/// Ensures that `out` has capacity for a batch. Reuses the thread's spare buffer, because a fresh allocation of this
+/// size would cause page faults.
 pub(crate) fn make_room(out: &mut BytesMut) {
     if !out.try_reclaim(BATCH_BYTES.saturating_sub(out.len())) {
         let mut larger = OUTPUT.take();
@@ -42,7 +43,7 @@ pub(crate) fn make_room(out: &mut BytesMut) {
     }
 }
 
-/// Takes back a buffer that was sent, if it has room for a batch.
+/// Stores a sent buffer for reuse if it is large enough for a batch.
 pub(crate) fn recycle(mut out: BytesMut) {
     out.clear();
     if out.try_reclaim(BATCH_BYTES) {

@@ -5,16 +5,16 @@ use std::thread::JoinHandle;
 
 use tokio::runtime::{Builder, LocalOptions, LocalRuntime};
 
-/// Starts a thread that passes a runtime of its own to `run`. With a `LocalSet` instead, each event would pass through two
-/// schedulers.
+/// Spawns a thread with a dedicated runtime, which is passed to `run`. Uses a `LocalRuntime`, because with a `LocalSet`
+/// each event would pass through two schedulers.
 ///
 /// # Errors
-/// The system provides no thread or no event queue.
+/// Returns an error if the thread or its runtime cannot be created.
 pub(crate) fn spawn_runtime(
     name: String,
     run: impl FnOnce(LocalRuntime) + Send + 'static,
 ) -> io::Result<JoinHandle<()>> {
-    // Such a runtime cannot be moved to another thread, so the new one has to report whether it could be built.
+    // A `LocalRuntime` is not `Send`, so the new thread builds it and reports any error over a channel.
     let (failure, failed) = std::sync::mpsc::sync_channel(1);
     let thread = std::thread::Builder::new().name(name).spawn(move || {
         let mut builder = Builder::new_current_thread();
@@ -29,8 +29,8 @@ pub(crate) fn spawn_runtime(
     failed.recv().map_or(Ok(thread), Err)
 }
 
-/// Like [`tokio::task::spawn_local`], for a task without a result. The future is boxed, because the runtime copies a task
-/// several times when it starts and ends, and those that serve connections can have several KiB.
+/// Like [`tokio::task::spawn_local`], but boxes the future and discards the handle. The runtime copies a task several
+/// times during spawn and completion, and connection futures can be several KiB in size.
 pub(crate) fn spawn_boxed(future: impl Future<Output = ()> + 'static) {
     tokio::task::spawn_local(Box::pin(future));
 }

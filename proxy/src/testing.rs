@@ -1,4 +1,4 @@
-//! Helpers for tests: connected sockets, a runtime like a shard's, and certificates of a test authority.
+//! Test helpers: connected sockets, a shard-like runtime, and certificates from a test CA.
 
 use std::time::Duration;
 
@@ -16,7 +16,7 @@ use crate::tls::{PreparedLeaf, ProxyTls};
 const DAY: Duration = Duration::from_secs(86_400);
 pub(crate) const CLUSTER: &str = "11111111-2222-3333-4444-555555555555";
 
-/// The two ends of a TCP connection: the client's, then the server's.
+/// Returns the client and server ends of a new TCP connection.
 pub(crate) async fn pair() -> (TcpStream, TcpStream) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let calling = TcpStream::connect(listener.local_addr().unwrap());
@@ -24,7 +24,7 @@ pub(crate) async fn pair() -> (TcpStream, TcpStream) {
     (calling.unwrap(), called.unwrap().0)
 }
 
-/// Runs a test that may use `spawn_local`. Fails after five minutes, so that a test that hangs ends, but not one on a busy
+/// Runs a test that may use `spawn_local`. The five-minute timeout catches hangs without failing tests on a busy
 /// machine.
 pub(crate) fn run(test: impl Future<Output = ()>) {
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -61,7 +61,7 @@ impl TestMesh {
         SpiffeId::service(&self.domain, "dc1", service).unwrap()
     }
 
-    /// The trusted roots, as a control plane sends them.
+    /// Returns the trusted roots in the form that a control plane sends.
     pub(crate) fn trust(&self) -> MeshTrust {
         MeshTrust {
             domain: self.domain.clone(),
@@ -91,7 +91,7 @@ impl TestMesh {
     }
 }
 
-/// The ends of a link without a limit of its rate, on which bytes take `delay` in each direction.
+/// Returns both ends of a simulated link with unlimited bandwidth and a latency of `delay` in each direction.
 pub(crate) fn long_link(delay: Duration) -> (DuplexStream, DuplexStream) {
     let [(one, near), (other, far)] = [(); 2].map(|()| tokio::io::duplex(1 << 20));
     let near = tokio::io::split(near);

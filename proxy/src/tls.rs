@@ -1,10 +1,9 @@
-//! Mutual TLS between proxies. Peers are identified by the SPIFFE id in their certificate.
+//! Mutual TLS between proxies. Peers are identified by the SPIFFE id in their certificate. Authorization is not handled
+//! here.
 //!
-//! Owns: the rustls configurations and the choice between them; handshakes (`handshake`), the record layer of tunnels
-//! (`records`), and connections to proxies without tunnel support (`DirectTlsStream`). Clients outside the mesh have
-//! configurations (`public`) and connections (`OutsideTlsStream`) of their own, and services outside it configurations
-//! (`external`).
-//! Never: authorizes a connection.
+//! Contains the rustls configurations, handshakes (`handshake`), the record layer for tunnels (`records`), and
+//! connections to proxies without tunnel support (`DirectTlsStream`). `public` and `OutsideTlsStream` serve clients
+//! outside the mesh, and `external` configures TLS to services outside the mesh.
 
 mod external;
 pub(crate) mod handshake;
@@ -48,7 +47,8 @@ pub struct ProxyTls {
 pub struct ServiceIdentity {
     /// SPIFFE id in the certificate.
     pub spiffe: SpiffeId,
-    /// Changes with the leaf certificate and with the CA roots; new connections use the newest generation.
+    /// Generation number, which changes with the leaf certificate and the CA roots. New connections use the newest
+    /// generation.
     pub generation: u64,
     /// TLS settings for peers that support the tunnel.
     pub tunnel_server: Arc<ServerConfig>,
@@ -57,7 +57,7 @@ pub struct ServiceIdentity {
 }
 
 impl ServiceIdentity {
-    /// TLS settings for peers that offer [`ALPN_PINNING_HTTP`] to a proxy that accepts no tunnels.
+    /// Returns TLS settings that negotiate [`ALPN_PINNING_HTTP`], for listeners that do not accept tunnels.
     pub(crate) fn pinning_http_server(&self) -> Arc<ServerConfig> {
         let mut config = ServerConfig::clone(&self.plain_server);
         config.alpn_protocols = vec![ALPN_PINNING_HTTP.to_vec()];
@@ -73,7 +73,7 @@ pub struct PreparedLeaf {
 }
 
 impl ProxyTls {
-    /// Trusts the roots in `trust` until it is replaced.
+    /// Creates the TLS state with `trust` as the initial roots.
     #[must_use]
     pub fn new(trust: impl Into<FederatedTrust>) -> Self {
         Self {
@@ -82,22 +82,22 @@ impl ProxyTls {
         }
     }
 
-    /// Replaces the roots for new handshakes. A resumed session was verified with older roots, so the caller must also
-    /// create new configurations.
+    /// Replaces the roots used for new handshakes. The caller must also create new TLS configurations, because
+    /// resumable sessions were verified against the old roots.
     pub fn replace(&self, trust: impl Into<FederatedTrust>) {
         self.trust.store(Arc::new(trust.into()));
     }
 
-    /// Verifies client certificates, also outside a handshake.
+    /// Returns a verifier for client certificates, which can also be used outside a handshake.
     #[must_use]
     pub fn callers(&self) -> MeshVerifier {
         MeshVerifier::for_server_side(self.trust.clone(), self.provider.clone())
     }
 
-    /// Parses a certificate chain and its private key, both PEM.
+    /// Parses a PEM-encoded certificate chain and private key.
     ///
     /// # Errors
-    /// One of them is malformed, or they do not belong together.
+    /// Returns an error if either is malformed, or if the key does not match the certificate.
     pub fn leaf(&self, spiffe: SpiffeId, chain: &str, key: &str) -> Result<PreparedLeaf, Error> {
         let general =
             |what: &str| Error::General(format!("the {what} of the leaf certificate is malformed"));
@@ -112,10 +112,10 @@ impl ProxyTls {
         })
     }
 
-    /// Server configurations for a service with this leaf certificate.
+    /// Builds the server configurations for a service with this leaf certificate.
     ///
     /// # Errors
-    /// The crypto provider lacks a protocol version.
+    /// Returns an error if the crypto provider does not support the default protocol versions.
     pub fn identity(&self, leaf: &PreparedLeaf, generation: u64) -> Result<ServiceIdentity, Error> {
         let server = |protocols: Vec<Vec<u8>>| {
             let verifier = Arc::new(self.callers());
@@ -123,7 +123,7 @@ impl ProxyTls {
                 .with_safe_default_protocol_versions()?
                 .with_client_cert_verifier(verifier)
                 .with_cert_resolver(Arc::new(SingleCertAndKey::from(leaf.key.clone())));
-            // A resumed session is not verified again, although its root may have been removed in the meantime.
+            // Disable resumption, because a resumed session is not verified again even if its root has been removed.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
             // Tunnels have their own record layer, which needs the keys.
@@ -135,15 +135,15 @@ impl ProxyTls {
             spiffe: leaf.spiffe.clone(),
             generation,
             tunnel_server: server([ALPN_PINS, ALPN_PORTS, ALPN].map(<[u8]>::to_vec).into())?,
-            // Without a list rustls accepts any protocols that the client offers.
+            // With an empty ALPN list, rustls accepts clients regardless of the protocols that they offer.
             plain_server: server(Vec::new())?,
         })
     }
 
-    /// Client configuration that accepts endpoints of the local cluster with one of the `expected` SPIFFE ids.
+    /// Builds a client configuration that accepts endpoints in the local cluster with one of the `expected` SPIFFE ids.
     ///
     /// # Errors
-    /// The crypto provider lacks a protocol version.
+    /// Returns an error if the crypto provider does not support the default protocol versions.
     pub fn client(
         &self,
         leaf: &PreparedLeaf,
@@ -152,10 +152,10 @@ impl ProxyTls {
         self.client_of(leaf, expected, None)
     }
 
-    /// Like [`ProxyTls::client`], for endpoints of a peered cluster; `None`: of the local one.
+    /// Like [`ProxyTls::client`], but for endpoints in the cluster `peer`. `None` selects the local cluster.
     ///
     /// # Errors
-    /// The crypto provider lacks a protocol version.
+    /// Returns an error if the crypto provider does not support the default protocol versions.
     pub fn client_of(
         &self,
         leaf: &PreparedLeaf,
@@ -179,8 +179,8 @@ impl ProxyTls {
     }
 }
 
-/// Prefers the post-quantum key exchange X25519MLKEM768. rustls also sends the X25519 half as a key share of its own, so a
-/// peer without ML-KEM needs no additional round trip.
+/// Returns a crypto provider that prefers the post-quantum key exchange X25519MLKEM768. rustls also sends the X25519
+/// half as a separate key share, so a peer without ML-KEM needs no extra round trip.
 fn mesh_provider() -> CryptoProvider {
     let mut provider = provider();
     provider
@@ -189,8 +189,8 @@ fn mesh_provider() -> CryptoProvider {
     provider
 }
 
-/// Prefers AES-128-GCM to AES-256-GCM: it is secure for the lifetime of a connection, and needs a quarter less CPU
-/// time.
+/// Returns a crypto provider that prefers AES-128-GCM over AES-256-GCM. AES-128 is secure enough for the lifetime of a
+/// connection, and uses 25% less CPU time.
 fn provider() -> CryptoProvider {
     let mut provider = aws_lc_rs::default_provider();
     provider

@@ -1,11 +1,10 @@
-//! Wire format of the `weft/1` tunnel, which carries many connections between two services in one TLS connection.
+//! Wire format of the `weft/1` tunnel, which multiplexes connections between two services over one TLS connection.
 //!
-//! Owns: encoding and decoding of frames. Sans IO: callers feed received bytes in and send encoded bytes out.
-//! Never: uses a socket, tracks the state of a stream, or buffers a payload: DATA is returned in the pieces it arrived
-//! in.
+//! This module only encodes and decodes frames. It performs no I/O and tracks no stream state. DATA payloads are not
+//! buffered, and are returned in the chunks in which they arrive.
 //!
-//! A frame is `kind u8 · length u24 · stream u32`, big-endian, then `length` bytes. Receivers skip unknown kinds from
-//! 0x80 on; any other unknown kind ends the tunnel.
+//! A frame is `kind u8 · length u24 · stream u32` (big-endian), followed by `length` bytes. Receivers skip unknown
+//! kinds of 0x80 and above. Any other unknown kind closes the tunnel.
 
 use std::sync::Arc;
 
@@ -13,13 +12,14 @@ use bytes::{BufMut as _, BytesMut};
 
 /// ALPN name of the tunnel.
 pub const ALPN: &[u8] = b"weft/1";
-/// ALPN name of a tunnel in which OPEN may name a port of the application. Peers that only know [`ALPN`] would ignore
-/// the name and connect the stream to the default port.
+/// ALPN name of a tunnel in which OPEN may specify a named application port. Peers that only support [`ALPN`] would
+/// ignore the name and use the default port.
 pub const ALPN_PORTS: &[u8] = b"weft/1.1";
-/// ALPN name of a tunnel like [`ALPN_PORTS`] whose ends both pin logins: a stream that has carried a login serves no other
-/// client, and neither does the connection to the application behind it.
+/// ALPN name of a tunnel that extends [`ALPN_PORTS`] with login pinning. Once a stream has carried a login, neither the
+/// stream nor its application connection is shared with another client.
 pub const ALPN_PINS: &[u8] = b"weft/1.2";
-/// ALPN name of a connection without a tunnel whose ends both pin logins. A mesh gateway that routes requests accepts it.
+/// ALPN name of a non-tunnel connection on which both sides support login pinning. Accepted by mesh gateways that route
+/// requests.
 pub const ALPN_PINNING_HTTP: &[u8] = b"weft-http/1";
 /// Size of a frame's header.
 pub const HEADER_BYTES: usize = 8;
@@ -27,29 +27,29 @@ pub const HEADER_BYTES: usize = 8;
 pub const DATA_BYTES_MAX: usize = 4 * RECORD_BYTES - HEADER_BYTES;
 /// Maximum payload of a TLS record.
 pub const RECORD_BYTES: usize = 16_384;
-/// Maximum payload of all other frames.
+/// Maximum payload of a control frame (any frame other than DATA).
 const CONTROL_BYTES_MAX: usize = 256;
 /// Maximum length of a port's name.
 pub const PORT_BYTES_MAX: usize = CONTROL_BYTES_MAX - 4;
 const SKIPPABLE: u8 = 0x80;
-/// Begins the port's name in the OPEN frame of a probe. No port of a service has such a name.
+/// Port name prefix that marks an OPEN frame as a probe. Real port names never start with this prefix.
 pub(crate) const PROBE_PORT: &str = "?probe:";
-/// Begins the probed port if the probe only looks for a listener.
+/// Prefix of the probed port name if the probe should only check for a listener.
 pub(crate) const LISTENER_QUERY: &str = "?listener:";
 
-/// The version of a tunnel. Each has the features of the earlier ones.
+/// Tunnel protocol version. Each version includes the features of earlier versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TunnelVersion {
-    /// [`ALPN`].
+    /// The initial version, negotiated as [`ALPN`].
     First,
-    /// [`ALPN_PORTS`].
+    /// Adds named ports. Negotiated as [`ALPN_PORTS`].
     Ports,
-    /// [`ALPN_PINS`].
+    /// Adds login pinning. Negotiated as [`ALPN_PINS`].
     Pins,
 }
 
 impl TunnelVersion {
-    /// The version with this ALPN name; `None`: it is not that of a tunnel.
+    /// Returns the version for an ALPN name, or `None` if the name is not a tunnel protocol.
     #[must_use]
     pub fn of(name: &[u8]) -> Option<Self> {
         match name {
@@ -61,13 +61,14 @@ impl TunnelVersion {
     }
 }
 
-/// The port that a probe is about, which is `None` for the default one; `None`: the stream is no probe.
+/// Extracts the probed port from a port name. Returns `None` if the stream is not a probe, and `Some(None)` for a probe
+/// of the default port.
 pub(crate) fn probed_port(name: &str) -> Option<Option<&str>> {
     let port = name.strip_prefix(PROBE_PORT)?;
     Some(Some(port).filter(|port| !port.is_empty()))
 }
 
-/// Why a stream or a tunnel ended early. One byte on the wire.
+/// Reason for resetting a stream or closing a tunnel. Encoded as one byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum ResetReason {
@@ -77,23 +78,23 @@ pub enum ResetReason {
     Denied = 1,
     /// The local application could not be reached.
     NoApplication = 2,
-    /// A limit is reached: streams of the tunnel, or connections or bytes of the service.
+    /// The tunnel's stream limit, or the service's connection or byte limit, was reached.
     Limit = 3,
-    /// No bytes were transferred for the idle timeout.
+    /// The idle timeout expired.
     Idle = 4,
-    /// The proxy is stopping, or the service was removed from it.
+    /// The proxy is shutting down, or the service was removed.
     Drained = 5,
     /// A certificate is no longer valid.
     Identity = 6,
     /// The peer violated the tunnel's protocol.
     Protocol = 7,
-    /// The tunnel's connection was lost. Never sent.
+    /// The tunnel's connection was lost. This reason is local and is never sent to the peer.
     Lost = 8,
     /// The application has no port of the requested name.
     NoPort = 9,
     /// The proxy has not received the intentions yet, usually because its service is new.
     NoIntentions = 10,
-    /// A reason that a newer version has sent.
+    /// An unrecognized reason, sent by a newer version.
     Unknown = 255,
 }
 
@@ -121,8 +122,8 @@ impl ResetReason {
             .unwrap_or(Self::Unknown)
     }
 
-    /// Whether the peer has forwarded nothing to its application when it resets a stream for this reason. The
-    /// connection may then be retried on another instance.
+    /// Returns `true` if this reason guarantees that the peer forwarded no data to its application, so that the
+    /// connection can be retried on another instance.
     #[must_use]
     pub const fn is_unprocessed(self) -> bool {
         matches!(
@@ -131,7 +132,7 @@ impl ResetReason {
         )
     }
 
-    /// Stable reason id, for logs and metrics.
+    /// Returns a stable reason id for logs and metrics.
     #[must_use]
     pub fn id(self) -> &'static str {
         match self {
@@ -154,36 +155,36 @@ impl ResetReason {
 /// A frame of the tunnel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TunnelFrame<'a> {
-    /// Opens a stream; its opener accepts `window` bytes before it grants more.
+    /// Opens a stream. `window` is the opener's initial receive window.
     Open {
-        /// Chosen by the opener, unique within a tunnel.
+        /// Stream id, chosen by the opener and unique within the tunnel.
         stream: u32,
-        /// In bytes.
+        /// Initial receive window in bytes.
         window: u32,
-        /// Named port of the application; `None`: the default port. Only if both sides support [`ALPN_PORTS`].
+        /// Named application port, or `None` for the default port. Only allowed if both sides support [`ALPN_PORTS`].
         port: Option<Arc<str>>,
     },
-    /// A piece of a stream's bytes, never empty.
+    /// A non-empty chunk of a stream's data.
     Data { stream: u32, bytes: &'a [u8] },
-    /// The sender sends no more bytes on this stream.
+    /// Half-closes a stream: the sender will send no more data.
     Fin { stream: u32 },
-    /// Ends a stream in both directions.
+    /// Aborts a stream in both directions.
     Reset { stream: u32, reason: ResetReason },
     /// Permits the peer to send more bytes on a stream.
     Credit {
         stream: u32,
-        /// Added to the stream's window.
+        /// Number of bytes to add to the stream's window.
         bytes: u32,
     },
-    /// The peer answers with a [`TunnelFrame::Pong`] of the same value.
+    /// Requests a [`TunnelFrame::Pong`] with the same value.
     Ping(u64),
-    /// Answer to a [`TunnelFrame::Ping`].
+    /// Response to a [`TunnelFrame::Ping`].
     Pong(u64),
-    /// No new streams are accepted; open ones continue.
+    /// Signals that no new streams are accepted. Open streams continue.
     GoAway(ResetReason),
 }
 
-/// An invalid frame. The tunnel ends.
+/// Error for an invalid frame, which closes the tunnel.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The kind is unknown and may not be skipped.
@@ -275,7 +276,7 @@ pub fn end_data(out: &mut BytesMut, at: usize, stream: u32) -> usize {
 /// Decodes frames from a stream of bytes.
 #[derive(Debug, Default)]
 pub struct FrameDecoder {
-    /// Bytes received so far of a header or of a control frame's payload.
+    /// Partially received frame header or control frame payload.
     held: Vec<u8>,
     state: DecoderState,
 }
@@ -299,10 +300,10 @@ enum DecoderState {
 }
 
 impl FrameDecoder {
-    /// The next frame in `input`, which is advanced past the bytes read. `None`: more input is needed.
+    /// Decodes the next frame and advances `input` past the consumed bytes. Returns `None` if more input is needed.
     ///
     /// # Errors
-    /// The input is not a valid frame; decoding cannot continue.
+    /// Returns an error if the input is not a valid frame. Decoding cannot continue after an error.
     pub fn next<'a>(&mut self, input: &mut &'a [u8]) -> Result<Option<TunnelFrame<'a>>, WireError> {
         loop {
             match self.state {
@@ -348,7 +349,7 @@ impl FrameDecoder {
         }
     }
 
-    /// Collects bytes until there are `length` of them; returns whether there are.
+    /// Buffers input until `length` bytes are held. Returns `true` once all of them are available.
     fn gather(&mut self, input: &mut &[u8], length: usize) -> bool {
         if let Some(bytes) = take(input, length - self.held.len()) {
             self.held.extend_from_slice(bytes);
@@ -392,7 +393,7 @@ fn begin(header: &[u8]) -> Result<DecoderState, WireError> {
     }
 }
 
-/// Decodes a control frame. Additional bytes at the end are ignored: a newer version may send them.
+/// Decodes a control frame. Trailing bytes are ignored, because a newer version may add fields.
 fn control<'a>(kind: u8, stream: u32, payload: &[u8]) -> Result<TunnelFrame<'a>, WireError> {
     let needed = match kind {
         FIN => 0,
@@ -411,8 +412,8 @@ fn control<'a>(kind: u8, stream: u32, payload: &[u8]) -> Result<TunnelFrame<'a>,
             window: word(payload),
             port: match payload.get(4..) {
                 None | Some([]) => None,
-                // No port has a name that is invalid UTF-8, so the replacement characters cause
-                // [`ResetReason::NoPort`].
+                // A name with invalid UTF-8 cannot match any port, so the lossy conversion results in
+                // `ResetReason::NoPort`.
                 Some(name) => Some(String::from_utf8_lossy(name).into()),
             },
         },
@@ -447,7 +448,8 @@ mod tests {
 
     use super::*;
 
-    /// Frames decoded from `bytes` in pieces of `piece` bytes, with the payload of DATA frames combined.
+    /// Decodes `bytes` in chunks of `piece` bytes and returns a description of each frame. All DATA payloads are
+    /// summarized in one final entry.
     fn read(bytes: &[u8], piece: usize) -> Result<Vec<String>, WireError> {
         let mut decoder = FrameDecoder::default();
         let mut seen: Vec<String> = Vec::new();
@@ -469,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_arrive_as_sent_however_they_are_cut() {
+    fn frames_round_trip_regardless_of_chunk_size() {
         let payload: Vec<u8> = (0..140_000_u32).map(|n| n as u8).collect();
         let frames = [
             TunnelFrame::Open {
@@ -513,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_framed_where_it_was_read() {
+    fn data_frame_is_encoded_in_place() {
         let mut out = BytesMut::from(&b"before"[..]);
         let at = begin_data(&mut out);
         assert_eq!(end_data(&mut out, at, 5), 0);
@@ -533,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_frames_are_refused_and_optional_ones_are_skipped() {
+    fn decoder_rejects_invalid_frames_and_skips_optional_frames() {
         let cases: &[(&[u8], Result<usize, WireError>)] = &[
             (&[0x09, 0, 0, 0, 0, 0, 0, 0], Err(WireError::Kind(9))),
             (
@@ -568,7 +570,7 @@ mod tests {
                 &[0x90, 0, 0, 2, 0, 0, 0, 1, 9, 9, FIN, 0, 0, 0, 0, 0, 0, 1],
                 Ok(2),
             ),
-            // A longer OPEN of a newer version.
+            // An OPEN frame with extra trailing bytes, as a newer version might send.
             (&[OPEN, 0, 0, 6, 0, 0, 0, 1, 0, 0, 1, 0, 5, 5], Ok(2)),
         ];
         for (bytes, expected) in cases {
@@ -579,7 +581,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..300), piece in 1..40_usize) {
+        fn decoder_does_not_panic_on_arbitrary_input(bytes in proptest::collection::vec(any::<u8>(), 0..300), piece in 1..40_usize) {
             let _ = read(&bytes, piece);
         }
     }

@@ -1,4 +1,4 @@
-//! Replays the inputs that the fuzz targets of `fuzz/` have found.
+//! Replays the corpus inputs found by the fuzz targets in `fuzz/`.
 
 #[path = "../../fuzz/checks/proxy.rs"]
 pub mod checks;
@@ -10,32 +10,32 @@ pub mod replay;
 use replay::replay;
 
 #[test]
-fn heads() {
+fn http_head_fuzz_corpus_passes() {
     replay("head", checks::head);
 }
 
 #[test]
-fn paths() {
+fn path_fuzz_corpus_passes() {
     replay("path", checks::path);
 }
 
 #[test]
-fn chunked_bodies() {
+fn chunked_body_fuzz_corpus_passes() {
     replay("chunks", checks::chunks);
 }
 
 #[test]
-fn header_values() {
+fn header_value_fuzz_corpus_passes() {
     replay("header_values", checks::header_values);
 }
 
 #[test]
-fn streams_of_http_2() {
+fn http2_fuzz_corpus_passes() {
     replay("two", http2::two);
 }
 
 #[test]
-fn check_of_http_2_reaches_the_conversion() {
+fn http2_fuzz_harness_converts_complete_messages() {
     let request = b"H:method POST\n:scheme http\n:authority a\n:path /\n\nDbody\n\nhx-sum 1";
     assert_eq!(http2::messages_in(request), 1);
     assert_eq!(http2::messages_in(b"H:status 200\n\ndbody"), 1);
@@ -43,27 +43,27 @@ fn check_of_http_2_reaches_the_conversion() {
 }
 
 #[test]
-fn request_of_http_2_with_a_quotation_mark_in_a_name_is_refused() {
+fn http2_request_with_quote_in_header_name_is_rejected() {
     let request = b"h:method GET\n:scheme http\n:authority a\n:path /\nx\"y 1";
     assert_eq!(http2::messages_in(request), 0);
 }
 
 #[test]
-fn tunnels() {
+fn tunnel_fuzz_corpus_passes() {
     replay("tunnel", checks::tunnel);
 }
 
 #[test]
-fn beginnings_of_connections() {
+fn first_bytes_fuzz_corpus_passes() {
     replay("first_bytes", checks::first_bytes);
 }
 
 #[test]
-fn access_logs() {
+fn access_log_fuzz_corpus_passes() {
     replay("access_log", checks::access_log);
 }
 
 #[test]
-fn header_variables() {
+fn header_variable_fuzz_corpus_passes() {
     replay("header_variables", checks::header_variables);
 }

@@ -1,4 +1,4 @@
-//! The endpoints of a target, in a form in which a change costs its own size (ADR 68).
+//! The endpoints of a target, stored so that the cost of an update is proportional to the size of the update (ADR 68).
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,21 +12,24 @@ use crate::control::{self, socket};
 /// An instance of a service.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct EndpointPlan {
-    /// The label by which a mesh gateway is asked for the instance; `None`: no gateway is involved. In a caller's plan, the
-    /// address is then that of the gateway. Sorted first, so that the endpoints of a gateway that fails are not adjacent.
+    /// Label that selects this instance at a mesh gateway, or `None` if no gateway is involved. If the label is set in
+    /// a caller's plan, `address` is the gateway's address.
+    ///
+    /// This field comes first in the sort order, so that endpoints behind the same failing gateway are not adjacent.
     pub instance: Option<Arc<str>>,
-    /// Address of the instance's proxy, or of the instance itself if it needs none. Port 0: the one that the application has called.
+    /// Address of the instance's proxy, or of the instance itself if it needs no proxy. If the port is 0, the
+    /// application's original destination port is used.
     pub address: SocketAddr,
-    /// Relative weight, usually 1; endpoints with 0 are never chosen.
+    /// Relative weight, usually 1. Endpoints with weight 0 are never selected.
     pub weight: u32,
     /// Id of the proxy registration, if the endpoint is on this node.
     pub local_proxy_id: Option<Arc<str>>,
-    /// Whether the address is that of a pod's application, which has no proxy at this port.
+    /// True if the address belongs directly to a pod's application, with no proxy in front of this port.
     pub is_plaintext: bool,
 }
 
 impl EndpointPlan {
-    /// A proxy on another node, with the default weight.
+    /// Creates an endpoint for a proxy on another node, with the default weight.
     #[must_use]
     pub const fn at(address: SocketAddr) -> Self {
         Self {
@@ -39,9 +42,11 @@ impl EndpointPlan {
     }
 }
 
-/// Sorted endpoints. A clone shares their memory, and a comparison with it visits only what has changed since.
+/// A sorted set of endpoints. Clones share memory, and comparing a set with its clone only visits the entries that
+/// changed.
 ///
-/// Several instances can lead to the same endpoint. It is listed once, until it has been removed as often as it was inserted.
+/// Several instances can map to the same endpoint, so entries are reference-counted: an endpoint is listed once, and
+/// remains until it has been removed as many times as it was inserted.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EndpointSet(OrdMap<EndpointPlan, usize>);
 
@@ -71,7 +76,7 @@ impl EndpointSet {
         self.0.is_empty()
     }
 
-    /// The endpoints that `other` lacks.
+    /// Returns the endpoints that are in `self` but not in `other`.
     pub fn difference<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = &'a EndpointPlan> {
         entry_changes(&other.0, &self.0)
             .filter(|change| change.before.is_none())

@@ -1,17 +1,17 @@
-//! Paths of an application that clients without a certificate may request, such as those for metrics and health checks.
+//! Application paths that are exposed to clients without a certificate, such as metrics and health check endpoints.
 //!
-//! Source: Consul docs, "Expose paths configuration reference".
+//! See "Expose paths configuration reference" in the Consul docs.
 
 use std::io;
 use std::net::SocketAddr;
 
 use crate::control::{self, socket};
 
-/// One path, at a port of its own or beside other paths.
+/// An exposed path. It may have a dedicated port or share a port with other paths.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExposedPathPlan {
     pub bind: SocketAddr,
-    /// Matches exactly, with any query.
+    /// Request path to match exactly. The query string is ignored.
     pub path: String,
     pub application: SocketAddr,
     pub uses_http2: bool,

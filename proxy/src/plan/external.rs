@@ -1,7 +1,6 @@
-//! Services outside the mesh, as a terminating gateway calls them: their instances, and TLS towards them.
+//! Configuration that a terminating gateway needs to call services outside the mesh: their instances and TLS settings.
 //!
-//! Owns: the shape of this configuration, which the control plane sends.
-//! Never: resolves a host name or reads a file; the plan has the results.
+//! The control plane resolves host names and reads files before sending the plan, so this module performs no I/O.
 
 use std::io;
 use std::net::SocketAddr;
@@ -20,14 +19,16 @@ use crate::plan::{ProxySnapshot, ServicePlan};
 pub struct ExternalServicePlan {
     /// Id of the gateway's registration.
     pub gateway: Arc<str>,
-    /// Addresses of the gateway at which callers arrive. All its services share them; the server name (SNI) selects one.
+    /// Addresses on which the gateway accepts connections. They are shared by all services of the gateway, and the
+    /// server name (SNI) selects the service.
     pub ports: Vec<SocketAddr>,
     pub instances: Vec<ExternalInstancePlan>,
-    /// `None`: bytes are forwarded as they arrive.
+    /// TLS settings for connecting to the service. If `None`, bytes are forwarded without adding TLS.
     pub tls: Option<ExternalTlsPlan>,
-    /// Whether requests get the host name of the instance as their host.
+    /// Whether to rewrite the request's host to the instance's host name.
     pub rewrites_host: bool,
-    /// The subset that the instances are, which callers name in the server name; empty: they are all instances.
+    /// Name of the subset that `instances` belong to, which callers select through the SNI. Empty if `instances`
+    /// contains all instances of the service.
     pub subset: String,
     pub policy: BalancingPolicy,
     /// Parts of a request that are hashed to choose an instance.
@@ -38,20 +39,20 @@ pub struct ExternalServicePlan {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExternalInstancePlan {
     pub address: SocketAddr,
-    /// Relative weight, usually 1; instances with 0 are never chosen.
+    /// Relative weight, usually 1. Instances with weight 0 are never selected.
     pub weight: u32,
-    /// The host name that leads to the address; empty: the instance is registered with the address.
+    /// Host name that resolved to `address`. Empty if the instance was registered with an IP address.
     pub hostname: String,
 }
 
-/// TLS from a gateway to a service.
+/// TLS settings for connections from a gateway to an external service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExternalTlsPlan {
-    /// Certificates of the trusted authorities, as PEM.
+    /// PEM-encoded certificates of the trusted CAs.
     pub authorities: Arc<str>,
-    /// Certificate of the gateway for the service; `None`: the service gets none.
+    /// Client certificate that the gateway presents to the service, if any.
     pub certificate: Option<ClientCertificatePlan>,
-    /// Name that the certificate of the service must have; empty: the host name of the instance, or its address.
+    /// Expected name in the service's certificate. If empty, the instance's host name or address is expected.
     pub server_name: String,
 }
 
@@ -114,7 +115,7 @@ impl From<&ExternalTlsPlan> for control::ExternalTlsMessage {
     fn from(plan: &ExternalTlsPlan) -> Self {
         let own = plan.certificate.as_ref();
         Self {
-            // See `list_authorities`.
+            // The index is filled in later by `list_authorities`.
             authorities: 0,
             chain: own.map(|own| own.chain.clone()).unwrap_or_default(),
             key: own.map(|own| own.key.reveal().clone()).unwrap_or_default(),
@@ -126,7 +127,7 @@ impl From<&ExternalTlsPlan> for control::ExternalTlsMessage {
 impl From<control::ExternalTlsMessage> for ExternalTlsPlan {
     fn from(message: control::ExternalTlsMessage) -> Self {
         Self {
-            // See `set_authorities`.
+            // The CA certificates are filled in later by `set_authorities`.
             authorities: Arc::default(),
             certificate: (!message.chain.is_empty()).then(|| ClientCertificatePlan {
                 chain: message.chain,
@@ -137,7 +138,7 @@ impl From<control::ExternalTlsMessage> for ExternalTlsPlan {
     }
 }
 
-/// Lists the trusted authorities of all services once, and sets their indexes in the messages.
+/// Returns the deduplicated CA bundles of all services, and stores the index of each service's bundle in its message.
 pub(super) fn list_authorities(
     snapshot: &ProxySnapshot,
     messages: &mut [control::ServiceMessage],
@@ -159,7 +160,7 @@ pub(super) fn list_authorities(
     listed.iter().map(ToString::to_string).collect()
 }
 
-/// The trusted authorities of a service; `None`: it has none.
+/// Looks up a service's CA bundle in `listed`. Returns `None` if the service has no bundle.
 pub(super) fn listed_authorities(
     message: &control::ServiceMessage,
     listed: &[Arc<str>],
@@ -169,7 +170,7 @@ pub(super) fn listed_authorities(
     listed.get(index).cloned()
 }
 
-/// Without authorities, the service cannot be called.
+/// Stores the CA bundle in the service's TLS settings. If the bundle is missing, the service cannot be called.
 pub(super) fn set_authorities(plan: &mut ServicePlan, authorities: Option<Arc<str>>) {
     let inbound = plan.inbound.as_mut();
     let tls = inbound.and_then(|inbound| inbound.external.as_mut()?.tls.as_mut());

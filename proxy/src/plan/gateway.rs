@@ -1,9 +1,8 @@
-//! The listeners of a gateway, as the control plane sends them: where requests from outside the mesh arrive, with which
-//! certificates, and which upstream answers for a host.
+//! Gateway listener configuration sent by the control plane: ports, certificates, and the upstream that serves each
+//! host.
 //!
-//! Owns: the shape of this configuration. The routes themselves are those of the gateway's upstreams
-//! ([`UpstreamPlan`](crate::plan::UpstreamPlan)).
-//! Never: binds routes to listeners; `weft_catalog::gateway` does.
+//! Routes are part of the gateway's upstreams ([`UpstreamPlan`](crate::plan::UpstreamPlan)). They are bound to
+//! listeners by `weft_catalog::gateway`.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,12 +20,13 @@ use crate::jwt::JwtProviderPlan;
 pub struct GatewayPortPlan {
     pub bind: SocketAddr,
     pub acme: AcmeAnswersPlan,
-    /// Share the port and differ in their host names. With TLS, the server name (SNI) selects one.
+    /// Listeners that share this port, distinguished by host name. With TLS, the server name (SNI) selects the
+    /// listener.
     pub listeners: Vec<GatewayListenerPlan>,
-    /// HTTP settings; `None`: connections are forwarded as TCP to the first host of the first listener.
+    /// HTTP settings. If `None`, connections are forwarded as TCP to the first host of the first listener.
     pub http: Option<HttpSettings>,
     pub client_addresses: ClientAddressPlan,
-    /// Maximum size of a request's head in bytes; zero: the default.
+    /// Maximum size of a request head in bytes. Zero selects the default.
     pub head_bytes_max: u32,
     /// Issuers of the tokens that the gateway's routes require.
     pub jwt_providers: Vec<JwtProviderPlan>,
@@ -35,24 +35,25 @@ pub struct GatewayPortPlan {
 /// A listener of a gateway's config entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GatewayListenerPlan {
-    /// Name in the config entry; for ingress gateways the port.
+    /// Name of the listener in the config entry. Ingress gateways use the port number as the name.
     pub name: Arc<str>,
-    /// `*`, `*.example.com` or `api.example.com`.
+    /// Host name pattern: `*`, `*.example.com` or `api.example.com`.
     pub hostname: String,
-    /// `None`: the listener accepts connections without TLS.
+    /// TLS settings, or `None` for a plaintext listener.
     pub tls: Option<GatewayTlsPlan>,
-    /// From the most specific host name to the least specific one.
+    /// Virtual hosts, ordered from the most specific host name to the least specific.
     pub hosts: Vec<GatewayHostPlan>,
-    /// Requests are redirected to HTTPS (status 308) if a listener with TLS serves their host.
+    /// Whether to redirect requests to HTTPS (status 308) when a TLS listener serves the same host.
     pub redirects_to_https: bool,
-    /// TLS connections are forwarded unopened, to the host that is their server name. `tls` has no certificate.
+    /// Enables TLS passthrough: connections are routed by SNI without terminating TLS. In this mode `tls` contains no
+    /// certificate.
     pub passes_tls: bool,
 }
 
-/// The upstream for the requests to a host.
+/// Maps a host name to the upstream that serves its requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GatewayHostPlan {
-    /// `*`, `*.example.com` or `api.example.com`, without a port.
+    /// Host name pattern without a port: `*`, `*.example.com` or `api.example.com`.
     pub hostname: String,
     /// Name of one of the gateway's upstreams.
     pub upstream: Arc<str>,
@@ -61,45 +62,47 @@ pub struct GatewayHostPlan {
 /// TLS settings of a listener.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GatewayTlsPlan {
-    /// The server name selects one: an exact name, then the longest wildcard, then the first certificate.
+    /// Server certificates, selected by SNI. An exact match is preferred, then the longest wildcard match. The first
+    /// certificate is the fallback.
     pub certificates: Vec<GatewayCertificatePlan>,
-    /// Certificates of authorities, without a key: clients without a certificate of one of them are refused. `None`: clients
-    /// need no certificate.
+    /// CA certificates (without a key) for verifying clients. If set, clients must present a certificate issued by one
+    /// of these CAs. If `None`, no client certificate is required.
     pub client_authority: Option<GatewayCertificatePlan>,
     /// Whether TLS 1.2 is accepted too.
     pub accepts_tls12: bool,
     /// Whether TLS 1.3 is accepted.
     pub accepts_tls13: bool,
-    /// Accepted cipher suites by their names in Consul (`TLS_ECDHE_…`); empty: all that are safe.
+    /// Accepted cipher suites, using Consul's names (`TLS_ECDHE_…`). If empty, all secure suites are accepted.
     pub cipher_suites: Vec<String>,
 }
 
-/// The content of a config entry with certificates.
+/// A certificate chain and key loaded from a config entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GatewayCertificatePlan {
-    /// Kind and name of the config entry, for messages.
+    /// Kind and name of the config entry, used in log and error messages.
     pub source: String,
-    /// PEM: the certificate, then the intermediates.
+    /// PEM-encoded certificate, followed by the intermediates.
     pub chain: String,
-    /// PEM.
+    /// PEM-encoded private key.
     pub key: Secret<String>,
 }
 
-/// How the address of a client is found behind load balancers.
+/// Settings for determining the real client address behind load balancers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientAddressPlan {
-    /// Networks (`10.0.0.0/8`) whose `x-forwarded-…` headers and PROXY protocol are believed.
+    /// Networks (e.g. `10.0.0.0/8`) from which `x-forwarded-…` headers and PROXY protocol headers are trusted.
     pub trusted_proxies: Vec<String>,
-    /// Whether connections from these networks begin with the PROXY protocol (version 1 or 2).
+    /// Whether connections from `trusted_proxies` begin with a PROXY protocol header (version 1 or 2).
     pub has_proxy_protocol: bool,
 }
 
-/// How a gateway proves to certificate authorities that it serves a host. Both maps are by host name.
+/// ACME challenge responses with which a gateway proves to a CA that it serves a host. Both maps are keyed by host
+/// name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AcmeAnswersPlan {
-    /// Checks over HTTP (RFC 8555 §8.3): the thumbprint of the account.
+    /// Account key thumbprints for HTTP-01 challenges (RFC 8555 §8.3).
     pub accounts: BTreeMap<String, String>,
-    /// Checks in the TLS handshake (RFC 8737): the SHA-256 of the answer.
+    /// SHA-256 digests of the responses to TLS-ALPN-01 challenges (RFC 8737).
     pub tls_answers: BTreeMap<String, Vec<u8>>,
 }
 

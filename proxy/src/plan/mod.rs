@@ -1,7 +1,8 @@
-//! Configuration that a control plane sends to the proxies: plain data that can be compared with the previous version.
+//! Configuration that a control plane sends to the proxies.
 //!
-//! Owns: its shape. [`data_plane`](crate::data_plane) builds the running [`config`](crate::config) from it.
-//! Never: holds sockets, TLS state or counters. It can be sent to another process.
+//! These types are plain data without sockets, TLS state or counters, so they can be compared with the previous version
+//! and sent to another process. [`data_plane`](crate::data_plane) builds the runtime [`config`](crate::config) from
+//! them.
 
 mod container;
 mod endpoint;
@@ -51,31 +52,31 @@ pub use crate::http::route::{RoutePlan, SplitPlan};
 /// Configuration of all proxies on a node.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ProxySnapshot {
-    /// Highest catalog index among its parts.
+    /// Highest catalog index of any data in this snapshot.
     pub index: u64,
-    /// CA roots; `None`: not known yet, and no service is started.
+    /// CA roots. `None` until they are available; no service is started before then.
     pub trust: Option<Arc<MeshTrust>>,
-    /// One per proxy registered on this node.
+    /// One plan for each proxy registered on this node.
     pub services: Vec<Arc<ServicePlan>>,
-    /// Select requests to record. A change of them affects no connection.
+    /// Filters that select which requests to record. Changing the taps does not affect any connection.
     pub taps: Arc<[v1::RequestTap]>,
-    /// Policy for calls to hosts outside the mesh; `None`: no proxy needs it, or it is not known yet.
+    /// Policy for calls to hosts outside the mesh. `None` if no proxy needs the policy or it has not been loaded yet.
     pub egress: Option<Arc<EgressPlan>>,
-    /// Peered clusters whose services are called, or that call services of this node.
+    /// Peered clusters that this node's services call or are called by.
     pub peers: Vec<Arc<PeerTrustPlan>>,
 }
 
 impl ProxySnapshot {
-    /// The snapshot for another process. It has private keys.
+    /// Serializes the snapshot for another process. The output contains private keys.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         control::SnapshotMessage::from(self).encode_to_vec()
     }
 
-    /// The inverse of [`Self::encode`].
+    /// Deserializes a snapshot produced by [`Self::encode`].
     ///
     /// # Errors
-    /// The bytes are no snapshot, or one of its values is invalid.
+    /// Returns an error if the bytes are not a snapshot or contain an invalid value.
     pub fn decode(bytes: &[u8]) -> io::Result<Self> {
         control::SnapshotMessage::decode(bytes)
             .map_err(io::Error::other)?
@@ -83,10 +84,10 @@ impl ProxySnapshot {
     }
 }
 
-/// Certificates that a peered cluster may vouch for.
+/// Trust bundle of a peered cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerTrustPlan {
-    /// What this cluster calls the peer.
+    /// Local name of the peer.
     pub name: Arc<str>,
     /// Roots and trust domain of the peer's mesh.
     pub trust: Arc<MeshTrust>,
@@ -99,7 +100,7 @@ pub struct MeshTrust {
     pub domain: TrustDomain,
     /// Root certificates, as PEM.
     pub roots: Vec<String>,
-    /// Revocations: certificates of the SPIFFE id that were issued before the time are refused.
+    /// Revocations. A certificate is rejected if it has the given SPIFFE id and was issued before the given time.
     pub cut_offs: Vec<(SpiffeId, UnixMillis)>,
 }
 
@@ -110,34 +111,37 @@ pub struct ServicePlan {
     pub id: String,
     /// Name of the service, not of its proxy.
     pub name: Arc<str>,
-    /// Leaf certificate; `None`: not issued yet, and the service is not started.
+    /// Leaf certificate. `None` until it is issued; the service is not started before then.
     pub leaf: Option<LeafPlan>,
-    /// Listener for calls to the service; `None`: it only makes calls.
+    /// Inbound listener, or `None` if the service only makes outbound calls.
     pub inbound: Option<InboundPlan>,
-    /// Upstreams of the service. One bound to port 0 has no listener: its connections arrive at `captured`, or its
-    /// requests at one of the `gateway_ports`.
+    /// Upstreams of the service. An upstream bound to port 0 has no listener, and receives its traffic through
+    /// `captured` or `gateway_ports` instead.
     pub upstreams: Vec<UpstreamPlan>,
-    /// Listener for captured connections; `None`: transparent capture is off.
+    /// Listener address for captured connections, or `None` if transparent capture is disabled.
     pub captured: Option<SocketAddr>,
-    /// The container in whose network `captured` and the application are; `None`: this process's network.
+    /// Container in whose network namespace the application and the `captured` listener run. If `None`, they use this
+    /// process's namespace.
     pub container: Option<ContainerPlan>,
-    /// For gateways: the ports at which they accept connections from outside the mesh.
+    /// Ports on which a gateway accepts connections from outside the mesh.
     pub gateway_ports: Vec<GatewayPortPlan>,
-    /// For gateways: limits for all their requests; the first one that matches applies.
+    /// Rate limits for all requests to a gateway. The first matching limit applies.
     pub gateway_rates: Vec<RateLimitPlan>,
     pub exposed: Vec<ExposedPathPlan>,
-    /// The listener of a mesh gateway. It needs a leaf certificate and upstreams only to route the requests of peers.
+    /// Listener of a mesh gateway. A mesh gateway only needs a leaf certificate and upstreams if it routes requests
+    /// from peers.
     pub passthrough: Option<PassthroughPlan>,
-    /// Access log; `None`: disabled.
+    /// Access log settings, or `None` if access logging is disabled.
     pub log: Option<AccessLogPlan>,
-    /// Tracing; `None`: disabled.
+    /// Tracing settings, or `None` if tracing is disabled.
     pub tracing: Option<TracePlan>,
-    /// Longest outage of the network that connections in tunnels survive; zero: the default.
+    /// Longest network outage that tunneled connections survive. Zero selects the default.
     pub outage_timeout: Duration,
 }
 
 impl ServicePlan {
-    /// Where the node reaches a port of this gateway: that of a pod is not in the node's network.
+    /// Returns the address at which the node can reach `port`. For a gateway in a pod this uses the pod's IP, because
+    /// the pod has a separate network namespace.
     #[must_use]
     pub fn gateway_address(&self, port: &GatewayPortPlan) -> SocketAddr {
         let pod = self
@@ -149,7 +153,8 @@ impl ServicePlan {
         })
     }
 
-    /// Id of the registration that the plan belongs to: that of the gateway for a service outside the mesh.
+    /// Returns the id of the registration that this plan belongs to. For an external service, this is the terminating
+    /// gateway's id.
     #[must_use]
     pub fn registration(&self) -> &str {
         let external = self.inbound.as_ref();
@@ -157,7 +162,7 @@ impl ServicePlan {
         external.map_or(self.id.as_str(), |external| &*external.gateway)
     }
 
-    /// Whether it has the listeners of a gateway.
+    /// Returns `true` if this plan has gateway listeners.
     #[must_use]
     pub fn is_gateway(&self) -> bool {
         !self.gateway_ports.is_empty() || self.passthrough.is_some()
@@ -169,15 +174,15 @@ impl ServicePlan {
 pub struct LeafPlan {
     /// SPIFFE id in the certificate.
     pub spiffe: SpiffeId,
-    /// As hexadecimal bytes, `aa:bb:…`.
+    /// Serial number as hexadecimal bytes (`aa:bb:…`).
     pub serial: String,
-    /// PEM: the leaf certificate, then the intermediates.
+    /// PEM-encoded leaf certificate, followed by the intermediates.
     pub chain: String,
     /// Private key, as PEM.
     pub key: Secret<String>,
 }
 
-/// The listener for calls to a service, and the rules for them.
+/// A service's inbound listener and the policies applied to inbound traffic.
 #[derive(Clone, Debug, PartialEq)]
 pub struct InboundPlan {
     /// Public address of the proxy.
@@ -190,24 +195,25 @@ pub struct InboundPlan {
     pub connect_timeout: Duration,
     /// Timeout for the caller's TLS handshake.
     pub handshake_timeout: Duration,
-    /// Idle connections are closed after this time; zero: never.
+    /// Timeout after which idle connections are closed. Zero disables the timeout.
     pub idle_timeout: Duration,
     pub max_connections: u32,
     pub intentions: DestinationIntentions,
-    /// HTTP settings, for services with an HTTP protocol; `None`: connections are forwarded as TCP.
+    /// HTTP settings for services that use an HTTP protocol. If `None`, connections are forwarded as TCP.
     pub http: Option<HttpSettings>,
-    /// Request rate limits; the first one that matches a request applies.
+    /// Request rate limits. The first matching limit applies.
     pub rates: Vec<RateLimitPlan>,
-    /// Treatment of connections without a client certificate at the application's own port.
+    /// Policy for connections to the application's port that have no client certificate.
     pub plaintext: PlaintextPolicy,
     /// Issuers of the tokens that the intentions require.
     pub jwt_providers: Vec<JwtProviderPlan>,
-    /// For services that are linked to a terminating gateway of this node: they are called in place of `application`, and
-    /// callers arrive at the gateway's ports in place of `bind`.
+    /// Set if this is an external service linked to a terminating gateway on this node. Traffic is then accepted on the
+    /// gateway's ports instead of `bind`, and forwarded to the external instances instead of `application`.
     pub external: Option<ExternalServicePlan>,
-    /// Names of the peered clusters that may call: the service is exported to them.
+    /// Names of the peered clusters that the service is exported to, and that may therefore call it.
     pub peers: Vec<Arc<str>>,
-    /// Services that must allow each request or connection, after the intentions.
+    /// External authorization services that must allow each request or connection. They are checked after the
+    /// intentions.
     pub authorizers: Vec<ExtAuthz>,
 }
 
@@ -540,7 +546,8 @@ impl TryFrom<control::SnapshotMessage> for ProxySnapshot {
     }
 }
 
-/// The intentions for versions without namespaces, and the whole ones if these differ.
+/// Encodes the intentions as two messages. The first is for older versions without namespace support. The second
+/// contains the complete intentions, and is omitted if it would equal the first.
 fn intentions_messages(
     intentions: &DestinationIntentions,
 ) -> (
@@ -575,7 +582,7 @@ fn intentions_messages(
     )
 }
 
-/// Parses a stored entry. Unknown fields are refused, because they might restrict what the entry allows.
+/// Parses a stored config entry. Unknown fields are rejected, because they might restrict what the entry allows.
 fn entry(row: Option<v1::ConfigEntry>) -> io::Result<Option<Arc<ParsedConfigEntry>>> {
     let Some(row) = row else {
         return Ok(None);

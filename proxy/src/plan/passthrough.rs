@@ -1,8 +1,8 @@
-//! The listener of a mesh gateway, as the control plane sends it: where a TLS connection for a server name (SNI) leads.
+//! Mesh gateway listener configuration sent by the control plane. Maps TLS server names (SNI) to endpoints, and defines
+//! the SNI prefix that selects a specific instance.
 //!
-//! Owns: the shape of this configuration, and the part of a server name that selects an instance.
-//! Never: has a certificate: the gateway forwards connections as they are.
-//! Source: Consul docs, "Mesh gateways".
+//! Contains no certificates, because the gateway forwards connections unchanged. See "Mesh gateways" in the Consul
+//! docs.
 
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::endpoint::{EndpointPlan, EndpointSet};
 use crate::control::{self, socket};
 
-/// Second part of a server name that begins with an instance.
+/// Second label of a server name that selects an instance (`ID.instance.NAME`).
 const INSTANCE: &str = "instance";
 /// Length of the hexadecimal label of an instance.
 const LABEL_BYTES: usize = 16;
@@ -22,37 +22,39 @@ const LABEL_BYTES: usize = 16;
 pub struct PassthroughPlan {
     /// Addresses at which the gateway accepts connections.
     pub ports: Vec<SocketAddr>,
-    /// Server names that end with none of these are refused without a lookup.
+    /// Accepted trust domains. A server name that does not end with one of them is rejected without a lookup.
     pub trust_domains: Vec<String>,
-    /// Routes for the server names that were called.
+    /// Routes for the server names that clients have requested.
     pub routes: Vec<PassthroughRoutePlan>,
-    /// Shortens the time for connecting to one endpoint.
+    /// Optional shorter timeout for connecting to a single endpoint.
     pub connect_timeout: Option<Duration>,
 }
 
-/// Where the connections for a server name lead.
+/// Route for connections with a given server name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PassthroughRoutePlan {
-    /// In lowercase, without the part that selects an instance.
+    /// Lowercase server name, without the instance prefix.
     pub server_name: Arc<str>,
     /// The called service, for metrics and logs.
     pub destination: Arc<str>,
-    /// Empty: connections are closed. Other gateways and servers have no label.
+    /// Endpoints to forward to. If empty, connections are closed. Endpoints that are gateways or servers have no
+    /// instance label.
     pub endpoints: EndpointSet,
-    /// `None`: connections are never opened.
+    /// Request routing settings. If `None`, the gateway never terminates TLS for this route.
     pub routed: Option<RoutedExportPlan>,
 }
 
-/// An exported service whose requests the gateway routes. It ends the TLS of callers that select no instance.
+/// An exported service for which the gateway routes individual requests. The gateway terminates TLS unless the caller
+/// selects a specific instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RoutedExportPlan {
     /// Name of one of the gateway's upstreams.
     pub upstream: Arc<str>,
-    /// The only cluster whose services may call.
+    /// The only peered cluster that is allowed to call this service.
     pub peer: Arc<str>,
 }
 
-/// Separates the instance from a server name of the form `ID.instance.NAME`.
+/// Splits a server name of the form `ID.instance.NAME` into the instance id and the remaining name.
 #[must_use]
 pub fn split_instance(server_name: &str) -> (Option<&str>, &str) {
     let is_label =
@@ -151,14 +153,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_name_may_begin_with_an_instance() {
+    fn split_instance_extracts_instance_prefix_from_server_name() {
         for (name, expected) in [
             (
                 "0123456789abcdef.instance.db.default.dc1.internal.1.consul",
                 (Some("0123456789abcdef"), "db.default.dc1.internal.1.consul"),
             ),
             ("db.default.dc1", (None, "db.default.dc1")),
-            // A subset of a service with this name.
+            // This is subset `v1` of a service that happens to be named `instance`.
             ("v1.instance.default.dc1", (None, "v1.instance.default.dc1")),
             (
                 "0123456789abcdef.instance",
@@ -171,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listener_arrives_as_it_was() {
+    fn passthrough_plan_round_trips_through_protobuf() {
         let plan = PassthroughPlan {
             connect_timeout: Default::default(),
             ports: vec!["10.0.0.9:8443".parse().unwrap()],

@@ -14,38 +14,40 @@ use crate::config::{HttpSettings, TcpOrUnixAddress};
 use crate::control::{self, nanos, spiffe};
 use crate::http::route::{RequestHashPolicy, RoutePlan};
 
-/// Separates the service's name from a number if a registration has several upstreams to one service.
+/// Separator between the service name and a sequence number, used when a registration has several upstreams to the same
+/// service.
 const NUMBER: char = '#';
 
 /// An upstream: a service that a local application calls.
 #[derive(Clone, Debug, PartialEq)]
 pub struct UpstreamPlan {
-    /// Unique within its service; see [`UpstreamPlan::numbered`].
+    /// Name of the upstream, unique within the calling service. See [`UpstreamPlan::numbered`].
     pub name: Arc<str>,
     /// Address at which the local application reaches the upstream.
     pub bind: TcpOrUnixAddress,
-    /// Sets of targets. Connections use the first, and so do requests unless a route selects another.
+    /// Groups of targets. TCP connections use the first branch. HTTP requests also use the first branch unless a route
+    /// selects a different branch.
     pub branches: Vec<BranchPlan>,
-    /// HTTP routes; the first that matches a request applies. Empty: all requests use the first branch.
+    /// HTTP routes. The first matching route applies. If empty, all requests use the first branch.
     pub routes: Vec<RoutePlan>,
-    /// Idle connections are closed after this time; zero: never.
+    /// Timeout after which idle connections are closed. Zero disables the timeout.
     pub idle_timeout: Duration,
-    /// Limit of concurrent connections, or of requests with HTTP.
+    /// Maximum number of concurrent connections (for TCP) or requests (for HTTP).
     pub max_connections: u32,
-    /// Limit of requests that wait for a connection.
+    /// Maximum number of requests waiting for a connection.
     pub max_pending: u32,
-    /// HTTP settings; `None`: the service does not use HTTP.
+    /// HTTP settings, or `None` if the service does not use HTTP.
     pub http: Option<HttpSettings>,
 }
 
 impl UpstreamPlan {
-    /// Name of the `nth` upstream to `service`, from 2 on.
+    /// Returns the name of the `nth` upstream to `service`. Numbering starts at 2.
     #[must_use]
     pub fn numbered(service: &str, nth: usize) -> Arc<str> {
         format!("{service}{NUMBER}{nth}").into()
     }
 
-    /// Name of the called service, without the number.
+    /// Returns the name of the destination service, without the `#N` suffix.
     #[must_use]
     pub fn service(&self) -> Arc<str> {
         match self.name.rsplit_once(NUMBER) {
@@ -58,20 +60,20 @@ impl UpstreamPlan {
 /// Targets of a service in failover order.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BranchPlan {
-    /// In order of preference.
+    /// Targets in order of preference.
     pub targets: Vec<TargetPlan>,
     /// Timeout for connecting to one endpoint, TLS handshake included.
     pub connect_timeout: Duration,
     /// Parts of a request that are hashed to choose an endpoint, with [`BalancingPolicy::Hash`].
     pub hash: Vec<RequestHashPolicy>,
-    /// Time in which the share of a new endpoint grows; zero: it has its whole share at once.
+    /// Duration over which traffic to a new endpoint ramps up. Zero disables slow start.
     pub slow_start: Duration,
-    /// For gateways, where each branch may be another service.
+    /// Per-branch limits. Used by gateways, where each branch may route to a different service.
     pub limits: BranchLimits,
 }
 
-/// Limits for the requests to one service of an upstream, in addition to those of the upstream. Branches with the same
-/// first target share them. Zero: none.
+/// Request limits for a single service of an upstream, applied in addition to the upstream's limits. Branches with the
+/// same first target share these limits. Zero means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BranchLimits {
     /// Maximum number of concurrent requests.
@@ -84,24 +86,25 @@ pub struct BranchLimits {
 #[derive(Clone, Debug, PartialEq)]
 pub struct TargetPlan {
     pub service: Arc<str>,
-    /// Named port to connect to; `None`: the default port.
+    /// Named port to connect to, or `None` for the default port.
     pub port: Option<String>,
     /// SNI of the TLS handshake: `[subset.]service.namespace.dc.internal.trust-domain`, and for a peer's service
     /// `service.namespace.partition.peer.external.trust-domain`.
     pub server_name: String,
-    /// SPIFFE ids of which an endpoint must present one.
+    /// Accepted SPIFFE ids. An endpoint's certificate must match one of them.
     pub expected: Vec<SpiffeId>,
     pub endpoints: EndpointSet,
     pub policy: BalancingPolicy,
     pub outlier: OutlierDetection,
     /// Whether the endpoints are terminating gateways.
     pub is_outside_mesh: bool,
-    /// The peered cluster that the service belongs to: its roots verify the endpoints, and no others. `None`: this one.
+    /// Peered cluster that the service belongs to, or `None` for the local cluster. A peer's endpoints are verified
+    /// only against that peer's roots.
     pub peer: Option<Arc<str>>,
 }
 
-/// Whether a TLS handshake can request a server by this name. A [`TargetPlan`] with another one makes the whole plan of the
-/// service invalid.
+/// Returns `true` if `name` is a valid TLS server name (SNI). A [`TargetPlan`] with an invalid server name makes the
+/// whole service plan invalid.
 #[must_use]
 pub fn is_server_name(name: &str) -> bool {
     ServerName::try_from(name).is_ok()
@@ -273,7 +276,7 @@ impl TryFrom<control::TargetMessage> for TargetPlan {
                 .map(|id| spiffe(id))
                 .collect::<io::Result<_>>()?,
             endpoints: endpoints.collect::<io::Result<_>>()?,
-            // Unknown policies of a later version are replaced by the default.
+            // Fall back to the default if a newer version sent an unknown policy.
             policy: policy.map_or(BalancingPolicy::LeastLoad, |(_, policy)| *policy),
             outlier: OutlierDetection {
                 max_failures: message.max_failures,
@@ -296,7 +299,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn several_upstreams_to_one_service_have_its_name_in_metrics() {
+    fn service_name_omits_upstream_number_suffix() {
         let bind = TcpOrUnixAddress::Unix("app.sock".into(), None);
         let upstream = |name: Arc<str>| UpstreamPlan {
             name,

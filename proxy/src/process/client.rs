@@ -1,6 +1,6 @@
-//! Client of the proxy process's control socket. Used by the agent, and by a newer proxy process that takes over.
+//! Client for the proxy process's control socket, used by the agent and by a new proxy process during takeover.
 //!
-//! Owns: one connection, and the order of requests and responses. Never: starts or ends a process.
+//! Manages a single connection and matches responses to requests by order. Does not start or stop processes.
 
 use std::io;
 use std::path::Path;
@@ -28,23 +28,23 @@ use crate::observe::resource_usage::ResourceUsage;
 use crate::observe::telemetry::ProxyMetrics;
 use crate::plan::ProxySnapshot;
 
-/// Timeout of a response. A running process responds much faster on any machine.
+/// Timeout for a response. A healthy process responds much faster, even on a slow machine.
 const ANSWER: Duration = Duration::from_secs(30);
-/// Timeout of a replacement, which includes the start of the new process.
+/// Timeout for a replace request, including the startup of the new process.
 const REPLACE: Duration = Duration::from_secs(60);
-/// Capacity of the channel for responses; there is only one at a time.
+/// Capacity of the response channel. Only one response is outstanding at a time.
 const ANSWERS_MAX: usize = 4;
 
-/// A connection to the proxy process, which continues to run when this is dropped.
+/// A connection to the proxy process. Dropping the client does not stop the process.
 pub struct ProxyProcessClient {
     out: OwnedWriteHalf,
     answers: mpsc::Receiver<ControlMessageKind>,
     last: mpsc::Receiver<MetricsMessage>,
-    /// Those of the last snapshot that the process has accepted on this connection.
+    /// Long endpoint lists from the last snapshot that the process accepted on this connection.
     sent: LongEndpointLists,
 }
 
-/// Properties of a proxy process.
+/// Information about a running proxy process.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ProxyProcessInfo {
     /// Version of weft.
@@ -56,7 +56,7 @@ pub struct ProxyProcessInfo {
     pub up: Duration,
 }
 
-/// State that an earlier agent left in the process. Empty if this version cannot decode it.
+/// State that a previous agent stored in the proxy process. Empty if this version cannot decode the state.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct InheritedState {
     pub snapshot: ProxySnapshot,
@@ -65,11 +65,11 @@ pub struct InheritedState {
 }
 
 impl ProxyProcessClient {
-    /// Connects to the process at `stream`, and returns its state if an agent has configured it before. `lost` is
-    /// notified when the connection ends; access logs are sent to `outbox`.
+    /// Connects to the proxy process over `stream`, and returns the stored state if an agent has configured the process
+    /// before. `lost` is notified when the connection closes. Access logs are sent to `outbox`.
     ///
     /// # Errors
-    /// The process does not respond, or its response cannot be decoded.
+    /// Returns an error if the process does not respond or its response cannot be decoded.
     pub async fn connect(
         stream: UnixStream,
         log_level: &str,
@@ -92,7 +92,7 @@ impl ProxyProcessClient {
                     Some(ControlMessageKind::FinalMetrics(counted)) => {
                         let _ = say_last.try_send(counted);
                     }
-                    // Unknown responses of a later version are passed on as `Unknown`.
+                    // Unrecognized responses from a newer version are forwarded as `Unknown`.
                     answer => {
                         let answer = answer.unwrap_or(ControlMessageKind::Unknown(
                             crate::control::UnknownRequest {},
@@ -133,7 +133,7 @@ impl ProxyProcessClient {
                 memo: applied.memo,
             });
             read.unwrap_or_else(|error: io::Error| {
-                // Happens after a downgrade.
+                // Decoding can fail after a downgrade.
                 tracing::warn!(reason = "proxy.snapshot", %error, "cannot decode the proxy process's snapshot; sending a full one");
                 InheritedState::default()
             })
@@ -141,11 +141,11 @@ impl ProxyProcessClient {
         Ok((client, running, held))
     }
 
-    /// Applies `snapshot`. Returns the catalog index that was reached, and the faults. `memo` is stored for the next
-    /// agent. After `valid_until`, in Unix time, the process may end if no agent is connected.
+    /// Applies `snapshot`, and returns the applied catalog index and any faults. `memo` is stored for the next agent.
+    /// After `valid_until` (Unix time), the process may exit if no agent is connected.
     ///
     /// # Errors
-    /// The process has ended or does not respond.
+    /// Returns an error if the process has exited or does not respond.
     pub async fn apply(
         &mut self,
         snapshot: &ProxySnapshot,
@@ -191,10 +191,11 @@ impl ProxyProcessClient {
         Ok((applied.index, faults.collect()))
     }
 
-    /// Metrics of the proxies, and the number of earlier processes that still have open connections.
+    /// Returns the proxy metrics, the number of previous processes that still have open connections, and the resource
+    /// usage.
     ///
     /// # Errors
-    /// The process has ended or does not respond.
+    /// Returns an error if the process has exited or does not respond.
     pub async fn counted(&mut self) -> io::Result<(ProxyMetrics, u32, Option<ResourceUsage>)> {
         let ControlMessageKind::Metrics(counted) = self
             .ask(ControlRequestKind::Metrics(MetricsRequest {}), ANSWER)
@@ -207,16 +208,16 @@ impl ProxyProcessClient {
         Ok((counted.into(), retiring, usage))
     }
 
-    /// Makes the process stop listening. It ends with its last open connection, or after `within`. Does not wait for
-    /// that.
+    /// Starts draining the process. It stops listening, and exits when its last connection closes or `within` elapses.
+    /// Does not wait for the exit.
     ///
     /// # Errors
-    /// The process has ended or does not respond.
+    /// Returns an error if the process has exited or does not respond.
     pub async fn drain(&mut self, within: Duration) -> io::Result<()> {
         self.drain_some(within, false).await
     }
 
-    /// Like [`ProxyProcessClient::drain`], but only for the oldest of the process and its predecessors.
+    /// Like [`ProxyProcessClient::drain`], but drains only the oldest process in the takeover chain.
     pub(super) async fn drain_oldest(&mut self, within: Duration) -> io::Result<()> {
         self.drain_some(within, true).await
     }
@@ -232,11 +233,11 @@ impl ProxyProcessClient {
         }
     }
 
-    /// Makes the process start `program` and hand over its sockets, without closing a connection. The caller then
-    /// connects to the new process at the same control socket.
+    /// Makes the process start `program` and hand over its sockets, without closing any connections. The caller should
+    /// then reconnect to the same control socket to reach the new process.
     ///
     /// # Errors
-    /// The replacement failed; the old process continues, unless it has ended.
+    /// Returns an error if the replacement fails. The old process keeps serving if it is still running.
     pub async fn replace(&mut self, program: &Path) -> io::Result<()> {
         let program = program.to_string_lossy().into_owned();
         match self
@@ -252,13 +253,13 @@ impl ProxyProcessClient {
         }
     }
 
-    /// Whether the connection was lost.
+    /// Returns `true` if the connection was lost.
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.answers.is_closed()
     }
 
-    /// Final metrics, if the process has ended and sent them.
+    /// Returns the final metrics, if the process sent them before exiting.
     pub(super) fn final_metrics(&mut self) -> Option<ProxyMetrics> {
         self.last.try_recv().ok().map(ProxyMetrics::from)
     }
@@ -278,7 +279,7 @@ impl ProxyProcessClient {
         };
         let answered = timeout(limit, asking).await;
         answered.unwrap_or_else(|_| {
-            // A late response would be taken for that to the next request.
+            // Close the channel, so that a late response is not mistaken for the response to the next request.
             self.answers.close();
             Err(io::ErrorKind::TimedOut.into())
         })

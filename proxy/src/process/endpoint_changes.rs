@@ -1,4 +1,4 @@
-//! Sends the long lists of endpoints in a snapshot as changes to those of the previous one (ADR 68).
+//! Delta-encodes the long endpoint lists of a snapshot against the previous snapshot (ADR 68).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,10 +6,10 @@ use std::sync::Arc;
 use crate::control::EndpointChanges;
 use crate::plan::{EndpointSet, ProxySnapshot, ServicePlan};
 
-/// A shorter list is cheaper to send than to look up.
+/// Minimum list length for delta encoding. Shorter lists are cheaper to send in full.
 const LONG_LIST_MIN: usize = 8;
 
-/// The long lists of a snapshot, by their place in it.
+/// The long endpoint lists of a snapshot, keyed by their location in the snapshot.
 #[derive(Default)]
 pub(super) struct LongEndpointLists(BTreeMap<String, EndpointSet>);
 
@@ -20,8 +20,8 @@ impl LongEndpointLists {
         lists
     }
 
-    /// Empties the lists of `snapshot` that the receiver has an earlier version of, and returns their changes. Afterwards
-    /// these are the lists of `snapshot`.
+    /// Returns a delta for each long list that the receiver already has a version of, and clears that list in
+    /// `snapshot`. Also updates `self` to hold the snapshot's full lists.
     pub(super) fn extract_changes(
         &mut self,
         snapshot: &mut ProxySnapshot,
@@ -45,7 +45,7 @@ impl LongEndpointLists {
         changes
     }
 
-    /// The inverse of [`Self::extract_changes`]; `None`: the changes do not fit.
+    /// Reverses [`Self::extract_changes`]. Returns `None` if the deltas do not match the stored lists.
     pub(super) fn restore(
         &self,
         mut snapshot: ProxySnapshot,
@@ -69,7 +69,8 @@ impl LongEndpointLists {
     }
 }
 
-/// Calls `visit` for each wanted list, with a name for its place that other upstreams do not affect.
+/// Calls `visit` for each list that matches `is_wanted`, passing a location key that is stable when other upstreams
+/// change.
 fn visit_lists(
     snapshot: &mut ProxySnapshot,
     is_wanted: impl Fn(&EndpointSet) -> bool,

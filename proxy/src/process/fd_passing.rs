@@ -1,7 +1,7 @@
 //! Passes open sockets from one process to another.
 //!
-//! Owns: the format: a message, followed by single bytes that carry the sockets as ancillary data.
-//! Never: runs on an async thread. The calls block, up to the socket's timeout.
+//! The wire format is one message, followed by single bytes that carry the sockets as ancillary data. The calls block
+//! up to the socket's timeout, so they must not run on an async thread.
 
 use std::io::{self, Read as _, Write as _};
 
@@ -20,7 +20,7 @@ pub(super) fn send_sockets(
     platform::send_descriptors(to, sockets)
 }
 
-/// Receives what [`send_sockets`] has sent: the message, the control socket, and the listening sockets.
+/// Receives the message, control socket and listening sockets sent by [`send_sockets`].
 pub(super) fn receive_sockets(
     mut from: &UnixStream,
 ) -> io::Result<(HandOver, OwnedFd, Vec<OwnedFd>)> {

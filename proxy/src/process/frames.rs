@@ -1,7 +1,6 @@
-//! Messages on the control socket, one after the other.
+//! Length-prefixed message framing for the control socket.
 //!
-//! Owns: the framing, and the maximum size of a message.
-//! Never: knows what a message means.
+//! Enforces the maximum message size, but does not interpret messages.
 
 use std::io;
 
@@ -9,9 +8,9 @@ use bytes::BytesMut;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 
-/// Maximum size of a message, ten times that of a snapshot with ten thousand upstreams.
+/// Maximum message size. This is ten times the size of a snapshot with 10,000 upstreams.
 const FRAME_BYTES_MAX: usize = 64 << 20;
-/// Maximum capacity of an empty buffer that is kept.
+/// An empty read buffer is freed if its capacity exceeds this size.
 const BUFFER_BYTES_KEPT: usize = 16 << 10;
 
 /// Reads framed messages: four bytes of length, big-endian, then the message.
@@ -32,7 +31,7 @@ impl<Io: AsyncRead + Unpin> ControlFrames<Io> {
         }
     }
 
-    /// The next message; `None`: the connection was closed. Cancel-safe.
+    /// Reads the next message. Returns `None` if the connection was closed. Cancel-safe.
     pub(crate) async fn next<M: Message + Default>(&mut self) -> io::Result<Option<M>> {
         loop {
             if let Some((head, rest)) = self.buffer.split_first_chunk::<4>() {
@@ -50,7 +49,7 @@ impl<Io: AsyncRead + Unpin> ControlFrames<Io> {
                         .map(Some)
                         .map_err(|error| invalid(&error.to_string()));
                 }
-                // Otherwise the buffer of a long message would be copied each time it grows.
+                // Reserve space for the whole message, to avoid copying the buffer each time it grows.
                 let missing = length - rest.len();
                 self.buffer.reserve(missing);
             }

@@ -1,7 +1,6 @@
-//! Forwards the proxy process's log to the agent. Lines are queued while no agent is connected.
+//! Forwards the proxy process's log to the agent, which converts each line back into a tracing event.
 //!
-//! Owns: the queue and its bound, and the conversion of a line back to an event in the agent.
-//! Never: writes to a file or a terminal.
+//! While no agent is connected, lines are held in a bounded queue. Nothing is written to a file or terminal.
 
 use std::collections::VecDeque;
 use std::fmt::{self, Write as _};
@@ -16,7 +15,7 @@ use tracing::{Event, Level, Metadata, Subscriber, span};
 
 use crate::control::{self, LogLineMessage};
 
-/// Maximum number of queued lines; the oldest is dropped for a new one.
+/// Maximum number of queued lines. When the queue is full, the oldest line is dropped.
 pub(super) const LINES_MAX: usize = 1_000;
 
 /// Name of the field that contains all fields of a forwarded line, as `name US value RS name …`. The agent's log
@@ -38,7 +37,7 @@ struct LogLineQueue {
 }
 
 impl LogForwarder {
-    /// Installs the queue as the process's log subscriber; `None`: there is one already.
+    /// Installs the forwarder as the global log subscriber. Returns `None` if a subscriber is already installed.
     pub(super) fn begin() -> Option<Arc<Self>> {
         let lines = Arc::new(Self::default());
         lines.set_level("info");
@@ -54,7 +53,7 @@ impl LogForwarder {
         }
     }
 
-    /// Waits for a line and returns the oldest one.
+    /// Waits until a line is queued, then removes and returns the oldest line.
     pub(super) async fn next(&self) -> LogLineMessage {
         loop {
             if let Some(line) = self.take() {
@@ -64,7 +63,7 @@ impl LogForwarder {
         }
     }
 
-    /// The oldest line, if there is one.
+    /// Removes and returns the oldest line, if any.
     pub(super) fn take(&self) -> Option<LogLineMessage> {
         let mut queue = self.queue.lock();
         if queue.lost > 0 {
@@ -168,7 +167,7 @@ impl LineVisitor<'_> {
     fn take(&mut self, name: &str, value: String) {
         match name {
             "message" => self.0.message = value,
-            // The line comes from an earlier process.
+            // This line was forwarded by a previous proxy process, so its fields are already packed.
             FIELDS => self
                 .0
                 .fields
@@ -186,7 +185,7 @@ impl LineVisitor<'_> {
     }
 }
 
-/// Names and values in a [`FIELDS`] field.
+/// Returns the name-value pairs packed into a [`FIELDS`] field.
 pub fn packed_fields(packed: &str) -> impl Iterator<Item = (&str, &str)> {
     packed
         .split('\u{1e}')

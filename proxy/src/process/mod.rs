@@ -1,15 +1,16 @@
-//! Runs the proxies of a node in a process of their own, which outlives the agent that configures it (ADR 22).
+//! Runs a node's proxies in a separate process, which outlives the agent that configures it (ADR 22).
 //!
-//! The agent connects to the control socket of the process and sends each new snapshot as a whole. The process stores
-//! the last one, and returns it to the next agent. If the process runs another build of weft than the agent, the agent
-//! first has it replaced: it starts the agent's build, which takes over its sockets and its snapshot. If that fails,
-//! the old process stays in use, and ignores fields of messages that it does not know.
+//! The agent connects to the process's control socket and sends each new snapshot. The process stores the last snapshot
+//! and returns it to the next agent. If the process runs a different build of weft than the agent, the agent first
+//! requests a replacement: the process starts the agent's build, which takes over the sockets and the snapshot. If the
+//! replacement fails, the old process remains in use and ignores unknown message fields.
 //!
-//! Owns: the framing of the messages between the two (`proto/control.proto`), the process's main loop ([`serve()`]), the
-//! takeover by a newer process without closing a connection (`takeover`, `fd_passing`), forwarding of its log to the
-//! agent (`log_forwarding`), and the agent's side of the connection ([`ProxyProcessClient`], [`start()`]).
-//! Never: decides when a process is started or replaced (`weft_mesh` does), or interprets a snapshot: the same
-//! [`data_plane`](crate::data_plane) applies it as within an agent.
+//! This module contains the message framing (`proto/control.proto`), the main loop ([`serve()`]), takeover without
+//! closing connections (`takeover`, `fd_passing`), log forwarding (`log_forwarding`), and the agent's side of the
+//! connection ([`ProxyProcessClient`], [`start()`]).
+//!
+//! `weft_mesh` decides when to start or replace a process. Snapshots are applied by the same
+//! [`data_plane`](crate::data_plane) that runs inside an agent.
 
 mod client;
 mod endpoint_changes;
@@ -31,9 +32,10 @@ use std::path::Path;
 
 use weft_base::platform::{self, FileIdentity};
 
-/// Identifies the file of a program: differs between builds, and between copies of the same build.
+/// Returns a string that identifies the executable file at `program`. The string differs between builds, and between
+/// copies of the same build.
 ///
-/// Empty if there is no file at `program`.
+/// Returns an empty string if the file does not exist.
 #[must_use]
 pub fn build(program: &Path) -> String {
     let Ok(program) = std::fs::metadata(program) else {

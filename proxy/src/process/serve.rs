@@ -1,7 +1,7 @@
 //! Main loop of the proxy process, which is configured by one agent at a time.
 //!
-//! Owns: the running proxies, the last snapshot, and the decision when to end. Never: ends only because no agent is
-//! connected: services stay reachable while it restarts, and after it has failed.
+//! Holds the running proxies and the last snapshot, and decides when the process exits. Losing the agent is not by
+//! itself a reason to exit, so services remain reachable when the agent restarts or crashes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -35,37 +35,38 @@ use crate::observe::resource_usage::ResourceUsage;
 use crate::observe::telemetry::ProxyMetrics;
 use crate::plan::ProxySnapshot;
 
-/// Interval at which the process checks whether to end.
+/// Interval at which the process checks whether it should exit.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Time for an agent to accept a message before its connection is closed.
+/// Timeout for sending a message to the agent. The connection is closed when the timeout expires.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(10);
-/// Time for open connections when the process is ordered to end, or when its node's data directory was removed.
+/// Grace period for open connections when the process is shut down or the node's data directory is removed.
 pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
-/// Time after which a process ends that no agent has configured.
+/// The process exits if no agent configures it within this time.
 const UNCONFIGURED_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Time for a successor to start after SIGTERM.
+/// Maximum time to wait for a successor process after SIGTERM.
 const SUCCESSOR_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Where the process gets its control socket from.
+/// Source of the process's control socket.
 pub enum ControlSocketSource {
-    /// From an agent, or from the process to take over from.
+    /// The socket is received over stdin, from an agent or from the process being replaced.
     StandardInput,
-    /// A service manager has opened it, and starts the process on demand.
+    /// The socket was opened by a service manager, which starts the process on demand.
     ServiceManager(StdListener),
-    /// The process has opened it. Nothing would start it on demand, so it runs until SIGTERM.
+    /// The socket was opened by the process itself. Nothing can restart the process on demand, so it runs until
+    /// SIGTERM.
     Own(StdListener),
-    /// Like [`Self::Own`], and it takes over from a process that listens at this path. After SIGTERM it waits for its own successor.
+    /// Like [`Self::Own`], but takes over from any process already listening at this path. After SIGTERM, the process
+    /// waits for a successor.
     TakenOver(PathBuf),
 }
 
-/// Runs the proxies of a node until the process has no reason to continue. Blocks. Must be called before other threads
-/// exist.
+/// Runs a node's proxies, blocking until the process should exit. Must be called before any other thread is spawned.
 ///
 /// `ready` is called once agents can connect.
 ///
 /// # Errors
-/// The control socket, the log or the runtime cannot be set up.
+/// Returns an error if the control socket, the log or the runtime cannot be set up.
 pub fn serve(
     version: &str,
     source: ControlSocketSource,
@@ -74,7 +75,8 @@ pub fn serve(
 ) -> io::Result<()> {
     let expects_successor = matches!(source, ControlSocketSource::TakenOver(_));
     let is_permanent = expects_successor || matches!(source, ControlSocketSource::Own(_));
-    // Without a build it is not replaced: the agent's program is in another container.
+    // Report an empty build id so that the agent does not replace this process. The agent's executable is in a
+    // different container.
     let build = if is_permanent {
         String::new()
     } else {
@@ -112,11 +114,11 @@ pub fn serve(
     })
 }
 
-/// Connection to the agent, or to the newer process, that configures this one.
+/// Connection to the agent or successor process that configures this process.
 pub(super) struct ControlConnection {
     pub(super) frames: ControlFrames<OwnedReadHalf>,
     pub(super) out: OwnedWriteHalf,
-    /// Whether `Hello` was received; log lines may be sent then.
+    /// True once `Hello` has been received. Log lines are only sent after that.
     pub(super) greeted: bool,
 }
 
@@ -148,35 +150,35 @@ pub(super) struct ProxyServer {
     pub(super) build: String,
     pub(super) clock: Arc<dyn Clock>,
     pub(super) began: Duration,
-    /// Time at which an agent was last connected.
+    /// Monotonic time at which an agent was last connected.
     pub(super) quiet_since: Duration,
     pub(super) plane: DataPlane,
-    /// Drained proxies that still have open connections, from before new services were configured.
+    /// Old data planes that are still draining connections after new services were configured.
     pub(super) leaving: Vec<DataPlane>,
     pub(super) lines: Arc<LogForwarder>,
     /// Queue of access log lines.
     pub(super) outbox: Arc<LineQueue>,
     pub(super) link: Option<ControlConnection>,
-    /// The previous process, as long as it has open connections.
+    /// Connection to the previous process, kept while that process still has open connections.
     pub(super) previous: Option<ProxyProcessClient>,
-    /// Final metrics of processes and proxies that have ended.
+    /// Accumulated final metrics of processes and proxies that have exited.
     pub(super) counted_before: ProxyMetrics,
     pub(super) successor: Option<Child>,
-    /// The last snapshot; `None`: none yet.
+    /// The last applied snapshot, if any.
     applied: Option<InheritedState>,
     pub(super) valid_until: i64,
-    /// Whether a service manager also listens on the control socket. No other process can be reached there while this
-    /// one runs.
+    /// True if a service manager also listens on the control socket. In that case no other process is reachable through
+    /// the socket while this process runs.
     pub(super) is_managed: bool,
-    /// Whether it also runs without proxies.
+    /// Whether the process keeps running even when it has no proxies.
     is_permanent: bool,
     expects_successor: bool,
-    /// Whether another process has taken over.
+    /// True once another process has taken over.
     pub(super) is_replaced: bool,
-    /// Whether the process drains and accepts no new connections.
+    /// Whether the process is draining and no longer accepts new connections.
     pub(super) is_draining: bool,
-    /// Whether the time limit for open connections is already running, because no agent will return or too many newer
-    /// processes exist.
+    /// True once the drain timeout has started, either because the agent is not expected to return or because there are
+    /// too many newer processes.
     pub(super) has_drain_limit: bool,
 }
 
@@ -219,14 +221,14 @@ impl ProxyServer {
         let mut terminate = SignalListener::new(Signal::TERM)?;
         let mut look = tokio::time::interval(LOOK_EVERY);
         look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-        // Kept across iterations, so that other events do not restart the waiting time for further lines.
+        // Keep this future across loop iterations, so that other events do not reset the batching delay for log lines.
         let outbox = self.outbox.clone();
         let mut gathered = Box::pin(outbox.next());
-        // After SIGTERM: when to stop accepting connections.
+        // Deadline for accepting connections, set when SIGTERM is received.
         let mut stop_at = None;
         loop {
             if self.expects_successor && self.is_replaced && stop_at.take().is_some() {
-                // It ends with its last connection, or is killed.
+                // A successor has taken over, so exit when the last connection closes (unless killed first).
                 self.is_permanent = false;
             }
             if stop_at
@@ -235,12 +237,12 @@ impl ProxyServer {
             {
                 self.is_permanent = false;
                 self.end(DRAIN_TIMEOUT).await;
-                // The agent starts a new process.
+                // Close the control socket, so that the agent starts a new process.
                 control = None;
                 self.disconnect_agent();
             }
             if self.is_draining && !self.is_managed {
-                // New connections are for another process.
+                // Release the control socket, so that new control connections reach another process.
                 control = None;
             }
             let greeted = self.link.as_ref().is_some_and(|link| link.greeted);
@@ -273,8 +275,8 @@ impl ProxyServer {
         }
     }
 
-    /// Accepts a control connection, which replaces the previous one: only the newest agent can be alive, because each
-    /// locks the data directory.
+    /// Accepts a control connection and drops the previous connection. Each agent locks the data directory, so only the
+    /// newest agent can still be running.
     pub(super) fn accept_agent(&mut self, stream: UnixStream) {
         let ours = platform::effective_user();
         match stream.peer_cred() {
@@ -351,8 +353,8 @@ impl ProxyServer {
             }
             ControlRequestKind::Replace(_) => ControlMessageKind::Unknown(UnknownRequest {}),
         };
-        // Send pending log lines first, so that the cause of a count is already logged. The limit keeps new lines from
-        // delaying the response.
+        // Send pending log lines first, so that an event is logged before the agent sees it in the metrics. The loop is
+        // bounded so that new lines cannot delay the response indefinitely.
         for _ in 0..LINES_MAX {
             if !self.link.as_ref().is_some_and(|link| link.greeted) {
                 break;
@@ -384,7 +386,8 @@ impl ProxyServer {
             .await)
     }
 
-    /// `None`: they do not fit the last snapshot, and nothing has changed.
+    /// Applies a delta-encoded snapshot. Returns `None` and changes nothing if the deltas do not match the last
+    /// snapshot.
     pub(super) async fn apply_changes(
         &mut self,
         changes: ApplyChangesRequest,
@@ -398,7 +401,7 @@ impl ProxyServer {
         )
     }
 
-    /// The request that gives another process the state of this one.
+    /// Builds the request that transfers this process's state to another process.
     pub(super) fn last_request(&self) -> Option<ApplyRequest> {
         self.applied.as_ref().map(|applied| ApplyRequest {
             snapshot: Some((&applied.snapshot).into()),
@@ -413,9 +416,9 @@ impl ProxyServer {
         memo: Bytes,
         valid_until: i64,
     ) -> (u64, Vec<SnapshotFault>) {
-        // An agent that has just started does not know the certificates yet.
+        // Never move the expiry backwards, because a newly started agent has not loaded the certificates yet.
         self.valid_until = self.valid_until.max(valid_until);
-        // The open connections of the previous process have to follow the same rules.
+        // Forward the snapshot, so that connections still open in the previous process follow the same rules.
         if let Some(before) = &mut self.previous
             && let Err(error) = before
                 .apply(&snapshot, memo.clone(), self.valid_until)
@@ -428,7 +431,7 @@ impl ProxyServer {
             self.restart_after_drain().await;
         }
         for plane in &mut self.leaving {
-            // Faults are reported by the newer proxies below.
+            // Ignore faults here, because the current data plane reports them below.
             plane.apply(&snapshot).await;
         }
         let faults = self.plane.apply(&snapshot).await;
@@ -437,7 +440,7 @@ impl ProxyServer {
         (index, faults)
     }
 
-    /// Starts new proxies after a drain, because there are services again. Open connections of the previous ones
+    /// Starts a new data plane when services are configured again after a drain. Connections of the old data plane
     /// continue to drain.
     async fn restart_after_drain(&mut self) {
         let new = DataPlane::new(self.clock.clone(), self.clock.wall().get());
@@ -452,7 +455,7 @@ impl ProxyServer {
         self.has_drain_limit = false;
     }
 
-    /// Metrics of all proxies in this process.
+    /// Returns the summed metrics of all proxies in this process.
     async fn counted_here(&self) -> ProxyMetrics {
         let mut sum = self.plane.counted().await;
         for plane in &self.leaving {
@@ -471,11 +474,11 @@ impl ProxyServer {
                     retiring = theirs + 1;
                 }
                 Err(_) if before.is_lost() => self.adopt_final_metrics(),
-                // An unexpected response does not mean that the process has ended.
+                // An unexpected response does not imply that the process has exited.
                 Err(_) => {}
             }
         }
-        // Proxies that have ended have nothing open.
+        // Proxies that have exited have no open connections.
         self.counted_before.open_inbound.clear();
         sum.add(&self.counted_before);
         MetricsMessage {
@@ -485,7 +488,7 @@ impl ProxyServer {
         }
     }
 
-    /// Adopts the final metrics of the previous process, which has ended.
+    /// Adds the final metrics of the exited previous process to this process's totals.
     fn adopt_final_metrics(&mut self) {
         if let Some(mut before) = self.previous.take()
             && let Some(counted) = before.final_metrics()
@@ -494,7 +497,7 @@ impl ProxyServer {
         }
     }
 
-    /// Drains the oldest of this process and its predecessors.
+    /// Drains the oldest process in the takeover chain, which may be this process.
     pub(super) async fn end_oldest(&mut self, within: Duration) {
         if self
             .previous
@@ -504,7 +507,7 @@ impl ProxyServer {
             self.adopt_final_metrics();
         }
         if let Some(before) = &mut self.previous {
-            // Fails only if the process has ended already.
+            // This only fails if the previous process has already exited.
             let _ = before.drain_oldest(within).await;
         } else if !std::mem::replace(&mut self.has_drain_limit, true) {
             self.end(within).await;
@@ -515,15 +518,15 @@ impl ProxyServer {
         self.is_draining = true;
         self.plane.close(within).await;
         if let Some(before) = &mut self.previous {
-            // Fails only if the process has ended already.
+            // This only fails if the previous process has already exited.
             let _ = before.drain(within).await;
         }
     }
 
-    /// Whether the process can end. Starts to drain it if there is no reason to continue.
+    /// Returns `true` if the process can exit. Starts draining if the process is no longer needed.
     pub(super) async fn is_over(&mut self) -> bool {
         if let Some(child) = &mut self.successor {
-            // Reap the process if it has ended before this one.
+            // Reap the successor process if it has already exited.
             let _ = child.try_wait();
         }
         if self
@@ -546,7 +549,8 @@ impl ProxyServer {
         {
             return true;
         }
-        // Its successor may have failed; its own connections go on.
+        // Keep running while connected. After a takeover, keep serving existing connections even if the successor has
+        // failed.
         if self.link.is_some() || (self.expects_successor && self.is_replaced) {
             return false;
         }
@@ -555,7 +559,8 @@ impl ProxyServer {
             return alone >= UNCONFIGURED_TIMEOUT;
         }
         let now = i64::try_from(self.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
-        // A draining process with a successor is configured by that one.
+        // A draining process is normally configured by its successor, so a long time without a control connection means
+        // it was abandoned.
         let has_no_reason = is_crash_log_removed()
             || (alone >= UNCONFIGURED_TIMEOUT && (self.is_draining || now > self.valid_until));
         if has_no_reason && !std::mem::replace(&mut self.has_drain_limit, true) {
@@ -579,7 +584,7 @@ impl ProxyServer {
     }
 }
 
-/// Whether the crash log at standard error was removed, as happens with an agent's data directory.
+/// Returns `true` if the crash log (stderr) was deleted, which happens when the agent's data directory is removed.
 fn is_crash_log_removed() -> bool {
     platform::is_removed_file(io::stderr())
 }
@@ -602,7 +607,7 @@ async fn accept(control: Option<&UnixListener>) -> UnixStream {
 /// The connection was closed, or a message cannot be decoded.
 pub(super) struct ControlConnectionClosed;
 
-/// The next request; `None`: its kind is unknown, so it is of a later version.
+/// Reads the next request. Returns `None` if the request is of an unknown kind, sent by a newer version.
 pub(super) async fn next_request(
     link: Option<&mut ControlConnection>,
 ) -> Result<Option<ControlRequestKind>, ControlConnectionClosed> {

@@ -1,4 +1,4 @@
-//! Starts a proxy process, as a child of an agent or of the process that it takes over from.
+//! Starts a proxy process as a child of an agent or of the process being replaced.
 
 use std::fs::File;
 use std::io;
@@ -13,7 +13,7 @@ use crate::control::HandOver;
 
 /// Command line arguments of the proxy process.
 const VERB: [&str; 2] = ["proxy", "run"];
-/// Time for the new process to read the initial message.
+/// Timeout for the new process to read the initial message.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
 
 /// Parameters of a new proxy process.
@@ -22,16 +22,16 @@ pub struct ProxyProcessOptions<'a> {
     pub program: &'a Path,
     /// Control socket, on which the new process accepts agents.
     pub control: &'a UnixListener,
-    /// Crash log, used as standard error. The process ends if the file is removed and no agent is connected.
+    /// Crash log, used as standard error. The process exits if the file is removed while no agent is connected.
     pub crash_log: File,
-    /// User and group to run as; `None`: unchanged.
+    /// User and group to run as, or `None` to inherit them.
     pub user: Option<(u32, u32)>,
 }
 
-/// Starts a process without proxies. It inherits nothing from this one except what `start` contains.
+/// Starts a proxy process with no proxies configured. The child inherits only what is passed in `start`.
 ///
 /// # Errors
-/// The program cannot be started.
+/// Returns an error if the program cannot be started.
 pub fn start(start: ProxyProcessOptions<'_>) -> io::Result<Child> {
     let mut command = Command::new(start.program);
     // Environment variables may contain tokens that the proxy must not have.

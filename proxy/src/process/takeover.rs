@@ -1,6 +1,6 @@
-//! Takeover of a proxy process by a newer one without closing a connection, from both sides.
+//! Hands a proxy process over to a newer process without closing any connections.
 //!
-//! Owns: what a process starts with, and what it passes to its successor. Never: forwards a connection.
+//! Implements both sides: the state that a process receives at startup, and the state that it passes to its successor.
 
 use std::io::{self, Write as _};
 use std::path::Path;
@@ -23,10 +23,11 @@ use crate::control::{
 use crate::data_plane::DataPlane;
 use crate::shard::PassedListener;
 
-/// Time for the new process to take over.
+/// Timeout for the new process to complete the takeover.
 const TAKE_OVER: Duration = Duration::from_secs(30);
 const TAKE_OVER_ATTEMPTS: u32 = 3;
-/// Maximum number of earlier processes with open connections; the oldest is drained if there is another takeover.
+/// Maximum number of previous processes with open connections. At this limit, the next takeover drains the oldest
+/// process.
 const RETIRING_MAX: u32 = 4;
 
 /// State with which a process starts.
@@ -36,7 +37,7 @@ pub(super) struct ProcessStartup {
     pub(super) before: Option<PreviousProcess>,
 }
 
-/// The process that a new one takes over from.
+/// State received from the process that is being replaced.
 pub(super) struct PreviousProcess {
     pub(super) apply: ApplyRequest,
     pub(super) sockets: Vec<Vec<PassedListener>>,
@@ -55,7 +56,7 @@ impl ProcessStartup {
         })
     }
 
-    /// Takes over from the process that listens at `path`, or else begins to listen there.
+    /// Takes over from the process listening at `path`. If there is no such process, starts listening at `path`.
     pub(super) fn at(path: &Path) -> io::Result<Self> {
         let mut attempts = TAKE_OVER_ATTEMPTS;
         loop {
@@ -73,7 +74,7 @@ impl ProcessStartup {
                 .write_all(&framed(&request))
                 .and_then(|()| Self::receive(link))
             {
-                // The connection of an agent may have replaced this one.
+                // Retry, because a connecting agent may have displaced this connection.
                 Err(_) if attempts > 0 => attempts -= 1,
                 taken => {
                     return taken.map_err(|why| {
@@ -129,14 +130,14 @@ fn by_shard(
 }
 
 impl ProxyServer {
-    /// Listens on the sockets of the previous process, then connects to it.
+    /// Starts serving on the inherited sockets, then connects to the previous process.
     pub(super) async fn take_over(&mut self, before: PreviousProcess) -> io::Result<()> {
         let clock = self.clock.clone();
         let seed = self.clock.wall().get();
         let plane = DataPlane::new(clock, seed).with_line_queue(self.outbox.clone());
         self.plane = plane.with_sockets(before.sockets);
         let (_, faults) = self.apply(before.apply).await?;
-        // The previous process was able to start its threads, so this one must be as well.
+        // Abort the takeover if this process cannot start its threads, since the previous process is working.
         if let Some(fault) = faults.iter().find(|fault| fault.reason == "proxy.start") {
             return Err(invalid(&fault.detail));
         }
@@ -150,7 +151,7 @@ impl ProxyServer {
         Ok(())
     }
 
-    /// Starts another program that takes over. Without a `program`, the sender of the request does.
+    /// Starts `program` and hands over to it. If `program` is empty, hands over to the sender of the request instead.
     pub(super) async fn replace(&mut self, control: &mut Option<UnixListener>, program: &Path) {
         let replaced = match control {
             Some(control) => self.hand_over(control, program).await,
@@ -163,7 +164,7 @@ impl ProxyServer {
                 (why.to_string(), None)
             }
         };
-        // The agent connects to the new process next.
+        // Release the control socket, so that the agent's next connection reaches the new process.
         if link.is_some() {
             control.take();
         }
@@ -179,7 +180,8 @@ impl ProxyServer {
         self.is_draining = true;
     }
 
-    /// Passes the sockets to the new process. Returns the connection over which it configures this one from now on.
+    /// Passes the sockets to the new process. Returns the connection that the new process will use to configure this
+    /// process.
     async fn hand_over(
         &mut self,
         control: &UnixListener,

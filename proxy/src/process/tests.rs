@@ -1,4 +1,4 @@
-//! Conversion to and from messages, passing of sockets, and the control connection.
+//! Tests for protobuf conversion, socket passing and the control connection.
 
 mod endpoint_changes;
 mod gateway_plans;
@@ -244,16 +244,17 @@ fn upstream(bind: TcpOrUnixAddress, targets: Vec<TargetPlan>) -> UpstreamPlan {
 }
 
 #[test]
-fn a_snapshot_arrives_as_it_was() {
+fn snapshot_round_trips_through_protobuf() {
     for sent in [ProxySnapshot::default(), snapshot()] {
         let arrived = ProxySnapshot::try_from(control::SnapshotMessage::from(&sent)).unwrap();
         assert_eq!(arrived, sent);
     }
 }
 
-/// Agent and proxy process of different versions exchange these bytes. The file has the tags of format 4.
+/// Agents and proxy processes of different versions must agree on this encoding. The fixture uses the field tags of
+/// format 4.
 #[test]
-fn a_snapshot_of_a_released_version_is_read_whole() {
+fn snapshot_from_released_version_decodes_completely() {
     let released = <control::SnapshotMessage as prost::Message>::decode(
         &include_bytes!("tests/snapshot.bin")[..],
     );
@@ -264,7 +265,7 @@ fn a_snapshot_of_a_released_version_is_read_whole() {
 }
 
 #[test]
-fn a_keep_alive_timeout_of_zero_differs_from_the_default() {
+fn zero_keep_alive_timeout_is_encoded_distinctly_from_default() {
     for keep_alive_timeout in [None, Some(Duration::ZERO), Some(Duration::from_secs(9))] {
         let sent = HttpSettings {
             keep_alive_timeout,
@@ -274,9 +275,9 @@ fn a_keep_alive_timeout_of_zero_differs_from_the_default() {
     }
 }
 
-/// The file of the released version has none of these.
+/// Covers fields that are missing from the fixture of the released version.
 #[test]
-fn filters_and_exposed_paths_arrive_as_they_were() {
+fn filters_and_exposed_paths_round_trip_through_protobuf() {
     let filters =
         r#"{"Host":"a","CORS":{"AllowOrigins":["*"]},"RateLimits":[{"RequestsPerSecond":7}]}"#;
     let filters = weft_catalog::config_entry::filters::RouteFilters::from_json(filters).unwrap();
@@ -306,7 +307,7 @@ fn filters_and_exposed_paths_arrive_as_they_were() {
 }
 
 #[test]
-fn a_process_that_knows_no_named_ports_finds_no_endpoint() {
+fn named_port_endpoints_are_hidden_from_older_processes() {
     let sent = control::SnapshotMessage::from(&snapshot());
     let targets = &sent.services[0].upstreams[0].branches[0].targets;
     let endpoints = targets.iter().map(|target| target.endpoints.len());
@@ -314,7 +315,7 @@ fn a_process_that_knows_no_named_ports_finds_no_endpoint() {
 }
 
 #[test]
-fn a_process_that_verifies_no_tokens_forwards_no_request_that_needs_one() {
+fn jwt_protected_route_returns_404_in_older_processes() {
     let sent = control::SnapshotMessage::from(&snapshot());
     let mut routes = sent.services[0].upstreams[0].routes.iter();
     let guarded = routes.find(|route| route.guard.is_some()).unwrap();
@@ -322,7 +323,7 @@ fn a_process_that_verifies_no_tokens_forwards_no_request_that_needs_one() {
 }
 
 #[test]
-fn lines_of_the_access_log_arrive_where_they_belong() {
+fn access_log_plans_and_batches_round_trip_through_protobuf() {
     for (form, sink) in [
         (LogFormatPlan::Usual, LineDestination::Stdout),
         (
@@ -366,7 +367,7 @@ fn lines_of_the_access_log_arrive_where_they_belong() {
 }
 
 #[test]
-fn an_invalid_message_names_the_value() {
+fn decode_error_includes_invalid_value() {
     let mut odd = control::SnapshotMessage::from(&snapshot());
     odd.services[0].inbound.as_mut().unwrap().bind = "nowhere".to_owned();
     let why = ProxySnapshot::try_from(odd).unwrap_err().to_string();
@@ -374,7 +375,7 @@ fn an_invalid_message_names_the_value() {
 }
 
 #[test]
-fn counts_arrive_as_they_were() {
+fn metrics_round_trip_through_protobuf() {
     let pair = |direction| ServicePair {
         direction,
         source: "web".into(),
@@ -432,7 +433,7 @@ fn counts_arrive_as_they_were() {
 }
 
 #[test]
-fn a_request_in_pieces_is_read_whole_and_one_of_a_later_version_has_no_kind() {
+fn frame_reader_handles_fragmented_and_unknown_requests() {
     crate::testing::run(async {
         let (mut ours, theirs) = tokio::io::duplex(3);
         let mut frames = ControlFrames::new(theirs);
@@ -467,8 +468,8 @@ fn a_request_in_pieces_is_read_whole_and_one_of_a_later_version_has_no_kind() {
 }
 
 #[test]
-fn listening_sockets_go_to_another_process_with_their_backlog() {
-    // More than fit into one message.
+fn passed_listening_sockets_keep_pending_connections() {
+    // Use more sockets than fit into a single message.
     let sockets: Vec<_> = (0..100)
         .map(|_| TcpListener::bind("127.0.0.1:0").unwrap())
         .collect();
@@ -503,7 +504,7 @@ fn listening_sockets_go_to_another_process_with_their_backlog() {
 }
 
 #[test]
-fn a_process_answers_in_order_and_what_it_logged_comes_first() {
+fn process_responds_in_order_and_sends_pending_logs_first() {
     crate::testing::run(async {
         let path = std::env::temp_dir().join(format!("weft-proxies-{}", std::process::id()));
         let control = tokio::net::UnixListener::bind(&path).unwrap();
@@ -521,7 +522,7 @@ fn a_process_answers_in_order_and_what_it_logged_comes_first() {
             memo: "mine".into(),
             valid_until: 3,
         };
-        // The last value does not exist in this version.
+        // The final `None` simulates a request kind that this version does not support.
         let asks = [
             Some(ControlRequestKind::Hello(control::ControlHello::default())),
             Some(ControlRequestKind::Apply(applied.clone())),
@@ -608,7 +609,7 @@ fn apply_until(valid_until: i64) -> control::ApplyRequest {
 }
 
 #[test]
-fn an_agent_that_knows_no_certificate_yet_takes_no_time_away() {
+fn apply_never_moves_valid_until_backwards() {
     crate::testing::run(async {
         let mut serving = serving();
         for valid_until in [3, 0] {
@@ -619,7 +620,7 @@ fn an_agent_that_knows_no_certificate_yet_takes_no_time_away() {
 }
 
 #[test]
-fn a_managed_process_goes_on_when_services_come_while_it_ends() {
+fn managed_process_stops_draining_when_services_are_added() {
     crate::testing::run(async {
         for is_managed in [true, false] {
             let mut serving = serving();
@@ -638,7 +639,7 @@ fn a_managed_process_goes_on_when_services_come_while_it_ends() {
 }
 
 #[test]
-fn only_the_oldest_of_too_many_processes_ends() {
+fn end_oldest_drains_only_oldest_process() {
     crate::testing::run(async {
         let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
         let mut oldest = serving();
@@ -670,7 +671,7 @@ fn only_the_oldest_of_too_many_processes_ends() {
 }
 
 #[test]
-fn a_snapshot_of_a_later_version_does_not_lock_the_agent_out() {
+fn agent_connects_even_if_stored_snapshot_cannot_be_decoded() {
     crate::testing::run(async {
         let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
         let (read, mut write) = theirs.into_split();

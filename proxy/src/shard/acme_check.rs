@@ -1,8 +1,8 @@
-//! Certificate authorities that check a host name in the TLS handshake (`tls-alpn-01`).
+//! Responds to ACME `tls-alpn-01` challenges (RFC 8737), with which a CA validates a host name during the TLS
+//! handshake.
 //!
-//! Owns: the handshake with the certificate that proves it. Nothing else is sent on such a connection.
-//! Never: serves a client; clients do not offer this protocol.
-//! Source: RFC 8737.
+//! The gateway completes the handshake with the challenge certificate and sends no application data. Regular clients do
+//! not offer this ALPN protocol.
 
 use std::sync::Arc;
 
@@ -17,16 +17,16 @@ use weft_identity::server_request::check_certificate;
 use crate::config::GatewayPort;
 use crate::tls::handshake;
 
-/// Name of the protocol in the handshake (ALPN).
+/// ALPN protocol name for ACME challenges.
 const PROTOCOL: &[u8] = b"acme-tls/1";
 
-/// Whether an authority begins the connection: it offers only this protocol.
+/// Returns `true` if the ClientHello is an ACME challenge, i.e. it offers only the ACME protocol.
 pub(super) fn is_check(hello: &ClientHello<'_>) -> bool {
     let mut offered = hello.alpn().into_iter().flatten();
     offered.next() == Some(PROTOCOL) && offered.next().is_none()
 }
 
-/// Answers the check of `host`, if there is an order for it.
+/// Responds to the ACME challenge for `host`, if a certificate order is pending for that host.
 pub(super) async fn answer(port: &GatewayPort, host: &str, stream: TcpStream, received: BytesMut) {
     let answer = port.acme.tls_answers.get(host);
     let Some(config) = answer.and_then(|answer| server_config(host, answer)) else {
@@ -34,7 +34,7 @@ pub(super) async fn answer(port: &GatewayPort, host: &str, stream: TcpStream, re
     };
     if let Ok((mut stream, _)) = handshake::accept_public(Arc::new(config), stream, received).await
     {
-        // The authority may have closed the connection already.
+        // The CA may have closed the connection already.
         let _ = stream.shutdown().await;
     }
 }
@@ -43,14 +43,14 @@ fn server_config(host: &str, answer: &[u8]) -> Option<ServerConfig> {
     let (certificate, key) = check_certificate(host, answer.try_into().ok()?).ok()?;
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let key = provider.key_provider.load_private_key(key).ok()?;
-    // `with_single_cert` refuses the critical extension that makes it the answer to a check.
+    // Use a resolver, because `with_single_cert` rejects the critical extension in ACME challenge certificates.
     let resolver = SingleCertAndKey::from(CertifiedKey::new(vec![certificate], key));
     let builder = ServerConfig::builder_with_provider(provider);
     let builder = builder.with_safe_default_protocol_versions().ok()?;
     let builder = builder.with_no_client_auth();
     let mut config = builder.with_cert_resolver(Arc::new(resolver));
     config.alpn_protocols = vec![PROTOCOL.to_vec()];
-    // `accept_public` has a record layer of its own.
+    // `accept_public` implements its own TLS record layer, so it needs the session secrets.
     config.enable_secret_extraction = true;
     Some(config)
 }

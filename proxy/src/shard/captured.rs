@@ -1,8 +1,8 @@
-//! Transparent proxy: connections that packet filter rules redirect here. `weft connect redirect-traffic` creates the
-//! rules.
+//! Transparent proxy: handles connections redirected by packet filter rules, which `weft connect redirect-traffic`
+//! creates.
 //!
-//! Owns: the lookup of a connection's original destination, and requests for upstreams that are not configured yet.
-//! Never: creates rules, or trusts a caller without a certificate.
+//! Looks up each connection's original destination, and requests upstreams from the agent if they are not configured
+//! yet. Callers without a certificate are never treated as authenticated.
 
 use std::cell::Cell;
 use std::io::Write as _;
@@ -37,34 +37,35 @@ use crate::relay::{ConnectionRelay, RelayHandle};
 use crate::shard::recorder::ShardRecorder;
 use weft_proto::traffic_names::UNPROVEN;
 
-/// Time for the agent to look up an address and to configure an upstream for it, or a route for a server name.
+/// Timeout for the agent to configure an upstream for an address, or a route for a server name.
 const UPSTREAM_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
-/// Number of further lookups for a Kubernetes address. It is known to have an upstream, so the agent is busy or being replaced.
+/// Maximum number of lookup retries for a Kubernetes address. Such an address is known to have an upstream, so a
+/// timeout means that the agent is busy or being replaced.
 const FURTHER_LOOKUPS_MAX: u32 = 5;
-/// Interval at which an address is requested again.
+/// Interval at which a pending lookup request is resent to the agent.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
-/// Maximum number of connections of a shard that wait for either.
+/// Maximum number of connections per shard that may wait for an upstream or route lookup.
 const WAITING_MAX: u32 = 1_024;
-/// The port of a URL without one.
+/// Default port for `http://` URLs.
 const HTTP_PORT: u16 = 80;
 
-/// Where a captured call into the mesh goes.
+/// Destination of a captured call into the mesh.
 pub(super) enum CallDestination {
-    /// A port of a container on this host, without config entries.
+    /// A port of a container on this host. Config entries do not apply.
     Container(Arc<MeshService>),
-    /// An upstream, with the caller's configuration that has it.
+    /// An upstream, together with the version of the caller's configuration that contains it.
     Upstream(Arc<MeshService>, Arc<OutboundListener>, ContainerCall),
 }
 
-/// Original destination of a redirected connection; `None`: it was not redirected.
+/// Returns the original destination of a redirected connection, or `None` if the connection was not redirected.
 pub(super) fn destination(stream: &TcpStream) -> Option<SocketAddr> {
     let here = stream.local_addr().ok()?;
-    // The system only knows the destination if a rule has matched.
+    // The kernel only reports an original destination if a redirect rule matched.
     platform::original_destination(stream, here).filter(|wanted| *wanted != here)
 }
 
-/// The port of the application that was the original destination, if any. Other redirected connections are treated like
-/// direct ones.
+/// Returns the application port that the connection was originally addressed to, if any. Connections redirected from
+/// other ports are treated as direct connections.
 pub(super) fn wanted_application<'a>(
     stream: &TcpStream,
     inbound: &'a InboundListener,
@@ -78,7 +79,7 @@ pub(super) fn wanted_application<'a>(
 }
 
 impl ProxyShard {
-    /// Serves a captured connection of an application by its original destination.
+    /// Routes an application's captured connection according to its original destination.
     pub(super) async fn call_captured(
         self: &Rc<Self>,
         service: Arc<MeshService>,
@@ -100,14 +101,14 @@ impl ProxyShard {
         }
     }
 
-    /// Whether an address that `caller` calls stands for a service.
+    /// Returns `true` if `to` is the address of a mesh service from the point of view of `caller`.
     pub(super) fn is_in_mesh(&self, caller: &MeshService, to: SocketAddr) -> bool {
         let config = self.context.config();
         let of_pods = caller.pod().and(config.egress.as_ref());
         is_virtual(to.ip()) || of_pods.is_some_and(|policy| policy.plan.leads_to_pods(to))
     }
 
-    /// `None`: `to` is outside the mesh.
+    /// Resolves `to` to a destination in the mesh. Returns `None` if `to` is outside the mesh.
     pub(super) async fn find_destination(
         &self,
         service: &MeshService,
@@ -134,7 +135,8 @@ impl ProxyShard {
         )
     }
 
-    /// Config entries apply only to the port of a container's service.
+    /// Resolves a call to a container's address. Config entries apply only if the call is to the port of the
+    /// container's service.
     async fn find_instance(
         &self,
         service: &MeshService,
@@ -153,7 +155,7 @@ impl ProxyShard {
         {
             return Ok(CallDestination::Container(called));
         }
-        // The service of a new container gets its address in a moment.
+        // A new container's service may not have a virtual address yet, so wait for the agent to assign it.
         let find = || {
             let config = self.context.config();
             let own = config
@@ -186,7 +188,7 @@ impl ProxyShard {
         .await
     }
 
-    /// The upstream for a call to the service that `address` stands for.
+    /// Returns the upstream for the service at `address`.
     pub(super) async fn find_upstream(
         &self,
         service: &MeshService,
@@ -225,7 +227,8 @@ impl ProxyShard {
         }
     }
 
-    /// Serves a connection to one of the application's own ports, which has no client certificate, or refuses it.
+    /// Serves a connection without a client certificate to one of the application's ports, or rejects it if plaintext
+    /// is not allowed.
     pub(super) async fn serve_plaintext(
         &self,
         service: &MeshService,
@@ -302,7 +305,8 @@ fn refuse_captured(
     recorder.refused(service, &pair, cause, ends);
 }
 
-/// The upstream at `address` for the port of `called`. One at port 0 stands for all ports that have none.
+/// Returns the upstream bound to `address` and the port of `called`. An upstream bound to port 0 is the fallback for
+/// all other ports.
 pub(super) fn upstream_at(
     service: &MeshService,
     address: IpAddr,
@@ -318,7 +322,7 @@ pub(super) fn upstream_at(
     let [own, others] =
         [called.port(), 0].map(|wanted| upstreams.clone().find(|(port, _)| *port == wanted));
     let others = others.and_then(|others| {
-        // As in Consul, `http://api.virtual.consul/` reaches the port of the service, whose upstream comes first.
+        // As in Consul, `http://api.virtual.consul/` routes to the service's default port, which is the first upstream.
         let means_service = called.port() == HTTP_PORT && is_virtual(called.ip());
         if means_service && others.1.keeps_called_port() {
             upstreams.next()
@@ -329,12 +333,12 @@ pub(super) fn upstream_at(
     own.or(others).map(|(_, outbound)| outbound)
 }
 
-/// Number of connections that wait for the agent to look up their destination.
+/// Number of connections waiting for the agent to look up their destination.
 #[derive(Default)]
 pub(super) struct PendingLookups(Cell<u32>);
 
 impl PendingLookups {
-    /// The upstream for a virtual address. Waits for a configuration that contains it.
+    /// Returns the upstream for a virtual address, waiting until the agent has configured it.
     async fn outbound_of(
         &self,
         context: &ShardContext,
@@ -357,7 +361,7 @@ impl PendingLookups {
                 let _ = writeln!(line, "{address}");
             });
         };
-        // An agent that is restarted forgets the request.
+        // Resend the request periodically, because the agent loses pending requests when it restarts.
         let repeating = async {
             loop {
                 tokio::time::sleep(REQUEST_INTERVAL).await;
@@ -395,8 +399,8 @@ impl PendingLookups {
         })
     }
 
-    /// What `find` returns for the configuration. If that is nothing, `request` asks the agent for it, and this waits for
-    /// a new configuration. `None`: none with it has come in time.
+    /// Returns the result of `find`. If there is no result yet, calls `request` to notify the agent and retries `find`
+    /// after each configuration change. Returns `None` on timeout.
     pub(super) async fn find_or_request<T>(
         &self,
         context: &ShardContext,

@@ -1,6 +1,7 @@
-//! Why the connection of a gateway's client has failed before its first request.
+//! Diagnoses gateway client connections that fail before the first request.
 //!
-//! Owns: the reason id and the detail. Never: decides whether it matters; on the internet, some clients always fail.
+//! Only determines the reason id and detail. The caller decides whether a failure matters, since some clients on the
+//! internet always fail.
 
 use std::io;
 use std::net::SocketAddr;
@@ -13,10 +14,11 @@ use crate::gateway::proxy_protocol;
 use crate::gateway::served_certificates::ServedCertificates;
 use crate::http::spoken_protocol::SpokenProtocol;
 
-/// Reason id: the client has left, and no certificate is valid for the name that it asked for.
+/// Reason id: the client disconnected, and no certificate is valid for the server name that it requested.
 const CERTIFICATE_NAME: &str = "gateway.certificate_name";
 
-/// The cause if `first`, the first bytes of a connection, are of another protocol than the port expects.
+/// Returns a failure cause if `first`, the first bytes of a connection, belong to a protocol that the port does not
+/// expect.
 pub(super) fn wrong_protocol(
     port: &GatewayPort,
     peer: SocketAddr,
@@ -44,7 +46,8 @@ pub(super) fn wrong_protocol(
     }
 }
 
-/// The cause if a client has left because no certificate has its name. Some clients compare names only after the handshake.
+/// Returns a failure cause if no certificate matches the server name of a client that disconnected. Some clients check
+/// the name only after the handshake.
 pub(super) fn wrong_name(
     certificates: &ServedCertificates,
     server_name: &str,
@@ -55,7 +58,7 @@ pub(super) fn wrong_name(
     ))
 }
 
-/// The cause of a handshake that has failed after the client's first message.
+/// Returns the failure cause for a handshake that failed after the ClientHello.
 pub(super) fn failed_handshake(
     error: &io::Error,
     certificates: &ServedCertificates,

@@ -1,7 +1,7 @@
-//! A call keeps its address, instance and port (ADR 65).
+//! Preserves the address, instance and port that a container called (ADR 65).
 //!
-//! Owns: what the address that a container calls stands for, and when a config entry may lead the call to another instance.
-//! Never: does any IO.
+//! Resolves the called address, and decides when a config entry may reroute the call to another instance. Performs no
+//! I/O.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -14,17 +14,18 @@ use crate::balance::{BalancingPolicy, Endpoint, EndpointKey};
 use crate::config::{MeshService, RunningConfig, UpstreamBranch, UpstreamTarget};
 use crate::numbered_port::{CALLED_PORT, NumberedPort};
 
-/// What the address of a container stands for.
+/// The instance or service that a container address resolves to.
 #[derive(Debug)]
 pub(super) enum CalledAddress {
     /// A running container of the mesh.
     Instance(Arc<MeshService>),
-    /// The container has ended. This is the virtual address of its service.
+    /// The container has exited. Contains the virtual address of its service.
     Service(Ipv4Addr),
 }
 
 impl CalledAddress {
-    /// `None`: it is outside the mesh, or in a network that the engine keeps apart from the caller's.
+    /// Resolves `address`. Returns `None` if it is outside the mesh, or in a network that the container engine isolates
+    /// from the caller.
     pub(super) fn of(
         config: &RunningConfig,
         caller: &MeshService,
@@ -38,7 +39,7 @@ impl CalledAddress {
             return Some(Self::Instance(instance.clone()));
         }
         let former = config.former_address(address)?;
-        // A service without instances has no virtual address, but may have a failover.
+        // A service without instances has no virtual address, but may still have a failover target.
         former
             .virtual_address
             .or_else(|| caller.called_address(&former.service))
@@ -46,19 +47,19 @@ impl CalledAddress {
     }
 }
 
-/// A call as the application of a container or pod has made it.
+/// The original destination of a call made by an application in a container or pod.
 #[derive(Clone, Debug)]
 pub(super) struct ContainerCall {
     pub(super) to: SocketAddr,
-    /// Id of the proxy of the container with that address; `None`: the address stands for a service.
+    /// Proxy id of the container at the called address, or `None` if the address is a service address.
     pub(super) instance: Option<Arc<str>>,
 }
 
-/// Where the next attempt of a call goes.
+/// Destination for the next attempt of a call.
 #[derive(Debug)]
 pub(super) enum InstanceChoice<'a> {
     Called(&'a UpstreamTarget, Endpoint),
-    /// The called instance has failed, and no other may take its place.
+    /// The called instance failed, and failing over to another instance is not allowed.
     Failed,
     Balanced,
 }
@@ -75,7 +76,8 @@ impl ContainerCall {
             .unwrap_or(InstanceChoice::Balanced)
     }
 
-    /// One endpoint without a port stands for the ports that a pod does not declare.
+    /// Selects the called pod if the target's endpoint has port 0, which represents any port that the pod does not
+    /// declare.
     fn called_pod<'a>(
         &self,
         branch: &'a UpstreamBranch,
@@ -124,13 +126,13 @@ impl ContainerCall {
             .iter()
             .any(|next| !next.balancer.endpoints().is_empty());
         let is_replaceable = container.is_stopping && endpoints.len() > listed.iter().len();
-        // A request must not arrive in the moment in which the program ends.
+        // Use another instance, so that a request does not arrive just as the application exits.
         if is_replaceable && inbound.http.is_some() {
             return None;
         }
         let endpoint = match listed {
             Some(listed) => listed.clone(),
-            // Only its health keeps it out of the list.
+            // The instance is missing from the endpoints only because it is unhealthy, so call it anyway.
             None if !has_failover && is_whole_service(target, called) => Endpoint {
                 address: inbound.bind,
                 weight: 1,
@@ -148,7 +150,7 @@ impl ContainerCall {
     }
 }
 
-/// The port of the application to request from an endpoint; `None`: the default one.
+/// Returns the application port to request from an endpoint, or `None` for the default port.
 pub(super) fn port_at(
     call: Option<&ContainerCall>,
     target: &UpstreamTarget,
@@ -169,7 +171,7 @@ pub(super) fn port_at(
     }
 }
 
-/// Whether a target is the service of `called` in its own datacenter, without a subset.
+/// Returns `true` if `target` is the service of `called` in the same datacenter, without a subset.
 fn is_whole_service(target: &UpstreamTarget, called: &MeshService) -> bool {
     let (ServerName::DnsName(name), SpiffeId::Service { datacenter, .. }) =
         (&target.server_name, &called.identity.spiffe)

@@ -1,7 +1,7 @@
-//! Keeps the sockets in the networks of containers in line with the configuration.
+//! Keeps the sockets in container network namespaces in sync with the configuration.
 //!
-//! Owns: for each container, the listeners for its redirected connections, and on one shard the sockets for its DNS queries and held calls.
-//! Never: keeps a socket of a container that is gone, because that would keep its namespace.
+//! Every shard listens for each container's redirected connections. One shard also handles the container's DNS queries
+//! and held calls. The sockets of a removed container must be closed, because they would keep its namespace alive.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,13 +21,14 @@ use super::{PassedListener, ProxyShard, container_names, held_calls, ports};
 use crate::config::{MeshService, RunningConfig, TcpOrUnixAddress};
 use crate::plan::ContainerPlan;
 
-/// The sockets of a shard in containers.
+/// A shard's sockets in container network namespaces.
 pub(super) struct ContainerListeners {
     shard: Rc<ProxyShard>,
     answers_names: bool,
-    /// By namespace, with the TCP ports that they were opened for.
+    /// Open sockets by namespace, with the TCP ports that they were opened for.
     open: BTreeMap<PathBuf, (ContainerPorts, Vec<ContainerSocket>)>,
-    /// The tasks that decide about held calls, by namespace and proxy. A takeover does not pass their sockets on.
+    /// Tasks that handle held calls, keyed by namespace and proxy id. Their sockets are not passed to the successor
+    /// during a takeover.
     holders: BTreeMap<(PathBuf, Arc<str>), AbortOnDropHandle<()>>,
 }
 
@@ -55,7 +56,7 @@ impl ContainerListeners {
         }
     }
 
-    /// Opens and closes sockets as `config` requires. `given`: those of the previous process.
+    /// Opens and closes sockets to match `config`. `given` contains the sockets inherited from the previous process.
     pub(super) fn follow(
         &mut self,
         config: &RunningConfig,
@@ -87,7 +88,8 @@ impl ContainerListeners {
             }
             let sockets = match before.remove(namespace) {
                 Some((same, sockets)) if same == ports => Ok(sockets),
-                // Without the policy its calls to the outside would be denied. Until it is captured, they wait.
+                // Do not listen until the egress policy is loaded, or external calls would be denied. The container's
+                // calls wait until capture starts.
                 None if config.egress.is_none() && service.gateway_ports.is_empty() => continue,
                 _ => self.listen(&service.id, &ports, &container.namespace, given),
             };
@@ -107,7 +109,7 @@ impl ContainerListeners {
         self.holders.clear();
     }
 
-    /// Handles of all sockets.
+    /// Returns duplicated file descriptors for all sockets.
     pub(super) fn lend(&self) -> impl Iterator<Item = PassedListener> {
         self.open.iter().flat_map(|(namespace, (_, sockets))| {
             sockets.iter().filter_map(|open| {
@@ -128,7 +130,8 @@ impl ContainerListeners {
         namespace: &NetworkNamespace,
         given: &mut Vec<PassedListener>,
     ) -> io::Result<Vec<ContainerSocket>> {
-        // A takeover must not need the helper: if the previous process had no IPv6 socket here, there is none to have.
+        // A takeover must not depend on the capture helper. If the previous process had no IPv6 socket here, assume
+        // that IPv6 is unavailable.
         let is_taken_over = given
             .iter()
             .any(|old| old.namespace.as_deref() == Some(namespace.path()));
@@ -146,7 +149,8 @@ impl ContainerListeners {
         for (address, role) in ports.iter().cloned() {
             let listener = match open(address, SocketKind::tcp(address)) {
                 Ok(socket) => Rc::new(TcpListener::from_std(socket.into())?),
-                // Most containers have no IPv6, and the helper's error for a kernel without it has no number.
+                // Skip IPv6, which most containers lack. If the kernel has no IPv6 support, the capture helper returns
+                // an error without an errno.
                 Err(error)
                     if address.is_ipv6()
                         && (is_taken_over
@@ -192,7 +196,8 @@ impl ContainerListeners {
     }
 }
 
-/// The port for calls comes last: the helper takes it as the sign that all are open.
+/// Returns the ports to listen on in the container. The port for outbound calls is last, because the capture helper
+/// treats it as the signal that all ports are open.
 fn wanted_ports(service: &MeshService) -> ContainerPorts {
     let id = &service.id;
     let mut ports = Vec::new();
@@ -236,7 +241,7 @@ fn bound(
     kind: SocketKind,
 ) -> io::Result<OwnedFd> {
     let socket = namespace.socket_now(kind)?;
-    // Each shard has a socket of its own.
+    // Each shard binds its own socket to this port.
     socket.set_reuse_port(true)?;
     if address.is_ipv6() && address.port() == ContainerPlan::CALLERS.port() {
         socket.set_only_v6(true)?;

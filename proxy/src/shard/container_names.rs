@@ -1,9 +1,11 @@
 //! DNS for containers in the mesh.
 //!
-//! A name that the agent has in its domain goes to it, and any other to the container's own resolver, and its answer stays. If that does not
-//! know a short name that a service has, the answer is the service's virtual address. `project` decides which service a name means.
+//! Queries in the agent's domain are forwarded to the agent. All other queries are forwarded to the container's
+//! resolver. If the resolver cannot resolve a short name that matches a service, the proxy responds with the service's
+//! virtual address. The `project` module decides which service a name refers to.
 //!
-//! Never: needs the agent for a service of the container's project on this host, or one that it has looked up before.
+//! Services of the container's project on this host, and services that the container has looked up before, resolve
+//! without the agent.
 
 mod project;
 
@@ -28,21 +30,22 @@ use crate::task::spawn_boxed;
 
 const QUERY_BYTES_MAX: usize = 1_500;
 const RESPONSE_BYTES_MAX: usize = 4_096;
-/// Queries of a container that are answered at once; further ones are dropped.
+/// Maximum number of concurrent queries per container. Further queries are dropped.
 const QUERIES_MAX: u32 = 256;
 const RESOLVER_TIMEOUT: Duration = Duration::from_secs(5);
-/// The resolver knows containers at once. After this time it is asking others, and the mesh may answer first.
+/// Time to wait for the resolver before looking up a short name in the mesh. The resolver answers container names
+/// immediately, so a longer delay means that it forwarded the query.
 const SHORT_NAME_TIMEOUT: Duration = Duration::from_millis(200);
-/// Time for the resolver to answer a name that the agent does not know.
+/// Timeout for the container's resolver to answer a name for which the agent returned NXDOMAIN.
 const UNKNOWN_NAME_TIMEOUT: Duration = Duration::from_millis(500);
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
-/// Pause between queries to an agent that does not listen.
+/// Delay between retries while the agent is not listening.
 const AGENT_PAUSE: Duration = Duration::from_millis(50);
-/// After this time the agent's last answer counts, if there is one.
+/// Time to wait for the agent before falling back to a cached answer, if there is one.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
-/// Maximum number of such answers for a container.
+/// Maximum number of cached agent answers per container.
 const LAST_ANSWERS_MAX: usize = 1_024;
-/// Time for the agent to see a new container that has the address of one that has ended.
+/// Time to wait for the agent to detect a new container that reuses the address of an exited container.
 const NEW_CONTAINER_TIMEOUT: Duration = Duration::from_secs(2);
 const TTL_SECONDS: u32 = 10;
 
@@ -50,11 +53,11 @@ struct ContainerNames {
     shard: Rc<ProxyShard>,
     /// Id of the container's proxy.
     id: Arc<str>,
-    /// By name, for when the agent does not answer.
+    /// Cached agent answers by name, used when the agent does not respond.
     last_answers: RefCell<BTreeMap<String, Vec<String>>>,
 }
 
-/// Answers the queries of the container of the proxy `id`.
+/// Serves DNS queries from the container that belongs to proxy `id`.
 pub(super) async fn serve(shard: Rc<ProxyShard>, id: Arc<str>, socket: Rc<UdpSocket>) {
     let names = Rc::new(ContainerNames {
         shard,
@@ -83,11 +86,11 @@ pub(super) async fn serve(shard: Rc<ProxyShard>, id: Arc<str>, socket: Rc<UdpSoc
         let names = names.clone();
         let socket = socket.clone();
         let query = received[..length].to_vec();
-        // A process that has been replaced ends when it has no work left.
+        // Count the query as a connection, so that a draining process does not exit before responding.
         let work = names.shard.connections.count_connection();
         spawn_boxed(async move {
             if let Some(response) = names.answer(&container, &query).await {
-                // The client asks again.
+                // Ignore send errors, because the client retries.
                 let _ = socket.send_to(&response, client).await;
             }
             drop((permit, work));
@@ -101,7 +104,7 @@ impl ContainerNames {
             .ok()
             .filter(|query| !query.queries.is_empty())
         else {
-            // The resolver may understand it.
+            // Forward queries that cannot be parsed, because the resolver may still understand them.
             return timeout(RESOLVER_TIMEOUT, ask_resolver(container, packet))
                 .await
                 .ok()?;
@@ -125,7 +128,7 @@ impl ContainerNames {
                 .or_else(|| response(&query, ResponseCode::ServFail, None));
         }
         if container.plan.pod.is_some() {
-            // The addresses that Kubernetes answers with lead into the mesh as they are.
+            // Addresses returned by Kubernetes DNS already route into the mesh, so they need no rewriting.
             return timeout(RESOLVER_TIMEOUT, ask_resolver(container, packet))
                 .await
                 .ok()?
@@ -142,10 +145,12 @@ impl ContainerNames {
             &mut resolving,
         )
         .await;
-        // Projects may share a network, and then the resolver also names the other project's `db`.
+        // If projects share a network, the resolver also returns the addresses of another project's `db`. Hide such
+        // addresses.
         let is_hidden = |address| self.is_hidden(container, name, address);
         let is_known = |resolved: &[u8]| match &addresses(resolved)[..] {
-            // A container without IPv6. The mesh has no such address either.
+            // An empty AAAA answer means that the container exists without IPv6. The mesh has no IPv6 address for it
+            // either.
             [] => {
                 question.query_type() == RecordType::AAAA
                     && response_code(resolved) == Some(ResponseCode::NoError)
@@ -172,7 +177,8 @@ impl ContainerNames {
         let (hidden, shown): (Vec<_>, Vec<_>) = addresses(&resolved)
             .into_iter()
             .partition(|address| is_hidden(*address));
-        // Until then, a call would go to the service that had the address before.
+        // Wait until the agent has seen any reused address. Otherwise a call would be routed to the service that had
+        // the address before.
         let context = &self.shard.context;
         let is_current = || {
             shown
@@ -194,7 +200,8 @@ impl ContainerNames {
         resolved.to_vec().ok()
     }
 
-    /// Whether a container of the caller's project has this name. The engine then decides which networks see it.
+    /// Returns `true` if a container in the caller's project has this Compose service name. The container engine then
+    /// decides which networks can resolve the name.
     fn is_compose_name(&self, container: &CapturedContainer, name: &str) -> bool {
         let own = container.plan.project.as_ref().map(|project| &project.name);
         self.shard.context.config().containers().any(|other| {
@@ -204,7 +211,8 @@ impl ContainerNames {
         })
     }
 
-    /// In an answer of the agent, replaces the addresses of containers in other networks by their virtual addresses.
+    /// Rewrites an answer from the agent, replacing the addresses of containers in other networks with their virtual
+    /// addresses.
     fn with_reachable_addresses(
         &self,
         container: &CapturedContainer,
@@ -236,7 +244,7 @@ impl ContainerNames {
         }
     }
 
-    /// Whether `address` belongs to another project's container whose service is called `name`.
+    /// Returns `true` if `address` belongs to a container of another project with the service name `name`.
     fn is_hidden(&self, container: &CapturedContainer, name: &str, address: IpAddr) -> bool {
         let config = self.shard.context.config();
         config.services.iter().any(|local| {
@@ -248,7 +256,8 @@ impl ContainerNames {
         })
     }
 
-    /// `name`: that of the query, without the agent's domain. `None`: the agent does not answer.
+    /// Answers a query in the agent's domain. `name` is the query name without the domain suffix. Returns `None` if the
+    /// agent does not respond.
     async fn answer_in_domain(
         &self,
         container: &CapturedContainer,
@@ -269,7 +278,8 @@ impl ContainerNames {
             Ok(found) => found,
             Err(code) => return response(query, code, None),
         };
-        // The address of a container on another host is not routed, and may be that of another project's container here.
+        // Prefer the virtual address. A remote container's address is not routable, and may collide with another
+        // project's container on this host.
         let leads_into_mesh = asks_address
             && wanted.is_plain("service")
             && !found.is_fallback
@@ -312,14 +322,15 @@ impl ContainerNames {
         let is_silent = Cell::new(false);
         let ask = async |name, kind| self.records(container, name, kind, &is_silent).await;
         let mut found = project::find(wanted, container.plan.project.as_ref(), ask).await?;
-        // A service loses its address with its last instance, but may have a failover.
+        // A service loses its virtual address when its last instance is removed, but may still have a failover target.
         if found.virtual_address.is_none() {
             found.virtual_address = self.called_address(wanted, &found.namespace);
         }
         Ok(found)
     }
 
-    /// A service of this host, or one that the container has called before, if no other can be meant.
+    /// Resolves an unambiguous name from the local configuration, which covers services on this host and services that
+    /// the container has called before.
     fn configured_service(
         &self,
         container: &CapturedContainer,
@@ -351,7 +362,7 @@ impl ContainerNames {
         })
     }
 
-    /// The virtual address at which the container has called the service of this name in `namespace`.
+    /// Returns the virtual address at which the container previously called the wanted service in `namespace`.
     fn called_address(&self, wanted: &ServiceQuery, namespace: &str) -> Option<Ipv4Addr> {
         let config = self.shard.context.config();
         let key = key_in(namespace, &wanted.service);
@@ -359,7 +370,8 @@ impl ContainerNames {
         own.called_address(&key)
     }
 
-    /// The agent's records for a name in its domain, as texts. `is_silent`: it has not answered an earlier query of this lookup.
+    /// Queries the agent for a name in its domain and returns the records as strings. If `is_silent` is set, the agent
+    /// failed to respond earlier in this lookup, and only the cache is used.
     async fn records(
         &self,
         container: &CapturedContainer,
@@ -379,7 +391,8 @@ impl ContainerNames {
         let patience = last.as_ref().map_or(AGENT_TIMEOUT, |_| REFRESH_TIMEOUT);
         let answer = timeout(patience, ask_agent(container, &packet)).await;
         let answer = answer.ok().flatten();
-        // A failure for one name, such as that of a namespace that the agent may not read, says nothing about the next.
+        // Only a missing response marks the agent as unresponsive. An error for one name, such as a namespace the agent
+        // may not read, does not affect other names.
         is_silent.set(answer.is_none());
         let Some(records) = answer.as_deref().and_then(texts) else {
             return last.ok_or(ResponseCode::ServFail);
@@ -393,7 +406,7 @@ impl ContainerNames {
     }
 }
 
-/// The records of a response; `None`: it reports a failure.
+/// Returns the answer records as strings, or `None` if the response is an error other than NXDOMAIN.
 fn texts(response: &[u8]) -> Option<Vec<String>> {
     let response = Message::from_vec(response).ok()?;
     let records = response
@@ -415,18 +428,20 @@ async fn ask_resolver(container: &CapturedContainer, query: &[u8]) -> Option<Vec
     .await
 }
 
-/// The answer for a name in the agent's domain that only the container's resolver knows, such as a Consul in its project.
+/// Resolves a name in the agent's domain that only the container's resolver can answer, for example because the project
+/// runs its own Consul.
 async fn ask_resolver_in_domain(container: &CapturedContainer, query: &[u8]) -> Option<Vec<u8>> {
     let resolved = timeout(UNKNOWN_NAME_TIMEOUT, ask_resolver(container, query))
         .await
         .ok()??;
-    // A resolver that forwards to the agent would reveal the services of other projects.
+    // Use the answer only if the agent returns NXDOMAIN. Otherwise a resolver that forwards to the agent would reveal
+    // other projects' services.
     (response_code(&resolved)? == ResponseCode::NoError
         && response_code(&ask_agent(container, query).await?)? == ResponseCode::NXDomain)
         .then_some(resolved)
 }
 
-/// Also waits for an agent that restarts.
+/// Sends a query to the agent, retrying until the timeout in case the agent is restarting.
 async fn ask_agent(container: &CapturedContainer, query: &[u8]) -> Option<Vec<u8>> {
     let agent = container.plan.agent_dns?;
     let any: IpAddr = if agent.is_ipv4() {
@@ -469,13 +484,13 @@ fn addresses(response: &[u8]) -> Vec<IpAddr> {
         .collect()
 }
 
-/// A response of the proxy itself. A query for IPv6 gets no record: virtual addresses are IPv4.
+/// Builds a DNS response locally. AAAA queries receive no records, because virtual addresses are IPv4.
 fn response(query: &Message, code: ResponseCode, address: Option<Ipv4Addr>) -> Option<Vec<u8>> {
     let question = query.queries.first()?;
     let mut response = Message::new(query.metadata.id, MessageType::Response, OpCode::Query);
     response.metadata.response_code = code;
     response.metadata.recursion_desired = query.metadata.recursion_desired;
-    // Go's resolver takes a response without it for a referral.
+    // Go's resolver treats a response without this flag as a referral.
     response.metadata.recursion_available = true;
     response.add_query(question.clone());
     if let Some(address) = address.filter(|_| question.query_type() == RecordType::A) {
@@ -493,7 +508,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_service_has_an_ipv4_address_and_exists_for_ipv6() {
+    fn response_has_address_for_a_query_and_no_records_for_aaaa() {
         let address = Ipv4Addr::new(240, 0, 0, 7);
         for (kind, expected) in [
             (RecordType::A, vec![IpAddr::V4(address)]),

@@ -1,4 +1,4 @@
-//! What all parts of a shard share.
+//! State shared by all components of a shard.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::rc::Rc;
@@ -13,7 +13,7 @@ use crate::balance::Endpoint;
 use crate::config::{MeshService, RunningConfig};
 use crate::tunnel::ShardClock;
 
-/// The time, the random numbers and the current configuration of a shard.
+/// A shard's clock, random number generator and current configuration.
 pub(super) struct ShardContext {
     pub(super) clock: Arc<dyn Clock>,
     pub(super) tick: ShardClock,
@@ -42,7 +42,7 @@ impl ShardContext {
         self.config_changed.notify_waiters();
     }
 
-    /// Calls `find` now and after each change of the configuration, until it returns something.
+    /// Calls `find` immediately and after each configuration change, until it returns `Some`.
     pub(super) async fn wait_for<T>(&self, find: impl Fn() -> Option<T>) -> T {
         loop {
             let changed = self.config_changed.notified();
@@ -53,7 +53,7 @@ impl ShardContext {
         }
     }
 
-    /// The service of this node at an endpoint; `None`: it is on another node.
+    /// Returns the local service behind `endpoint`, or `None` if the endpoint is on another node.
     pub(super) fn service_here(&self, endpoint: &Endpoint) -> Option<Arc<MeshService>> {
         let id = endpoint.local_proxy_id.as_deref()?;
         self.config.borrow().service(id).cloned()

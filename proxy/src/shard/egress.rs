@@ -1,8 +1,7 @@
-//! Captured connections to hosts outside the mesh.
+//! Handles captured connections to hosts outside the mesh.
 //!
-//! Owns: whether such a connection goes to the service that stands for the host, straight to its original address, or
-//! nowhere; and the count of each.
-//! Never: connects to another address because of a name in the connection.
+//! Each connection is routed to the service registered for the host, passed through to its original address, or denied,
+//! and the outcome is counted. A host name read from the connection is never resolved to choose a different address.
 
 use std::io;
 use std::net::SocketAddr;
@@ -27,17 +26,18 @@ use crate::egress::{CalledHost, OutsideCallCounts, OutsideHost, observed_port};
 use crate::observe::telemetry::ServicePair;
 use crate::relay::{ConnectionRelay, RelayHandle};
 
-/// Time for the application to name the host, if that decides where the connection goes.
+/// Timeout for reading the host name from the application when the name determines the route.
 const NAME_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for it if the name is only listed. Connections in which the server sends first are delayed by this time.
+/// Timeout for reading the host name when it is only needed for reporting. Protocols in which the server sends first
+/// are delayed by this long.
 const LISTED_NAME_TIMEOUT: Duration = Duration::from_millis(50);
-/// Maximum number of bytes in which a name is searched.
+/// Maximum number of bytes to search for a host name.
 const HEAD_BYTES_MAX: usize = 16 << 10;
 /// Timeout for connecting to a host outside the mesh.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 
 impl ProxyShard {
-    /// Serves a connection that an application has opened to `to`, which is no virtual address.
+    /// Serves a connection that an application opened to `to`, an address outside the mesh.
     pub(super) async fn call_outside(
         self: &Rc<Self>,
         service: Arc<MeshService>,
@@ -176,7 +176,8 @@ impl ProxyShard {
             .map(|own| captured.outside_calls.insert(caller, own, to));
         let counter = self.recorder.opened(&pair);
         let relay_handle = RelayHandle::new(self.context.tick.clone());
-        // The application and the host decide when an idle connection ends, as without a proxy.
+        // Use no idle timeout. As without a proxy, the application and the remote host decide when to close the
+        // connection.
         let relay = OutgoingHandle::Relay(Rc::downgrade(&relay_handle), Duration::ZERO);
         self.connections.watch_call(service, None, relay);
         let outcome =
@@ -196,7 +197,8 @@ pub(super) fn outside_failure(to: SocketAddr, error: &io::Error) -> RefusalCause
     RefusalCause::unreachable("proxy.connect", &TcpOrUnixAddress::Tcp(to), error)
 }
 
-/// Reads the first bytes of a connection until they name a host. `None`: they do not, or not within `limit`.
+/// Reads the first bytes of a connection to find the requested host name. Returns `None` if no name is found within
+/// `limit`.
 pub(super) async fn read_host(
     stream: &mut TcpStream,
     received: &mut BytesMut,
@@ -210,17 +212,17 @@ pub(super) async fn read_host(
                 CalledHost::Incomplete if received.len() >= HEAD_BYTES_MAX => return None,
                 CalledHost::Incomplete => {}
             }
-            // An error also occurs when the connection is relayed.
+            // Ignore read errors here, because the relay will encounter them again.
             if !matches!(stream.read_buf(received).await, Ok(1..)) {
                 return None;
             }
         }
     };
-    // What was read until a timeout stays in `received`.
+    // Bytes read before a timeout remain in `received`.
     timeout(limit, reading).await.ok().flatten()
 }
 
-/// Labels for connections to hosts outside the mesh.
+/// Returns the metric labels for connections to hosts outside the mesh.
 fn outside(service: &MeshService) -> ServicePair {
     outbound_pair(service, OUTSIDE.into())
 }

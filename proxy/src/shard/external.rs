@@ -1,8 +1,7 @@
-//! Connections from a terminating gateway to instances of services outside the mesh, and from a mesh gateway to its
-//! endpoints.
+//! Connections from a terminating gateway to external service instances, and from a mesh gateway to its endpoints.
 //!
-//! Owns: the choice of an instance, with TLS if it is configured, and another one if the first cannot be reached.
-//! Never: authorizes a caller; `inbound` has done that before.
+//! Selects an instance, originates TLS if configured, and tries another instance if the first is unreachable. `inbound`
+//! has already authorized the caller.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -23,23 +22,25 @@ use crate::tls::handshake::{self, AuthenticatedStream};
 
 /// Maximum number of instances tried for one connection.
 const TRIES: usize = 3;
-/// Idle time until the first TCP keepalive probe. NAT gateways and firewalls forget idle connections after some minutes.
+/// Idle time before the first TCP keepalive probe. NAT gateways and firewalls drop idle connections after a few
+/// minutes.
 const KEEPALIVE_TIME: Duration = Duration::from_secs(60);
-/// Reason id: no instance of the service can be reached. The caller tries another gateway then.
+/// Reason id: no instance of the service is reachable. The caller then tries another gateway.
 const UNREACHABLE: &str = "proxy.no_application";
-/// Reason id: an instance cannot be called with TLS as configured, or proves another name.
+/// Reason id: the TLS handshake with an instance failed, or its certificate has the wrong name.
 pub(super) const TLS_FAILED: &str = "egress.tls";
 
 /// A new connection to an instance.
 pub(super) struct ExternalConnection {
     pub(super) socket: AppSocket,
     pub(super) instance: SocketAddr,
-    /// Counts as load of the instance until it is dropped.
+    /// Guard that counts this connection towards the instance's load until dropped.
     pub(super) active: ActiveConnection,
 }
 
 impl ProxyShard {
-    /// Connects to `first`, or else to another instance of the service. `limit`: timeout for each, TLS handshake included.
+    /// Connects to `first`, falling back to other instances of the service. `limit` is the timeout per attempt,
+    /// including the TLS handshake.
     pub(super) async fn dial_external(
         &self,
         (name, external): (&Arc<str>, &ExternalService),
@@ -73,7 +74,8 @@ impl ProxyShard {
                     });
                 }
                 Err(error) => {
-                    // Without a route for IPv6, for example, none of its addresses can be reached.
+                    // If there is no route for this address family (e.g. IPv6), skip all other addresses of the same
+                    // family.
                     if is_without_route(&error) {
                         let all = external.balancer.endpoints().iter().map(|one| one.address);
                         let same = all.filter(|other| other.is_ipv4() == address.is_ipv4());
@@ -100,7 +102,8 @@ impl ProxyShard {
     }
 }
 
-/// The key of connections to an instance with TLS, which only requests to the same service may share.
+/// Returns the pool key for TLS connections to an instance. Only requests to the same service may share these
+/// connections.
 pub(super) fn tls_key(external: &ExternalService, instance: SocketAddr) -> Option<TunnelKey> {
     let tls = external.tls.as_ref()?;
     Some(TunnelKey {
@@ -122,7 +125,7 @@ async fn connect(external: &ExternalService, address: SocketAddr) -> io::Result<
     let name = tls.name_of(hostname, address);
     match handshake::connect(tls.client.clone(), name, stream).await? {
         AuthenticatedStream::Plain(stream) => Ok(OutsideTlsStream::Rustls(stream).into()),
-        // Tunnels are not offered.
+        // This should not happen, because the handshake does not offer the tunnel protocol.
         AuthenticatedStream::Tunnel(..) => Err(ErrorKind::InvalidData.into()),
     }
 }

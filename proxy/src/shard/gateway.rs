@@ -1,9 +1,9 @@
-//! Connections from outside the mesh to the ports of a gateway.
+//! Accepts connections from outside the mesh on a gateway's ports.
 //!
-//! Owns: admitting a connection: limits, the PROXY protocol, and TLS with a certificate by server name. Forwards those
-//! of TCP listeners.
-//! Never: reads HTTP; `http::gateway` does. Never: authorizes a client. The gateway calls services with its own identity,
-//! and their proxies authorize that.
+//! Enforces connection limits, reads the PROXY protocol header, terminates TLS with a certificate selected by SNI, and
+//! forwards connections of TCP listeners. HTTP is handled by `http::gateway`.
+//!
+//! Intentions are not checked here. The gateway calls services with its own identity, which their proxies authorize.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -29,13 +29,13 @@ use crate::http::client_cert::ClientCertificate;
 use crate::observe::telemetry::{ServicePair, TrafficDirection};
 use crate::tls::handshake;
 
-/// Time for the PROXY protocol and the TLS handshake.
+/// Timeout for reading the PROXY protocol header and completing the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client outside the mesh.
 pub(super) struct OutsideClient {
     pub(super) address: SocketAddr,
-    /// Server name of the TLS handshake, in the form of [`normalized_host`]; empty: there was none.
+    /// SNI from the TLS handshake, normalized with [`normalized_host`]. Empty if the client sent no SNI.
     pub(super) server_name: Box<str>,
     pub(super) certificate: Option<Rc<ClientCertificate>>,
 }
@@ -44,7 +44,7 @@ pub(super) struct OutsideClient {
 type AcceptedConnection = (OutsideClient, AppSocket, BytesMut);
 
 impl ProxyShard {
-    /// Serves one connection to a port of the gateway `service` until it ends.
+    /// Serves one connection to a port of the gateway `service` until the connection closes.
     pub(super) async fn serve_outside_client(
         self: &Rc<Self>,
         service: Arc<MeshService>,
@@ -120,7 +120,7 @@ impl ProxyShard {
     }
 }
 
-/// Labels for what belongs to no service.
+/// Returns the metric labels for traffic that matches no destination service.
 pub(super) fn unknown_destination(service: &MeshService) -> ServicePair {
     ServicePair {
         direction: TrafficDirection::Outbound,
@@ -164,7 +164,7 @@ async fn accept(
         client_failure::wrong_protocol(port, address, &received).unwrap_or_else(|| closed(error))
     })?;
     let listener = port.listeners.of_connection(&server_name);
-    // Also the checks of certificate authorities: the application has the certificate.
+    // Pass ACME challenges through as well, because the application manages the certificate.
     if listener.is_some_and(|listener| listener.passes_tls) {
         return Ok((
             OutsideClient {
@@ -178,7 +178,7 @@ async fn accept(
     }
     if is_check {
         acme_check::answer(port, &server_name, stream, received).await;
-        // There is no client behind this connection.
+        // An ACME challenge is not a client connection, so use the reason that is not counted or logged.
         return Err(RefusalCause::new(CLOSED_WITHOUT_HELLO));
     }
     let tls = listener.and_then(|listener| Some((listener.tls.clone()?, &listener.certificates)));
@@ -194,7 +194,7 @@ async fn accept(
     Ok((client, stream.into(), BytesMut::new()))
 }
 
-/// Reads the header of the PROXY protocol. `None`: it states no address.
+/// Reads the PROXY protocol header and returns the client address, or `None` if the header contains no address.
 async fn read_proxy_header(
     stream: &mut TcpStream,
     received: &mut BytesMut,
@@ -213,7 +213,7 @@ async fn read_proxy_header(
     }
 }
 
-/// IPv4 clients of an IPv6 socket have an address of IPv4.
+/// Converts an IPv4-mapped IPv6 address to plain IPv4.
 fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

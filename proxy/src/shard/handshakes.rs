@@ -1,4 +1,4 @@
-//! TLS handshakes with callers, within limits of time and number.
+//! Inbound TLS handshakes, with a timeout and a concurrency limit.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,17 +21,17 @@ use crate::tls::handshake::{self, AuthenticatedStream};
 /// Maximum number of concurrent TLS handshakes of a shard.
 const HANDSHAKES_MAX: u32 = 1_024;
 
-/// Reason id: the peer closed the connection before it sent a ClientHello. TCP health checks do, so it is neither
-/// counted nor logged.
+/// Reason id: the peer closed the connection before sending a ClientHello. This is normal for TCP health checks, so it
+/// is not counted or logged.
 pub(super) const CLOSED_WITHOUT_HELLO: &str = "tls.no_word";
 
 /// Reason id: the caller belongs to a peered cluster to which the service is not exported.
 const NOT_EXPORTED: &str = "proxy.not_exported";
 
-/// A caller with a proven identity, and its connection.
+/// An authenticated caller and its connection.
 pub(super) type AuthenticatedConnection = (AuthenticatedCaller, AuthenticatedStream<TcpStream>);
 
-/// Finds out who calls a service of this node.
+/// Authenticates callers of local services.
 pub(super) struct CallerHandshakes {
     context: Rc<ShardContext>,
     verifier: MeshVerifier,
@@ -47,7 +47,7 @@ impl CallerHandshakes {
         }
     }
 
-    /// Runs a handshake within the limits of time and number.
+    /// Runs a handshake, enforcing the timeout and the concurrency limit.
     pub(super) async fn in_time<T>(
         &self,
         limit: Duration,
@@ -72,8 +72,8 @@ impl CallerHandshakes {
         self.complete_handshake(service, stream, hello).await
     }
 
-    /// Performs the rest of a handshake as `service`. The third parameter: the bytes received so far, and whether the caller
-    /// supports tunnels.
+    /// Completes a handshake on behalf of `service`. `received` contains the bytes already read, and `knows_tunnel` is
+    /// true if the caller supports tunnels.
     pub(super) async fn complete_handshake(
         &self,
         service: &MeshService,
@@ -93,8 +93,8 @@ impl CallerHandshakes {
             .await
     }
 
-    /// Like [`Self::complete_handshake`], with the given TLS settings. `is_admitted`: whether services of a peer, or with
-    /// `None` of this cluster, may call.
+    /// Like [`Self::complete_handshake`], but with explicit TLS settings. `is_admitted` receives the caller's peer name
+    /// (`None` for the local cluster) and returns whether the caller is allowed.
     pub(super) async fn handshake_with(
         &self,
         service: &MeshService,
@@ -131,7 +131,7 @@ impl CallerHandshakes {
     }
 }
 
-/// Value of `x-forwarded-client-cert` for the application; `None` without HTTP.
+/// Returns the `x-forwarded-client-cert` value for the application, or `None` if the service does not use HTTP.
 fn forwarded(service: &MeshService, chain: &[CertificateDer<'_>], id: &SpiffeId) -> Option<String> {
     service.inbound.as_ref()?.http?;
     Some(client_cert::element(&service.identity.spiffe, chain, id))

@@ -1,6 +1,8 @@
-//! Decides about the calls of a container or pod before their handshake, so that a port without a listener refuses them (ADR 65).
+//! Holds the SYN of a container's or pod's outbound connection, so that connecting to a closed port fails with
+//! "connection refused" (ADR 65).
 //!
-//! Never: allows or denies a call, or refuses one on a guess. A released call takes the usual path.
+//! A call is refused only if it is certain to fail. This is not authorization: a released call takes the normal path
+//! through the proxy.
 
 use std::cell::RefCell;
 use std::collections::HashSet;
@@ -28,18 +30,20 @@ use crate::config::{CapturedContainer, MeshService, OutboundListener};
 use crate::numbered_port::NumberedPort;
 use crate::task::spawn_boxed;
 
-/// Maximum number of calls of a container that are held at once; further ones are released.
+/// Maximum number of held calls per container. Further calls are released without a check.
 const HELD_MAX: usize = 1_024;
-/// Time for a released call to take its connection to the outside.
+/// Time for which a pre-established external connection is kept for a released call.
 const ARRIVAL_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time for the agent to capture a container that has its proxy.
+/// Time to wait for the agent to enable capture for a container that already has a proxy.
 const CAPTURE_TIMEOUT: Duration = Duration::from_secs(2);
 const CAPTURE_PAUSE: Duration = Duration::from_millis(10);
-/// A program closes its port at the stop signal. The proxy learns of that signal within this time.
+/// Time to wait for notice that a container is stopping. An application may close its port before the proxy learns of
+/// the stop signal.
 const STOP_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
-/// During a takeover the previous process receives the calls for a moment. An earlier helper cannot hold calls until it is upgraded.
+/// Backoff for opening the socket that receives held calls. Opening fails briefly during a takeover, and keeps failing
+/// until an outdated capture helper is upgraded.
 const OPENING: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(30));
-/// Number of failed attempts after which that is no takeover.
+/// Number of failed attempts after which a takeover is ruled out as the cause and a warning is logged.
 const FAILURES_BEFORE_WARNING: u32 = 10;
 
 struct CallHolder {
@@ -47,20 +51,21 @@ struct CallHolder {
     /// Id of the container's proxy.
     id: Arc<str>,
     namespace: Arc<NetworkNamespace>,
-    /// Source and destination of the undecided calls.
+    /// Source and destination addresses of the calls currently being held.
     held: RefCell<HashSet<(SocketAddr, SocketAddr)>>,
-    /// The destinations on other machines that had a listener in this second of the shard's clock.
+    /// Cache of remote destinations known to be listening, valid for one second of the shard's clock.
     listening: RefCell<(u32, HashSet<SocketAddr>)>,
 }
 
 struct RefusedCall {
     destination: Arc<str>,
     cause: RefusalCause,
-    /// Whether the called host has not answered at all. A reset would tell the caller that it is up.
+    /// True if the called host did not respond at all. Sending a reset would wrongly suggest that the host is up.
     is_unreachable: bool,
 }
 
-/// Decides about the calls of the proxy `id`. It tries to receive them before it returns, so that the first rules hold calls.
+/// Returns a future that handles held calls for proxy `id`. Opening the socket is attempted before this function
+/// returns, so that the container's first capture rules already hold calls.
 pub(super) fn serve(
     shard: Rc<ProxyShard>,
     id: Arc<str>,
@@ -129,7 +134,7 @@ impl CallHolder {
                 Some(service) => holder.refusal(service, &call).await,
                 None => None,
             };
-            // If the packet is not sent, the caller repeats its SYN.
+            // Ignore send errors, because the caller retransmits its SYN.
             let _ = match refusal {
                 Some(refused) if refused.is_unreachable => {
                     holder.namespace.report_unreachable(&call).await
@@ -187,7 +192,7 @@ impl CallHolder {
                 let is_in_mesh = || meaning().is_some() || self.shard.is_in_mesh(service, to);
                 let connected = tokio::select! {
                     biased;
-                    // The address is that of a container that has just started.
+                    // The address turned out to belong to a container that has just started.
                     () = context.wait_for(|| is_in_mesh().then_some(())) => None,
                     connected = self.connect_early(service, container, call) => Some(connected),
                 };
@@ -208,12 +213,12 @@ impl CallHolder {
         })
     }
 
-    /// Waits while the agent is behind with a container that starts or stops.
+    /// Waits for the agent to catch up with a container that is starting or stopping.
     async fn wait_until_settled(&self, called: &MeshService, to: SocketAddr) {
         let Some(container) = called.container() else {
             return;
         };
-        // Only its rules can show the caller's address.
+        // Wait for the called container's capture rules, which are needed to preserve the caller's source address.
         let capturing = async {
             while !container.namespace.heartbeat().await {
                 sleep(CAPTURE_PAUSE).await;
@@ -242,7 +247,7 @@ impl CallHolder {
         }
     }
 
-    /// Connects to a host outside the mesh, unless the name in the call's first bytes decides where it goes.
+    /// Connects to an external host ahead of the call, unless routing depends on a host name in the call's first bytes.
     async fn connect_early(
         &self,
         service: &MeshService,
@@ -275,7 +280,7 @@ impl CallHolder {
         Ok(())
     }
 
-    /// Fails if no instance that the call can reach has a listener.
+    /// Returns an error if none of the instances that the call could be routed to is listening.
     async fn check_upstream(
         &self,
         service: &Arc<MeshService>,
@@ -314,7 +319,7 @@ impl CallHolder {
             .first()
             .filter(|_| candidates.is_empty())
             .map(|branch| no_endpoint(branch, outbound));
-        // A service with this many healthy instances is not starting.
+        // Skip the check, because a service with this many healthy instances is not still starting.
         if candidates.len() > TRIES {
             return Ok(());
         }
@@ -345,7 +350,8 @@ impl CallHolder {
         }
         while let Some(answer) = queries.join_next().await {
             let Ok(Err(cause)) = answer else {
-                // A handshake that is broken off would count as a failure at the other side.
+                // Let the remaining queries finish, because the remote proxy would count an aborted handshake as a
+                // failure.
                 queries.detach_all();
                 self.listening_now().insert(call.to);
                 return Ok(());

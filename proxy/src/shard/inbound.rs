@@ -1,9 +1,8 @@
-//! Connections from other proxies to services of this node, and calls between services of this node.
+//! Handles connections from other proxies to local services, and calls between local services.
 //!
-//! Owns: authenticating the caller by its certificate, and admitting each TCP connection: validity of the certificate,
-//! intentions, connection limit.
-//! Never: authorizes an HTTP request (`http::inbound` does), or ends an open connection that is no longer allowed (the
-//! shard does).
+//! Authenticates the caller by its certificate, and checks certificate validity, intentions and the connection limit
+//! for each TCP connection. HTTP requests are authorized in `http::inbound`. The shard closes open connections that are
+//! no longer allowed.
 
 use std::cell::RefCell;
 use std::fmt::Display;
@@ -42,12 +41,12 @@ use crate::wire::ResetReason;
 /// Reason id: the application does not accept the connection.
 pub(super) const NO_APPLICATION: &str = "proxy.no_application";
 
-/// What an admitted connection holds until it ends: a permit of the connection limit, and its part in the load of an
-/// instance outside the mesh.
+/// Guards held for the lifetime of an admitted connection: the connection limit permit and, for an external instance,
+/// the load counter.
 type AdmissionPermits = (ConcurrencyPermit, Option<ActiveConnection>);
 
 impl ProxyShard {
-    /// Serves one connection to `service` until it ends.
+    /// Serves one connection to `service` until it closes.
     pub(super) async fn answer(self: &Rc<Self>, service: Arc<MeshService>, stream: TcpStream) {
         let Some(inbound) = service.inbound.clone() else {
             return;
@@ -69,7 +68,7 @@ impl ProxyShard {
         self.serve_proven(&service, proven, address).await;
     }
 
-    /// Serves a connection after its handshake. `address`: that of the caller's proxy.
+    /// Serves a connection after its handshake. `address` is the address of the caller's proxy.
     pub(super) async fn serve_proven(
         self: &Rc<Self>,
         service: &Arc<MeshService>,
@@ -110,7 +109,7 @@ impl ProxyShard {
         let Some(inbound) = &service.inbound else {
             return;
         };
-        // Only weft's proxies call a pod's address, and they use tunnels.
+        // Reject this, because only weft proxies call a pod by address, and they always use tunnels.
         if matches!(caller.at_pod, Some(PodCall::Address(_))) {
             return self
                 .recorder
@@ -155,7 +154,7 @@ impl ProxyShard {
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 
-    /// Callback that serves the streams of a tunnel.
+    /// Returns the callback that serves a tunnel's incoming streams.
     fn streams_of(
         self: &Rc<Self>,
         service: &Arc<MeshService>,
@@ -168,8 +167,8 @@ impl ProxyShard {
             let Some(shard) = shard.upgrade() else {
                 return tunnel.refuse(stream, ResetReason::Drained);
             };
-            // Use the current configuration. If the service was removed, streams that were opened at that moment use
-            // its last one.
+            // Use the current configuration. If the service was just removed, fall back to its last known
+            // configuration.
             let now = shard.context.config().service(&last.borrow().id).cloned();
             let service = now.unwrap_or_else(|| last.borrow().clone());
             last.replace(service.clone());
@@ -244,8 +243,8 @@ impl ProxyShard {
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 
-    /// Connects a local service to another one on the same node, without TLS but with the same authorization. Returns
-    /// `local` if another instance may serve it.
+    /// Connects two services on this node, without TLS but with the usual authorization. Returns the `local` socket if
+    /// the connection can be retried on another instance.
     pub(super) async fn call_local_service(
         &self,
         from: &Arc<MeshService>,
@@ -297,7 +296,7 @@ impl ProxyShard {
         );
         self.connections.watch_call(from, outbound, relay);
         let outcome = ConnectionRelay::new(local, application, relay_handle, counter).await;
-        // From the called side's point of view, sent and received are reversed.
+        // Swap the sent and received byte counts for the destination service's metrics.
         let seen = ConnectionOutcome {
             sent: outcome.received,
             received: outcome.sent,
@@ -313,7 +312,8 @@ impl ProxyShard {
         (outcome, None)
     }
 
-    /// A tunnel can outlive the certificate with which it was opened.
+    /// Checks that the caller's certificate has not expired or been revoked. A tunnel can outlive the certificate that
+    /// it was opened with.
     pub(super) fn check_validity(&self, caller: &AuthenticatedCaller) -> Result<(), RefusalCause> {
         let now = i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
         if now > caller.not_after || self.connections.is_cut_off(caller) {
@@ -361,7 +361,7 @@ impl ProxyShard {
 }
 
 impl RefusalCause {
-    /// Why no ClientHello was received.
+    /// Builds the failure cause for an error while reading the ClientHello.
     pub(super) fn of_client_hello(error: &std::io::Error) -> Self {
         match error.kind() {
             ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset => {
@@ -372,7 +372,8 @@ impl RefusalCause {
     }
 }
 
-/// Connects in the network of a service's application; with `None`, in that of this process.
+/// Connects to `address` from the network namespace of `service`, or from this process's namespace if `service` is
+/// `None`.
 pub(super) async fn dial(
     service: Option<&MeshService>,
     address: &TcpOrUnixAddress,
@@ -381,7 +382,7 @@ pub(super) async fn dial(
     dial_from(None, service, address, limit).await
 }
 
-/// Like [`dial`]. `source`: the caller's address, which the application of a container or pod sees if possible.
+/// Like [`dial`], but preserves `source` as the client address seen by a container or pod, if possible.
 pub(super) async fn dial_from(
     source: Option<IpAddr>,
     service: Option<&MeshService>,
@@ -414,7 +415,7 @@ pub(super) async fn dial_from(
     }
 }
 
-/// The calling service in metrics and logs.
+/// Returns the caller's name for metrics and logs.
 fn source_label(caller: &AuthenticatedCaller) -> Arc<str> {
     let name = caller.id.service_name().unwrap_or_default();
     match &caller.peer {

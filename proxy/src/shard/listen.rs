@@ -1,5 +1,5 @@
-//! Keeps the listening sockets in line with the configuration. Sockets that are in both the old and the new one are not
-//! touched.
+//! Keeps the listening sockets in sync with the configuration. Sockets that are unchanged between two configurations
+//! remain open.
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -23,13 +23,13 @@ use crate::config::{OutboundListener, RunningConfig, TcpOrUnixAddress};
 use crate::egress::observed_port;
 use crate::task::spawn_boxed;
 
-/// Delay after a failed accept, for example without free file descriptors.
+/// Delay after a failed `accept`, for example when the process is out of file descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// A listener that could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ListenerFailure {
-    /// Id of the proxy's registration; empty: all proxies.
+    /// Registration id of the affected proxy. Empty if all proxies are affected.
     pub proxy: Arc<str>,
     /// Description for the user.
     pub detail: String,
@@ -40,14 +40,14 @@ pub struct ListenerFailure {
 pub(super) enum ListenerRole {
     /// Public port of a service. The value is the id of the proxy's registration.
     Inbound(Arc<str>),
-    /// The ports of a pod. The value is the id of the proxy that makes its calls.
+    /// Inbound ports of a pod. The value is the id of the proxy that handles the pod's outbound calls.
     Pod(Arc<str>),
     /// Upstream of a service: the id of the proxy's registration and the upstream's name.
     Outbound(Arc<str>, Arc<str>),
     /// Captured connections of a service. The value is the id of the proxy's registration.
     Captured(Arc<str>),
-    /// Captured connections of a service to hosts outside the mesh: by IPv6, or only to be observed. The value is the id
-    /// of the proxy's registration.
+    /// Additional listener for a service's captured connections to external hosts, used for IPv6 and for observe-only
+    /// capture. The value is the id of the proxy's registration.
     Egress(Arc<str>),
     /// Port for connections from outside the mesh: the id of the gateway's registration, and the address.
     Gateway(Arc<str>, SocketAddr),
@@ -60,7 +60,7 @@ pub(super) enum ListenerRole {
 }
 
 impl ListenerRole {
-    /// Id of the proxy's registration.
+    /// Returns the id of the proxy's registration.
     fn proxy(&self) -> &Arc<str> {
         match self {
             Self::Inbound(id)
@@ -80,12 +80,12 @@ impl ListenerRole {
 pub(super) struct ShardListeners {
     shard: Rc<ProxyShard>,
     listens_at_paths: bool,
-    /// Whether a socket could not be opened at the last attempt.
+    /// True if the last attempt failed to open at least one socket.
     is_missing_some: bool,
     open: BTreeMap<TcpOrUnixAddress, OpenListener>,
     ports: SharedPorts,
     containers: ContainerListeners,
-    /// Sockets that were taken over from the previous process and are not used yet.
+    /// Sockets inherited from the previous process that are not in use yet.
     given: Vec<PassedListener>,
 }
 
@@ -126,12 +126,12 @@ impl ShardListeners {
         }
     }
 
-    /// Opens and closes sockets as `config` requires. Returns those that could not be opened.
+    /// Opens and closes sockets to match `config`. Returns the listeners that could not be opened.
     pub(super) fn follow(&mut self, config: &RunningConfig) -> Vec<ListenerFailure> {
         let mut failures = self.containers.follow(config, &mut self.given);
         let mut wanted = BTreeMap::new();
         for (address, mut roles) in claims(config) {
-            // If several proxies claim an address, the present owner keeps it.
+            // If several proxies claim an address, prefer the proxy that is already listening on it.
             let has = self.open.get(&address).map(|open| &open.role);
             let winner = roles.iter().position(|role| Some(role) == has);
             let winner = roles.swap_remove(winner.unwrap_or_default());
@@ -167,7 +167,7 @@ impl ShardListeners {
                 Ok(open) => {
                     self.open.insert(address, open);
                 }
-                // A machine without IPv6 has no such connections.
+                // Ignore the error, because a machine without IPv6 does not need this listener.
                 Err(error) if is_optional && lacks_address(&error) => {}
                 Err(error) => {
                     let detail = format!("cannot listen on {}: {error}", shown(&address));
@@ -176,12 +176,12 @@ impl ShardListeners {
             }
         }
         self.is_missing_some = !failures.is_empty();
-        // Sockets of the previous process that are not needed are closed.
+        // Close inherited sockets that the configuration does not need.
         self.given.clear();
         failures
     }
 
-    /// Retries sockets that could not be opened.
+    /// Retries opening the sockets that failed earlier.
     pub(super) fn retry(&mut self, config: &RunningConfig) {
         if self.is_missing_some && self.follow(config).is_empty() {
             tracing::info!("all listeners are open now");
@@ -197,7 +197,7 @@ impl ShardListeners {
         }
     }
 
-    /// Stops accepting without removing the paths of Unix sockets, which belong to another process now.
+    /// Stops accepting connections. Does not remove Unix socket paths, because another process has taken them over.
     pub(super) fn leave(&mut self) {
         self.is_missing_some = false;
         self.containers.close();
@@ -206,7 +206,7 @@ impl ShardListeners {
         }
     }
 
-    /// Handles of all sockets.
+    /// Returns duplicated file descriptors for all sockets.
     pub(super) fn lend(&self) -> Vec<PassedListener> {
         let passed_sockets = self.open.iter().filter_map(|(address, open)| {
             let socket = match &open.socket {
@@ -393,12 +393,13 @@ impl ProxyShard {
 fn close(address: &TcpOrUnixAddress, task: &AbortHandle) {
     task.abort();
     if let TcpOrUnixAddress::Unix(path, _) = address {
-        // Fails only if the path was removed or replaced.
+        // This only fails if the path was already removed or replaced.
         let _ = remove_socket(path);
     }
 }
 
-/// The addresses `[::]` whose proxy also listens at an IPv4 address with the same port. Others accept IPv4 too.
+/// Returns the `[::]` addresses that must be IPv6-only, because the same proxy also listens on that port over IPv4. All
+/// other `[::]` listeners are dual-stack.
 fn v6_only_addresses(wanted: &BTreeMap<TcpOrUnixAddress, ListenerRole>) -> Vec<TcpOrUnixAddress> {
     let tcp = wanted.iter().filter_map(|(address, role)| match address {
         TcpOrUnixAddress::Tcp(address) => Some((*address, role.proxy())),
@@ -414,7 +415,7 @@ fn v6_only_addresses(wanted: &BTreeMap<TcpOrUnixAddress, ListenerRole>) -> Vec<T
         .collect()
 }
 
-/// Purposes of each address in the configuration; more than one is a conflict.
+/// Returns the listener roles that claim each address. More than one role for an address is a conflict.
 fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole>> {
     let mut claims: BTreeMap<TcpOrUnixAddress, Vec<ListenerRole>> = BTreeMap::new();
     for service in &config.services {
@@ -463,7 +464,7 @@ fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole
             claims.entry(address).or_default().push(role);
         }
         let has_port = |outbound: &&Arc<OutboundListener>| !matches!(&outbound.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0);
-        // The upstreams of a container are all captured.
+        // Containers need no upstream listeners, because all of their outbound calls are captured.
         for outbound in service
             .outbounds
             .iter()
@@ -482,7 +483,7 @@ fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole
             claims.entry(address).or_default().push(role);
         }
     }
-    // Last, so that no other listener loses its port to these.
+    // Add the egress listeners last, so that they never take a port from another listener.
     for service in &config.services {
         let captured = service
             .captured
@@ -498,8 +499,8 @@ fn claims(config: &RunningConfig) -> BTreeMap<TcpOrUnixAddress, Vec<ListenerRole
     claims
 }
 
-/// Further addresses for captured connections, beside the one for calls to virtual addresses. The packet filter redirects
-/// connections to the loopback address of their IP version.
+/// Returns the additional capture addresses that accompany the main capture listener. IPv6 variants are needed because
+/// the packet filter redirects each connection to the loopback address of its IP version.
 fn egress_addresses(captured: SocketAddr) -> [SocketAddr; 3] {
     let by_ipv6 = |port| SocketAddr::new(Ipv6Addr::LOCALHOST.into(), port);
     let observed = observed_port(captured);
@@ -507,7 +508,7 @@ fn egress_addresses(captured: SocketAddr) -> [SocketAddr; 3] {
 }
 
 fn bound_path(path: &Path, mode: Option<u32>) -> io::Result<UnixListener> {
-    // A path without a listening process is left over from an earlier one.
+    // Remove a stale socket file left behind by an earlier process.
     if platform::UnixStream::connect(path)
         .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused)
     {

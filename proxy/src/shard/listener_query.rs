@@ -1,7 +1,7 @@
-//! Whether an application listens at a port, on this machine or on another.
+//! Checks whether an application is listening on a port, on this machine or a remote machine.
 //!
-//! The query to another proxy is a probe with a special port, which an earlier version answers as a port that does not exist.
-//! Never: fails unless it is known that a call would.
+//! A remote check is a probe with a special port name, which older versions report as an unknown port. A check fails
+//! only if a real call is certain to fail.
 
 use std::time::Duration;
 
@@ -15,10 +15,10 @@ use crate::balance::Endpoint;
 use crate::config::{MeshService, TcpOrUnixAddress, UpstreamTarget};
 use crate::wire::{LISTENER_QUERY, PORT_BYTES_MAX, PROBE_PORT};
 
-/// Time for a tunnel, and again for the answer.
+/// Timeout for opening a tunnel, and separately for reading the response.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Fails if the application of a service on this machine does not listen at `port`.
+/// Returns an error if the application of a local service is not listening on `port`.
 pub(super) async fn check_listener(
     service: &MeshService,
     port: Option<&str>,
@@ -40,7 +40,7 @@ pub(super) async fn check_listener(
     if has_listener {
         return Ok(());
     }
-    // A packet filter rule may lead the port elsewhere.
+    // Try to connect anyway, because a packet filter rule may redirect the port.
     dial(Some(service), application, inbound.connect_timeout)
         .await
         .map(drop)
@@ -56,7 +56,7 @@ impl ProxyShard {
         port: Option<&str>,
     ) -> Result<(), RefusalCause> {
         let name = format!("{PROBE_PORT}{LISTENER_QUERY}{}", port.unwrap_or_default());
-        // Other proxies would take the connection for a call.
+        // Skip the query unless the endpoint is a weft proxy, because other endpoints would treat it as a real call.
         if target.is_outside_mesh
             || endpoint.is_plaintext
             || self.pools.lacks_tunnels(target, endpoint)

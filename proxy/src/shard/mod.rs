@@ -1,9 +1,9 @@
 //! A shard: one worker thread with its own listeners, connections, metrics and random number generator.
 //!
-//! `ProxyShard` leads connections and requests through their steps. The state is in its parts, which keep it to themselves.
-//! Each connection is a task of its own; a panic in it ends only that connection.
+//! `ProxyShard` drives connections and requests, and its components encapsulate the state. Each connection runs in a
+//! separate task, so a panic closes only that connection.
 //!
-//! Never: shares state with other shards, except the configuration and the load of endpoints in it.
+//! Shards share only the configuration and the endpoint load counters in it.
 
 mod acme_check;
 mod captured;
@@ -72,19 +72,19 @@ use crate::task::spawn_runtime;
 use crate::tls::ProxyTls;
 use crate::wire::ResetReason;
 
-/// Interval at which idle connections and closed tunnels are looked for.
+/// Interval between checks for idle connections and closed tunnels.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Reason id: the called application has no port of that name, or its proxy does not support named ports.
 const NO_PORT: &str = "proxy.no_port";
-/// Maximum number of queued orders for a shard.
+/// Maximum number of queued commands for a shard.
 const ORDERS_MAX: usize = 64;
 
-/// Why a connection was refused or could not be established.
+/// Reason why a connection was refused or could not be established.
 #[derive(Debug)]
 struct RefusalCause {
     reason: &'static str,
     detail: String,
-    /// The intentions' decision, if that is the cause.
+    /// The intention decision, if an intention denied the connection.
     decision: Option<Box<IntentionDecision>>,
 }
 
@@ -105,7 +105,7 @@ impl RefusalCause {
         }
     }
 
-    /// The intentions deny a connection.
+    /// Builds the cause for a connection denied by the intentions.
     fn denied(decision: IntentionDecision) -> Self {
         Self {
             reason: decision.reason,
@@ -114,8 +114,8 @@ impl RefusalCause {
         }
     }
 
-    /// Nothing accepts connections at `address`. People often run an application in a container and expect this proxy
-    /// to reach it by a loopback address.
+    /// Builds the cause for a failure to connect to `address`. Adds a hint for loopback addresses, because users often
+    /// expect them to reach an application in a container.
     fn unreachable(reason: &'static str, address: &TcpOrUnixAddress, why: &dyn Display) -> Self {
         let detail = match address {
             TcpOrUnixAddress::Tcp(at) if at.ip().is_loopback() => format!(
@@ -127,7 +127,7 @@ impl RefusalCause {
         Self::with(reason, &detail)
     }
 
-    /// The service has no port named `name`.
+    /// Builds the cause for a call to a named port that does not exist.
     fn no_port(name: Option<&str>) -> Self {
         let detail = format!(
             "the service has no port named {:?}",
@@ -136,7 +136,7 @@ impl RefusalCause {
         Self::with(NO_PORT, &detail)
     }
 
-    /// Reason that is sent to the peer.
+    /// Returns the reset reason to send to the peer.
     fn reset_reason(&self) -> ResetReason {
         match self.reason {
             "proxy.limit" => ResetReason::Limit,
@@ -151,16 +151,16 @@ impl RefusalCause {
 
 /// Messages to a shard.
 enum ShardCommand {
-    /// Applies a configuration. The answer lists the listeners that could not be opened.
+    /// Applies a configuration. The reply lists the listeners that could not be opened.
     Apply(Arc<RunningConfig>, oneshot::Sender<Vec<ListenerFailure>>),
     /// Returns the shard's metrics.
     Count(oneshot::Sender<ProxyMetrics>),
-    /// Stops listening, and ends with the last open connection, at the latest after this time. Requests in progress
-    /// have [`DRAIN_SECONDS`](open_connections::DRAIN_SECONDS) in any case.
+    /// Stops listening, and exits when the last connection closes or this timeout expires. In-flight requests are
+    /// always given at least [`DRAIN_SECONDS`](open_connections::DRAIN_SECONDS).
     Drain(Duration),
-    /// Returns handles of the listening sockets.
+    /// Returns duplicated file descriptors for the listening sockets.
     Lend(oneshot::Sender<Vec<PassedListener>>),
-    /// Like `Drain` without a time limit: another process accepts connections on the same sockets.
+    /// Like `Drain`, but without a timeout. Used when another process has taken over the sockets.
     Retire,
 }
 
@@ -169,7 +169,7 @@ enum ShardCommand {
 pub struct PassedListener {
     /// Address on which the socket listens.
     pub address: TcpOrUnixAddress,
-    /// Network namespace of a container; `None`: that of the process.
+    /// Network namespace of a container, or `None` for the process's own namespace.
     pub namespace: Option<std::path::PathBuf>,
     pub socket: OwnedFd,
 }
@@ -178,30 +178,30 @@ pub struct PassedListener {
 pub struct ShardHandle {
     orders: mpsc::Sender<ShardCommand>,
     thread: std::thread::JoinHandle<()>,
-    /// Last known metrics; final once the thread has ended.
+    /// Last known metrics. These are final once the thread has exited.
     last: Arc<Mutex<ProxyMetrics>>,
 }
 
 /// An authenticated caller.
 struct AuthenticatedCaller {
     id: SpiffeId,
-    /// The peered cluster that it belongs to; `None`: the local one.
+    /// Peered cluster that the caller belongs to, or `None` for the local cluster.
     peer: Option<Arc<str>>,
-    /// Certificate chain; empty for a service of this node, whose key the proxy holds itself.
+    /// The caller's certificate chain. Empty if the caller is a service on this node, which needs no handshake.
     chain: Vec<CertificateDer<'static>>,
     proven: UnixMillis,
-    /// End of the certificate's validity, in seconds of Unix time. After it, further streams and HTTP requests on an
-    /// open connection are refused.
+    /// Expiry time of the certificate, in Unix seconds. After this time, new streams and HTTP requests on an open
+    /// connection are rejected.
     not_after: i64,
-    /// Value of `x-forwarded-client-cert` for the application, with HTTP.
+    /// Value of the `x-forwarded-client-cert` header, if the service uses HTTP.
     forwarded: Option<String>,
-    /// Address of the caller's proxy; `None`: the caller is a service of this node.
+    /// Address of the caller's proxy, or `None` if the caller is a service on this node.
     address: Option<SocketAddr>,
-    /// Whether a mesh gateway has authenticated it, and has checked that it called an exported service.
+    /// True if a mesh gateway authenticated the caller and checked that the destination service is exported.
     is_routed: bool,
-    /// `None`: it does not call a pod.
+    /// How the caller addressed a pod, or `None` if the destination is not a pod.
     at_pod: Option<pod_ports::PodCall>,
-    /// Whether its proxy keeps a connection that has carried a login to one client.
+    /// True if the caller's proxy dedicates a connection to one client once it has carried a login.
     pins_logins: bool,
 }
 
@@ -221,7 +221,7 @@ impl AuthenticatedCaller {
         }
     }
 
-    /// Whether the caller's HTTP/1 connections can be shared between clients.
+    /// Returns whether the caller's HTTP/1 connections are exclusive to one client or may be shared.
     const fn downstream_kind(&self) -> DownstreamKind {
         if self.pins_logins {
             DownstreamKind::Exclusive
@@ -230,7 +230,8 @@ impl AuthenticatedCaller {
         }
     }
 
-    /// Whether it is a mesh gateway in the datacenter of `service`, which may name a peer's service as the caller.
+    /// Returns `true` if the caller is a mesh gateway in the same datacenter as `service`. Such a gateway may send
+    /// requests on behalf of a peer's service.
     fn is_routing_gateway(&self, service: &MeshService) -> bool {
         self.peer.is_none()
             && self.id.service_name() == Some(ROUTING_GATEWAY)
@@ -238,7 +239,8 @@ impl AuthenticatedCaller {
                 (SpiffeId::Service { datacenter, .. }, SpiffeId::Service { datacenter: own, .. }) if datacenter == own)
     }
 
-    /// The caller as intentions name it. Agents and gateways have no name, and an empty one is denied.
+    /// Returns the caller's identity for matching intentions. Agents and gateways have an empty service name, which is
+    /// always denied.
     fn service(&self) -> CallingService<'_> {
         CallingService {
             service: self.id.service_name().unwrap_or_default(),
@@ -249,7 +251,7 @@ impl AuthenticatedCaller {
 
 /// State that all tasks of the thread share.
 struct ProxyShard {
-    /// For tasks that continue after the connection that has started them.
+    /// Weak self-reference, for spawning tasks that outlive the connection that started them.
     itself: Weak<Self>,
     context: Rc<ShardContext>,
     handshakes: CallerHandshakes,
@@ -260,11 +262,11 @@ struct ProxyShard {
     recorder: ShardRecorder,
     /// Captured connections that wait for an upstream.
     captured: PendingLookups,
-    /// Connections to mesh gateways that wait for a route. Anyone can open these, so they have a limit of their own.
+    /// Mesh gateway connections waiting for a route. They are unauthenticated, so they have a separate limit.
     unrouted: PendingLookups,
-    /// Limit of requests that are copied to another service.
+    /// Limits the number of concurrently mirrored requests.
     copies: ConcurrencyLimit,
-    /// Limit of questions to authorization services.
+    /// Limits the number of concurrent requests to authorization services.
     questions: ConcurrencyLimit,
 }
 
@@ -272,7 +274,7 @@ impl ShardHandle {
     /// Starts shard `number` of a proxy. Only shard 0 listens on Unix sockets.
     ///
     /// # Errors
-    /// The system provides no thread or no event queue.
+    /// Returns an error if the thread or its runtime cannot be created.
     pub fn start(
         number: usize,
         tls: &ProxyTls,
@@ -289,11 +291,11 @@ impl ShardHandle {
         )
     }
 
-    /// Like [`ShardHandle::start`], with `ports` that all shards of the process share. Sockets in `given` are used
-    /// instead of new ones for the same address. Records of failures are sent to `outbox`; `None`: there are none.
+    /// Like [`ShardHandle::start`], with `ports` shared by all shards of the process. Sockets in `given` are reused
+    /// instead of binding the same address again. Failure records are sent to `outbox`, if provided.
     ///
     /// # Errors
-    /// The system provides no thread or no event queue.
+    /// Returns an error if the thread or its runtime cannot be created.
     pub(crate) fn start_with(
         number: usize,
         tls: &ProxyTls,
@@ -324,7 +326,7 @@ impl ShardHandle {
             });
             let running = shard.clone().run(number == 0, ports, given, inbox);
             runtime.block_on(running);
-            // This ends the remaining connections, which are counted then.
+            // Drop the runtime first, so that the remaining connections are closed and included in the final metrics.
             drop(runtime);
             *its_last.lock() = shard.counted();
         })?;
@@ -335,7 +337,8 @@ impl ShardHandle {
         })
     }
 
-    /// Applies `config`. Returns the listeners that could not be opened; everything else takes effect.
+    /// Applies `config`, and returns the listeners that could not be opened. The rest of the configuration takes effect
+    /// regardless.
     pub async fn apply(&self, config: Arc<RunningConfig>) -> Vec<ListenerFailure> {
         let (answer, answered) = oneshot::channel();
         let gone = || {
@@ -355,10 +358,10 @@ impl ShardHandle {
         answered.await.unwrap_or_else(|_| gone())
     }
 
-    /// The shard's metrics.
+    /// Returns the shard's metrics.
     pub async fn counted(&self) -> ProxyMetrics {
         let (answer, answered) = oneshot::channel();
-        // An overloaded shard is queried the next time; the last known metrics are returned.
+        // If the command queue is full, skip this query and return the last known metrics.
         let _ = self.orders.try_send(ShardCommand::Count(answer));
         match answered.await {
             Ok(counted) => {
@@ -369,37 +372,38 @@ impl ShardHandle {
         }
     }
 
-    /// Stops listening, and ends with the last open connection, or after `within`. Requests in progress have 30 s in
-    /// any case.
+    /// Stops listening. The shard exits when its last connection closes or `within` elapses. In-flight requests are
+    /// always given at least 30 s.
     pub async fn drain(&self, within: Duration) {
-        // Fails only if the shard has ended already.
+        // This only fails if the shard has already exited.
         let _ = self.orders.send(ShardCommand::Drain(within)).await;
     }
 
-    /// Handles of the listening sockets, for a process that takes over.
+    /// Returns duplicates of the listening sockets for a successor process.
     pub async fn duplicate_listeners(&self) -> Vec<PassedListener> {
         let (answer, answered) = oneshot::channel();
-        // Fails only if the shard has ended already; it has no sockets then.
+        // This only fails if the shard has already exited, in which case it has no sockets.
         let _ = self.orders.send(ShardCommand::Lend(answer)).await;
         answered.await.unwrap_or_default()
     }
 
-    /// Stops accepting connections after [`ShardHandle::duplicate_listeners`], and ends with the last open connection.
+    /// Stops accepting connections after [`ShardHandle::duplicate_listeners`]. The shard exits when its last connection
+    /// closes.
     pub async fn retire(&self) {
-        // Fails only if the shard has ended already.
+        // This only fails if the shard has already exited.
         let _ = self.orders.send(ShardCommand::Retire).await;
     }
 
-    /// Whether the thread has ended.
+    /// Returns `true` if the shard's thread has exited.
     #[must_use]
     pub fn is_over(&self) -> bool {
         self.thread.is_finished()
     }
 
-    /// Waits for the end of the thread after [`ShardHandle::drain`]; ends it immediately without that.
+    /// Waits for the thread to exit. If [`ShardHandle::drain`] was not called first, the thread is stopped immediately.
     pub fn join(self) {
         drop(self.orders);
-        // A panic of the thread was logged already.
+        // Ignore the result, because a panic in the thread has already been logged.
         let _ = self.thread.join();
     }
 }
@@ -416,15 +420,16 @@ impl ProxyShard {
         let mut listeners = ShardListeners::new(self.clone(), listens_at_paths, ports, given);
         let mut looking = tokio::time::interval(LOOK_EVERY);
         looking.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
-        // End of the drain period, for connections and for requests in progress.
+        // Drain deadlines for open connections and for in-flight requests, respectively.
         let mut until: Option<(Duration, Duration)> = None;
-        // When idle HTTP connections are ended, which clients may still have used until then.
+        // Time at which idle HTTP connections are closed during a drain. Clients can still use them until then.
         let mut idle_until = None;
         loop {
             tokio::select! {
                    biased;
                    order = inbox.recv(), if !inbox.is_closed() || !inbox.is_empty() || until.is_none() => match order {
-                       // The listeners are closed, but open connections have to follow the configuration.
+                       // While draining, do not reopen the listeners, but still apply the configuration to open
+                       // connections.
                        Some(ShardCommand::Apply(config, answer)) if until.is_some() => {
                            self.apply_config(config);
                            let _ = answer.send(Vec::new());
@@ -432,7 +437,8 @@ impl ProxyShard {
                        Some(ShardCommand::Apply(config, answer)) => {
                            let failures = listeners.follow(&config);
                            self.apply_config(config);
-                           // Sockets are closed with their tasks; after this the caller can use the ports.
+                           // Yield so that the aborted listener tasks close their sockets before the caller reuses the
+                           // ports.
                            tokio::task::yield_now().await;
                            let _ = answer.send(failures);
                        }
@@ -457,7 +463,7 @@ impl ProxyShard {
                            self.connections.drain();
                            until = Some((Duration::MAX, Duration::MAX));
                        }
-                       // The handle was dropped; open connections may still end regularly.
+                       // The handle was dropped during a drain, so let the open connections finish.
                        None if until.is_some() => {}
                        None => return,
                    },
@@ -492,9 +498,9 @@ impl ProxyShard {
         metrics.clone()
     }
 
-    /// Applies a configuration to open connections, and ends those that it does not allow.
+    /// Applies a configuration, and closes open connections that it no longer allows.
     fn apply_config(&self, config: Arc<RunningConfig>) {
-        // The same configuration is applied again to retry failed listeners.
+        // Skip an unchanged configuration, which is reapplied only to retry failed listeners.
         if !Arc::ptr_eq(&self.context.config(), &config) {
             self.context.set_config(config);
             self.pools.follow_config();
@@ -503,7 +509,7 @@ impl ProxyShard {
     }
 }
 
-/// Rounds up, because 0 means no timeout.
+/// Converts a timeout to seconds. Rounds up, because 0 disables the timeout.
 fn seconds(time: Duration) -> u32 {
     u32::try_from(time.as_millis().div_ceil(1_000)).unwrap_or(u32::MAX)
 }

@@ -1,8 +1,8 @@
-//! The open connections of a shard, and their end by a timeout or a new configuration.
+//! Tracks a shard's open connections, and closes them on timeouts or configuration changes.
 //!
-//! If the intentions now deny a caller, or its certificate was revoked, its connections are reset at once. With HTTP a
-//! connection stays open while any request of the caller could be allowed, since each request is authorized. A connection
-//! whose service or upstream was removed may continue for the drain period.
+//! If the intentions now deny a caller, or its certificate was revoked, its connections are reset immediately. An HTTP
+//! connection remains open as long as some request from the caller could be allowed, because each request is authorized
+//! individually. If a service or upstream is removed, its connections may continue for the drain period.
 
 use std::cell::Cell;
 use std::cell::RefCell;
@@ -24,15 +24,15 @@ use crate::relay::RelayHandle;
 use crate::tunnel::Tunnel;
 use crate::wire::ResetReason;
 
-/// Length of the drain period in seconds. An agent that stops gives its proxies the same time.
+/// Length of the drain period in seconds. An agent that shuts down uses the same period for its proxies.
 pub(super) const DRAIN_SECONDS: u32 = 30;
 
-/// Time since which a connection's service or upstream has been missing from the configuration.
+/// Time at which a connection's service or upstream was removed from the configuration, if it is currently missing.
 #[derive(Debug, Default)]
 pub(super) struct DrainPeriod(Cell<Option<u32>>);
 
 impl DrainPeriod {
-    /// Updates the state for a new configuration. `now`: seconds on the shard's clock.
+    /// Starts or cancels the drain period after a configuration change. `now` is in seconds on the shard's clock.
     pub(super) fn note(&self, is_there: bool, now: u32) {
         self.0.set(if is_there {
             None
@@ -41,15 +41,14 @@ impl DrainPeriod {
         });
     }
 
-    /// Whether the drain period has passed.
+    /// Returns `true` if the drain period has elapsed.
     pub(super) fn has_lasted(&self, now: u32) -> bool {
         let since = self.0.get();
         since.is_some_and(|since| now.saturating_sub(since) >= DRAIN_SECONDS)
     }
 }
 
-/// An open connection from a local application or from a client of a gateway, and the part of the configuration that it
-/// needs.
+/// An open connection from a local application or gateway client, and the part of the configuration that it depends on.
 pub(super) struct OutgoingConnection {
     /// Id of the proxy's registration.
     service: Arc<str>,
@@ -58,7 +57,7 @@ pub(super) struct OutgoingConnection {
     absence: DrainPeriod,
 }
 
-/// The part of a service's configuration that a connection needs.
+/// The part of a service's configuration that a connection depends on.
 enum ConfiguredPart {
     Service,
     Upstream(Arc<str>),
@@ -67,11 +66,11 @@ enum ConfiguredPart {
     MeshGateway,
 }
 
-/// Handle to end a [`OutgoingConnection`].
+/// Handle for closing an [`OutgoingConnection`].
 pub(super) enum OutgoingHandle {
     /// A relay and its idle timeout.
     Relay(Weak<RelayHandle>, Duration),
-    /// An HTTP connection; the task that reads its requests enforces the idle timeout.
+    /// An HTTP connection. Its idle timeout is enforced by the task that reads its requests.
     Requests(Weak<RelayHandle>),
     /// A stream of a tunnel, and its idle timeout.
     Stream(Tunnel, u32, Duration),
@@ -92,7 +91,7 @@ impl OutgoingConnection {
         }
     }
 
-    /// Whether the connection is still open. Ends it if a timeout has passed.
+    /// Closes the connection if a timeout has expired. Returns `false` once the connection no longer exists.
     fn check_timeouts(&self, now: u32) -> bool {
         let is_late = self.absence.has_lasted(now);
         match &self.what {
@@ -118,16 +117,16 @@ impl OutgoingConnection {
     }
 }
 
-/// An incoming connection that a configuration change may end.
+/// Handle for closing an incoming connection after a configuration change.
 pub(super) enum IncomingHandle {
     Tunnel(Tunnel),
     Relay(Weak<RelayHandle>),
-    /// An HTTP connection; the task that reads its requests enforces the idle timeout.
+    /// An HTTP connection. Its idle timeout is enforced by the task that reads its requests.
     Requests(Weak<RelayHandle>),
 }
 
 impl IncomingHandle {
-    /// Ends the connection at the end of the drain period.
+    /// Closes the connection because its drain period has elapsed.
     fn expire(&self) {
         match self {
             Self::Tunnel(tunnel) => tunnel.expire(),
@@ -146,14 +145,14 @@ struct IncomingConnection {
     service: Arc<str>,
     caller: Rc<AuthenticatedCaller>,
     what: IncomingHandle,
-    /// How long the called service has been missing from the configuration.
+    /// Drain period, which starts when the destination service is removed from the configuration.
     absence: DrainPeriod,
     /// The network namespace of a called pod.
     pod: Option<PathBuf>,
 }
 
-/// Zero: none. The default does not apply to a pod's callers, or a container's on this host: subscriptions and pools may be
-/// silent for days.
+/// Returns the idle timeout for a connection, or zero for no timeout. The default timeout does not apply to calls to
+/// pods or to local calls to containers, because subscriptions and pooled connections may be idle for days.
 pub(super) fn idle_timeout(service: &MeshService, caller: &AuthenticatedCaller) -> Duration {
     let idle_max = service
         .inbound
@@ -177,18 +176,18 @@ fn end_if_idle(relay_handle: &RelayHandle, idle_max: Duration) {
 pub(super) struct OpenConnections {
     context: Rc<ShardContext>,
     verifier: MeshVerifier,
-    /// To services of this node.
+    /// Connections to services on this node.
     incoming: RefCell<Vec<IncomingConnection>>,
     tunnel_limit: TunnelLimit,
-    /// From local applications, and from clients of gateways.
+    /// Connections from local applications and from gateway clients.
     outgoing: RefCell<Vec<OutgoingConnection>>,
-    /// Without a client certificate (permissive mode), by service.
+    /// Connections without a client certificate (permissive mode), with the id of the destination service.
     plaintext: RefCell<Vec<(Arc<str>, Weak<RelayHandle>)>>,
-    /// Cancelled when the shard drains: clients should close their connections.
+    /// Cancelled when the shard starts draining, so that clients are prompted to close their connections.
     draining: CancellationToken,
-    /// Cloned by the task of each connection; the count shows when all have ended.
+    /// Cloned by each connection task, so that the reference count tracks the number of open connections.
     tasks: Rc<()>,
-    /// Cloned while a request is processed.
+    /// Cloned by each in-flight request, so that the reference count tracks the number of requests.
     requests: Rc<()>,
 }
 
@@ -207,12 +206,12 @@ impl OpenConnections {
         }
     }
 
-    /// Counts a connection until the result is dropped.
+    /// Returns a guard that counts as an open connection until dropped.
     pub(super) fn count_connection(&self) -> Rc<()> {
         self.tasks.clone()
     }
 
-    /// Counts a request until the result is dropped.
+    /// Returns a guard that counts as an in-flight request until dropped.
     pub(super) fn count_request(&self) -> Rc<()> {
         self.requests.clone()
     }
@@ -228,7 +227,8 @@ impl OpenConnections {
             .push((service.id.clone(), Rc::downgrade(relay)));
     }
 
-    /// Ends the connections that a new configuration does not allow, and starts the drain period of those that it lacks.
+    /// Closes connections that the new configuration denies, and starts draining connections to removed services and
+    /// upstreams.
     pub(super) fn follow_config(&self) {
         self.update_drain_periods();
         self.end_denied_plaintext();
@@ -237,7 +237,7 @@ impl OpenConnections {
         }
     }
 
-    /// Enforces timeouts, and removes connections that have ended.
+    /// Enforces timeouts, and stops tracking closed connections.
     pub(super) fn check_timeouts(&self) {
         let config = self.context.config().clone();
         let now = self.context.tick.get();
@@ -271,7 +271,7 @@ impl OpenConnections {
         });
     }
 
-    /// Asks all clients to close their connections.
+    /// Signals all clients to close their connections.
     pub(super) fn drain(&self) {
         self.draining.cancel();
         for entry in self.incoming.borrow().iter() {
@@ -285,8 +285,8 @@ impl OpenConnections {
         self.draining.is_cancelled()
     }
 
-    /// Completes when a connection should accept no more requests: the process stops, or the configuration no longer
-    /// satisfies `is_wanted`.
+    /// Completes when a connection should stop accepting requests, either because the shard is draining or because
+    /// `is_wanted` returns `false` for the configuration.
     pub(super) async fn drain_requested(&self, is_wanted: impl Fn(&RunningConfig) -> bool) {
         let unwanted = self
             .context
@@ -294,8 +294,8 @@ impl OpenConnections {
         self.draining.run_until_cancelled(unwanted).await;
     }
 
-    /// Registers a connection that configuration changes may end. A change during the handshake takes effect
-    /// immediately.
+    /// Registers a connection so that configuration changes can close it. Also enforces any change that happened during
+    /// the handshake.
     pub(super) fn watch(
         &self,
         service: &MeshService,
@@ -316,7 +316,8 @@ impl OpenConnections {
         self.incoming.borrow_mut().push(entry);
     }
 
-    /// The permit for a further tunnel of the caller to the service; `None`: it has too many.
+    /// Acquires a permit for a new tunnel from `caller` to `service`. Returns `None` if the caller has too many
+    /// tunnels.
     pub(super) fn tunnel_permit(
         &self,
         service: &MeshService,
@@ -332,13 +333,13 @@ impl OpenConnections {
         self.tunnel_limit.try_acquire(ends, machine)
     }
 
-    /// Ends the connection if the current configuration does not allow it, for example because an intention has
+    /// Closes the connection if the current configuration does not allow it, for example because an intention has
     /// changed.
     fn enforce(&self, entry: &IncomingConnection) {
         let config = self.context.config();
         let service = config.service(&entry.service);
         let service = service.filter(|service| service.inbound.is_some());
-        // As under kube-proxy, a connection stays when the Service no longer selects its pod.
+        // As with kube-proxy, a connection remains open when the Service stops selecting its pod.
         let has_pod = || {
             entry
                 .pod
@@ -355,7 +356,8 @@ impl OpenConnections {
             return;
         };
         let guard = entry.caller.guard(&config, service).unwrap_or(service);
-        // Further requests would be judged by the intentions of a name that no longer decides.
+        // If another service now guards the port, close HTTP connections, because they would keep using the old
+        // service's intentions.
         let is_replaced =
             guard.id != service.id && matches!(entry.what, IncomingHandle::Requests(_));
         let reason = self
@@ -388,7 +390,7 @@ impl OpenConnections {
         }
         let inbound = service.inbound.as_ref()?;
         if inbound.http.is_some() && caller.is_routing_gateway(service) {
-            // Each of its requests has a caller of its own.
+            // A routing gateway sends requests for different callers, so each request is authorized individually.
             return None;
         }
         if caller.is_routed {
@@ -396,16 +398,18 @@ impl OpenConnections {
         }
         let mut peer = caller.peer.iter();
         if peer.any(|peer| !inbound.is_exported_to(peer)) {
-            // The whole tunnel has to end: only handshakes check exports, and new streams would be accepted.
+            // Close the whole tunnel. Exports are only checked during the handshake, so new streams would still be
+            // accepted.
             return Some(ResetReason::Identity);
         }
         (!inbound.may_connect(caller.service())).then_some(ResetReason::Denied)
     }
 
-    /// Whether the caller's certificate was revoked after the handshake, or its trust domain no longer belongs to its peer,
-    /// whose name another cluster may have by now. A retired root or an expired certificate ends no open connection: the
-    /// former prevents new handshakes, the latter also new streams and HTTP requests (see
-    /// `AuthenticatedCaller::not_after`).
+    /// Returns `true` if the caller's certificate was revoked after the handshake, or if its trust domain no longer
+    /// belongs to the same peer. The peer name may since have been reassigned to another cluster.
+    ///
+    /// A retired root only prevents new handshakes. An expired certificate also prevents new streams and HTTP requests
+    /// (see `AuthenticatedCaller::not_after`). Neither closes an open connection.
     pub(super) fn is_cut_off(&self, caller: &AuthenticatedCaller) -> bool {
         if caller.chain.is_empty() {
             return false;
@@ -420,12 +424,13 @@ impl OpenConnections {
         }
     }
 
-    /// Whether no connection is open. Tunnels opened by this side need no check: they are idle without connections.
+    /// Returns `true` if there are no open connections. Outbound tunnels are ignored, because they are idle when no
+    /// connection uses them.
     pub(super) fn is_quiet(&self) -> bool {
         Rc::strong_count(&self.tasks) == 1
     }
 
-    /// Ends connections without a client certificate that are not allowed any more.
+    /// Closes plaintext connections that are no longer allowed.
     fn end_denied_plaintext(&self) {
         let config = self.context.config();
         self.plaintext.borrow_mut().retain(|(id, relay_handle)| {
@@ -446,7 +451,7 @@ impl OpenConnections {
         });
     }
 
-    /// Updates all connections for a new configuration.
+    /// Starts or cancels the drain period of each outgoing connection after a configuration change.
     fn update_drain_periods(&self) {
         let config = self.context.config();
         for call in self.outgoing.borrow().iter() {
@@ -455,14 +460,16 @@ impl OpenConnections {
         }
     }
 
-    /// Registers a connection through `outbound`; `None`: it depends only on the service.
+    /// Registers an outgoing connection through `outbound`. If `outbound` is `None`, the connection depends only on the
+    /// service.
     pub(super) fn watch_call(
         &self,
         service: &MeshService,
         outbound: Option<&OutboundListener>,
         what: OutgoingHandle,
     ) {
-        // Upstreams for the addresses that an application has called have no listener, and are removed whenever the agent forgets the address.
+        // Do not tie the connection to an on-demand upstream. Such upstreams have no listener, and are removed whenever
+        // the agent evicts the address.
         let has_listener = |outbound: &&OutboundListener| match outbound.bind {
             TcpOrUnixAddress::Tcp(at) => {
                 at.port() != 0 && (service.pod().is_none() || at.ip().is_loopback())
@@ -504,8 +511,8 @@ impl OpenConnections {
         self.outgoing.borrow_mut().push(call);
     }
 
-    /// Ends HTTP connections that only wait for a further request. While any request is in progress, they stay, and
-    /// end after their next response.
+    /// Closes idle keep-alive HTTP connections. Does nothing while any request is in flight, in which case connections
+    /// close after their next response.
     pub(super) fn end_idle_requests(&self) {
         if self.has_requests() {
             return;

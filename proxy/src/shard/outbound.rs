@@ -1,7 +1,7 @@
-//! Connections from local applications to their upstreams.
+//! Handles connections from local applications to their upstreams.
 //!
-//! Owns: connecting to an endpoint, and trying another one while no application has received a byte.
-//! Never: reads HTTP; `http::outbound` handles the requests of upstreams with an HTTP protocol.
+//! Connects to an endpoint, and fails over to another endpoint as long as no application has received any bytes.
+//! Upstreams with an HTTP protocol are handled by `http::outbound`.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -55,7 +55,7 @@ impl ProxyShard {
             .await;
     }
 
-    /// Forwards a connection to a port of a container on this host to which no config entry applies.
+    /// Forwards a connection to a local container's port that is not covered by any config entry.
     pub(super) async fn call_container(
         &self,
         service: &Arc<MeshService>,
@@ -82,8 +82,8 @@ impl ProxyShard {
         self.recorder.closed(service, &pair, &outcome, began, ends);
     }
 
-    /// Forwards a connection to an endpoint of `outbound` as TCP, and records it. `ends`: addresses of the client and of
-    /// the port to which it has connected.
+    /// Forwards a TCP connection to an endpoint of `outbound`, and records the result. `ends` contains the client's
+    /// address and the local listener address.
     pub(super) async fn forward_connection(
         &self,
         (service, outbound): (&Arc<MeshService>, &OutboundListener),
@@ -129,7 +129,7 @@ impl ProxyShard {
                 )
                 .await;
             match outcome.reset {
-                // A closed port that is not the service's says nothing about the instance.
+                // A closed port other than the service's port does not indicate that the instance is unhealthy.
                 Some(ResetReason::NoApplication) if outbound.keeps_called_port() => {}
                 Some(reason @ (ResetReason::NoApplication | ResetReason::NoPort)) => {
                     self.picker.record_reset(outbound, &endpoint.state, reason);
@@ -151,8 +151,8 @@ impl ProxyShard {
         self.recorder.closed(service, pair, &outcome, began, ends);
     }
 
-    /// Forwards a connection to one endpoint until it ends. Returns `local` if the endpoint refused it before its
-    /// application received anything, so that another one can be tried.
+    /// Forwards a connection to one endpoint until it closes. Returns the `local` socket for a retry if the endpoint
+    /// refused the connection before its application received any data.
     async fn carry(
         &self,
         service: &Arc<MeshService>,
@@ -174,7 +174,7 @@ impl ProxyShard {
                     let outcome = (&mut stream).await;
                     (outcome, stream.take_refused())
                 }
-                // The tunnel's last stream was taken in the meantime; this is rare.
+                // In rare cases, the tunnel reaches its stream limit after it was selected.
                 Err(local) => {
                     let outcome = ConnectionOutcome {
                         reset: Some(ResetReason::Limit),
@@ -256,7 +256,7 @@ impl ProxyShard {
                     }
                     return Ok((connection, port_at(call, target, &endpoint), endpoint));
                 }
-                // The task that performed the handshake has counted the failure.
+                // Do not record a failure, because the task that performed the handshake has already recorded it.
                 Err(cause) if cause.reason == WAITED => last = Some(cause),
                 Err(cause) => {
                     self.picker.record_failure(target, &endpoint, cause.reason);
@@ -281,7 +281,7 @@ pub(super) fn no_endpoint(branch: &UpstreamBranch, outbound: &OutboundListener) 
     RefusalCause::with(reason, &branch.no_endpoint_detail(&outbound.destination))
 }
 
-/// Labels for the calls of `service`.
+/// Returns the metric labels for outbound calls from `service`.
 pub(super) fn outbound_pair(service: &MeshService, destination: Arc<str>) -> ServicePair {
     ServicePair {
         direction: TrafficDirection::Outbound,
@@ -292,9 +292,9 @@ pub(super) fn outbound_pair(service: &MeshService, destination: Arc<str>) -> Ser
 }
 
 impl RefusalCause {
-    /// The cause of a failed connection to a terminating gateway. `service`: the one that is called.
+    /// Converts this cause into a failure to reach a terminating gateway for `service`.
     pub(super) fn of_gateway(self, service: &str) -> Self {
-        // These limits are on this side.
+        // Keep causes that result from local limits unchanged.
         if matches!(self.reason, WAITED | "proxy.pending" | "proxy.limit") {
             return self;
         }
@@ -306,7 +306,7 @@ impl RefusalCause {
         Self::with(NO_GATEWAY, &detail)
     }
 
-    /// The cause of a failed TLS handshake.
+    /// Builds the cause for a failed TLS handshake.
     pub(super) fn of_tls(error: &std::io::Error) -> Self {
         let inner = error
             .get_ref()

@@ -1,8 +1,8 @@
-//! Connections to a mesh gateway.
+//! Handles connections to a mesh gateway.
 //!
-//! Owns: the choice of an endpoint by server name (SNI). From then on bytes are copied.
-//! Only for an exported service with routes it ends TLS, and passes on who has called (ADR 49).
-//! Never: authorizes a caller; the called proxy does.
+//! The gateway selects an endpoint by server name (SNI) and then copies bytes. It terminates TLS only for an exported
+//! service with routes, and then forwards the caller's identity (ADR 49). Callers are authorized by the destination
+//! proxy.
 
 use std::io::Write as _;
 use std::rc::Rc;
@@ -28,17 +28,17 @@ use crate::tls::handshake;
 use crate::tls::handshake::AuthenticatedStream;
 use crate::wire::ResetReason;
 
-/// Time for the caller to send its ClientHello.
+/// Timeout for receiving the caller's ClientHello.
 const HELLO_TIMEOUT: Duration = Duration::from_secs(10);
-/// Timeout for connecting to one endpoint. A caller waits for 5 s, in which another endpoint must answer.
+/// Timeout for connecting to one endpoint. It leaves time to try another endpoint within the caller's 5 s timeout.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Idle connections are closed after this time.
 const IDLE_TIMEOUT: Duration = Duration::from_hours(1);
-/// Reason id: there is no server name, or no service of that name may be called through the gateway.
+/// Reason id: the server name is missing, or does not match a service that is reachable through the gateway.
 const UNKNOWN_NAME: &str = "gateway.unknown_name";
 
 impl ProxyShard {
-    /// Serves one connection to a mesh gateway until it ends.
+    /// Serves one connection to a mesh gateway until it closes.
     pub(super) async fn pass_through(
         self: &Rc<Self>,
         gateway: Arc<PassthroughGateway>,
@@ -86,7 +86,7 @@ impl ProxyShard {
         }
     }
 
-    /// The route for a server name. If there is none yet, the agent looks the name up.
+    /// Returns the route for a server name, requesting it from the agent if it is not configured yet.
     async fn passthrough_route(
         &self,
         gateway: &PassthroughGateway,
@@ -127,7 +127,7 @@ impl ProxyShard {
         }
     }
 
-    /// Copies bytes between a caller and an endpoint of `route`: `first`, or else another one.
+    /// Copies bytes between a caller and an endpoint of `route`. Tries the endpoint `first` before the other endpoints.
     async fn forward_unopened(
         &self,
         gateway: &PassthroughGateway,
@@ -174,7 +174,7 @@ impl ProxyShard {
     }
 }
 
-/// Serves a peer's connection to an exported service with routes. `received`: the bytes of its ClientHello.
+/// Serves a peer's connection to an exported service with routes. `received` contains the ClientHello.
 async fn route_requests(
     shard: &Rc<ProxyShard>,
     gateway: &PassthroughGateway,

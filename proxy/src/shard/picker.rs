@@ -12,12 +12,12 @@ use crate::balance::{Endpoint, EndpointFailure, EndpointKey, EndpointState, Roun
 use crate::config::{ExternalService, OutboundListener, UpstreamBranch, UpstreamTarget};
 use crate::wire::ResetReason;
 
-/// This shard's part of load balancing. The load of an endpoint is in the configuration, which all shards share.
+/// Per-shard load balancing state. Endpoint load is stored in the configuration, which all shards share.
 pub(super) struct EndpointPicker {
     context: Rc<ShardContext>,
-    /// By service.
+    /// Round-robin position for each service.
     cursors: RefCell<HashMap<Arc<str>, RoundRobinCursor>>,
-    /// By service.
+    /// Number of ejections for each service.
     ejections: RefCell<BTreeMap<Arc<str>, u64>>,
 }
 
@@ -30,7 +30,7 @@ impl EndpointPicker {
         }
     }
 
-    /// Chooses an endpoint that is not in `tried`. `hashed`: hash of the request, for
+    /// Selects an endpoint that is not in `tried`. `hashed` is the request hash for
     /// [`BalancingPolicy::Hash`](crate::balance::BalancingPolicy::Hash).
     pub(super) fn pick<'a>(
         &self,
@@ -62,7 +62,7 @@ impl EndpointPicker {
         })
     }
 
-    /// Chooses an instance that is not in `tried`. `name`: that of the service.
+    /// Selects an instance of the external service `name` that is not in `tried`.
     pub(super) fn pick_instance(
         &self,
         (name, external): (&Arc<str>, &ExternalService),
@@ -83,7 +83,7 @@ impl EndpointPicker {
         picked.or_else(|| balancer.last_resort(tried)).cloned()
     }
 
-    /// Records a connection that an endpoint did not serve.
+    /// Records a failed connection to an endpoint.
     pub(super) fn record_failure(
         &self,
         target: &UpstreamTarget,
@@ -101,7 +101,7 @@ impl EndpointPicker {
         }
     }
 
-    /// Records that the proxy of an endpoint has reset a connection that its application did not get.
+    /// Records that an endpoint's proxy reset a connection before it reached the application.
     pub(super) fn record_reset(
         &self,
         outbound: &OutboundListener,
@@ -115,7 +115,7 @@ impl EndpointPicker {
             }
         }
     }
-    /// Records the result for outlier detection.
+    /// Records the result of a request for outlier detection.
     pub(super) fn record_response(
         &self,
         target: &UpstreamTarget,

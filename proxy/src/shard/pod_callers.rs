@@ -1,6 +1,7 @@
-//! Connections to the ports of a pod.
+//! Handles inbound connections to a pod.
 //!
-//! Owns: the choice among the pod's names by server name (SNI), and telling callers of the mesh from others at the same port.
+//! Selects one of the pod's services by server name (SNI), and distinguishes mesh callers from plaintext clients on the
+//! same port.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -21,13 +22,14 @@ use crate::plan::PodPlan;
 use crate::plan::passthrough::split_instance;
 use crate::tls::handshake;
 
-/// In permissive mode, a caller that has sent no ClientHello by then waits for the application to speak first.
+/// Time to wait for a ClientHello in permissive mode. After that, the client is assumed to use a protocol in which the
+/// server sends first.
 const PERMISSIVE_TIMEOUT: Duration = Duration::from_millis(250);
 /// First byte of a TLS handshake record (RFC 8446 §5.1).
 const HANDSHAKE_RECORD: u8 = 22;
 
 impl ProxyShard {
-    /// Serves one connection to the pod of the proxy `own` until it ends.
+    /// Serves one connection to the pod of the proxy `own` until it closes.
     pub(super) async fn answer_in_pod(
         self: &Rc<Self>,
         own: Arc<MeshService>,
@@ -73,7 +75,7 @@ impl ProxyShard {
         };
         let service = match (named, wanted) {
             (Some(service), _) => service,
-            // A caller of the mesh need not send a server name.
+            // Mesh callers are not required to send SNI, so select the service by port.
             (None, _) if is_tls && !is_permissive => at_port(),
             // TCP health checks connect and send nothing.
             (None, _) if received.is_empty() && !is_permissive => return,
@@ -105,10 +107,11 @@ impl ProxyShard {
             .in_time(inbound.handshake_timeout, proving)
             .await;
         let proven = proven.map(|(mut caller, stream)| {
-            // A peer may call only the name that is exported to it.
+            // Callers from a peered cluster cannot call by address, because they may only reach the exported service.
             if let Some(to) = wanted.filter(|_| means_address && caller.peer.is_none()) {
                 caller.at_pod = Some(PodCall::Address(to));
-                // The name that guards the port may use HTTP although this one does not.
+                // Always set the header, because the service that guards the port may use HTTP even if `service` does
+                // not.
                 caller.forwarded = Some(client_cert::element(
                     &service.identity.spiffe,
                     &caller.chain,
@@ -136,7 +139,8 @@ impl ProxyShard {
     }
 }
 
-/// Whether it is a server name of the mesh for the service with this key. The names of pods have no dots.
+/// Returns `true` if `server_name` is a mesh SNI for the service with key `service`. Relies on pod service names
+/// containing no dots.
 fn is_server_name_of(server_name: &str, service: &str) -> bool {
     let name = MeshServerName::parse(split_instance(server_name).1);
     name.is_some_and(|name| name.subset_and_key().map_or(name.key(), |(_, key)| key) == service)
@@ -147,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_server_names_of_the_mesh_select_a_service() {
+    fn service_is_selected_only_by_mesh_server_names() {
         for name in [
             "db.default.dc1.internal.1234.consul",
             "v2.db.default.dc1.internal.1234.consul",

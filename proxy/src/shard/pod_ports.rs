@@ -1,7 +1,7 @@
-//! Each port of a pod is itself (ADR 66).
+//! Resolves calls to individual pod ports (ADR 66).
 //!
-//! Owns: the port that a call to a pod reaches, and the name whose intentions and protocol apply to it.
-//! Never: does any IO, or lets a caller name a port by its number.
+//! Determines which port a call reaches, and which service's intentions and protocol apply to it. A caller cannot
+//! select a port by passing its number as the port name. Performs no I/O.
 
 use std::cmp::Reverse;
 use std::net::{IpAddr, SocketAddr};
@@ -11,17 +11,18 @@ use super::AuthenticatedCaller;
 use crate::config::{MeshService, RunningConfig, TcpOrUnixAddress};
 use crate::numbered_port::{CALLED_PORT, NumberedPort};
 
-/// What the connection of a caller's proxy to a pod stands for.
+/// How a caller's proxy addressed a pod.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PodCall {
-    /// Calls to the ports of one of its names, at this address.
+    /// The caller addressed one of the pod's services by name. Contains the pod IP that was reached.
     Name(IpAddr),
-    /// Calls to the address and port to which the proxy has connected. The caller's bytes come unchanged.
+    /// The caller addressed the pod's IP and port directly. The calling proxy forwards the bytes unmodified.
     Address(SocketAddr),
 }
 
 impl AuthenticatedCaller {
-    /// The port to connect to, for a stream that has `requested` one. That of a pod keeps the IP version of the call.
+    /// Returns the port to connect to for a stream that requested the port `requested`. For a pod, the result preserves
+    /// the IP version of the call.
     pub(super) fn port_of(
         &self,
         service: &MeshService,
@@ -30,7 +31,7 @@ impl AuthenticatedCaller {
         let to = match self.at_pod {
             None => return requested.map(Into::into),
             Some(PodCall::Address(to)) => to,
-            // No port has this name.
+            // Reject numbered ports by returning a name that matches no port.
             Some(PodCall::Name(_))
                 if requested.is_some_and(|name| name.starts_with(CALLED_PORT)) =>
             {
@@ -44,10 +45,12 @@ impl AuthenticatedCaller {
         Some(NumberedPort::from(to).name())
     }
 
-    /// The name that decides about this caller, which has made its handshake with `named`. `None`: no name guards the port.
+    /// Returns the service that authorizes this caller, which completed its handshake with `named`. Returns `None` if
+    /// no service guards the port.
     ///
-    /// At a pod's address, several names may guard a port. The intention with the highest precedence wins, and among equal ones a
-    /// denial, so that a wildcard for one name does not undo the denial for another.
+    /// When a pod is called by address, several services may guard the port. The intention with the highest precedence
+    /// wins, and a denial wins ties. This prevents a wildcard allow on one service from overriding a denial on another
+    /// service.
     pub(super) fn guard<'a>(
         &self,
         config: &'a RunningConfig,
@@ -62,7 +65,7 @@ impl AuthenticatedCaller {
             let inbound = name.inbound.as_ref()?;
             let decision = inbound.intentions.decide(self.service());
             let precedence = decision.matched.map(|matched| matched.precedence);
-            // Intentions that are not known yet may deny the caller.
+            // Prefer a service with intentions that are not loaded yet, because they might deny the caller.
             let is_known = inbound.intentions.index.is_some();
             let rank = (
                 is_known,
@@ -76,7 +79,7 @@ impl AuthenticatedCaller {
         ranked.min_by_key(|(rank, _)| *rank).map(|(_, name)| name)
     }
 
-    /// The address that a pod's application sees.
+    /// Returns the source address to present to a pod's application.
     pub(super) fn source_in_pod(&self) -> Option<IpAddr> {
         self.at_pod.and(self.address).map(|address| address.ip())
     }

@@ -1,9 +1,9 @@
-//! TCP ports on which all shards of this process listen, but no other process.
+//! TCP ports that are shared by all shards of this process, but not with other processes.
 //!
-//! Owns: the number of this process's sockets per address. Each shard has its own (`SO_REUSEPORT`). The kernel would
-//! also let other processes of the same user join and would distribute connections among all of them, so the first
-//! socket is opened only if no other process listens.
-//! Never: prevents other processes from joining later with `SO_REUSEPORT`; the guide warns against that.
+//! Each shard has its own socket (`SO_REUSEPORT`). The kernel would also distribute connections to other processes of
+//! the same user, so the first socket for an address is opened only if no other process is listening there.
+//!
+//! Another process can still join later with `SO_REUSEPORT`. The user guide warns against this.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,11 +15,11 @@ use socket2::{Domain, Socket, Type};
 
 pub(super) const BACKLOG: i32 = 4_096;
 
-/// Shared by the shards of a process.
+/// Number of listening sockets per address, shared by all shards of a process.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct SharedPorts(Arc<Mutex<BTreeMap<SocketAddr, usize>>>);
 
-/// Counts one socket at an address. Must be dropped after the socket.
+/// Guard that counts one listening socket at an address. Must be dropped after the socket.
 #[derive(Debug)]
 pub(super) struct PortShare {
     ports: SharedPorts,
@@ -27,7 +27,8 @@ pub(super) struct PortShare {
 }
 
 impl SharedPorts {
-    /// Opens a listening socket in addition to those of the other shards. `is_v6_only`: it leaves IPv4 to other sockets.
+    /// Opens a listening socket that shares its port with the other shards. If `is_v6_only` is set, the socket does not
+    /// accept IPv4.
     pub(super) fn open(
         &self,
         address: SocketAddr,
@@ -90,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_share_a_port_and_processes_do_not() {
+    fn port_is_shared_between_shards_but_not_processes() {
         let ours = SharedPorts::default();
         let theirs = SharedPorts::default();
         let address = free();
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_that_was_handed_over_is_ours() {
+    fn inherited_port_can_be_shared_by_new_process() {
         let before = SharedPorts::default();
         let after = SharedPorts::default();
         let address = free();

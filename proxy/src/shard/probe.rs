@@ -1,7 +1,7 @@
-//! Both sides of a probe: a connection that shows how far a call would get (ADR 52).
+//! Client and server side of a probe, a diagnostic connection that shows how far a real call would get (ADR 52).
 //!
-//! The called proxy applies its intentions, connects to the application, ends that connection, and answers with one line.
-//! Never: sends a byte to an application, or counts as traffic.
+//! The destination proxy checks its intentions, connects to the application, closes that connection, and responds with
+//! one line. Probes send no data to the application and are not counted as traffic.
 
 use std::io::ErrorKind;
 use std::net::SocketAddr;
@@ -27,29 +27,30 @@ use crate::tls::handshake::{self, AuthenticatedStream};
 use crate::tunnel::{StreamPipe, Tunnel, TunnelSide};
 use crate::wire::{LISTENER_QUERY, PROBE_PORT, TunnelVersion};
 
-/// Connections that are opened at once. If some are not accepted although others are, the network loses packets.
+/// Number of connections opened in parallel. If only some of them succeed, the network is losing packets.
 const CONNECTIONS: usize = 20;
-/// Shorter than the second after which Linux repeats a lost SYN.
+/// Connect timeout. It is shorter than Linux's 1 s SYN retransmission delay, so that a lost SYN is detected.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(900);
-/// Number of lost connections that is reported.
+/// Minimum number of lost connections that is reported as packet loss.
 const LOST_MIN: usize = 2;
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_millis(2_500);
-/// Time for the application to accept the connection, and again to react to its end.
+/// Timeout for the application to accept the connection, and separately to react when it is half-closed.
 const APPLICATION_TIMEOUT: Duration = Duration::from_millis(1_200);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const ANSWER_BYTES_MAX: u64 = 1_024;
 
-/// An endpoint with the settings by which the caller's proxy connects to it.
+/// An endpoint to probe, with the TLS settings that the caller's proxy uses for it.
 pub(crate) struct ProbedEndpoint {
     pub(crate) address: SocketAddr,
     pub(crate) client: Arc<ClientConfig>,
     pub(crate) server_name: ServerName<'static>,
-    /// Empty: the default port.
+    /// Named port to probe. Empty for the default port.
     pub(crate) port: String,
 }
 
 impl ProbedEndpoint {
-    /// How far a call gets, and why no further. Call it within a `LocalSet`.
+    /// Probes the endpoint, and reports how far the call progressed and why it failed. Must be called within a
+    /// `LocalSet`.
     pub(crate) async fn probe(self) -> v1::ObservedRequest {
         let upstream = self.address.to_string();
         let mut progress = ExchangeProgress::NotConnected;
@@ -76,7 +77,7 @@ impl ProbedEndpoint {
         )
         .await;
         let connected = connecting.map_err(|_| RefusalCause::new("probe.proxy_silent"))?;
-        // Other proxies, and earlier versions, do not answer a probe.
+        // Stop here for third-party proxies and older versions, which do not support probes.
         let AuthenticatedStream::Tunnel(records, TunnelVersion::Ports | TunnelVersion::Pins) =
             connected.map_err(|error| RefusalCause::of_tls(&error))?
         else {
@@ -96,7 +97,7 @@ impl ProbedEndpoint {
             (Some((reason, detail)), _) => {
                 return Err(RefusalCause::with(static_reason(reason), &detail));
             }
-            // With TLS 1.3, a client learns only after the handshake that its certificate is refused.
+            // With TLS 1.3, a client only learns after the handshake that its certificate was rejected.
             (None, Ok(Err(_))) if tunnel.ended().is_some() => {
                 return Err(RefusalCause::with(
                     "tls.refused_by_peer",
@@ -117,7 +118,7 @@ pub(super) async fn read_answer(
     pipe.take(ANSWER_BYTES_MAX).read_to_string(answer).await
 }
 
-/// One of [`CONNECTIONS`] connections, unless some are lost.
+/// Opens [`CONNECTIONS`] connections in parallel and returns one of them. Fails if packet loss is detected.
 async fn connect_many(address: SocketAddr) -> Result<TcpStream, RefusalCause> {
     let mut attempts: JoinSet<_> = (0..CONNECTIONS)
         .map(|_| timeout(CONNECT_TIMEOUT, TcpStream::connect(address)))
@@ -153,7 +154,7 @@ async fn connect_many(address: SocketAddr) -> Result<TcpStream, RefusalCause> {
 }
 
 impl ProxyShard {
-    /// Answers with a reason id, which is empty if there is no fault, a tab, and the details.
+    /// Responds to a probe with a tab-separated reason id and detail. The reason id is empty on success.
     pub(super) async fn answer_probe(
         &self,
         to: (&MeshService, &InboundListener),
@@ -170,7 +171,7 @@ impl ProxyShard {
             pipe.write_all(format!("{}\t{}", cause.reason, cause.detail).as_bytes())
                 .await?;
             pipe.shutdown().await?;
-            // A stream that is dropped before both of its ends is reset.
+            // Wait for the caller's EOF, because dropping a stream before both directions are closed resets it.
             pipe.read(&mut [0]).await
         };
         // The caller may have given up.
@@ -208,7 +209,8 @@ impl ProxyShard {
             }
             None => dial(Some(service), &application, APPLICATION_TIMEOUT).await?,
         };
-        // The kernel accepts connections for a stopped process, too. One that runs closes them, or sends a greeting.
+        // Check that the application reacts by closing or sending data, because the kernel accepts connections even for
+        // a stopped process.
         let reacting = async {
             socket.shutdown().await?;
             socket.read(&mut [0]).await

@@ -1,7 +1,7 @@
-//! Connections from the mesh to a terminating gateway.
+//! Handles connections from the mesh to a terminating gateway.
 //!
-//! Owns: the choice of a linked service by server name (SNI). From then on a connection is one to a service of this node.
-//! Never: serves a service that the gateway is not linked to.
+//! Selects a linked service by server name (SNI), and then treats the connection like any inbound connection to a local
+//! service. Services that are not linked to the gateway are rejected.
 
 use std::cell::OnceCell;
 use std::rc::Rc;
@@ -19,13 +19,13 @@ use crate::config::{MeshService, RunningConfig};
 use crate::plan::passthrough::split_instance;
 use crate::tls::handshake;
 
-/// Time for the TLS handshake.
+/// Timeout for the TLS handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Reason id: the gateway is not linked to the service that is called.
 const NOT_LINKED: &str = "egress.not_linked";
 
 impl ProxyShard {
-    /// Serves one connection to the gateway with this id until it ends.
+    /// Serves one connection to the terminating gateway with id `gateway` until it closes.
     pub(super) async fn serve_mesh_caller(
         self: &Rc<Self>,
         gateway: Arc<str>,
@@ -70,13 +70,13 @@ impl ProxyShard {
     }
 }
 
-/// The service that a server name of the mesh stands for: `[subset.]service.namespace.datacenter.internal.domain`.
+/// Returns the linked service for a server name of the form `[subset.]service.namespace.datacenter.internal.domain`.
 fn linked_service(
     config: &RunningConfig,
     gateway: &str,
     server_name: &str,
 ) -> Option<Arc<MeshService>> {
-    // A peer names an instance, but the gateway chooses it.
+    // Ignore any instance prefix sent by a peer, because the gateway selects the instance itself.
     let (_, server_name) = split_instance(server_name);
     let name = MeshServerName::parse(server_name)?;
     let find = |subset: &str, name: &str| {

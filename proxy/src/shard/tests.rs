@@ -1,5 +1,4 @@
-//! Connections between applications on loopback sockets, through the proxies of two nodes with certificates of one
-//! authority.
+//! Tests for connections through the proxies of two nodes that share a CA, using loopback sockets.
 
 mod containers;
 mod mesh_gateway;
@@ -31,17 +30,17 @@ pub(super) use crate::testing::{CLUSTER, TestMesh};
 const ALLOW_WEB: &str = r#"[{"Name":"web","Action":"allow"}]"#;
 const DENY_WEB: &str = r#"[{"Name":"web","Action":"deny"}]"#;
 
-/// An address without a listener. The port is reserved for the duration of the tests.
+/// Returns an address with no listener. The port stays reserved until the test process exits.
 pub(super) async fn free() -> SocketAddr {
     use rustix::process::{Resource, getrlimit, setrlimit};
-    // The reservations of all tests exceed a user's usual soft limit of 1,024 files.
+    // Raise the open file limit, because the reserved ports of all tests exceed the usual soft limit of 1,024.
     let mut files = getrlimit(Resource::Nofile);
     files.current = files.maximum;
     setrlimit(Resource::Nofile, files).unwrap();
 
     let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
     socket.set_reuse_port(true).unwrap();
-    // Other sockets can still bind to this port explicitly, but the system does not choose it.
+    // Other sockets can still bind to this port explicitly, but the kernel will not assign it as an ephemeral port.
     socket.set_reuse_address(true).unwrap();
     let any: SocketAddr = "127.0.0.1:0".parse().unwrap();
     socket.bind(&any.into()).unwrap();
@@ -50,7 +49,7 @@ pub(super) async fn free() -> SocketAddr {
     address
 }
 
-/// An application that sends its name, then echoes.
+/// Starts an application that sends its name and then echoes its input.
 pub(super) async fn application(name: &'static str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -81,7 +80,7 @@ fn run(test: impl Future<Output = ()>) {
 }
 
 #[test]
-fn a_port_that_is_taken_is_a_failure_of_its_proxy_only() {
+fn port_conflict_affects_only_conflicting_proxy() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let node = Node::new(&mesh);
@@ -111,7 +110,7 @@ fn a_port_that_is_taken_is_a_failure_of_its_proxy_only() {
 }
 
 #[test]
-fn an_allowed_service_is_reached_and_a_denied_one_is_not() {
+fn intentions_allow_or_deny_connections_by_caller() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -141,7 +140,7 @@ fn an_allowed_service_is_reached_and_a_denied_one_is_not() {
 }
 
 #[test]
-fn a_named_port_is_reached_or_the_call_is_refused() {
+fn connections_reach_named_port_and_fail_for_unknown_port() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for is_older in [false, true] {
@@ -166,7 +165,7 @@ fn a_named_port_is_reached_or_the_call_is_refused() {
             }
             near.until_reason("proxy.no_port").await;
         }
-        // The same call within one node.
+        // Repeat the test with both services on the same node.
         let mut node = Node::new(&mesh);
         let admin = TcpOrUnixAddress::Tcp(application("admin:").await);
         node.ports = [("admin".to_owned(), admin)].into();
@@ -186,7 +185,7 @@ fn a_named_port_is_reached_or_the_call_is_refused() {
 }
 
 #[test]
-fn an_intention_that_changes_ends_open_connections_and_no_others() {
+fn intention_change_closes_only_denied_connections() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -216,7 +215,7 @@ fn an_intention_that_changes_ends_open_connections_and_no_others() {
 }
 
 #[test]
-fn services_of_one_node_meet_without_tls_and_by_the_same_rules() {
+fn same_node_connections_skip_tls_but_enforce_intentions() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let node = Node::new(&mesh);
@@ -253,7 +252,7 @@ fn services_of_one_node_meet_without_tls_and_by_the_same_rules() {
 }
 
 #[test]
-fn callers_that_know_no_tunnel_are_served_one_by_one() {
+fn callers_without_tunnel_support_are_served_over_plain_mtls() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let far = Node::new(&mesh);
@@ -278,7 +277,7 @@ fn callers_that_know_no_tunnel_are_served_one_by_one() {
 }
 
 #[test]
-fn endpoints_that_know_no_tunnel_are_called_one_by_one() {
+fn endpoints_without_tunnel_support_are_called_over_plain_mtls() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -307,7 +306,7 @@ fn endpoints_that_know_no_tunnel_are_called_one_by_one() {
 }
 
 #[test]
-fn an_endpoint_with_another_identity_is_refused_with_the_reason() {
+fn identity_and_tls_failures_report_specific_reasons() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let other = TestMesh::new("99999999-2222-3333-4444-555555555555");
@@ -316,7 +315,7 @@ fn an_endpoint_with_another_identity_is_refused_with_the_reason() {
         let stranger = Node::new(&other);
         let app = application("db:").await;
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
-        // The endpoint is db, but billing was called.
+        // The caller expects `billing`, but the endpoint presents the certificate of `db`.
         let web = near.caller(&mesh, "web", "billing", &[db]).await;
         assert!(talk(web, "x").await.is_err());
         near.until_reason("identity.not_the_target").await;
@@ -339,14 +338,14 @@ fn an_endpoint_with_another_identity_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_port_probe_is_not_counted() {
+fn tcp_health_check_is_not_counted_as_failure() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let far = Node::new(&mesh);
         let app = application("db:").await;
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
         drop(TcpStream::connect(db).await.unwrap());
-        // This connection is accepted later, so the first one was handled when this one was.
+        // Connections are handled in order, so once this second connection is counted, the first has been handled too.
         let _ = talk(db, "no TLS at all").await;
         far.until_reason("tls.not_tls").await;
         assert_eq!(far.reasons().await, ["tls.not_tls"]);
@@ -354,7 +353,7 @@ fn a_port_probe_is_not_counted() {
 }
 
 #[test]
-fn another_endpoint_is_tried_and_the_lack_of_any_is_reported() {
+fn connection_fails_over_and_reports_missing_endpoints() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -378,7 +377,7 @@ fn another_endpoint_is_tried_and_the_lack_of_any_is_reported() {
 }
 
 #[test]
-fn a_connection_goes_to_another_instance_if_the_application_does_not_listen() {
+fn connection_fails_over_if_application_is_not_listening() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -389,7 +388,7 @@ fn a_connection_goes_to_another_instance_if_the_application_does_not_listen() {
             .called(&mesh, "db", application("db:").await, ALLOW_WEB)
             .await;
         let web = near.caller(&mesh, "web", "db", &[unserved, served]).await;
-        // The last length is that of a stream's initial window.
+        // The last length equals a stream's initial flow control window.
         for length in [0, 1, 10, 1_000, 20_000, 64 * 1024] {
             for _ in 0..2 {
                 let text = "x".repeat(length);
@@ -403,7 +402,7 @@ fn a_connection_goes_to_another_instance_if_the_application_does_not_listen() {
 }
 
 #[test]
-fn a_connection_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
+fn connection_fails_over_if_remote_proxy_has_no_intentions_yet() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -428,7 +427,7 @@ fn a_connection_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
 }
 
 #[test]
-fn an_application_that_accepts_and_closes_is_not_taken_for_one_that_does_not_listen() {
+fn connection_is_not_retried_if_application_accepts_then_closes() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -452,7 +451,7 @@ fn an_application_that_accepts_and_closes_is_not_taken_for_one_that_does_not_lis
 }
 
 #[test]
-fn a_new_leaf_is_used_at_once_and_open_connections_go_on() {
+fn leaf_rotation_keeps_existing_connections_open() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -475,7 +474,7 @@ fn a_new_leaf_is_used_at_once_and_open_connections_go_on() {
 }
 
 #[test]
-fn a_drained_proxy_takes_nothing_new_and_ends_with_its_last_connection() {
+fn draining_proxy_stops_listening_and_exits_after_last_connection() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -503,7 +502,7 @@ fn a_drained_proxy_takes_nothing_new_and_ends_with_its_last_connection() {
     });
 }
 
-/// A node with db and these limits, and a caller on another node.
+/// Starts `db` with the inbound settings modified by `change`, and a caller on another node.
 async fn limited(
     mesh: &TestMesh,
     change: impl FnOnce(&mut InboundListener),
@@ -545,7 +544,7 @@ async fn greeted(at: SocketAddr) -> TcpStream {
 }
 
 #[test]
-fn no_more_connections_than_there_may_be() {
+fn connections_above_limit_are_rejected() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_near, far, web, _) = limited(&mesh, |db| db.gate = ConcurrencyLimit::new(1)).await;
@@ -560,7 +559,7 @@ fn no_more_connections_than_there_may_be() {
 }
 
 #[test]
-fn an_idle_connection_is_closed() {
+fn idle_connection_is_closed_after_timeout() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let second = Duration::from_secs(1);
@@ -572,7 +571,7 @@ fn an_idle_connection_is_closed() {
 }
 
 #[test]
-fn a_caller_without_a_handshake_times_out() {
+fn handshake_times_out_if_caller_sends_nothing() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let short = Duration::from_millis(200);
@@ -585,7 +584,7 @@ fn a_caller_without_a_handshake_times_out() {
 }
 
 #[test]
-fn a_revoked_identity_loses_its_open_connections() {
+fn revocation_closes_open_connections() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_near, far, web, bind) = limited(&mesh, |_| ()).await;
@@ -601,7 +600,7 @@ fn a_revoked_identity_loses_its_open_connections() {
 }
 
 #[test]
-fn an_upstream_at_a_path_follows_its_mode() {
+fn unix_socket_upstream_applies_configured_file_mode() {
     use std::os::unix::fs::PermissionsExt as _;
     run(async {
         let mesh = TestMesh::new(CLUSTER);

@@ -1,5 +1,5 @@
-//! How many tunnels one calling service may have to one service of a shard. Intentions apply only to the streams in a
-//! tunnel, so any service of the mesh can open one.
+//! Limits the number of tunnels per shard from one calling service to one destination service. The limit is needed
+//! because intentions apply only to streams, so any mesh service can open a tunnel.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -9,11 +9,12 @@ use std::sync::Arc;
 use rustls::pki_types::CertificateDer;
 use weft_identity::ca::SpiffeId;
 
-/// Each thread of each calling machine has its own: 40,000 for 10,000 machines.
+/// Maximum number of tunnels from one service to another. Each thread of each calling machine opens a tunnel, so 10,000
+/// machines need about 40,000.
 const TUNNELS_MAX: usize = 65_536;
-/// Keeps one machine from using up those of the others.
+/// Per-machine limit, which prevents a single machine from exhausting `TUNNELS_MAX`.
 const TUNNELS_OF_A_MACHINE_MAX: usize = 256;
-/// A certificate ends with its signature, and so many bytes of that identify it.
+/// Number of trailing signature bytes used to identify a certificate.
 const SIGNATURE_BYTES: usize = 16;
 
 /// The open tunnels of a shard.
@@ -39,7 +40,7 @@ pub(super) struct CallingMachine {
     signature: Option<[u8; SIGNATURE_BYTES]>,
 }
 
-/// Counts a tunnel until it is dropped.
+/// Guard that counts a tunnel against the limits until dropped.
 pub(super) struct TunnelPermit<'a> {
     limit: &'a TunnelLimit,
     ends: TunnelEnds,
@@ -47,7 +48,7 @@ pub(super) struct TunnelPermit<'a> {
 }
 
 impl TunnelLimit {
-    /// `None`: a limit is reached.
+    /// Acquires a permit for a tunnel. Returns `None` if the total or per-machine limit is reached.
     pub(super) fn try_acquire(
         &self,
         ends: TunnelEnds,
@@ -71,8 +72,8 @@ impl TunnelLimit {
 }
 
 impl CallingMachine {
-    /// Machines of other clusters share the address of a mesh gateway, so they are distinguished by their certificates.
-    /// Within a cluster only the address counts, because one machine can request many certificates.
+    /// Identifies the calling machine. Remote machines share their mesh gateway's address, so they are distinguished by
+    /// certificate. Local machines are identified by address only, because one machine can request many certificates.
     pub(super) fn new(
         address: Option<IpAddr>,
         chain: &[CertificateDer<'_>],
@@ -121,7 +122,8 @@ mod tests {
 
     use super::*;
 
-    /// How many of 70,000 tunnels from `datacenter` are accepted, if they have so many addresses and certificates.
+    /// Returns how many of 70,000 tunnels from `datacenter` are accepted, given the number of distinct addresses and
+    /// certificates.
     fn accepted(datacenter: &str, addresses: u32, certificates: u32) -> usize {
         let id = |datacenter| {
             SpiffeId::parse(&format!("spiffe://11111111-2222-3333-4444-555555555555.consul/ns/default/dc/{datacenter}/svc/web")).unwrap()
@@ -146,13 +148,13 @@ mod tests {
     }
 
     #[test]
-    fn thousands_of_machines_have_room_but_no_single_one_takes_it_all() {
+    fn tunnel_limit_applies_in_total_and_per_machine() {
         assert_eq!(accepted("dc1", 10_000, 10_000), 65_536);
         assert_eq!(accepted("dc1", 1, 10_000), 256);
     }
 
     #[test]
-    fn machines_behind_one_mesh_gateway_count_separately() {
+    fn machines_behind_mesh_gateway_are_limited_separately() {
         assert_eq!(accepted("dc2", 1, 10_000), 65_536);
         assert_eq!(accepted("dc2", 1, 2), 512);
     }

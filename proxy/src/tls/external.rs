@@ -1,7 +1,7 @@
 //! TLS from a terminating gateway to services outside the mesh.
 //!
-//! Owns: which authorities are trusted, and the gateway's certificate for a service.
-//! Never: applies to connections between proxies.
+//! Configures the trusted CAs and the gateway's client certificate for each service. Not used for connections between
+//! proxies.
 
 use std::sync::Arc;
 
@@ -13,15 +13,16 @@ use weft_identity::tls::client_config;
 
 use super::provider;
 
-/// Trusted authorities of services outside the mesh. Many services may trust the same large bundle, which is parsed once.
+/// Cache of parsed CA bundles for external services. Many services may share one large bundle, which is parsed only
+/// once.
 #[derive(Debug, Default)]
 pub struct ExternalAuthorities(Vec<(Arc<str>, Arc<RootCertStore>)>);
 
 impl ExternalAuthorities {
-    /// The authorities with these certificates, as PEM.
+    /// Returns the root store for a PEM bundle, parsing it if it is not cached.
     ///
     /// # Errors
-    /// There is no valid certificate.
+    /// Returns an error if the bundle contains no valid certificate.
     pub fn roots(&mut self, certificates: &Arc<str>) -> Result<Arc<RootCertStore>, Error> {
         let known = self.0.iter().find(|(known, _)| known == certificates);
         if let Some((_, roots)) = known {
@@ -29,7 +30,7 @@ impl ExternalAuthorities {
         }
         let mut roots = RootCertStore::empty();
         let trusted = CertificateDer::pem_slice_iter(certificates.as_bytes());
-        // A bundle of the system may have certificates of unusual forms; all others still count.
+        // Skip certificates that cannot be parsed, because system bundles may contain unusual entries.
         roots.add_parsable_certificates(trusted.filter_map(Result::ok));
         if roots.is_empty() {
             let what = "there is no CA certificate in the CA file";
@@ -40,16 +41,17 @@ impl ExternalAuthorities {
         Ok(roots)
     }
 
-    /// Releases authorities that no client settings refer to.
+    /// Evicts CA bundles that no client configuration uses.
     pub fn release_unused(&mut self) {
         self.0.retain(|(_, roots)| Arc::strong_count(roots) > 1);
     }
 }
 
-/// Client settings for a service outside the mesh. The chain and the name of its certificate are verified.
+/// Builds the client configuration for an external service. Both the certificate chain and the server name are
+/// verified.
 ///
 /// # Errors
-/// The gateway's certificate is malformed.
+/// Returns an error if the gateway's client certificate or key is malformed.
 pub fn external_client(
     authorities: Arc<RootCertStore>,
     certificate: Option<(&str, &Secret<String>)>,

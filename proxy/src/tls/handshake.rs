@@ -1,7 +1,7 @@
-//! TLS handshakes between proxies, with rustls's unbuffered API.
+//! TLS handshakes between proxies, using rustls's unbuffered API.
 //!
-//! Owns: the handshake's bytes, and the choice of what follows it: weft's record layer, or a [`DirectTlsStream`] for
-//! proxies without tunnel support and for TLS 1.2. Never: decides which certificates are trusted. The configuration does.
+//! After the handshake, a connection uses weft's record layer, or a [`DirectTlsStream`] for TLS 1.2 and for proxies
+//! without tunnel support. The rustls configuration determines which certificates are trusted.
 
 use std::io;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::wire::{ALPN, ALPN_PINNING_HTTP, TunnelVersion};
 /// Size of a record's header, and maximum size of its body (RFC 8446, section 5.2).
 const HEAD_BYTES: usize = 5;
 const BODY_BYTES_MAX: usize = 16_384 + 256;
-/// Maximum size of the received bytes that are not processed yet. The peer is not authenticated.
+/// Maximum number of received but unprocessed bytes. The limit is needed because the peer is not yet authenticated.
 const RECEIVED_BYTES_MAX: usize = 64 * 1024;
 
 const _: () = assert!(
@@ -41,7 +41,7 @@ pub(crate) enum AuthenticatedStream<Io> {
 }
 
 impl<Io> AuthenticatedStream<Io> {
-    /// Whether the peer keeps a connection that has carried a login to one client.
+    /// Returns `true` if the peer dedicates a connection to one client once it has carried a login.
     pub(crate) fn peer_pins_logins(&self) -> bool {
         match self {
             Self::Tunnel(_, version) => *version >= TunnelVersion::Pins,
@@ -53,7 +53,7 @@ impl<Io> AuthenticatedStream<Io> {
 /// Performs a handshake as the client.
 ///
 /// # Errors
-/// The connection's, with a [`rustls::Error`] inside if the handshake failed.
+/// Returns an I/O error, which wraps a [`rustls::Error`] if the handshake itself failed.
 pub(crate) async fn connect<Io: AsyncRead + AsyncWrite + Unpin>(
     config: Arc<ClientConfig>,
     name: ServerName<'static>,
@@ -68,11 +68,11 @@ pub(crate) async fn connect<Io: AsyncRead + AsyncWrite + Unpin>(
     connection.into_stream(io, received)
 }
 
-/// Receives a ClientHello, for [`accept`]. Returns the bytes read, and whether the client supports tunnels.
+/// Reads a ClientHello in preparation for [`accept`]. Returns the bytes read, and whether the client supports tunnels.
 ///
 /// # Errors
-/// The connection's, with a [`rustls::Error`] inside if the message is malformed. The client has received an alert
-/// then.
+/// Returns an I/O error. If the message is malformed, the error wraps a [`rustls::Error`] and an alert is sent to the
+/// client.
 pub(crate) async fn read_client_hello<Io: AsyncRead + AsyncWrite + Unpin>(
     io: &mut Io,
 ) -> io::Result<(BytesMut, bool)> {
@@ -81,23 +81,23 @@ pub(crate) async fn read_client_hello<Io: AsyncRead + AsyncWrite + Unpin>(
     Ok((received, knows_tunnel))
 }
 
-/// Whether the client supports tunnels.
+/// Returns `true` if the client supports tunnels.
 pub(crate) fn offers_tunnel(hello: &ClientHello<'_>) -> bool {
     let mut offers = hello.alpn().into_iter().flatten();
     offers.any(|name| name == ALPN)
 }
 
-/// Whether the client pins logins on connections without a tunnel.
+/// Returns `true` if the client supports login pinning on connections without a tunnel.
 pub(crate) fn offers_pinning_http(hello: &ClientHello<'_>) -> bool {
     let mut offers = hello.alpn().into_iter().flatten();
     offers.any(|name| name == ALPN_PINNING_HTTP)
 }
 
-/// Receives a ClientHello and returns what `inspect` finds in it. `received` may contain its beginning, and contains all
-/// bytes read afterwards.
+/// Reads a ClientHello and returns the result of calling `inspect` on it. `received` may already contain the start of
+/// the message, and all bytes read are appended to it.
 ///
 /// # Errors
-/// Like those of [`read_client_hello`].
+/// See [`read_client_hello`].
 pub(crate) async fn inspect_client_hello<Io: AsyncRead + AsyncWrite + Unpin, T>(
     io: &mut Io,
     received: &mut BytesMut,
@@ -125,11 +125,10 @@ pub(crate) async fn inspect_client_hello<Io: AsyncRead + AsyncWrite + Unpin, T>(
     }
 }
 
-/// Performs the rest of a handshake as the server, after [`read_client_hello`]. Also returns the client's certificate
-/// chain.
+/// Completes a handshake as the server, after [`read_client_hello`]. Also returns the client's certificate chain.
 ///
 /// # Errors
-/// Like those of [`connect`].
+/// See [`connect`].
 pub(crate) async fn accept<Io: AsyncRead + AsyncWrite + Unpin>(
     config: Arc<ServerConfig>,
     mut io: Io,
@@ -145,10 +144,10 @@ pub(crate) async fn accept<Io: AsyncRead + AsyncWrite + Unpin>(
     Ok((connection.into_stream(io, received)?, chain))
 }
 
-/// Performs the rest of a handshake with a client outside the mesh, after [`inspect_client_hello`].
+/// Completes a handshake with a client outside the mesh, after [`inspect_client_hello`].
 ///
 /// # Errors
-/// Like those of [`connect`].
+/// See [`connect`].
 pub(crate) async fn accept_public<Io: AsyncRead + AsyncWrite + Unpin>(
     config: Arc<ServerConfig>,
     mut io: Io,
@@ -178,13 +177,13 @@ pub(super) fn invalid(error: Error) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// rustls's state of a connection.
+/// The rustls state of a client or server connection.
 pub(super) enum RustlsConnection {
     Client(UnbufferedClientConnection),
     Server(UnbufferedServerConnection),
 }
 
-/// What to send once the handshake is complete.
+/// Data to send once the handshake is complete.
 #[derive(Clone, Copy)]
 pub(super) enum PendingWrite<'a> {
     Nothing,
@@ -192,13 +191,13 @@ pub(super) enum PendingWrite<'a> {
     CloseNotify,
 }
 
-/// What the caller of [`RustlsConnection::step`] has to do next.
+/// Next action for the caller of [`RustlsConnection::step`].
 pub(super) enum HandshakeStep {
-    /// Call it again.
+    /// Call `step` again.
     Again,
     /// Send [`TlsOutput::out`].
     Send,
-    /// Read another record; the handshake needs it.
+    /// Read another record to continue the handshake.
     Read,
     /// The handshake is complete, and [`PendingWrite`] was encrypted.
     Written,
@@ -229,7 +228,8 @@ impl RustlsConnection {
         received: &mut BytesMut,
     ) -> io::Result<()> {
         let mut output = TlsOutput::default();
-        // Pass one record at a time: those after the handshake may be for the tunnel's own record layer.
+        // Pass one record at a time to rustls, because records after the handshake may belong to the tunnel's record
+        // layer.
         let mut shown = 0;
         loop {
             let (done_with, step) =
@@ -248,7 +248,7 @@ impl RustlsConnection {
                 Ok(HandshakeStep::Written) => return Ok(()),
                 Ok(HandshakeStep::Ended) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Err(error) => {
-                    // Send the alert, if the peer still reads.
+                    // Try to send the alert. The peer may already have closed the connection.
                     let _ = self.step(&mut received[..shown], PendingWrite::Nothing, &mut output);
                     let _ = io.write_all_buf(&mut output.out).await;
                     return Err(invalid(error));
@@ -284,7 +284,7 @@ impl RustlsConnection {
         Ok(AuthenticatedStream::Tunnel(Box::new(records), version))
     }
 
-    /// Continues a connection with TLS 1.3 without rustls.
+    /// Extracts the TLS 1.3 secrets from rustls and switches to weft's record layer.
     fn into_records<Io>(self, io: Io, received: BytesMut) -> io::Result<RecordLayer<Io>> {
         let (secrets, keys) = match self {
             Self::Client(connection) => {
@@ -348,7 +348,7 @@ fn step<Data>(
     (status.discard, step)
 }
 
-/// Appends what `write` produces. It is called twice: first to learn the required size.
+/// Appends the output of `write` to `out`. `write` is first called with an empty buffer to determine the required size.
 fn append(
     out: &mut BytesMut,
     mut write: impl FnMut(&mut [u8]) -> Result<usize, Option<InsufficientSizeError>>,
@@ -365,8 +365,8 @@ fn append(
     Ok(())
 }
 
-/// Length of the record at the start of `bytes`. Invalid data is passed on as a whole, so that rustls reports the
-/// error.
+/// Returns the length of the record at the start of `bytes`. For invalid data, returns the whole length so that rustls
+/// reports the error.
 fn record(bytes: &[u8]) -> usize {
     match *bytes {
         [20..=24, _, _, a, b, ..] => {
@@ -380,12 +380,12 @@ fn record(bytes: &[u8]) -> usize {
     }
 }
 
-/// Whether the record at the start is incomplete.
+/// Returns `true` if the first record in `bytes` is incomplete.
 fn is_incomplete(bytes: &[u8]) -> bool {
     record(bytes) > bytes.len()
 }
 
-/// Reads more bytes, up to [`RECEIVED_BYTES_MAX`]; rustls sets no limit here.
+/// Reads more bytes. Enforces [`RECEIVED_BYTES_MAX`], because rustls's unbuffered API has no such limit.
 async fn more<Io: AsyncRead + Unpin>(io: &mut Io, received: &mut BytesMut) -> io::Result<()> {
     let room = RECEIVED_BYTES_MAX.saturating_sub(received.len());
     if room == 0 {

@@ -1,8 +1,6 @@
-//! TLS connection to a client outside the mesh.
+//! An established TLS connection to a client outside the mesh.
 //!
-//! Owns: the choice of who encrypts and decrypts. TLS 1.3 has weft's own record layer, as tunnels do; for TLS 1.2 rustls
-//! does it.
-//! Never: performs handshakes.
+//! TLS 1.3 connections use weft's record layer, like tunnels. TLS 1.2 connections use rustls.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -18,24 +16,24 @@ use super::stream::DirectTlsStream;
 use crate::scratch::SCRATCH_BYTES;
 use crate::wire::RECORD_BYTES;
 
-/// Maximum number of bytes that are encrypted at once: those that the client does not accept are buffered.
+/// Maximum number of bytes encrypted per write. This bounds the ciphertext that is buffered for a slow client.
 const WRITE_BYTES_MAX: usize = 4 * RECORD_BYTES;
 
 thread_local! {
-    /// Plaintext for callers whose own buffer is smaller than a record, and from callers with several buffers. They may
-    /// use the scratch buffer already.
+    /// Plaintext buffer for vectored writes and for reads into a buffer smaller than a record. It is separate from the
+    /// scratch buffer, which the caller may already be using.
     static PLAINTEXT: RefCell<Box<[u8]>> = RefCell::new(vec![0; SCRATCH_BYTES].into_boxed_slice());
 }
 
 /// An established connection.
 pub(crate) enum OutsideTlsStream<Io> {
-    /// The second value: decrypted bytes that did not fit into the caller's buffer.
+    /// Uses weft's record layer. The buffer holds decrypted bytes that did not fit into the caller's buffer.
     Records(Box<RecordLayer<Io>>, BytesMut),
     Rustls(Box<DirectTlsStream<Io>>),
 }
 
 impl<Io> OutsideTlsStream<Io> {
-    /// The connection below.
+    /// Returns the underlying connection.
     pub(crate) const fn io(&self) -> &Io {
         match self {
             Self::Records(records, _) => records.io(),
@@ -66,7 +64,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for OutsideTlsStream<Io> {
             into.put_slice(&left[..count]);
             left.advance(count);
             if left.is_empty() {
-                // Idle connections hold no memory.
+                // Free the buffer, so that idle connections hold no memory.
                 *left = BytesMut::new();
             }
             return Poll::Ready(Ok(()));
@@ -101,7 +99,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for OutsideTlsStream<Io> {
         }
     }
 
-    /// Encrypts all parts together, so that a frame of HTTP/2 and its payload leave at once.
+    /// Encrypts all slices together, so that an HTTP/2 frame header and its payload are sent in one write.
     fn poll_write_vectored(
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,

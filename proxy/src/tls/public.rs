@@ -1,8 +1,7 @@
-//! TLS for clients outside the mesh, which have no certificate of it: browsers, for example.
+//! TLS for clients outside the mesh, such as browsers, which have no mesh certificate.
 //!
-//! Owns: the choice of a certificate by server name, sessions that clients resume, and the verification of client
-//! certificates where a listener needs them.
-//! Never: applies to connections between proxies.
+//! Handles certificate selection by SNI, session resumption, and optional client certificate verification. Not used for
+//! connections between proxies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,7 +31,7 @@ const HTTP_VERSIONS: [&[u8]; 2] = [b"h2", b"http/1.1"];
 /// TLS state that all public listeners of a node share.
 pub struct PublicTls {
     provider: Arc<CryptoProvider>,
-    /// Keeps sessions valid when the configuration changes.
+    /// Shared session ticket keys, so that sessions remain resumable after a configuration change.
     ticketer: Arc<dyn ProducesTickets>,
 }
 
@@ -45,7 +44,7 @@ pub struct PublicCertificate {
 }
 
 impl PublicCertificate {
-    /// The certificate and its intermediates, as clients get them.
+    /// Returns the certificate chain that is sent to clients.
     pub(crate) fn chain(&self) -> &[CertificateDer<'static>] {
         &self.key.cert
     }
@@ -56,18 +55,21 @@ impl PublicCertificate {
 pub struct PublicTlsSettings<'a> {
     pub accepts_tls12: bool,
     pub accepts_tls13: bool,
-    /// Names of the cipher suites for TLS 1.2; empty: all that are safe. Those of TLS 1.3 are all safe.
+    /// Names of the allowed TLS 1.2 cipher suites. If empty, all secure suites are allowed. TLS 1.3 suites are always
+    /// allowed.
     pub cipher_suites: &'a [String],
-    /// Certificates of authorities, as PEM: clients without a certificate of one of them are refused. `None`: clients need
-    /// no certificate.
+    /// PEM-encoded CA certificates for verifying clients. If set, clients must present a certificate issued by one of
+    /// these CAs. If `None`, no client certificate is required.
     pub client_authority: Option<&'a str>,
     /// Whether to offer the HTTP versions by ALPN.
     pub offers_http: bool,
 }
 
 impl PublicTls {
+    /// Creates the shared TLS state with new session ticket keys.
+    ///
     /// # Errors
-    /// The system provides no random numbers.
+    /// Returns an error if the system's random number generator fails.
     pub fn new() -> Result<Self, Error> {
         Ok(Self {
             provider: Arc::new(provider()),
@@ -75,16 +77,16 @@ impl PublicTls {
         })
     }
 
-    /// Parses a certificate chain and its private key, both PEM.
+    /// Parses a PEM-encoded certificate chain and private key.
     ///
     /// # Errors
-    /// One of them is malformed, or they do not belong together.
+    /// Returns an error if either is malformed, or if the key does not match the certificate.
     pub fn certificate(&self, chain: &str, key: &str) -> Result<PublicCertificate, Error> {
         let malformed = |what: &str| Error::General(format!("the {what} is not valid PEM"));
         let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain.as_bytes()).collect();
         let chain = chain.map_err(|_| malformed("certificate"))?;
         let own = chain.first().ok_or_else(|| malformed("certificate"))?;
-        // One of version 1 has no names.
+        // Ignore parse errors here, because an X.509 v1 certificate is usable but contains no DNS names.
         let own = EndEntityCert::try_from(own);
         let names = own
             .iter()
@@ -100,17 +102,17 @@ impl PublicTls {
         })
     }
 
-    /// Whether TLS 1.2 can be used with one of the cipher suites in `names`; an empty list stands for all.
+    /// Returns `true` if `names` contains a supported TLS 1.2 cipher suite. An empty list matches all suites.
     #[must_use]
     pub fn supports_any(&self, names: &[String]) -> bool {
         let mut suites = self.provider.cipher_suites.iter();
         suites.any(|suite| is_tls12(suite) && is_wanted(suite, names))
     }
 
-    /// Server configuration of a listener with these certificates.
+    /// Builds the server configuration for a listener with the given certificates.
     ///
     /// # Errors
-    /// The settings leave no protocol version or no cipher suite, or name no valid authority.
+    /// Returns an error if the settings allow no protocol version or cipher suite, or if the client CA is invalid.
     pub fn server(
         &self,
         settings: PublicTlsSettings<'_>,
@@ -137,11 +139,12 @@ impl PublicTls {
         if settings.client_authority.is_none() {
             config.ticketer = self.ticketer.clone();
         } else {
-            // Clients are not verified when they resume a session, which may be one of another listener.
+            // Disable resumption, because it skips client verification and the session might come from another
+            // listener.
             config.session_storage = Arc::new(NoServerSessionStorage {});
             config.send_tls13_tickets = 0;
         }
-        // Connections with TLS 1.3 have their own record layer, which needs the keys.
+        // TLS 1.3 connections use weft's record layer, which needs the keys.
         config.enable_secret_extraction = true;
         if settings.offers_http {
             config.alpn_protocols = HTTP_VERSIONS.map(<[u8]>::to_vec).into();
@@ -167,9 +170,9 @@ fn is_wanted(suite: &SupportedCipherSuite, names: &[String]) -> bool {
 /// The certificates of a listener.
 #[derive(Debug)]
 struct CertificatesByName {
-    /// A name can have certificates with several kinds of keys.
+    /// Certificates by DNS name. A name can have several certificates with different key types.
     by_name: HostTable<Vec<Arc<CertifiedKey>>>,
-    /// For clients without a server name, and for unknown names: those with the names of the first.
+    /// Fallback for a missing or unknown SNI: the first certificate and any other certificates with the same names.
     first: Vec<Arc<CertifiedKey>>,
 }
 
@@ -211,7 +214,8 @@ impl ResolvesServerCert for CertificatesByName {
     }
 }
 
-/// Whether a client can verify the signatures of a key. Before TLS 1.3, cipher suites name the kind of key, too.
+/// Returns `true` if the client can verify signatures made with this key. Before TLS 1.3, the cipher suite also
+/// constrains the key type.
 fn is_usable(certified: &CertifiedKey, hello: &ClientHello<'_>) -> bool {
     let kind = certified.key.algorithm();
     let mut suites = ALL_CIPHER_SUITES.iter();
@@ -237,7 +241,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_gets_the_certificate_whose_kind_of_key_it_supports() {
+    async fn certificate_is_selected_by_key_type_supported_by_client() {
         let tls = PublicTls::new().unwrap();
         let mut roots = RootCertStore::empty();
         let certificates = [&PKCS_ECDSA_P256_SHA256, &PKCS_RSA_SHA256].map(|kind| {

@@ -1,8 +1,7 @@
-//! Encryption and decryption of a TLS 1.3 record from one buffer into another, with the library that is fastest on this
-//! CPU (ADR 26).
+//! Out-of-place encryption and decryption of TLS 1.3 records, using the library that is fastest on this CPU (ADR 26).
 //!
-//! aws-lc uses the wide AES instructions (VAES) only on CPUs with AVX-512. On the many that have them with AVX2, `ring`
-//! needs half the time for a large record.
+//! aws-lc uses the vector AES instructions (VAES) only on CPUs with AVX-512. On the many CPUs that have VAES but only
+//! AVX2, `ring` is twice as fast for large records.
 
 use aws_lc_rs::aead as aws_lc;
 use ring::aead as ring_aead;
@@ -11,7 +10,7 @@ use rustls::ConnectionTrafficSecrets;
 /// Size of the authentication tag at the end of a record.
 pub(super) const TAG_BYTES: usize = 16;
 
-/// The record cannot be encrypted, or it is not authentic.
+/// Error returned when a record cannot be encrypted or fails authentication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct CipherFailure;
 
@@ -27,10 +26,10 @@ impl From<ring::error::Unspecified> for CipherFailure {
     }
 }
 
-/// A traffic key of one direction.
+/// The traffic key for one direction.
 pub(super) enum RecordCipher {
     AwsLc(aws_lc::LessSafeKey),
-    /// Boxed, because it has half a KiB.
+    /// Boxed, because `ring`'s key is about 512 bytes.
     Ring(Box<ring_aead::LessSafeKey>),
 }
 
@@ -95,8 +94,8 @@ impl RecordCipher {
         Ok(())
     }
 
-    /// Decrypts `body`, which ends with the tag. `into` has the length of the rest. After a failure its contents must not
-    /// be used.
+    /// Decrypts `body`, which ends with the tag. `into` must be as long as `body` without the tag, and its contents
+    /// must not be used after a failure.
     pub(super) fn open(
         &self,
         nonce: [u8; 12],
@@ -122,8 +121,10 @@ impl RecordCipher {
     }
 }
 
-/// Copies `from` to the start of `to`. glibc copies larger pieces by `rep movsb`, and AMD's CPUs with VAES need twenty times
-/// as long for it if the addresses differ by 1 to 31 bytes modulo 4096, as those of records and plaintext do.
+/// Copies `from` to the start of `to` in small chunks.
+///
+/// glibc uses `rep movsb` for larger copies. On AMD CPUs with VAES, that instruction is 20 times slower if the
+/// addresses differ by 1 to 31 bytes modulo 4096, which is the case for records and their plaintext.
 fn copy_in_pieces(from: &[u8], to: &mut [u8]) {
     const PIECE_BYTES: usize = 1024;
     for (from, to) in from.chunks(PIECE_BYTES).zip(to.chunks_mut(PIECE_BYTES)) {
@@ -131,7 +132,7 @@ fn copy_in_pieces(from: &[u8], to: &mut [u8]) {
     }
 }
 
-/// Whether this CPU has the wide AES instructions, but not in the form that aws-lc uses.
+/// Returns `true` if this CPU supports VAES but not AVX-512, which aws-lc needs in order to use VAES.
 fn has_vaes_without_avx512() -> bool {
     #[cfg(target_arch = "x86_64")]
     {
@@ -172,12 +173,12 @@ mod tests {
     }
 
     #[test]
-    fn the_library_depends_on_cpu_and_algorithm() {
+    fn crypto_library_is_selected_by_cpu_and_algorithm() {
         assert!(matches!(
             both("aes256"),
             [RecordCipher::Ring(_), RecordCipher::AwsLc(_)]
         ));
-        // ring has no faster form of it.
+        // `ring` is not faster for ChaCha20, so aws-lc is always used.
         assert!(matches!(
             both("chacha20"),
             [RecordCipher::AwsLc(_), RecordCipher::AwsLc(_)]
@@ -185,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn both_libraries_write_the_same_records_and_read_each_other() {
+    fn ring_and_aws_lc_produce_interoperable_records() {
         let ciphers = both("aes256");
         for length in (0..300).chain([1_399, 4_096, 16_383, 16_384]) {
             let bytes: Vec<u8> = (0..length).map(|at| (at % 251) as u8).collect();
@@ -205,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_record_is_refused() {
+    fn tampered_record_fails_to_decrypt() {
         for cipher in both("aes256") {
             let mut body = [0; 20 + 1 + TAG_BYTES];
             cipher

@@ -1,9 +1,8 @@
-//! TLS 1.3 record layer of an established connection. Records are encrypted and decrypted from one buffer into another,
-//! which saves the copies that rustls would make (ADR 26).
+//! TLS 1.3 record layer for established connections. Records are encrypted and decrypted directly from one buffer into
+//! another, which avoids the copies that rustls would make (ADR 26).
 //!
-//! Owns: the keys of both directions, incomplete received records, and encrypted data that is not sent yet.
-//! Never: performs handshakes or derives keys. rustls does ([`handshake`](super::handshake)), through its interface for
-//! kernel TLS.
+//! Holds the keys for both directions, partially received records, and unsent ciphertext. rustls performs the
+//! [`handshake`](super::handshake), and derives keys through its kernel TLS interface.
 
 use std::cell::RefCell;
 use std::io;
@@ -27,17 +26,18 @@ pub(crate) const READ_BYTES_MIN: usize = RECORD_BYTES + 1;
 const HEAD_BYTES: usize = 5;
 /// Size of an encrypted record with the maximum payload.
 const SEALED_RECORD_BYTES: usize = HEAD_BYTES + READ_BYTES_MIN + TAG_BYTES;
-/// Size of a buffer for a batch, preceded by a KeyUpdate message.
+/// Buffer size for a batch of encrypted records plus a preceding KeyUpdate message.
 pub(super) const SEALED_BYTES: usize = BATCH_RECORDS * SEALED_RECORD_BYTES + 64;
 
-/// Maximum number of consecutive records without application data. Each costs as much CPU time as a full one.
+/// Maximum number of consecutive records without application data. An empty record costs as much CPU time as a full
+/// record.
 const EMPTY_RECORDS_MAX: u8 = 32;
 
-/// `ContentType` of RFC 8446, section 5.1.
+/// `ContentType` values (RFC 8446, section 5.1).
 const ALERT: u8 = 21;
 const HANDSHAKE: u8 = 22;
 const APPLICATION_DATA: u8 = 23;
-/// `HandshakeType` of section 4.
+/// `HandshakeType` values (RFC 8446, section 4).
 const NEW_SESSION_TICKET: u8 = 4;
 const KEY_UPDATE: u8 = 24;
 
@@ -45,13 +45,13 @@ thread_local! {
     static SEALED: RefCell<Box<[u8]>> = RefCell::new(vec![0; SEALED_BYTES].into_boxed_slice());
 }
 
-/// Runs `use_it` with the thread's buffer for encrypted bytes. Its contents are unspecified. Calls must not be nested
-/// in each other, but may be within [`scratch::with`](crate::scratch::with).
+/// Runs `use_it` with the thread's ciphertext buffer, which has unspecified contents. Calls must not be nested, but may
+/// be made inside [`scratch::with`](crate::scratch::with).
 fn with_sealed<R>(use_it: impl FnOnce(&mut [u8]) -> R) -> R {
     SEALED.with_borrow_mut(|sealed| use_it(sealed))
 }
 
-/// Derives the next traffic keys.
+/// Key schedule that derives the next traffic keys for key updates.
 pub(super) enum TrafficKeys {
     Client(KernelConnection<ClientConnectionData>),
     Server(KernelConnection<ServerConnectionData>),
@@ -77,7 +77,7 @@ impl TrafficKeys {
         }
     }
 
-    /// Number of records that one key may encrypt.
+    /// Returns the maximum number of records that one key may encrypt.
     fn limit(&self) -> u64 {
         let suite = match self {
             Self::Client(keys) => keys.negotiated_cipher_suite(),
@@ -92,7 +92,7 @@ impl TrafficKeys {
 
 type NextSecret = Result<(u64, ConnectionTrafficSecrets), rustls::Error>;
 
-/// A fatal error of the connection, as the alert that is sent to the peer.
+/// A fatal connection error, represented by the alert to send to the peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct FatalAlert(AlertDescription);
 
@@ -108,7 +108,7 @@ impl From<FatalAlert> for io::Error {
     }
 }
 
-/// Key of one direction, and the number of records it was used for.
+/// The key and record sequence number for one direction.
 struct DirectionKey {
     cipher: RecordCipher,
     iv: [u8; 12],
@@ -126,7 +126,7 @@ impl DirectionKey {
         })
     }
 
-    /// Unique, because the sequence number only grows (section 5.3).
+    /// Returns the next nonce. Nonces are unique because the sequence number only increases (RFC 8446, section 5.3).
     fn nonce(&mut self) -> [u8; 12] {
         let mut nonce = self.iv;
         for (byte, count) in nonce[4..].iter_mut().zip(self.sequence.to_be_bytes()) {
@@ -149,7 +149,7 @@ impl DirectionKey {
         Ok(HEAD_BYTES + inside)
     }
 
-    /// Decrypts a record. `into` has the length of the plaintext.
+    /// Decrypts a record. `into` must have the same length as the plaintext.
     fn open(&mut self, head: &[u8], body: &[u8], into: &mut [u8]) -> Result<(), FatalAlert> {
         let nonce = self.nonce();
         self.cipher
@@ -158,7 +158,7 @@ impl DirectionKey {
     }
 }
 
-/// An established connection.
+/// An established TLS 1.3 connection.
 pub(crate) struct RecordLayer<Io> {
     io: Io,
     keys: TrafficKeys,
@@ -166,22 +166,22 @@ pub(crate) struct RecordLayer<Io> {
     writing: DirectionKey,
     /// Number of records after which the sending key is replaced.
     key_seals: u64,
-    /// Received, but not decrypted yet.
+    /// Bytes received but not yet decrypted.
     held: BytesMut,
-    /// Encrypted, but not accepted by the socket yet.
+    /// Ciphertext not yet written to the socket.
     unsent: BytesMut,
-    /// Consecutive records without application data.
+    /// Number of consecutive records without application data.
     empty_records: u8,
-    /// The peer has requested a new sending key.
+    /// True if the peer has requested an update of the sending key.
     key_update_requested: bool,
-    /// The peer sent close_notify.
+    /// True once the peer has sent `close_notify` or a fatal alert.
     has_ended: bool,
-    /// Alert to send when the connection is closed; `None`: none, or already sent.
+    /// Alert to send on shutdown. `None` if no alert is needed or it was already sent.
     closing_alert: Option<FatalAlert>,
 }
 
 impl<Io> RecordLayer<Io> {
-    /// `held`: bytes that were received after the handshake.
+    /// Creates the record layer. `held` contains any bytes already received after the handshake.
     pub(super) fn new(
         io: Io,
         secrets: &ExtractedSecrets,
@@ -206,12 +206,12 @@ impl<Io> RecordLayer<Io> {
         })
     }
 
-    /// The connection below.
+    /// Returns the underlying connection.
     pub(crate) const fn io(&self) -> &Io {
         &self.io
     }
 
-    /// Decrypts complete records of `raw` as long as `into` has room, and returns their size.
+    /// Decrypts complete records from `raw` until `into` is full. Returns the number of bytes consumed from `raw`.
     fn open(&mut self, raw: &[u8], into: &mut ReadBuf<'_>) -> Result<usize, FatalAlert> {
         let mut used = 0;
         while !self.has_ended
@@ -258,7 +258,7 @@ impl<Io> RecordLayer<Io> {
         };
         let what = AlertDescription::from(what);
         if what == AlertDescription::UserCanceled {
-            // Java sends it before close_notify (RFC 8446, section 6.1).
+            // Ignore `user_canceled`, which Java sends before `close_notify` (RFC 8446, section 6.1).
             return Ok(());
         }
         self.has_ended = true;
@@ -272,8 +272,8 @@ impl<Io> RecordLayer<Io> {
         }
     }
 
-    /// Handles messages after the handshake (section 4.6). Fragmented ones are refused: none that is valid here needs
-    /// it.
+    /// Handles post-handshake messages (RFC 8446, section 4.6). Fragmented messages are rejected, because no valid
+    /// message here needs fragmentation.
     fn handshake(&mut self, mut content: &[u8]) -> Result<(), FatalAlert> {
         while let Some((&[kind, a, b, c], rest)) = content.split_first_chunk() {
             let length = u32::from_be_bytes([0, a, b, c]) as usize;
@@ -303,7 +303,7 @@ impl<Io> RecordLayer<Io> {
         if !self.key_update_requested && self.writing.sequence < self.key_seals {
             return Ok(0);
         }
-        // Requests no update in return: the peer limits the use of its own key.
+        // Do not request a key update from the peer, which rotates its key on its own schedule.
         let message = [KEY_UPDATE, 0, 0, 1, 0];
         let length = self.writing.seal(HANDSHAKE, &message, into)?;
         self.writing = self.keys.next(TrafficKeys::next_out)?;
@@ -348,7 +348,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for RecordLayer<Io> {
             return Poll::Ready(Err(io::ErrorKind::InvalidInput.into()));
         }
         let before = into.filled().len();
-        // What does not fit into the caller's buffer would be copied to `held`, and back for the next read.
+        // Read only as much as fits into the caller's buffer. Any excess would have to be copied to `held` and back.
         let most = (into.remaining() - 1) / RECORD_BYTES * SEALED_RECORD_BYTES;
         with_sealed(|raw| {
             let most = most.min(raw.len());
@@ -372,11 +372,11 @@ impl<Io: AsyncRead + Unpin> AsyncRead for RecordLayer<Io> {
                     to -= from;
                     from = 0;
                 }
-                // An incomplete record is shorter than `most`.
+                // This slice is never empty, because an incomplete record is shorter than `most`.
                 let mut room = ReadBuf::new(&mut raw[to..most]);
                 match Pin::new(&mut this.io).poll_read(cx, &mut room) {
                     Poll::Ready(Ok(())) if room.filled().is_empty() => {
-                        // Without close_notify the data may be truncated.
+                        // EOF without `close_notify` is an error, because the data may be truncated.
                         break Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
                     }
                     Poll::Ready(Ok(())) => to += room.filled().len(),
@@ -385,7 +385,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for RecordLayer<Io> {
                 }
             };
             if from == to {
-                // Idle connections hold no memory.
+                // Free the buffer, so that idle connections hold no memory.
                 this.held = BytesMut::new();
             } else {
                 this.held.extend_from_slice(&raw[from..to]);
@@ -443,13 +443,13 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for RecordLayer<Io> {
 
 #[cfg(test)]
 impl<Io> RecordLayer<Io> {
-    /// Replaces the sending key after this number of records.
+    /// Sets the number of records after which the sending key is replaced.
     pub(super) fn renewing_after(mut self, records: u64) -> Self {
         self.key_seals = records;
         self
     }
 
-    /// Moves the keys to another connection.
+    /// Moves the TLS state onto a different transport.
     pub(super) fn over<Other>(self, io: Other) -> RecordLayer<Other> {
         RecordLayer {
             io,

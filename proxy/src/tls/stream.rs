@@ -1,8 +1,6 @@
-//! TLS connection to a proxy without tunnel support, or to a client outside the mesh that uses TLS 1.2. rustls encrypts
-//! and decrypts.
+//! An established rustls connection to a proxy without tunnel support, or to an external client that uses TLS 1.2.
 //!
-//! Owns: buffers for received, decrypted and encrypted bytes, which are allocated only while they are needed. Never:
-//! performs handshakes.
+//! The buffers for received, decrypted and encrypted bytes are allocated only while they are needed.
 
 use std::fmt;
 use std::io;
@@ -25,7 +23,7 @@ pub(crate) struct DirectTlsStream<Io> {
     connection: RustlsConnection,
     received: BytesMut,
     output: TlsOutput,
-    /// Whether bytes that followed the handshake may still have to be decrypted.
+    /// True until any bytes that arrived together with the handshake have been decrypted.
     is_fresh: bool,
     has_ended: bool,
     has_sent_close_notify: bool,
@@ -51,17 +49,17 @@ impl<Io> DirectTlsStream<Io> {
         }
     }
 
-    /// The connection below.
+    /// Returns the underlying connection.
     pub(crate) const fn io(&self) -> &Io {
         &self.io
     }
 
-    /// Whether the peer keeps a connection that has carried a login to one client.
+    /// Returns `true` if the peer dedicates a connection to one client once it has carried a login.
     pub(crate) fn peer_pins_logins(&self) -> bool {
         self.connection.common().alpn_protocol() == Some(ALPN_PINNING_HTTP)
     }
 
-    /// Decrypts the received bytes, and encrypts `say`.
+    /// Decrypts any received bytes, and encrypts the pending write.
     fn say(&mut self, say: PendingWrite<'_>) -> io::Result<()> {
         loop {
             let (done_with, step) = self
@@ -80,7 +78,7 @@ impl<Io> DirectTlsStream<Io> {
                     }
                 }
                 HandshakeStep::Written => return Ok(()),
-                // Only during a handshake.
+                // This state only occurs during a handshake, so it is an error here.
                 HandshakeStep::Read => return Err(io::ErrorKind::InvalidData.into()),
             }
         }
@@ -124,7 +122,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for DirectTlsStream<Io> {
                 return Poll::Ready(Ok(()));
             }
             if std::mem::take(&mut this.is_fresh) {
-                // Decrypt what arrived together with the end of the handshake.
+                // Decrypt any data that arrived together with the last handshake message.
                 this.say(PendingWrite::Nothing)?;
                 continue;
             }
@@ -134,7 +132,7 @@ impl<Io: AsyncRead + Unpin> AsyncRead for DirectTlsStream<Io> {
             this.received.reserve(BATCH_BYTES);
             let io = Pin::new(&mut this.io);
             match poll_read_buf(io, cx, &mut this.received) {
-                // Without close_notify the data may be truncated.
+                // EOF without `close_notify` is an error, because the data may be truncated.
                 Poll::Ready(Ok(0)) => {
                     return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
                 }
@@ -160,7 +158,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for DirectTlsStream<Io> {
         ready!(self.poll_send(cx))?;
         let piece = &bytes[..bytes.len().min(BATCH_BYTES)];
         self.say(PendingWrite::Bytes(piece))?;
-        // The rest is sent before the next write.
+        // Send as much as possible now. Any remainder is sent before the next write.
         if let Poll::Ready(Err(error)) = self.poll_send(cx) {
             return Poll::Ready(Err(error));
         }

@@ -1,4 +1,4 @@
-//! weft's record layer with rustls as the peer, and with invalid records.
+//! Tests for weft's record layer, against rustls and with invalid records.
 
 use std::io::ErrorKind;
 
@@ -59,12 +59,12 @@ fn text(seed: usize) -> Vec<u8> {
         .collect()
 }
 
-/// Sends `text` in pieces of various sizes, then close_notify, while it reads everything that the peer sends.
+/// Sends `text` in chunks of varying size followed by `close_notify`, and returns everything received from the peer.
 async fn talk(io: impl AsyncRead + AsyncWrite, text: &[u8]) -> Vec<u8> {
     talk_reading(io, text, SCRATCH_BYTES).await
 }
 
-/// The same with a buffer of this size.
+/// Like `talk`, but reads with a buffer of `room` bytes.
 async fn talk_reading(io: impl AsyncRead + AsyncWrite, text: &[u8], room: usize) -> Vec<u8> {
     let (mut reading, mut writing) = tokio::io::split(io);
     let saying = async {
@@ -94,7 +94,7 @@ async fn talk_reading(io: impl AsyncRead + AsyncWrite, text: &[u8], room: usize)
     received
 }
 
-/// The same with key updates by rustls, at the beginning and in between.
+/// Like `talk`, but for a rustls peer that updates its keys at the start and during the transfer.
 async fn rustls_talks(mut io: TlsStream<TcpStream>, text: &[u8]) -> Vec<u8> {
     let renew = |io: &mut TlsStream<TcpStream>| match io {
         TlsStream::Client(io) => io.get_mut().1.refresh_traffic_keys().unwrap(),
@@ -110,7 +110,7 @@ async fn rustls_talks(mut io: TlsStream<TcpStream>, text: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn either_side_understands_rustls_over_many_keys() {
+fn record_layer_interoperates_with_rustls_across_key_updates() {
     run(async {
         let sides = Sides::new();
         let here = text(1);
@@ -145,7 +145,7 @@ fn either_side_understands_rustls_over_many_keys() {
 }
 
 #[test]
-fn key_exchange_is_post_quantum_and_falls_back_without_a_round_trip() {
+fn key_exchange_prefers_post_quantum_and_falls_back_without_retry() {
     use rustls::crypto::aws_lc_rs::kx_group::{SECP256R1, X25519};
 
     run(async {
@@ -158,7 +158,7 @@ fn key_exchange_is_post_quantum_and_falls_back_without_a_round_trip() {
             }),
             ..current.clone()
         };
-        // weft 0.2.0 supports ML-KEM without preferring it. Many versions of Envoy do not offer it.
+        // weft 0.2.0 supports ML-KEM but does not prefer it. Many Envoy versions do not support ML-KEM at all.
         let earlier = with_groups(provider().kx_groups);
         let classical = with_groups(vec![X25519, SECP256R1]);
         for (caller, called, expected) in [
@@ -186,7 +186,7 @@ fn key_exchange_is_post_quantum_and_falls_back_without_a_round_trip() {
 }
 
 #[test]
-fn clients_outside_the_mesh_use_either_version() {
+fn external_clients_can_use_tls_1_2_and_1_3() {
     run(async {
         let made = rcgen::generate_simple_self_signed(["api.example".to_owned()]).unwrap();
         let public = PublicTls::new().unwrap();
@@ -235,7 +235,7 @@ fn clients_outside_the_mesh_use_either_version() {
                 let (stream, _) = stream.unwrap();
                 let is_own = matches!(stream, OutsideTlsStream::Records(..));
                 assert_eq!(is_own, has_own_records);
-                // Less than a record at once, as HTTP/2 reads.
+                // Read less than a record at a time, as the HTTP/2 implementation does.
                 assert!(talk_reading(stream, &there, 1_000).await == here);
             };
             tokio::join!(caller, callee);
@@ -244,9 +244,9 @@ fn clients_outside_the_mesh_use_either_version() {
 }
 
 #[test]
-fn a_modified_record_is_rejected() {
+fn modified_record_is_rejected() {
     type Change = fn(Vec<u8>) -> Vec<u8>;
-    // Two records of 1,000 bytes and close_notify.
+    // The sender writes two records of 1,000 bytes, followed by `close_notify`.
     const RECORD: usize = 5 + 1_000 + 1 + 16;
     let cases: &[(&str, Change, Result<usize, ErrorKind>)] = &[
         ("nothing", |sent| sent, Ok(2_000)),
@@ -332,7 +332,7 @@ fn a_modified_record_is_rejected() {
 }
 
 #[test]
-fn too_many_empty_records_close_the_connection() {
+fn too_many_empty_records_close_connection() {
     run(async {
         let sides = Sides::new();
         let (near, far) = sides.ours().await;
@@ -362,7 +362,7 @@ fn too_many_empty_records_close_the_connection() {
 }
 
 #[test]
-fn data_behind_the_last_handshake_message_is_delivered() {
+fn data_arriving_with_last_handshake_message_is_delivered() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let tls = ProxyTls::new(mesh.bundle());
@@ -392,7 +392,7 @@ fn data_behind_the_last_handshake_message_is_delivered() {
 }
 
 #[test]
-fn a_peer_without_tls_gets_an_alert_and_a_closed_connection_is_detected() {
+fn handshake_fails_if_peer_is_not_tls_or_closes_early() {
     run(async {
         let sides = Sides::new();
         for (sent, kind) in [

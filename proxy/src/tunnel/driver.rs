@@ -22,24 +22,24 @@ use crate::scratch::{self, SCRATCH_BYTES};
 use crate::tls::READ_BYTES_MIN;
 use crate::wire::{self, FrameDecoder, ResetReason, TunnelFrame};
 
-/// Time for the peer to read the last frames and to close its side. Closing a socket while data still arrives sends a
-/// reset, and the peer would lose what it has not read by then.
+/// Time that the peer is given to read the last frames and close its side. Closing a socket while data is still
+/// arriving sends a reset, and the peer would lose any unread data.
 const LINGER: Duration = Duration::from_secs(10);
-/// Maximum number of DATA frames whose payloads are written to an application at once.
+/// Maximum number of DATA frame payloads combined into one write to an application.
 const PARTS_MAX: usize = 16;
 
-/// Future that transfers a tunnel's frames. Completes with the reason for the tunnel's end.
+/// Future that reads and writes a tunnel's frames. Resolves to the reason why the tunnel closed.
 pub struct TunnelDriver<Io> {
     tunnel: Tunnel,
     io: Io,
     decoder: FrameDecoder,
     accept: Option<AcceptStream>,
     unflushed: bool,
-    /// The socket below `io`.
+    /// Accessor for the TCP socket underlying `io`.
     socket: Option<fn(&Io) -> &TcpStream>,
-    /// What was last set on the socket: the limit of unsent bytes, and the outage in seconds.
+    /// Socket options that were last applied: the unsent bytes limit, and the outage timeout in seconds.
     socket_options: (usize, u32),
-    /// Set when everything was sent and only the end of the peer's data is awaited.
+    /// Linger timer, set once all data has been sent and the driver is only waiting for the peer's EOF.
     lingering: Option<Pin<Box<Sleep>>>,
 }
 
@@ -57,7 +57,7 @@ impl<Io> TunnelDriver<Io> {
         }
     }
 
-    /// Lets the driver set options of the connection's socket, which `socket` returns.
+    /// Enables the driver to set options on the underlying TCP socket, which `socket` returns.
     #[must_use]
     pub fn with_socket(self, socket: fn(&Io) -> &TcpStream) -> Self {
         Self {
@@ -66,7 +66,8 @@ impl<Io> TunnelDriver<Io> {
         }
     }
 
-    /// Errors are ignored: the tunnel works without these options.
+    /// Updates the socket's send queue limit and keepalive. Errors are ignored, because the tunnel works without these
+    /// options.
     fn set_socket_options(&mut self, state: &TunnelState) {
         let wanted = (state.send_queue.bytes(), state.outage_seconds);
         let before = std::mem::replace(&mut self.socket_options, wanted);
@@ -101,7 +102,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Future for TunnelDriver<Io> {
                 let state = this.tunnel.state.borrow();
                 match state.ended {
                     Some(reason) => reason,
-                    // Everything was sent.
+                    // The tunnel has drained and all data has been sent.
                     None if state.is_over() && state.out.is_empty() && !this.unflushed => {
                         ResetReason::Drained
                     }
@@ -153,14 +154,15 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> TunnelDriver<Io> {
                 self.take(buffer.filled())?;
             }
             if filled?.is_ready() {
-                // Let other tasks run first.
+                // More data may be available, but yield to other tasks before reading it.
                 cx.waker().wake_by_ref();
             }
             Ok(())
         })
     }
 
-    /// Reads several records, which saves writes to the applications. Ready when there is no room for another.
+    /// Reads several records into `buffer`, to reduce the number of writes to applications. Returns `Ready` when the
+    /// buffer has no room for another record.
     fn fill(
         &mut self,
         buffer: &mut ReadBuf<'_>,
@@ -187,12 +189,12 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> TunnelDriver<Io> {
             let Some(frame) = next.map_err(|_| ResetReason::Protocol)? else {
                 return Ok(());
             };
-            // Answers to a peer that does not read must not fill the memory.
+            // Close the tunnel if the peer is not reading, so that replies to its frames cannot exhaust memory.
             if state.out.len() > OUT_MAX_BYTES {
                 return Err(ResetReason::Protocol);
             }
             if let TunnelFrame::Data { stream, bytes } = frame {
-                // Frames and reads have different boundaries. One write for all data of a stream saves system calls.
+                // Combine consecutive DATA frames of the same stream into one write, to save system calls.
                 let mut parts = [IoSlice::new(bytes); PARTS_MAX];
                 let mut count = 1;
                 next = loop {
@@ -214,7 +216,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> TunnelDriver<Io> {
                 let Some(accept) = &self.accept else {
                     return Err(ResetReason::Protocol);
                 };
-                // `accept` borrows the state.
+                // Release the borrow, because `accept` also borrows the state.
                 drop(state);
                 accept(&self.tunnel, opened);
                 state = self.tunnel.state.borrow_mut();
@@ -271,7 +273,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> TunnelDriver<Io> {
 }
 
 impl TunnelState {
-    /// Processes a frame. Returns the id of a stream that was opened by it.
+    /// Processes a frame. Returns the stream id if the frame opened a new stream.
     fn take(&mut self, frame: TunnelFrame<'_>) -> Result<Option<u32>, ResetReason> {
         match frame {
             TunnelFrame::Open {
@@ -346,10 +348,12 @@ impl TunnelState {
         Ok(None)
     }
 
-    /// Writes data to the application immediately, if nothing is buffered before it.
+    /// Handles a stream's incoming data. Writes directly to the application if no earlier data is buffered, and buffers
+    /// the remainder.
     fn data(&mut self, stream: u32, parts: &[IoSlice<'_>]) -> Result<(), ResetReason> {
         let Some(slot) = self.streams.get_mut(&stream) else {
-            // Sent before our reset arrived, or for a stream that never existed.
+            // Data for a closed stream may have been sent before our reset arrived. Data for a stream that never
+            // existed is a protocol error.
             let known = self.opens && stream < self.next_stream || stream <= self.last_opened;
             return if known {
                 Ok(())
@@ -363,7 +367,7 @@ impl TunnelState {
             return Err(ResetReason::Protocol);
         }
         if slot.reset.is_some() {
-            return Ok(()); // sent before our reset arrived
+            return Ok(()); // The peer sent this data before our reset arrived.
         }
         slot.unanswered = None;
         slot.awaits_response = false;

@@ -1,9 +1,10 @@
-//! What happens to a tunnel whose peer is silent (ADR 62).
+//! Detects and handles an unresponsive tunnel peer (ADR 62).
 //!
-//! A dead machine cannot be told from a network that will come back. New connections, and requests that wait for their
-//! response, fail soon, so that another instance can serve them. Established streams wait, as direct connections do.
+//! A dead machine is indistinguishable from a temporary network outage. New connections and requests awaiting a
+//! response therefore fail quickly, so that another instance can serve them. Established streams keep waiting, like
+//! direct TCP connections.
 //!
-//! Owns: when the peer is pinged, and which streams are given up. Never: decides about new streams; the pool does.
+//! This module decides when to ping the peer and which streams to reset. The pool decides which tunnel new streams use.
 
 use std::time::Duration;
 
@@ -14,20 +15,21 @@ use crate::wire::{self, ResetReason, TunnelFrame};
 
 /// Default for the longest outage that established streams survive.
 pub(super) const OUTAGE_SECONDS: u32 = 120;
-/// Time without received data after which the peer is probed.
+/// The peer is pinged after this long without receiving data.
 pub(super) const PING_AFTER_SECONDS: u32 = 10;
-/// Time without received data after opening a stream, after which the peer is pinged.
+/// The peer is pinged if no data is received for this long after opening a stream.
 const UNANSWERED_SECONDS: u32 = 1;
-/// Time for the answer to a ping, after which streams without an answer are given up.
+/// Ping timeout after which streams that are waiting for a response are reset.
 pub(super) const OVERDUE_SECONDS: u32 = 20;
-/// Replaces [`OVERDUE_SECONDS`] once the tunnel drains, for example because the node of its endpoint has failed.
+/// Used instead of [`OVERDUE_SECONDS`] while the tunnel is draining, for example because the endpoint's node has
+/// failed.
 pub(super) const REMOVED_OVERDUE_SECONDS: u32 = 5;
-/// TCP doubles the pause between retransmissions up to this time, so it notices the end of an outage that much later.
+/// Maximum TCP retransmission backoff. TCP may take this long to detect that an outage has ended.
 const RETRANSMISSION_SECONDS_MAX: u32 = 120;
-/// Linux allows 127.
+/// Approximate maximum number of TCP keepalive probes. Linux allows at most 127.
 const PROBES_MAX: u32 = 100;
 
-/// TCP's probes for a tunnel that survives an outage of this length.
+/// Returns TCP keepalive settings that tolerate an outage of `outage_seconds`.
 pub(super) fn keepalive(outage_seconds: u32) -> TcpKeepalive {
     let interval = outage_seconds
         .div_ceil(PROBES_MAX)
@@ -39,7 +41,7 @@ pub(super) fn keepalive(outage_seconds: u32) -> TcpKeepalive {
 }
 
 impl TunnelState {
-    /// Pings a silent peer, and gives up what has waited too long for it.
+    /// Pings an unresponsive peer, and resets streams or closes the tunnel if the ping times out.
     pub(super) fn check_peer(&mut self) {
         if self.pinged.is_none() {
             if self.needs_ping() {
@@ -82,8 +84,8 @@ impl TunnelState {
 
     fn needs_ping(&self) -> bool {
         let silent = self.since(Some(self.last_received));
-        // Idle streams are left to TCP's keepalive. A ping that falls into an outage is repeated with ever longer pauses, and
-        // all later data waits behind it.
+        // Rely on TCP keepalive for idle streams. A ping sent during an outage is retransmitted with increasing
+        // backoff, and delays all later data.
         let is_idle =
             |slot: &StreamState| !slot.awaits_response && slot.touched <= self.last_received;
         let are_all_idle = || !self.streams.is_empty() && self.streams.values().all(is_idle);
@@ -92,7 +94,8 @@ impl TunnelState {
             || silent >= PING_AFTER_SECONDS && !are_all_idle()
     }
 
-    /// Whether a request has no response yet, or the peer has been silent since a stream was opened.
+    /// Returns `true` if the stream is waiting for a response, or if nothing has been received from the peer since the
+    /// stream was opened.
     fn lacks_answer(&self, slot: &StreamState) -> bool {
         slot.awaits_response
             || self.opens

@@ -1,12 +1,11 @@
-//! A tunnel: one connection between two proxies that carries many connections between two services.
+//! A tunnel multiplexes many connections between two services over one connection between their proxies.
 //!
-//! Owns: the streams, their flow control windows, the output buffer, and the end of the tunnel.
-//! Never: authorizes, connects, or spawns tasks. [`TunnelDriver`] and [`ForwardedStream`] are futures that the shard
-//! polls on one thread.
+//! This module manages streams, flow control, the output buffer and shutdown. It does not authorize, connect or spawn
+//! tasks: [`TunnelDriver`] and [`ForwardedStream`] are futures that the shard polls on a single thread.
 //!
 //! Application data is read directly into the buffer that is encrypted and sent (`stream.rs`), and written to the
-//! application from the buffer into which it was decrypted (`driver.rs`). It is copied only if the application does not
-//! accept it at once, and then at most the window's size is buffered.
+//! application from the buffer that it was decrypted into (`driver.rs`). Data is copied only if the application does
+//! not accept it immediately, and at most one window is buffered.
 
 mod driver;
 mod liveness;
@@ -39,33 +38,34 @@ use crate::wire::{self, DATA_BYTES_MAX, HEADER_BYTES, ResetReason, TunnelFrame, 
 
 /// Initial window of a stream: bytes that may be sent before the receiver grants more.
 const WINDOW: u32 = 64 * 1024;
-/// Value of the pings that measure the round-trip time.
+/// Payload of the pings that measure the round-trip time.
 const ROUND_TRIP_PING: u64 = u64::MAX;
-/// Size of the output buffer above which applications are not read. The socket's buffer is full then, and more data
-/// would only be copied around.
+/// High-water mark of the output buffer, above which reads from applications are paused. The socket's buffer is full at
+/// that point, so reading more would only cause extra copies.
 const OUT_HIGH_BYTES: usize = 32 * 1024;
 /// Size of the largest DATA frame.
 const FRAME_BYTES: usize = HEADER_BYTES + DATA_BYTES_MAX;
-/// Maximum size of the output buffer. A peer that causes more of it without reading violates the protocol.
+/// Maximum size of the output buffer. It is a protocol violation if a peer triggers more output than this without
+/// reading.
 const OUT_MAX_BYTES: usize = 512 * 1024;
-/// Maximum number of streams in a tunnel; the pool opens another tunnel beyond it.
+/// Maximum number of streams in a tunnel. At this limit, the pool opens another tunnel.
 pub const STREAMS_MAX: usize = 1_024;
 
-/// Time for the answer to a ping, after which new streams use another tunnel. Existing ones continue.
+/// Ping timeout after which new streams use another tunnel. Existing streams continue.
 const UNRESPONSIVE_AFTER_SECONDS: u32 = 2;
 /// Time without streams after which a tunnel is closed.
 const EMPTY_AFTER_SECONDS: u32 = 300;
-/// Time after GOAWAY in which streams are still accepted, because they may have been opened before the peer received
-/// it.
+/// Grace period after GOAWAY during which new streams are still accepted, because the peer may have opened them before
+/// receiving the GOAWAY.
 const LATE_SECONDS: u32 = 30;
-/// Time after opening a stream for which sent bytes are kept for a retry on another instance. A proxy gives up
-/// connecting to its application earlier.
+/// How long a new stream's sent bytes are buffered for a retry on another instance. This exceeds the remote proxy's
+/// timeout for connecting to its application.
 const UNANSWERED_KEPT_SECONDS: u32 = 30;
 
 /// Seconds since the shard started; updated by the shard.
 pub type ShardClock = Rc<Cell<u32>>;
 
-/// Called for each stream that the peer opens. It must lead to [`Tunnel::serve`], [`Tunnel::pipe`] or
+/// Callback for each stream that the peer opens. It must eventually call [`Tunnel::serve`], [`Tunnel::pipe`] or
 /// [`Tunnel::refuse`].
 pub type AcceptStream = Box<dyn Fn(&Tunnel, u32)>;
 
@@ -79,41 +79,41 @@ struct TunnelState {
     streams: BTreeMap<u32, StreamState>,
     /// Frames to be sent.
     out: BytesMut,
-    /// Size of the output buffer up to which a stream with much data fills it at once. It grows to [`BATCH_BYTES`] as
-    /// long as the connection accepts everything immediately: on a slow one, other streams would wait behind the batch.
+    /// Number of bytes that a bulk stream may add to the output buffer in one batch. It grows to [`BATCH_BYTES`] while
+    /// writes complete immediately. On a slow connection it stays small, so that other streams are not delayed.
     batch: usize,
     send_queue: SendQueueLimit,
     round_trip: RoundTripProbe,
     /// Longest outage that established streams survive.
     outage_seconds: u32,
-    /// Streams that wait until the output buffer is smaller.
+    /// Streams waiting for space in the output buffer.
     held_back: BTreeSet<u32>,
     /// The stream that last filled the output buffer.
     last_sender: u32,
     driver: Option<Waker>,
     next_stream: u32,
-    /// Named port of the application for streams opened here; `None`: the default port.
+    /// Named application port for locally opened streams, or `None` for the default port.
     port: Option<Arc<str>>,
-    /// The negotiated version. Only the side that opens streams sets it.
+    /// The negotiated protocol version. Only set on the side that opens streams.
     version: TunnelVersion,
     /// Highest stream id that the peer has opened.
     last_opened: u32,
     opens: bool,
     tick: ShardClock,
     last_received: u32,
-    /// Time at which the tunnel last had a stream.
+    /// Last time at which the tunnel had an open stream.
     used: u32,
-    /// Time at which the first stream was opened since data was last received.
+    /// Time at which the first stream was opened after data was last received from the peer.
     opened: Option<u32>,
-    /// Time of an unanswered ping.
+    /// Time at which the outstanding ping was sent, if any.
     pinged: Option<u32>,
     /// Whether new streams are refused.
     draining: bool,
     /// Time at which GOAWAY was sent.
     goaway_sent: Option<u32>,
-    /// GOAWAY that is sent after the last stream.
+    /// Reason for a deferred GOAWAY, which is sent after the last stream closes.
     last_goaway: Option<ResetReason>,
-    /// Whether the peer opens no more streams.
+    /// True once the peer will not open any more streams.
     peer_opens_no_more: bool,
     ended: Option<ResetReason>,
 }
@@ -124,26 +124,27 @@ struct StreamState {
     /// Named port that the peer requested.
     port: Option<Arc<str>>,
     waker: Option<Waker>,
-    /// Received, but not accepted by the application yet.
+    /// Bytes received but not yet written to the application.
     waiting: BytesMut,
-    /// Bytes that the peer may still send.
+    /// Number of bytes that the peer may still send.
     granted: u32,
-    /// Bytes that the application has accepted and that were not granted again yet.
+    /// Number of bytes consumed by the application but not yet credited back to the peer.
     taken: u32,
     window: ReceiveWindow,
-    /// Bytes that may still be sent.
+    /// Number of bytes that this side may still send.
     credit: u32,
-    /// Whether the last read from the application filled a record; the next read is larger then.
+    /// True if the last read from the application filled a TLS record, in which case the next read uses a larger
+    /// buffer.
     is_bulk: bool,
     finished_in: bool,
-    /// Whether the application was informed of `finished_in`.
+    /// True once the peer's FIN has been forwarded to the application.
     end_forwarded: bool,
     finished_out: bool,
     reset: Option<ResetReason>,
-    /// All bytes sent so far, until the peer responds or grants more. If it refuses the stream, they are sent to
-    /// another instance. At most the initial window.
+    /// Copy of the bytes sent, kept until the peer responds or grants credit. If the peer refuses the stream, they are
+    /// replayed to another instance. Bounded by the initial window.
     unanswered: Option<BytesMut>,
-    /// A request was sent, and no byte of its response has arrived.
+    /// True if a request was sent and no response bytes have arrived yet.
     awaits_response: bool,
     counter: ByteCounter,
     sent: u64,
@@ -184,7 +185,7 @@ impl StreamState {
         }
     }
 
-    /// Counts bytes that the application has accepted, and returns how many to grant.
+    /// Records bytes consumed by the application, and returns the credit to grant to the peer, if any.
     fn took(&mut self, bytes: u32, round_trip: Option<Duration>) -> Option<u32> {
         self.taken += bytes;
         let before = self.window.bytes();
@@ -197,7 +198,7 @@ impl StreamState {
             {
                 self.window.grow()
             }
-            // An application that keeps up needs no buffer, so a wide window costs no memory.
+            // An application that keeps up needs no buffering, so a larger window costs no memory.
             _ if self.waiting.is_empty() && before < ORDINARY_BYTES => self.window.grow(),
             WindowFit::Wide => self.window.shrink(),
             WindowFit::Narrow | WindowFit::Enough => {}
@@ -208,16 +209,17 @@ impl StreamState {
     }
 }
 
-/// Role of this side in a tunnel.
+/// Role of the local side of a tunnel.
 pub enum TunnelSide {
-    /// Opens streams.
+    /// This side opens streams.
     Opener,
-    /// Accepts streams.
+    /// This side accepts streams, passing each to the callback.
     Acceptor(AcceptStream),
 }
 
 impl Tunnel {
-    /// A tunnel over `io`, after its TLS handshake. The returned driver has to be polled.
+    /// Creates a tunnel over `io`, which must have completed its TLS handshake. The caller must poll the returned
+    /// driver.
     pub fn new<Io>(io: Io, side: TunnelSide, tick: ShardClock) -> (Self, TunnelDriver<Io>) {
         let (opens, accept) = match side {
             TunnelSide::Opener => (true, None),
@@ -257,13 +259,13 @@ impl Tunnel {
         (tunnel, driver)
     }
 
-    /// Connects streams that are opened from now on to the application's port named `port`. The peer must support
+    /// Sets the named application port for streams opened from now on. The peer must support
     /// [`ALPN_PORTS`](wire::ALPN_PORTS).
     pub fn call_port(&self, port: Arc<str>) {
         self.state.borrow_mut().port = Some(port);
     }
 
-    /// Like [`Self::call_port`], only for the stream that `open` opens.
+    /// Like [`Self::call_port`], but applies only to the stream opened by `open`.
     pub(crate) fn with_port<T>(&self, port: Option<Arc<str>>, open: impl FnOnce() -> T) -> T {
         let usual = std::mem::replace(&mut self.state.borrow_mut().port, port);
         let opened = open();
@@ -279,7 +281,7 @@ impl Tunnel {
         self.state.borrow().version >= TunnelVersion::Ports
     }
 
-    /// Sets the longest outage of the network that established streams survive; 0: the default.
+    /// Sets the longest network outage that established streams survive. Zero selects the default.
     pub fn set_outage_timeout(&self, seconds: u32) {
         let seconds = if seconds == 0 {
             liveness::OUTAGE_SECONDS
@@ -292,14 +294,14 @@ impl Tunnel {
         }
     }
 
-    /// Named port that the peer requested for a stream; `None`: the default port.
+    /// Returns the named port that the peer requested for a stream, or `None` for the default port.
     #[must_use]
     pub fn port(&self, id: u32) -> Option<Arc<str>> {
         let state = self.state.borrow();
         state.streams.get(&id).and_then(|slot| slot.port.clone())
     }
 
-    /// Whether a stream can be opened now.
+    /// Returns `true` if a stream can be opened now.
     #[must_use]
     pub fn has_room(&self) -> bool {
         let state = self.state.borrow();
@@ -311,13 +313,13 @@ impl Tunnel {
             && state.next_stream < u32::MAX
     }
 
-    /// Number of open streams.
+    /// Returns the number of open streams.
     #[must_use]
     pub fn streams(&self) -> usize {
         self.state.borrow().streams.len()
     }
 
-    /// Opens a stream for `local`. `Err` returns the connection if the tunnel accepts no streams.
+    /// Opens a stream that forwards `local`. Returns the socket as `Err` if the tunnel cannot accept another stream.
     pub fn open(&self, local: AppSocket) -> Result<ForwardedStream, AppSocket> {
         if !self.has_room() {
             return Err(local);
@@ -362,19 +364,20 @@ impl Tunnel {
         state.wake_driver();
     }
 
-    /// Whether the peer has reset the stream, or the tunnel has ended.
+    /// Returns `true` if the stream was reset or the tunnel has closed.
     #[must_use]
     pub fn is_given_up(&self, id: u32) -> bool {
         let state = self.state.borrow();
         state.ended.is_some() || state.streams.get(&id).is_none_or(|s| s.reset.is_some())
     }
 
-    /// Refuses new streams (GOAWAY). The tunnel ends with its last open stream.
+    /// Stops accepting new streams (GOAWAY). The tunnel closes after its last open stream.
     pub fn drain(&self, reason: ResetReason) {
         let mut state = self.state.borrow_mut();
         if !std::mem::replace(&mut state.draining, true) {
             if state.opens {
-                // The peer does not need it earlier, and during an outage later data would wait behind it.
+                // Defer the GOAWAY. The accepting peer does not need it yet, and during an outage it would delay later
+                // data.
                 state.last_goaway = Some(reason);
             } else {
                 state.goaway_sent = Some(state.tick.get());
@@ -393,8 +396,8 @@ impl Tunnel {
         }
     }
 
-    /// Resets all open streams at the end of the drain period. The peer receives [`ResetReason::Reset`]:
-    /// [`ResetReason::Drained`] would mean that the streams were not processed and can be retried.
+    /// Resets all open streams at the end of the drain period. The peer receives [`ResetReason::Reset`], because
+    /// [`ResetReason::Drained`] would indicate that the streams were not processed and can be retried.
     pub fn expire(&self) {
         let mut state = self.state.borrow_mut();
         let ids: Vec<u32> = state.streams.keys().copied().collect();
@@ -408,13 +411,13 @@ impl Tunnel {
         self.state.borrow_mut().expire(id);
     }
 
-    /// Whether the stream is open.
+    /// Returns `true` if the stream is open.
     #[must_use]
     pub fn has_stream(&self, id: u32) -> bool {
         self.state.borrow().streams.contains_key(&id)
     }
 
-    /// Resets the stream if it has been idle for `idle_seconds` (0: never).
+    /// Resets the stream if it has been idle for `idle_seconds`. Zero disables the timeout.
     pub fn end_stream_if_idle(&self, id: u32, idle_seconds: u32) {
         let mut state = self.state.borrow_mut();
         let idle = state
@@ -426,7 +429,7 @@ impl Tunnel {
         }
     }
 
-    /// Ends the tunnel and all its streams.
+    /// Resets all streams and closes the tunnel.
     pub fn end(&self, reason: ResetReason) {
         self.reset_streams(reason);
         let mut state = self.state.borrow_mut();
@@ -436,14 +439,14 @@ impl Tunnel {
         state.wake_driver();
     }
 
-    /// Why the tunnel has ended; `None`: it has not.
+    /// Returns the reason why the tunnel closed, or `None` if it is still open.
     #[must_use]
     pub fn ended(&self) -> Option<ResetReason> {
         self.state.borrow().ended
     }
 
-    /// Checks timeouts; called about once a second. Pings a silent peer, closes a dead tunnel, and resets streams that
-    /// were idle for `idle_seconds` (0: none).
+    /// Pings an unresponsive peer, closes a dead tunnel, and resets streams that have been idle for `idle_seconds`
+    /// (zero disables this). Called about once per second.
     pub fn check_timeouts(&self, idle_seconds: u32) {
         let mut state = self.state.borrow_mut();
         let now = state.tick.get();
@@ -503,7 +506,8 @@ impl TunnelState {
         }
     }
 
-    /// Size of the output buffer from which on a stream has to wait. Small messages pass bulk transfers that wait.
+    /// Returns the output buffer size at which a stream must wait. The limit is higher for small messages, so that they
+    /// can overtake blocked bulk transfers.
     fn out_limit(&self, is_bulk: bool) -> usize {
         if is_bulk {
             OUT_HIGH_BYTES.min(self.send_queue.bytes() / 2)
@@ -512,7 +516,7 @@ impl TunnelState {
         }
     }
 
-    /// Adapts the size of batches after a write of the driver.
+    /// Adjusts the batch size after a write. Doubles it if the write completed, and resets it otherwise.
     fn adapt_batch(&mut self, was_accepted: bool) {
         self.batch = if was_accepted {
             (self.batch * 2)
@@ -529,7 +533,7 @@ impl TunnelState {
         }
     }
 
-    /// Whether no stream is open and none can be opened any more.
+    /// Returns `true` if there are no open streams and no new streams can be opened.
     fn is_over(&self) -> bool {
         self.draining && self.peer_opens_no_more && self.streams.is_empty()
     }
@@ -543,7 +547,7 @@ impl TunnelState {
         self.reset_as(id, ResetReason::Drained, ResetReason::Reset);
     }
 
-    /// Resets a stream with reason `own` for this side and `reason` for the peer.
+    /// Resets a stream, reporting `own` locally and sending `reason` to the peer.
     fn reset_as(&mut self, id: u32, own: ResetReason, reason: ResetReason) {
         let Some(slot) = self.streams.get_mut(&id) else {
             return;
@@ -551,7 +555,7 @@ impl TunnelState {
         if slot.reset.is_none() {
             slot.reset = Some(own);
             slot.unanswered = None;
-            // The application must not read the rest.
+            // Discard buffered data, so that the application does not read it after the reset.
             slot.waiting = BytesMut::new();
             slot.wake();
             wire::encode(TunnelFrame::Reset { stream: id, reason }, &mut self.out);
@@ -559,13 +563,14 @@ impl TunnelState {
         }
     }
 
-    /// Ends the tunnel immediately; nothing more is sent.
+    /// Closes the tunnel immediately, without sending anything more.
     fn lose(&mut self, reason: ResetReason) {
         self.ended.get_or_insert(reason);
         let all_was_sent = self.out.is_empty();
         self.out = BytesMut::new();
         for slot in self.streams.values_mut() {
-            // Both directions are complete, and the application may still read the rest.
+            // Do not reset a stream that has finished in both directions, so that the application can read the
+            // remaining data.
             let was_over = slot.finished_in && slot.finished_out && all_was_sent;
             if !was_over {
                 slot.reset.get_or_insert(reason);
@@ -575,8 +580,8 @@ impl TunnelState {
         self.wake_driver();
     }
 
-    /// Wakes the streams that waited for a smaller output buffer, beginning after the one that filled it last: the first
-    /// one may fill it again.
+    /// Wakes the streams waiting for output buffer space. For fairness, starts after the last sender, because the first
+    /// stream woken may fill the buffer again.
     fn release(&mut self) {
         let mut before = std::mem::take(&mut self.held_back);
         let after = before.split_off(&self.last_sender.saturating_add(1));

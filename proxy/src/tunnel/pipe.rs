@@ -1,5 +1,5 @@
-//! A stream that the proxy itself reads and writes, for HTTP. [`ForwardedStream`](super::ForwardedStream) forwards an
-//! application's connection instead.
+//! A tunnel stream that the proxy reads and writes directly, used for HTTP. See
+//! [`ForwardedStream`](super::ForwardedStream) for forwarding an application's connection.
 
 use std::io;
 use std::pin::Pin;
@@ -11,17 +11,17 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::{StreamState, Tunnel, TunnelState, WINDOW};
 use crate::wire::{self, DATA_BYTES_MAX, HEADER_BYTES, ResetReason, TunnelFrame, TunnelVersion};
 
-/// Larger writes belong to a bulk transfer.
+/// Writes of at least this size are treated as part of a bulk transfer.
 const SMALL_BYTES_MAX: usize = 8 * 1024;
 
-/// One end of a stream. The stream is reset if this is dropped before both directions are complete.
+/// One end of a tunnel stream. Dropping the pipe before both directions are closed resets the stream.
 pub struct StreamPipe {
     tunnel: Tunnel,
     id: u32,
 }
 
 impl Tunnel {
-    /// Opens a stream; `None`: the tunnel accepts no streams.
+    /// Opens a stream. Returns `None` if the tunnel cannot accept another stream.
     #[must_use]
     pub fn open_pipe(&self) -> Option<StreamPipe> {
         if !self.has_room() {
@@ -38,14 +38,14 @@ impl Tunnel {
         wire::encode(open, &mut state.out);
         let slot = StreamState::new(WINDOW, state.tick.get());
         state.streams.insert(id, slot);
-        // The first write wakes the driver, so that both frames share a record.
+        // Do not wake the driver until the first write, so that the OPEN and DATA frames share a TLS record.
         Some(StreamPipe {
             tunnel: self.clone(),
             id,
         })
     }
 
-    /// A stream that the peer has opened.
+    /// Returns a pipe for a stream that the peer has opened.
     #[must_use]
     pub fn pipe(&self, id: u32) -> StreamPipe {
         StreamPipe {
@@ -56,7 +56,7 @@ impl Tunnel {
 }
 
 impl StreamPipe {
-    /// Why the stream was reset; `None`: it was not.
+    /// Returns the reason why the stream was reset, if it was.
     #[must_use]
     pub fn reset(&self) -> Option<ResetReason> {
         let state = self.tunnel.state.borrow();
@@ -66,19 +66,19 @@ impl StreamPipe {
             .map_or(Some(ResetReason::Lost), |slot| slot.reset)
     }
 
-    /// Whether the tunnel accepts further streams: it is not closing, and the peer responds.
+    /// Returns `true` if the tunnel is not closing and the peer is responsive.
     #[must_use]
     pub fn may_go_on(&self) -> bool {
         let state = self.tunnel.state.borrow();
         state.ended.is_none() && !state.draining && !state.is_unresponsive()
     }
 
-    /// Whether the peer keeps a connection that has carried a login to this stream.
+    /// Returns `true` if the peer dedicates its application connection to this stream after a login.
     pub(crate) fn peer_pins_logins(&self) -> bool {
         self.tunnel.state.borrow().version >= TunnelVersion::Pins
     }
 
-    /// Marks the beginning of a request, which is given up soon if the peer falls silent before the response.
+    /// Marks the start of a request, so that it fails quickly if the peer becomes unresponsive before responding.
     pub fn expect_response(&self) {
         if let Some(slot) = self.tunnel.state.borrow_mut().streams.get_mut(&self.id) {
             slot.awaits_response = true;
@@ -178,7 +178,7 @@ impl AsyncWrite for StreamPipe {
         self.with(cx, false, |slot, out| {
             let count = bytes.len().min(slot.credit as usize).min(most);
             if count == 0 && !bytes.is_empty() {
-                // A Credit frame wakes the task.
+                // The send window is exhausted. The next `Credit` frame will wake the task.
                 return Poll::Pending;
             }
             out.reserve(HEADER_BYTES + count);
@@ -222,7 +222,7 @@ impl Drop for StreamPipe {
 }
 
 impl TunnelState {
-    /// Removes a stream; the tunnel may have waited for its end.
+    /// Removes a stream, and wakes the driver in case the tunnel is draining.
     fn forget(&mut self, id: u32) {
         self.streams.remove(&id);
         self.held_back.remove(&id);

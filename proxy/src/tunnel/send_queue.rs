@@ -1,6 +1,7 @@
-//! Keeps the queue of a tunnel's unsent bytes short, because the frames of all its streams wait in it (ADR 62).
+//! Adaptive limit on a tunnel's unsent bytes (ADR 62).
 //!
-//! Owns: the limit, which is what the link carries in a few milliseconds. Never: reads a clock, or touches a socket.
+//! The frames of all streams share one send queue, so the queue is limited to what the link transmits in a few
+//! milliseconds. Performs no I/O: the caller passes in the time.
 
 use std::time::Duration;
 
@@ -10,19 +11,21 @@ use crate::wire::RECORD_BYTES;
 
 const FIRST_BYTES: usize = 128 << 10;
 const BYTES_MAX: usize = 8 << 20;
-/// Time for which the queue should last at least. With less, the link is idle whenever this thread is late.
+/// Minimum transmission time that the queue should cover. With a shorter queue, the link would go idle whenever this
+/// thread is delayed.
 const QUEUE_TIME_MIN: Duration = Duration::from_millis(4);
-/// Longest measurement while writes have to wait.
+/// Maximum length of a measurement period while writes are blocked.
 const PERIOD_MAX: Duration = Duration::from_millis(200);
 
-/// The number of bytes that may wait in the socket, and again in front of it.
+/// Limit on unsent bytes, applied to both the socket's send queue and the tunnel's output buffer.
 #[derive(Debug)]
 pub(super) struct SendQueueLimit {
     bytes: usize,
-    /// Beginning of the current measurement.
+    /// Start of the current measurement period.
     since: Instant,
     written: usize,
-    /// Without a write that had to wait, the rate is that of the applications, not of the link.
+    /// True if a write blocked during this period. If not, the measured rate is limited by the applications rather than
+    /// the link.
     was_blocked: bool,
 }
 
@@ -40,7 +43,7 @@ impl SendQueueLimit {
         self.bytes
     }
 
-    /// Records a write. `is_blocked`: the socket has not accepted everything.
+    /// Records a write. `is_blocked` is true if the socket did not accept all of the data.
     pub(super) fn wrote(
         &mut self,
         count: usize,
@@ -56,7 +59,7 @@ impl SendQueueLimit {
         let now = now();
         let took = now - self.since;
         if is_complete || took >= PERIOD_MAX {
-            // On a long link, a little more waiting is not noticed.
+            // Allow a longer queue on high-latency links, where a little extra delay is negligible.
             let time = QUEUE_TIME_MIN.max(round_trip.unwrap_or_default() / 4);
             let fitting = (self.written as f64 * time.div_duration_f64(took)) as usize;
             if fitting >= 2 * self.bytes {
@@ -77,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_queue_follows_the_rate_of_the_link_and_not_that_of_the_applications() {
+    fn queue_limit_tracks_link_rate_not_application_rate() {
         let mut now = Instant::now();
         let mut limit = SendQueueLimit::new(now);
         for (bytes_a_millisecond, is_blocked, expected) in [

@@ -14,7 +14,7 @@ use crate::byte_counter::ByteCounter;
 use crate::scratch;
 use crate::wire::{self, DATA_BYTES_MAX, HEADER_BYTES, RECORD_BYTES, ResetReason, TunnelFrame};
 
-/// Maximum number of frames read from one application before other tasks get a turn.
+/// Maximum number of frames read from one application before yielding to other tasks.
 const FRAMES_A_TURN: usize = 4;
 
 /// Result of a forwarded connection.
@@ -24,13 +24,14 @@ pub struct ConnectionOutcome {
     pub sent: u64,
     /// Bytes from the tunnel to the local application.
     pub received: u64,
-    /// Why the connection ended early; `None`: both sides closed it regularly.
+    /// Reason why the connection was reset, or `None` if both sides closed it cleanly.
     pub reset: Option<ResetReason>,
 }
 
-/// Future that forwards bytes between an application and the tunnel until both directions are complete, or one fails.
+/// Future that forwards bytes between an application and the tunnel until both directions are closed or an error
+/// occurs.
 ///
-/// The stream is reset if this is dropped earlier.
+/// Dropping the future before it completes resets the stream.
 pub struct ForwardedStream {
     tunnel: Tunnel,
     id: u32,
@@ -49,7 +50,7 @@ impl ForwardedStream {
         }
     }
 
-    /// Id of the stream in its tunnel.
+    /// Returns the stream's id within its tunnel.
     #[must_use]
     pub const fn id(&self) -> u32 {
         self.id
@@ -65,8 +66,10 @@ impl ForwardedStream {
         self
     }
 
-    /// After the end: the application's connection, if the peer refused the stream before its application received
-    /// anything. The bytes sent so far can be read again. The connection is reset unless it is taken.
+    /// Takes the application's socket for a retry, if the peer refused the stream before its application received any
+    /// data. Call this after the future completes.
+    ///
+    /// The socket replays the bytes that were already sent. If it is not taken, the connection is reset.
     pub fn take_refused(&mut self) -> Option<AppSocket> {
         self.refused.take()
     }
@@ -101,7 +104,7 @@ impl Drop for ForwardedStream {
 }
 
 impl TunnelState {
-    /// Transfers as many bytes of a stream as possible; ready when it has ended.
+    /// Transfers as much of a stream's data as possible. Returns `Ready` when the stream has finished.
     fn carry(&mut self, id: u32, cx: &mut Context<'_>) -> Poll<Option<ResetReason>> {
         let Some(slot) = self.streams.get_mut(&id) else {
             return Poll::Ready(Some(ResetReason::Reset));
@@ -124,7 +127,7 @@ impl TunnelState {
         if self.out.len() != queued {
             self.wake_driver();
         } else if self.out.is_empty() {
-            // The application had no data for the room made for it.
+            // The application had no data, so release the buffer that was reserved for it.
             scratch::recycle(std::mem::take(&mut self.out));
         }
         match self.streams.get(&id) {
@@ -139,7 +142,7 @@ impl TunnelState {
         let Some(slot) = self.streams.get_mut(&id) else {
             return Ok(());
         };
-        // A Credit frame wakes the task.
+        // Wait for send credit. The next `Credit` frame will wake the task.
         if !slot.can_send() {
             return Ok(());
         }
@@ -158,7 +161,7 @@ impl TunnelState {
             if !slot.can_send() {
                 return Ok(());
             }
-            // Send it while it is in the processor's cache.
+            // Stop here, so that the batch is sent while it is still in the CPU cache.
             if slot.is_bulk && self.out.len() + FRAME_BYTES > self.batch {
                 break;
             }
@@ -168,7 +171,8 @@ impl TunnelState {
         Ok(())
     }
 
-    /// The application's connection with all bytes sent so far, if another instance may serve it.
+    /// Returns the application's socket with the sent bytes queued for replay, if the stream can be retried on another
+    /// instance.
     fn take_refused(&mut self, id: u32, reset: Option<ResetReason>) -> Option<AppSocket> {
         if !reset?.is_unprocessed() {
             return None;
@@ -178,7 +182,7 @@ impl TunnelState {
         Some(slot.local.take()?.replay(sent))
     }
 
-    /// Removes a stream that has ended; the tunnel may have waited for it.
+    /// Removes a finished stream, and wakes the driver in case the tunnel is draining.
     fn leave(&mut self, id: u32, reset: Option<ResetReason>) -> ConnectionOutcome {
         self.wake_driver();
         let Some(slot) = self.streams.remove(&id) else {
@@ -226,7 +230,8 @@ impl StreamState {
                 self.end_forwarded = local.poll_finish(cx).is_ready();
             }
         }
-        // TLS connections may hold encrypted bytes. If they are pending, the task is woken to continue.
+        // Flush, because a TLS socket may buffer ciphertext. If the flush is pending, the task will be woken to
+        // continue.
         if let Poll::Ready(Err(error)) = Pin::new(local).poll_flush(cx) {
             return Err(error);
         }
@@ -234,7 +239,7 @@ impl StreamState {
         Ok(())
     }
 
-    /// Grants the peer more bytes for those that the application has accepted.
+    /// Grants the peer credit for bytes that the application has consumed.
     pub(super) fn grant_credit(
         &mut self,
         id: u32,

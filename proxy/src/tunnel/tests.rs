@@ -1,4 +1,4 @@
-//! Two ends of a tunnel over an in-process pipe, with applications on loopback sockets.
+//! Tests for both ends of a tunnel over an in-memory pipe, with applications on loopback sockets.
 
 use std::pin::Pin;
 use std::sync::Mutex;
@@ -18,7 +18,7 @@ fn tick() -> ShardClock {
     Rc::new(Cell::new(0))
 }
 
-/// A tunnel with a far end that serves each stream with `serve`, called with the application's side.
+/// Both ends of a tunnel. For each stream, the far end calls `serve` with the application's socket.
 struct World {
     near: Tunnel,
     far: Tunnel,
@@ -49,7 +49,7 @@ impl World {
         Self { near, far, tick }
     }
 
-    /// Opens an application's connection through the tunnel. Also returns its outcome.
+    /// Opens a connection through the tunnel. Also returns a task that resolves to the connection's outcome.
     async fn connect(&self) -> (TcpStream, tokio::task::JoinHandle<ConnectionOutcome>) {
         let (app, ours) = pair().await;
         let stream = self
@@ -67,7 +67,7 @@ async fn echo(mut stream: TcpStream) {
 }
 
 #[test]
-fn many_streams_share_a_tunnel_and_none_loses_a_byte() {
+fn concurrent_streams_deliver_all_bytes() {
     run(async {
         let world = World::new(echo);
         let mut running = Vec::new();
@@ -104,10 +104,10 @@ fn many_streams_share_a_tunnel_and_none_loses_a_byte() {
 }
 
 #[test]
-fn frames_that_arrive_together_reach_a_slow_application_whole() {
+fn batched_frames_are_delivered_intact_to_slow_application() {
     run(async {
         let (ours, mut app) = tokio::net::UnixStream::pair().unwrap();
-        // The first write ends within a frame.
+        // Use a small send buffer, so that the first write stops in the middle of a frame.
         let socket = socket2::SockRef::from(&ours);
         socket.set_send_buffer_size(8_192).unwrap();
         let ours = Cell::new(Some(ours));
@@ -139,9 +139,9 @@ fn frames_that_arrive_together_reach_a_slow_application_whole() {
 }
 
 #[test]
-fn each_way_is_closed_by_itself() {
+fn stream_supports_half_close() {
     run(async {
-        // Responds only after the end of the request.
+        // The application responds only after the client has half-closed the connection.
         let world = World::new(|mut stream: TcpStream| async move {
             let mut all = Vec::new();
             stream.read_to_end(&mut all).await.unwrap();
@@ -159,14 +159,14 @@ fn each_way_is_closed_by_itself() {
 }
 
 #[test]
-fn an_application_that_does_not_read_holds_up_only_itself() {
+fn stalled_application_does_not_block_other_streams() {
     run(async {
         let world = World::new(|stream: TcpStream| async move {
-            // Keeps the connection open without reading.
+            // Keep the connection open without reading.
             let () = std::future::pending().await;
             drop(stream);
         });
-        // On a busy machine, the pipe would pass for a long link.
+        // Fix the round-trip time at zero, because on a busy machine the pipe could look like a high-latency link.
         world.far.state.borrow_mut().round_trip = RoundTripProbe::measured(Duration::ZERO);
         let (mut stuck, _running) = world.connect().await;
         let flood = vec![7_u8; 16 << 20];
@@ -191,7 +191,7 @@ fn an_application_that_does_not_read_holds_up_only_itself() {
 }
 
 #[test]
-fn a_reset_is_forwarded_and_a_refusal_has_its_reason() {
+fn reset_and_refusal_reasons_propagate_to_caller() {
     run(async {
         let world = World::new(|stream: TcpStream| async move {
             socket2::SockRef::from(&stream)
@@ -264,19 +264,19 @@ async fn refuse_after_data(reason: ResetReason, grants_more: bool) -> bool {
 }
 
 #[test]
-fn a_connection_comes_back_only_if_no_application_received_it() {
+fn socket_is_returned_for_retry_only_if_stream_was_unprocessed() {
     run(async {
         assert!(refuse_after_data(ResetReason::NoApplication, false).await);
         assert!(refuse_after_data(ResetReason::Limit, false).await);
         assert!(!refuse_after_data(ResetReason::Denied, false).await);
         assert!(!refuse_after_data(ResetReason::Reset, false).await);
-        // A proxy grants more bytes only after its application has received some.
+        // Credit implies that the application has received data, so the stream cannot be retried.
         assert!(!refuse_after_data(ResetReason::NoApplication, true).await);
     });
 }
 
 #[test]
-fn sent_bytes_are_kept_for_a_retry_for_a_limited_time() {
+fn retry_buffer_is_dropped_after_timeout() {
     run(async {
         let world = World::new(|mut stream: TcpStream| async move {
             let _ = stream.read_to_end(&mut Vec::new()).await;
@@ -286,7 +286,7 @@ fn sent_bytes_are_kept_for_a_retry_for_a_limited_time() {
             let state = world.near.state.borrow();
             state.streams[&1].unanswered.as_ref().map(BytesMut::len)
         };
-        // A byte every ten seconds, so that the stream is never idle, and the peer grants no more.
+        // Send one byte every ten seconds, which keeps the stream active without triggering a credit grant.
         for (sent, expected) in [(1, Some(1)), (2, Some(2)), (3, None)] {
             world.tick.set(10 * sent);
             app.write_all(b"x").await.unwrap();
@@ -303,7 +303,7 @@ fn sent_bytes_are_kept_for_a_retry_for_a_limited_time() {
 }
 
 #[test]
-fn a_drained_tunnel_ends_with_its_last_stream() {
+fn draining_tunnel_closes_after_last_stream() {
     run(async {
         let world = World::new(echo);
         let (mut app, outcome) = world.connect().await;
@@ -326,7 +326,7 @@ fn a_drained_tunnel_ends_with_its_last_stream() {
 }
 
 #[test]
-fn a_stream_on_its_way_to_a_drained_tunnel_is_served() {
+fn stream_opened_before_goaway_arrives_is_served() {
     run(async {
         let world = World::new(echo);
         let (mut app, ours) = pair().await;
@@ -349,7 +349,7 @@ fn a_stream_on_its_way_to_a_drained_tunnel_is_served() {
 }
 
 #[test]
-fn a_lost_connection_ends_all_streams() {
+fn connection_loss_resets_all_streams() {
     run(async {
         let (a, b) = tokio::io::duplex(1_024);
         let (near, driver) = Tunnel::new(a, TunnelSide::Opener, tick());
@@ -364,7 +364,8 @@ fn a_lost_connection_ends_all_streams() {
     });
 }
 
-/// The seconds at which a tunnel without a peer sends a ping, and at which it gives up a request and an idle stream.
+/// Simulates an outage. Returns the times in seconds at which the tunnel sends a ping, resets the request, and resets
+/// the idle stream.
 fn outage(has_request: bool, is_removed: bool, setting: u32) -> [Option<u32>; 3] {
     let tick = tick();
     let (tunnel, _driver) = Tunnel::new((), TunnelSide::Opener, tick.clone());
@@ -396,7 +397,7 @@ fn outage(has_request: bool, is_removed: bool, setting: u32) -> [Option<u32>; 3]
 }
 
 #[test]
-fn in_an_outage_requests_fail_soon_and_idle_streams_wait() {
+fn outage_fails_requests_quickly_but_keeps_idle_streams() {
     let ping = PING_AFTER_SECONDS;
     assert_eq!(
         outage(true, false, 0),
@@ -406,12 +407,13 @@ fn in_an_outage_requests_fail_soon_and_idle_streams_wait() {
         outage(true, true, 600),
         [ping, ping + REMOVED_OVERDUE_SECONDS, ping + 720].map(Some)
     );
-    // Nothing is sent, so that the first bytes after the outage wait for no retransmission.
+    // An idle tunnel sends nothing until the outage timeout, so that data sent after an outage is not stuck behind a
+    // retransmission.
     assert_eq!(outage(false, true, 30), [Some(30), None, Some(90)]);
 }
 
 #[test]
-fn a_small_message_passes_a_bulk_transfer_that_waits() {
+fn small_message_overtakes_blocked_bulk_transfer() {
     let (tunnel, _driver) = Tunnel::new((), TunnelSide::Opener, tick());
     let mut bulk = tunnel.open_pipe().unwrap();
     let mut small = tunnel.open_pipe().unwrap();
@@ -426,7 +428,7 @@ fn a_small_message_passes_a_bulk_transfer_that_waits() {
 }
 
 #[test]
-fn a_transfer_on_a_long_link_needs_few_round_trips() {
+fn transfer_on_high_latency_link_needs_few_round_trips() {
     run(async {
         tokio::time::pause();
         let (a, b) = long_link(Duration::from_millis(40));
@@ -443,14 +445,14 @@ fn a_transfer_on_a_long_link_needs_few_round_trips() {
             .read_exact(&mut vec![0; 40 << 20])
             .await
             .unwrap();
-        // In simulated time. A window of 1 MiB needs more than 40.
+        // Elapsed time is simulated. A fixed 1 MiB window would need more than 40 round trips.
         let round_trips = began.elapsed().as_millis() / 80;
         assert!(round_trips <= 12, "{round_trips}");
     });
 }
 
 #[test]
-fn idle_streams_are_ended_and_busy_ones_are_not() {
+fn idle_timeout_resets_only_idle_streams() {
     run(async {
         let world = World::new(echo);
         let (mut busy, _running) = world.connect().await;
@@ -466,7 +468,7 @@ fn idle_streams_are_ended_and_busy_ones_are_not() {
     });
 }
 
-/// Sends invalid frames to a side that opens (`opens`) or accepts streams. Returns the reason for the tunnel's end.
+/// Sends invalid frames to a tunnel, which is the opener if `opens` is true. Returns the reason why the tunnel closed.
 async fn misbehave(opens: bool, frames: &[TunnelFrame<'_>]) -> ResetReason {
     let (a, mut b): (_, DuplexStream) = tokio::io::duplex(256 * 1024);
     let side = if opens {
@@ -492,7 +494,7 @@ async fn misbehave(opens: bool, frames: &[TunnelFrame<'_>]) -> ResetReason {
 }
 
 #[test]
-fn a_protocol_violation_closes_the_tunnel() {
+fn protocol_violation_closes_tunnel() {
     use TunnelFrame::{Credit, Data, Fin, Open};
     let much: &[u8] = &[0; WINDOW as usize + 1];
     let open = |stream| Open {
@@ -561,7 +563,7 @@ fn a_protocol_violation_closes_the_tunnel() {
 }
 
 #[test]
-fn a_peer_that_does_not_answer_is_given_no_new_streams() {
+fn unresponsive_tunnel_accepts_no_new_streams() {
     run(async {
         let (a, _silent) = tokio::io::duplex(4_096);
         let tick = tick();
@@ -587,7 +589,7 @@ fn a_peer_that_does_not_answer_is_given_no_new_streams() {
 }
 
 #[test]
-fn a_peer_that_sends_without_reading_is_disconnected() {
+fn peer_that_sends_without_reading_is_disconnected() {
     run(async {
         let (a, mut b) = tokio::io::duplex(4_096);
         let refuse = Box::new(|tunnel: &Tunnel, id: u32| tunnel.refuse(id, ResetReason::Denied));
@@ -613,14 +615,14 @@ fn a_peer_that_sends_without_reading_is_disconnected() {
 }
 
 #[test]
-fn a_tunnel_that_carries_nothing_is_closed_after_a_while() {
+fn unused_tunnel_is_closed_after_timeout() {
     run(async {
         let world = World::new(echo);
         let (mut app, outcome) = world.connect().await;
         app.shutdown().await.unwrap();
         outcome.await.unwrap();
         world.tick.set(EMPTY_AFTER_SECONDS - 1);
-        // The peer was never silent.
+        // Pretend that the peer sent data recently, so that no ping is triggered.
         world.near.state.borrow_mut().last_received = EMPTY_AFTER_SECONDS - 1;
         world.near.check_timeouts(0);
         assert!(world.near.has_room());
@@ -632,7 +634,7 @@ fn a_tunnel_that_carries_nothing_is_closed_after_a_while() {
     });
 }
 
-/// Notes when a stream is woken.
+/// A waker that records the order in which streams are woken.
 struct WokenStream(u32, Arc<Mutex<Vec<u32>>>);
 
 impl Wake for WokenStream {
@@ -642,7 +644,7 @@ impl Wake for WokenStream {
 }
 
 #[test]
-fn streams_that_wait_to_send_take_turns() {
+fn blocked_streams_are_woken_round_robin() {
     let (tunnel, _driver) = Tunnel::new((), TunnelSide::Opener, tick());
     let mut state = tunnel.state.borrow_mut();
     let woken = Arc::default();

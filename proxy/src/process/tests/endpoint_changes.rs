@@ -1,4 +1,4 @@
-//! Snapshots that differ in a few of many endpoints.
+//! Tests for delta encoding of large endpoint lists.
 
 use std::ops::Range;
 
@@ -15,7 +15,7 @@ fn with_endpoints(ports: Range<u16>) -> ProxySnapshot {
     snapshot
 }
 
-/// Applies the snapshots in order, and returns the size of each request that the process has understood.
+/// Applies the snapshots in order, and returns the size of each request that the process accepted.
 async fn request_sizes(snapshots: &[ProxySnapshot], knows_changes: bool) -> Vec<usize> {
     let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
     let agent = async {
@@ -71,7 +71,7 @@ async fn request_sizes(snapshots: &[ProxySnapshot], knows_changes: bool) -> Vec<
 }
 
 #[test]
-fn only_changes_are_sent_unless_the_process_is_older() {
+fn endpoint_deltas_are_sent_only_if_process_supports_them() {
     crate::testing::run(async {
         let snapshots = [1..2, 1..3_000, 2..3_001, 2..3_001, 0..0, 1..3_000].map(with_endpoints);
         for (knows_changes, expected) in [

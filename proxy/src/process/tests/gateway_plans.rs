@@ -1,4 +1,4 @@
-//! Ports of gateways and services outside the mesh, as they are sent to the proxy process.
+//! Tests for the encoding of gateway ports and external services.
 
 use super::*;
 use crate::plan::external::{
@@ -79,7 +79,7 @@ pub(super) fn external_service() -> ExternalServicePlan {
 }
 
 #[test]
-fn a_process_that_verifies_no_clients_has_no_certificate_for_them() {
+fn certificates_of_mtls_listener_are_hidden_from_older_processes() {
     let sent = control::SnapshotMessage::from(&snapshot());
     let services = sent.services.iter();
     let listeners = services.flat_map(|service| &service.gateway_ports);
@@ -89,7 +89,7 @@ fn a_process_that_verifies_no_clients_has_no_certificate_for_them() {
 }
 
 #[test]
-fn subset_and_policy_of_an_external_service_arrive() {
+fn external_service_subset_and_policy_round_trip() {
     let sent = ExternalServicePlan {
         subset: "v2".to_owned(),
         hash: super::plan_parts::hashes(),

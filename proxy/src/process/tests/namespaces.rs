@@ -1,4 +1,4 @@
-//! What a process without namespaces gets of a snapshot with them.
+//! Tests how a process without namespace support decodes a snapshot that uses namespaces.
 
 use serde_json::{Value, json};
 use weft_catalog::intention::CallingService;
@@ -10,7 +10,7 @@ fn entry(namespace: &str, name: &str, sources: &Value) -> Option<Arc<ParsedConfi
     Some(Arc::new(ParsedConfigEntry::parse(&entry).unwrap()))
 }
 
-/// The snapshot after `change`, as it is read without the fields that older versions do not know.
+/// Applies `change` to the test snapshot, then decodes the result without the fields that older versions ignore.
 fn as_older(change: impl FnOnce(&mut ServicePlan)) -> ProxySnapshot {
     let mut whole = snapshot();
     change(Arc::make_mut(&mut whole.services[0]));
@@ -46,7 +46,7 @@ fn of_shop() -> SpiffeId {
 }
 
 #[test]
-fn an_older_process_gets_no_identity_with_a_namespace() {
+fn namespaced_identities_are_hidden_from_older_processes() {
     let older = as_older(|plan| {
         plan.leaf.as_mut().unwrap().spiffe = of_shop();
         plan.upstreams[0].branches[0].targets[0].expected = vec![of_shop()];
@@ -55,7 +55,7 @@ fn an_older_process_gets_no_identity_with_a_namespace() {
 }
 
 #[test]
-fn an_older_process_allows_no_more_than_a_new_one() {
+fn intentions_are_not_more_permissive_in_older_processes() {
     let closed = json!([{"Namespace": "*", "Name": "*", "Action": "deny"},
         {"Namespace": "shop", "Name": "*", "Action": "allow"}, {"Name": "api", "Action": "allow"}]);
     for (entries, expected) in [

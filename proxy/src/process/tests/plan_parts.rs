@@ -1,4 +1,4 @@
-//! Parts of a snapshot in which every field has a value of its own.
+//! Snapshot fixtures in which every field has a distinct value.
 
 use super::*;
 

@@ -1,9 +1,10 @@
-//! Which service a name means for a container or pod of a project (ADR 64).
+//! Resolves a DNS name to a service for a container or pod that belongs to a project (ADR 64).
 //!
-//! A name without a namespace means the project's own service, in its namespace or in `default`. If the project has none, it leads on to
-//! `default`, unless another project has instances there.
+//! A name without a namespace refers to the project's own service, in the project's namespace or in `default`. If the
+//! project has no such service, the name falls back to `default`, unless another project has instances of the service
+//! there.
 //!
-//! Never: does any IO. The caller passes a function that queries the agent.
+//! Performs no I/O: the caller passes in a function that queries the agent.
 
 use std::net::Ipv4Addr;
 
@@ -13,27 +14,27 @@ use weft_proto::service_name::{ServiceName, is_default};
 
 use crate::plan::ProjectPlan;
 
-/// In the agent's answer for `_projects`, it stands for the instances without a project.
+/// Placeholder in the agent's `_projects` answer for instances that belong to no project.
 const NO_PROJECT: &str = "-";
 const KINDS_OF_SERVICES: [&str; 4] = ["service", "connect", "ingress", "virtual"];
 const OTHER_KINDS: [&str; 3] = ["node", "addr", "query"];
-/// Labels that say what the label before them names, besides `ns`.
+/// Labels other than `ns` that identify the type of the preceding label.
 const SCOPES: [&str; 3] = ["ap", "dc", "peer"];
 
-/// A DNS name that is about a service, without the agent's domain.
+/// A parsed DNS service lookup, without the agent's domain.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct ServiceQuery {
     pub(super) service: String,
-    /// As written; `None`: the name has none.
+    /// Namespace as written in the name, if any.
     pub(super) namespace: Option<String>,
     /// Everything before the namespace, such as `primary.db.service`.
     front: String,
-    /// The labels of a datacenter or a peer, with a dot before each.
+    /// The datacenter or peer labels, each preceded by a dot.
     cluster: String,
 }
 
 impl ServiceQuery {
-    /// The name for the virtual address of a service of this cluster.
+    /// Builds the query for the virtual address of a service in the local cluster.
     pub(super) fn of_short_name(service: &str) -> Self {
         Self {
             service: service.to_owned(),
@@ -43,7 +44,7 @@ impl ServiceQuery {
         }
     }
 
-    /// `None`: it is about something else.
+    /// Parses `name`. Returns `None` if it is not a service lookup.
     pub(super) fn parse(name: &str) -> Option<Self> {
         let mut labels: Vec<_> = name.split('.').collect();
         let is_kind =
@@ -84,17 +85,17 @@ impl ServiceQuery {
         })
     }
 
-    /// Whether it is about this datacenter without naming it.
+    /// Returns `true` if the name specifies no datacenter or peer.
     pub(super) fn is_local(&self) -> bool {
         self.cluster.is_empty()
     }
 
-    /// Whether it is about the service as a whole by this kind of lookup, and not for a tag or a port.
+    /// Returns `true` if this is a lookup of the given `kind` for the whole service, without a tag or port.
     pub(super) fn is_plain(&self, kind: &str) -> bool {
         self.front.split_once('.') == Some((&self.service, kind))
     }
 
-    /// This name with `namespace` in place of its own.
+    /// Returns this name with its namespace replaced by `namespace`.
     pub(super) fn in_namespace(&self, namespace: &str) -> String {
         self.name(&self.front, namespace)
     }
@@ -108,7 +109,8 @@ impl ServiceQuery {
         }
     }
 
-    /// Whether it means `service`, which runs in a container of the project `of`, whatever the catalog has.
+    /// Returns `true` if this query refers to `service`, which runs in a container of project `of`. Does not consult
+    /// the catalog.
     pub(super) fn means(
         &self,
         caller: Option<&ProjectPlan>,
@@ -126,27 +128,29 @@ impl ServiceQuery {
     }
 }
 
-/// The service that a name means.
+/// The service that a name resolves to.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct FoundService {
-    /// Empty: `default`.
+    /// Namespace of the service. Empty for `default`.
     pub(super) namespace: String,
-    /// `None`: it is not in the mesh.
+    /// Virtual address of the service, or `None` if the service is not in the mesh.
     pub(super) virtual_address: Option<Ipv4Addr>,
-    /// The project has no such service, and the name has led on to `default`.
+    /// True if the project has no such service and the lookup fell back to `default`.
     pub(super) is_fallback: bool,
 }
 
-/// Whether a container of the project `of` is hidden from `caller` under the name of its service.
+/// Returns `true` if containers of project `of` must be hidden from `caller` when it looks up their service name.
 pub(super) fn is_of_another(caller: Option<&ProjectPlan>, of: Option<&ProjectPlan>) -> bool {
     caller
         .zip(of)
         .is_some_and(|(caller, of)| caller.name != of.name && !of.is_shared)
 }
 
-/// Looks a name up. `ask` returns the agent's records for a name as texts, and none if the name does not exist.
+/// Resolves a query to a service. `ask` returns the agent's records for a name as strings, or an empty list if the name
+/// does not exist.
 ///
-/// Errors: `NXDomain` if the name must not lead to `default`, or the error of `ask`.
+/// # Errors
+/// Returns `NXDomain` if the name must not fall back to `default`. Errors from `ask` are propagated.
 pub(super) async fn find(
     query: &ServiceQuery,
     caller: Option<&ProjectPlan>,
@@ -176,14 +180,15 @@ pub(super) async fn find(
         match address_in(namespace).await {
             Ok(None) if projects_in(namespace).await?.is_empty() => {}
             Ok(address) => return Ok(found(namespace, address, false)),
-            // The agent needs no right to a namespace that the project does not use.
+            // Ignore the error, because the agent does not need permission to read a namespace that the project does
+            // not use.
             Err(_)
                 if query.namespace.is_none()
                     && caller.is_some_and(|own| own.services.is_empty()) => {}
             Err(code) => return Err(code),
         }
     }
-    // The address comes first, so that the projects include one that has registered in between.
+    // Query the address before the projects, so that a project that registers between the two queries is not missed.
     let address = address_in("").await?;
     let Some(project) = project.filter(|project| !is_default(project)) else {
         return Ok(found("", address, false));
@@ -216,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_keeps_its_tag_and_its_cluster_in_another_namespace() {
+    fn in_namespace_preserves_tag_and_cluster() {
         for (name, expected) in [
             ("db.virtual", "db.virtual.shop.ns"),
             ("a.b.db.service.mail.ns", "a.b.db.service.shop.ns"),
@@ -246,8 +251,8 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_name_means_the_own_service_or_a_machines_and_never_another_projects() {
-        // The projects of the instances, by key.
+    async fn lookup_never_resolves_to_service_of_another_project() {
+        // Maps each service key to the projects of its instances.
         let catalog = [
             ("db", "live"),
             ("web", "live"),
@@ -293,7 +298,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_of_this_host_is_meant_only_by_its_project() {
+    fn local_container_matches_only_queries_for_same_project() {
         let live = project("live");
         let test = project("test");
         let means = |caller, name, key, of| {

@@ -1,4 +1,4 @@
-//! Connections for requests to the application of a service, or to an instance outside the mesh.
+//! Opens HTTP connections to a service's application or to an external instance.
 
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
@@ -33,12 +33,12 @@ use crate::shard::pools::tunnels::TunnelKey;
 use crate::shard::pools::{PoolKey, PooledConnection};
 use crate::shard::{AuthenticatedCaller, ProxyShard, RefusalCause};
 
-/// The instance outside the mesh that a request goes to.
+/// The external instance selected for a request.
 pub(super) struct CalledInstance {
     pub(super) address: TcpOrUnixAddress,
-    /// Host for the request; `None`: that of the caller.
+    /// Rewritten host for the request, or `None` to keep the caller's host.
     pub(super) host: Option<Arc<str>>,
-    /// `None`: it is called without TLS.
+    /// Pool key for TLS connections, or `None` if the instance is called without TLS.
     key: Option<TunnelKey>,
     _active: ActiveConnection,
 }
@@ -53,7 +53,8 @@ impl CalledInstance {
         }
     }
 
-    /// With TLS, only requests to the same service share a connection, because the gateway has proven its identity there.
+    /// Returns the connection pool key. TLS connections are authenticated for one service, so only requests to that
+    /// service share them.
     pub(super) fn pool_key(&self) -> PoolKey<'_> {
         self.key
             .as_ref()
@@ -62,7 +63,7 @@ impl CalledInstance {
 }
 
 impl ProxyShard {
-    /// A connection to the application at `address`, or for a service outside the mesh to one of its instances.
+    /// Returns a connection to the application at `address`, or to one of the instances if the service is external.
     pub(super) async fn connect_application(
         &self,
         service: &MeshService,
@@ -119,7 +120,7 @@ impl ProxyShard {
                 return Ok((open, Some(instance)));
             }
         }
-        // Boxed like all handshakes, which are rare: otherwise the task of each request would have room for one.
+        // Handshakes are rare, so box the future to keep it out of every request's task.
         let connected = Box::pin(self.dial_external(called, first, limit)).await?;
         let instance = CalledInstance::new(external, connected.instance, connected.active);
         let open = if uses_http2 {
@@ -138,7 +139,8 @@ impl ProxyShard {
     }
 }
 
-/// The connection on which the client has logged in, if its instance and TLS settings are still those of the service.
+/// Returns the connection pinned by the client's login, if its instance and TLS settings still match the service's
+/// configuration.
 fn pinned_instance(
     pins: RequestPins<'_>,
     external: &ExternalService,
@@ -155,7 +157,7 @@ fn pinned_instance(
     Some((pinned, instance))
 }
 
-/// Sends a request to a port of this machine that is not the application's own, and its response to `downstream`.
+/// Forwards a request to a local port other than the application's main port, and writes the response to `downstream`.
 pub(super) async fn forward_to_port<A: RelayStream>(
     shard: &ProxyShard,
     (address, uses_http2): (SocketAddr, bool),
@@ -174,7 +176,7 @@ pub(super) async fn forward_to_port<A: RelayStream>(
     };
 
     let mut attempts = ConnectionAttempts::default();
-    // The application believes the header with the caller's identity.
+    // Strip the caller identity header, because the application trusts it.
     let headers = HeaderOverrides {
         removed: dropped(None),
         ..HeaderOverrides::default()

@@ -1,7 +1,7 @@
-//! Asks authorization services about requests and connections.
+//! Calls external authorization services for requests and connections.
 //!
-//! Owns: the time and the number of questions, and that everything but a yes refuses the request.
-//! Never: knows the two protocols; [`crate::filter::authorize`] does.
+//! Enforces timeouts and a concurrency limit, and denies the request unless the service explicitly allows it. The two
+//! wire protocols are implemented in [`crate::filter::authorize`].
 
 use std::future::poll_fn;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -43,37 +43,38 @@ use crate::relay::RelayStream;
 use crate::shard::pools::pinned::PinnedConnections;
 use crate::shard::recorder::records::{FinishedRequest, OpenSpans, RequestNotes};
 
-/// Maximum number of a shard's open questions. It also ends services that ask each other in a circle.
+/// Maximum number of in-flight authorization requests per shard. This also breaks loops between services that authorize
+/// each other.
 pub(in super::super) const QUESTIONS_MAX: u32 = 4_096;
-/// Reason id: the authorization service has said no.
+/// Reason id: the authorization service denied the request.
 pub(super) const DENIED: &str = "authz.denied";
-/// Reason id: there is no decision.
+/// Reason id: the authorization service did not return a decision.
 const UNAVAILABLE: &str = "authz.unavailable";
-/// Stands for route and destination in the span of a question.
+/// Route and destination name used in the span of an authorization request.
 const SPAN_NAME: &str = "(authorization)";
-/// Maximum size of an answer, with the page for a denied client.
+/// Maximum size of an authorization response, including the error page for a denied client.
 const ANSWER_BYTES_MAX: usize = 256 * 1024;
-/// Time for the part of a body that the service gets.
+/// Timeout for reading the part of the request body that is sent to the authorization service.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum size of that part as it arrives, with the lines between its chunks.
+/// Maximum encoded size, including chunk framing, of the request body that is buffered for authorization.
 const ENCODED_BYTES_MAX: usize = 256 * 1024;
 
-/// The sender of a request, as far as the proxy knows.
+/// Information about the sender of a request.
 pub(super) struct RequestSender<'a> {
     pub(super) address: Option<SocketAddr>,
-    /// `None`: a client outside the mesh.
+    /// The authenticated caller, or `None` for a client outside the mesh.
     pub(super) caller: Option<&'a AuthenticatedCaller>,
     pub(super) protocol: &'a str,
     pub(super) certificate: Option<&'a ClientCertificate>,
-    /// The address at which the request has arrived.
+    /// Local address on which the request was received.
     pub(super) local: Option<SocketAddr>,
-    /// Headers that this proxy will set in place of the sender's, as far as their values are known already.
+    /// Headers that this proxy will override, limited to the values that are already known.
     pub(super) headers: HeaderChanges,
-    /// The span within which the questions are asked.
+    /// Parent span for the authorization requests.
     pub(super) trace: Option<TraceContext>,
 }
 
-/// Asks each of `authorizers` about a request, and adds their changes of headers to `verified`.
+/// Checks a request with each of `authorizers`, and adds their header changes to `verified`.
 pub(super) async fn authorize_request<A: RelayStream>(
     shard: &ProxyShard,
     (service, authorizers): (&Arc<MeshService>, &[RequestAuthorizer]),
@@ -127,7 +128,7 @@ pub(super) async fn authorize_request<A: RelayStream>(
         &source.headers.set,
     );
     for authorizer in authorizers {
-        // The service sees the payloads of verified tokens, and never those that a client has made up.
+        // Send the payloads of verified tokens to the authorization service, and strip any values forged by the client.
         let tokens = verified
             .removed
             .iter()
@@ -193,7 +194,8 @@ pub(super) async fn authorize_request<A: RelayStream>(
     Ok(())
 }
 
-/// Hides the client's values of headers that belong to `authorizers`, so that the log of a refused request does not show them.
+/// Marks client-supplied values of headers managed by `authorizers` as untrusted, so that they do not appear in the log
+/// of a rejected request.
 pub(super) fn distrust_claims(
     authorizers: &[RequestAuthorizer],
     request: &ParsedRequest,
@@ -225,7 +227,7 @@ fn replace_headers<'a>(
     );
 }
 
-/// Asks the authorization services of `inbound` about a TCP connection.
+/// Checks a TCP connection with the authorization services of `inbound`.
 pub(in super::super) async fn authorize_connection(
     shard: &ProxyShard,
     service: &Arc<MeshService>,
@@ -289,8 +291,8 @@ async fn decide(
         .map_err(|why: String| format!("the authorization service has made no decision: {why}"))
 }
 
-/// Sends a question, and returns the bytes of the response. It has a task of its own: the service may be on this node and
-/// ask another one in turn, which would otherwise nest on the stack.
+/// Sends an authorization request and returns the raw response. Runs in a separate task, because a local authorization
+/// service may itself require authorization, which would otherwise recurse on the stack.
 fn ask(
     shard: Rc<ProxyShard>,
     service: Arc<MeshService>,
@@ -301,7 +303,8 @@ fn ask(
     spawn_local(async move {
         let target = plan.target().cloned().unwrap_or_default();
         let limit = target.time_limit();
-        // The request has passed the limits of its listener, and the question adds to it.
+        // Lift the head size limit. The original request already passed its listener's limit, and the authorization
+        // request adds more headers.
         let http = HttpSettings {
             head_bytes_max: u32::try_from(head.len()).unwrap_or(u32::MAX),
             ..HttpSettings::default()
@@ -384,7 +387,7 @@ async fn ask_service(
         request,
         began,
     );
-    // The question has its span already.
+    // The authorization request already has a span, so do not create more spans.
     call.spans = OpenSpans::default();
     let outcome = shard.try_endpoints(&call, downstream).await;
 
@@ -394,7 +397,8 @@ async fn ask_service(
         .metrics()
         .count_request(call.pair, call.outcome(&outcome, took), took);
     match outcome {
-        // A refusal of the service's proxy, by an intention for example, is not the service's decision.
+        // A rejection by the authorization service's proxy (for example by an intention) is not a decision of the
+        // service itself.
         RequestOutcome::Forwarded(_) => match downstream.io.proxy_reason() {
             Some(reason) => Err(format!(
                 "the proxy of {name} refused the authorization request ({reason})"
@@ -449,7 +453,7 @@ fn write_span(
     shard.recorder.write_spans(service, finished, &record);
 }
 
-/// Answers `Expect: 100-continue` in place of the application, which is not called before the body is here.
+/// Responds to `Expect: 100-continue` on behalf of the application, which is not called until the body has been read.
 async fn invite_body<A: RelayStream>(
     downstream: &mut HttpConnection<A>,
     request: &ParsedRequest,
@@ -464,12 +468,12 @@ async fn invite_body<A: RelayStream>(
                 .await?;
             downstream.io.flush().await
         };
-        // After an error, the body does not arrive.
+        // Ignore errors here, because reading the body will fail next.
         let _ = timeout(BODY_TIMEOUT, sending).await;
     }
 }
 
-/// The beginning of the request's body, and whether there is more. All of it stays unread.
+/// Returns the start of the request body and whether it was truncated. Does not consume any input.
 async fn peek_body<A: RelayStream>(
     downstream: &mut HttpConnection<A>,
     request: &ParsedRequest,

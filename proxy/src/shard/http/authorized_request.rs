@@ -1,8 +1,8 @@
-//! A request as it was authorized: with the headers that tokens and authorization services have set, and without those
-//! that a client must not bring.
+//! A view of a request after authorization. It includes headers set by token verification and authorization services,
+//! and excludes headers that clients are not allowed to supply.
 //!
-//! Owns: the view for all that follows authorization: variables, rate limits, hashes and logs.
-//! Never: shows a client's value of a header that the application takes for verified.
+//! Variables, rate limits, hashing and logs all use this view, so they never see a client-supplied value for a header
+//! that the application trusts.
 
 use std::borrow::Cow;
 
@@ -37,7 +37,7 @@ impl<'a> AuthorizedRequest<'a> {
             .unwrap_or_else(|| self.sent.values(name))
     }
 
-    /// Passes the request to `by` in the form that config entries are matched against.
+    /// Calls `by` with the request attributes that config entries match against.
     pub(super) fn with_view<T>(self, by: impl FnOnce(&RequestAttributes<'_>) -> T) -> T {
         let target = self.changes.target(self.sent.target());
         let (path, query) = split_query(&target);
@@ -49,7 +49,7 @@ impl<'a> AuthorizedRequest<'a> {
         })
     }
 
-    /// Passes the request to `by` in the form that access logs need, which costs less than [`Self::with_view`].
+    /// Calls `by` with the request fields needed for access logs. This is cheaper than [`Self::with_view`].
     pub(in crate::shard) fn with_logged(self, by: impl FnOnce(&LoggedRequest<'_>)) {
         by(&LoggedRequest {
             method: &self.sent.bytes[self.sent.head.method.clone()],
@@ -61,7 +61,7 @@ impl<'a> AuthorizedRequest<'a> {
         });
     }
 
-    /// `None`: the header is as the client has sent it.
+    /// Returns the header's values after authorization, or `None` if the header is unchanged.
     fn changed_values(self, name: &str) -> Option<Vec<&'a [u8]>> {
         let set = self
             .changes

@@ -1,6 +1,6 @@
-//! Requests without TLS for the exposed paths of an application.
+//! Serves plaintext requests for an application's exposed paths.
 //!
-//! Owns: that nothing but these paths is reachable. Never: applies intentions; the clients have no identity.
+//! Only the exposed paths are reachable. Intentions do not apply, because the clients have no identity.
 
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -27,24 +27,24 @@ use crate::relay::RelayStream;
 use crate::shard::pools::pinned::{DownstreamKind, PinnedConnections};
 use crate::task::spawn_boxed;
 
-/// Idle connections are closed after this time. It is longer than the usual interval of Prometheus.
+/// Timeout for idle connections. It is longer than the usual Prometheus scrape interval.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(90);
-/// Time for a response to begin.
+/// Timeout for the start of the response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
-/// A connection with HTTP/2 is asked to end after this time, and is closed after twice that.
+/// An HTTP/2 connection starts a graceful shutdown after this time, and is closed after twice this time.
 const HTTP2_LIFETIME: Duration = Duration::from_mins(5);
-/// The caller in metrics.
+/// Source label used in metrics.
 const SOURCE: &str = "(exposed)";
 
 thread_local! {
-    /// Limit of a shard's connections to exposed paths. Anyone can open these.
+    /// Per-shard limit on connections to exposed paths, which are unauthenticated.
     static CONNECTIONS: ConcurrencyLimit = ConcurrencyLimit::new(1_024);
 }
 
 /// The id of a proxy, and the address of one of its ports for exposed paths.
 type ExposedPort = (Arc<str>, SocketAddr);
 
-/// Serves one connection until it ends.
+/// Serves one connection until it closes.
 pub(in super::super) async fn serve_exposed_paths(
     shard: Rc<ProxyShard>,
     port: ExposedPort,
@@ -95,7 +95,7 @@ async fn serve_in_turn<A: RelayStream>(
             Ok(false) => break,
             Ok(true) => {
                 request.head.keeps_alive &= !shard.connections.is_draining();
-                // Another protocol could request any path.
+                // Disable upgrades, because an upgraded connection could request any path.
                 request.head.upgrades = false;
                 serve_request(shard, port, &mut downstream, &request, &pins).await
             }

@@ -1,7 +1,7 @@
-//! Headers that describe the client of a request from outside the mesh.
+//! Forwarding headers (`x-forwarded-*` and similar) for requests from outside the mesh.
 //!
-//! Owns: which of these headers a client may send, and the ones that the gateway sets.
-//! Never: decides which addresses are trusted; [`TrustedNetworks`] does.
+//! Defines which of these headers a client may send, and which headers the gateway sets. [`TrustedNetworks`] decides
+//! which addresses are trusted.
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
@@ -16,28 +16,30 @@ const FORWARDED_FOR: &str = "x-forwarded-for";
 pub(super) const FORWARDED_PROTO: &str = "x-forwarded-proto";
 const FORWARDED_HOST: &str = "x-forwarded-host";
 
-/// Beginnings of headers with a meaning between proxies. Clients outside the mesh may never send them.
+/// Prefixes of proxy-internal headers, which are never accepted from clients outside the mesh.
 const INTERNAL: [&str; 3] = ["x-envoy-", "x-weft-", "x-forwarded-client-cert"];
-/// Beginnings of headers that only trusted load balancers may send.
+/// Prefixes of headers that are only accepted from trusted load balancers.
 const FROM_TRUSTED: [&str; 4] = ["x-forwarded-", "x-real-ip", "forwarded", "x-request-id"];
 
-/// Between the addresses of `x-forwarded-for`.
+/// Separator between addresses in `x-forwarded-for`.
 const SEPARATOR: &str = ", ";
 
-/// Headers that a gateway sets in a request. All are empty if the request has not arrived at one.
+/// Headers that a gateway sets on a request. All fields are empty if the request did not arrive at a gateway.
 #[derive(Debug, Default)]
 pub(super) struct ForwardedHeaders {
     addresses: String,
-    /// Empty: that of a trusted load balancer is forwarded.
+    /// Value of `x-forwarded-proto`. If empty, the trusted load balancer's header is forwarded instead.
     scheme: &'static str,
-    /// Part of the request's bytes. Empty: as for `scheme`.
+    /// Value of `x-forwarded-host`, as a range of the request's bytes. If empty, the trusted load balancer's header is
+    /// forwarded instead.
     host: Range<usize>,
-    /// A trusted load balancer has named a client without an address, for which its own address then stands.
+    /// True if a trusted load balancer reported a client without an IP address. The load balancer's address is then
+    /// used as the client address.
     pub(super) is_client_unknown: bool,
 }
 
 impl ForwardedHeaders {
-    /// Names and values. `bytes`: those of the request.
+    /// Returns the names and values of the non-empty headers. `bytes` is the raw request head.
     pub(super) fn fields<'a>(
         &'a self,
         bytes: &'a [u8],
@@ -52,7 +54,7 @@ impl ForwardedHeaders {
         fields.into_iter().filter(|(_, value)| !value.is_empty())
     }
 
-    /// The value of one of the [`fields`](Self::fields).
+    /// Returns the value of the header `name`, if it is one of the [`fields`](Self::fields).
     pub(super) fn value<'a>(&'a self, name: &str, bytes: &'a [u8]) -> Option<&'a [u8]> {
         let value = if name.eq_ignore_ascii_case(FORWARDED_FOR) {
             self.addresses.as_bytes()
@@ -68,9 +70,10 @@ impl ForwardedHeaders {
 }
 
 impl ParsedRequest {
-    /// Replaces what a client outside the mesh states about itself, unless it is a trusted load balancer. `peer`: the
-    /// sender of the request. `is_tap_id`: whether a value is the secret of a running `weft explain request`. Returns the
-    /// address of the client.
+    /// Sets the forwarding headers and returns the client address. Incoming forwarding headers are discarded unless
+    /// `peer`, the direct sender, is a trusted load balancer.
+    ///
+    /// `is_tap_id` checks whether a header value is the secret of a running `weft explain request`.
     pub(super) fn set_forwarded_headers(
         &mut self,
         peer: IpAddr,
@@ -85,7 +88,7 @@ impl ParsedRequest {
         set.host = self.head.authority.clone();
         for field in &mut self.head.fields {
             let name = &self.bytes[field.name.clone()];
-            // All names below begin with one of these letters.
+            // Fast path: every header name checked below starts with `x` or `f`.
             let may_be_one = matches!(name.first(), Some(b'x' | b'X' | b'f' | b'F'));
             if !may_be_one || field.known == KnownHeader::HopByHop {
                 continue;
@@ -105,7 +108,7 @@ impl ParsedRequest {
             } else if is(FORWARDED_HOST) {
                 set.host = 0..0;
             } else if is(FORWARDED_FOR) {
-                // The value continues in the header that the gateway sets.
+                // Drop the original header, because its value is merged into the header that the gateway sets.
                 field.known = KnownHeader::HopByHop;
                 let value = String::from_utf8_lossy(&self.bytes[field.value.clone()]);
                 if !value.is_empty() {
@@ -127,7 +130,7 @@ impl ParsedRequest {
     }
 }
 
-/// Compares without regard to case. Many applications treat `_` like `-`.
+/// Returns `true` if `name` starts with `with`. Ignores case and treats `_` as `-`, as many applications do.
 fn begins_with(name: &[u8], with: &str) -> bool {
     let letters = name.iter().map(|byte| match byte {
         b'_' => b'-',

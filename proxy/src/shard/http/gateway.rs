@@ -1,7 +1,7 @@
-//! Requests from outside the mesh.
+//! Serves HTTP requests from outside the mesh.
 //!
-//! Owns: the choice of an upstream by host, redirects to HTTPS, and responses to requests that belong to no upstream.
-//! Never: routes a request within its upstream; [`super::request_routing`] does, as for a local application.
+//! Selects an upstream by host, redirects to HTTPS, and responds to requests that match no upstream. Routing within an
+//! upstream is done by [`super::request_routing`], as for local applications.
 
 use std::cell::Cell;
 use std::net::SocketAddr;
@@ -38,22 +38,22 @@ use crate::shard::recorder::records::{FinishedRequest, OpenSpans};
 use crate::task::spawn_boxed;
 use crate::tunnel::ShardClock;
 
-/// Time for the first request to begin.
+/// Timeout for the start of the first request on a connection.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-/// Idle connections are closed after this time. Load balancers that reuse connections give up earlier, so that they do
-/// not send a request while the connection is closed.
+/// Timeout for idle connections. It exceeds the idle timeouts of load balancers, so that they do not send a request
+/// just as the gateway closes the connection.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(15 * 60);
-/// Time for a client of HTTP/2 to close an idle connection after GOAWAY.
+/// Time that an HTTP/2 client is given to close an idle connection after GOAWAY.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Paths with which certificate authorities check a host; they are never redirected.
+/// Path prefix of ACME HTTP-01 challenges. These requests are never redirected.
 const ACME_CHALLENGE: &str = "/.well-known/acme-challenge/";
 
 /// A gateway and one of its ports.
 type ServedPort = (Arc<MeshService>, Arc<GatewayPort>);
 
-/// A connection with HTTP requests.
+/// An HTTP connection from a client outside the mesh.
 struct OutsideConnection {
-    /// The last known configuration.
+    /// The gateway and port configuration at the time the connection was accepted.
     first: ServedPort,
     client: DownstreamClient,
     peer: SocketAddr,
@@ -64,7 +64,8 @@ struct OutsideConnection {
 }
 
 impl ProxyShard {
-    /// Serves the HTTP/1 or HTTP/2 requests of one connection. `received`: bytes that were read from it already.
+    /// Serves the HTTP/1 or HTTP/2 requests of one connection. `received` contains the bytes already read from the
+    /// connection.
     pub(in super::super) async fn serve_outside_requests(
         self: &Rc<Self>,
         service: Arc<MeshService>,
@@ -96,7 +97,7 @@ impl ProxyShard {
         tokio::select! {
             biased;
             () = self.serve_versions(connection, downstream) => return,
-            // The port was removed, or the process ends.
+            // The port was removed, or the process is shutting down.
             () = relay_handle.stopped() => {}
         }
         if relay_handle.is_cut_off() {
@@ -141,7 +142,8 @@ impl ProxyShard {
         }
     }
 
-    /// Records why a connection cannot lead to a request, if its `first` bytes or their absence show it.
+    /// Records a client failure if the connection's `first` bytes indicate the wrong protocol, or if their absence
+    /// indicates a certificate name mismatch.
     fn record_failed_client(&self, connection: &OutsideConnection, first: &[u8]) {
         let (service, port) = &connection.first;
         let name = &connection.server_name;
@@ -159,7 +161,7 @@ impl ProxyShard {
         }
     }
 
-    /// Serves HTTP/1 requests on one connection or stream until it ends.
+    /// Serves HTTP/1 requests sequentially on one connection or stream until it closes.
     async fn serve_in_turn<A: RelayStream>(
         &self,
         connection: &OutsideConnection,
@@ -176,12 +178,12 @@ impl ProxyShard {
             let read = request.read(&mut downstream, http, IDLE_TIMEOUT).await;
             let read = match read {
                 Ok(false) => break,
-                // The connection may have been idle for long: the current configuration applies.
+                // Reload the configuration, because it may have changed while the connection was idle.
                 Ok(true) => {
                     let bind = last.1.bind;
                     let now = served(&self.context.config(), &last.0.id, bind);
-                    // If the port was removed or another process takes over, the client has to open a new connection for
-                    // further requests.
+                    // Disable keep-alive if the port was removed or another process is taking over, so that the client
+                    // reconnects.
                     request.head.keeps_alive &= now.is_some() && !self.connections.is_draining();
                     last = now.unwrap_or(last);
                     let current = last.1.http.unwrap_or_default();
@@ -269,7 +271,7 @@ impl ProxyShard {
     }
 }
 
-/// The port of a gateway in the current configuration; `None`: it was removed, or does not use HTTP any more.
+/// Looks up a gateway port in the current configuration. Returns `None` if the port was removed or no longer uses HTTP.
 fn served(config: &RunningConfig, id: &str, bind: SocketAddr) -> Option<ServedPort> {
     let service = config.service(id)?;
     let port = service.gateway_port(bind)?;
@@ -299,7 +301,7 @@ fn unreadable(refusal: MessageRefusal) -> ErrorResponse {
     ErrorResponse::new(refusal.status, refusal.reason, detail)
 }
 
-/// The upstream for a request, or the response if there is none.
+/// Selects the upstream for a request. Returns `Err` with the response to send if the request is not forwarded.
 fn choose_upstream<'a>(
     service: &MeshService,
     port: &'a GatewayPort,
@@ -315,7 +317,7 @@ fn choose_upstream<'a>(
             ..ErrorResponse::new(200, "gateway.acme", answer)
         });
     }
-    // A load balancer may have received the request by HTTPS.
+    // Check the forwarded scheme, because a load balancer may have received the request over HTTPS.
     let may_redirect = request.scheme() == "http" && !request.target().starts_with(ACME_CHALLENGE);
     if may_redirect && let Some(https_port) = service.https_port_for(port, &host) {
         if authority.is_empty() {
@@ -345,7 +347,8 @@ fn no_route(what: &str) -> ErrorResponse {
 }
 
 impl ErrorResponse {
-    /// The response of a route that is not forwarded. `target`: path and query after the route's rewrite.
+    /// Builds the response for a route that responds directly instead of forwarding. `target` is the path and query
+    /// after the route's rewrite.
     pub(super) fn of_route(
         response: &RouteResponse,
         request: &ParsedRequest,
@@ -369,7 +372,7 @@ impl ErrorResponse {
     }
 }
 
-/// Records a request that belongs to no upstream.
+/// Records a request that matched no upstream.
 fn record_unrouted(
     recorder: &ShardRecorder,
     service: &MeshService,
@@ -406,7 +409,7 @@ fn record_unrouted(
     });
 }
 
-/// Completes when an HTTP/2 connection had no stream for this time.
+/// Completes when an HTTP/2 connection has had no open streams for `time`.
 async fn until_idle(tick: &ShardClock, connection: &Rc<OutsideConnection>, time: Duration) {
     loop {
         let unused = tick.get().saturating_sub(connection.used.get());

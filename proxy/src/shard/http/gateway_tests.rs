@@ -1,4 +1,4 @@
-//! Clients outside the mesh that call a service through a gateway, on loopback sockets.
+//! Tests in which external clients call a service through a gateway, using loopback sockets.
 
 mod acme;
 mod client_certificates;
@@ -75,7 +75,7 @@ struct TestGateway {
 }
 
 impl TestGateway {
-    /// A gateway with an upstream `shop/db` to the service `db` at `endpoint`.
+    /// Creates a gateway with an upstream `shop/db` that routes to the service `db` at `endpoint`.
     fn new(mesh: &TestMesh, endpoint: SocketAddr) -> Self {
         let target = TargetPlan {
             service: "db".into(),
@@ -200,7 +200,7 @@ fn secure(hostname: &str, certificates: &[&TestCertificate]) -> GatewayListenerP
     }
 }
 
-/// A TLS client that trusts these certificates.
+/// Builds a TLS client that trusts the given certificates.
 fn connector(trusted: &[&TestCertificate], protocol: &str) -> TlsConnector {
     let mut roots = RootCertStore::empty();
     for certificate in trusted {
@@ -220,7 +220,6 @@ async fn connect(with: &TlsConnector, at: SocketAddr, name: &str) -> TlsStream<T
     with.connect(name, stream).await.unwrap()
 }
 
-/// A response.
 struct ReceivedAnswer {
     status: u16,
     head: String,
@@ -228,7 +227,7 @@ struct ReceivedAnswer {
 }
 
 impl ReceivedAnswer {
-    /// A header's value, or an empty text.
+    /// Returns a header's value, or an empty string if the header is missing.
     fn field(&self, name: &str) -> String {
         let prefix = format!("{name}: ");
         let mut lines = self.head.lines();
@@ -237,7 +236,7 @@ impl ReceivedAnswer {
     }
 }
 
-/// Sends a request and reads its response. `lines` has `|` between the lines.
+/// Sends a request and reads its response. In `lines`, `|` represents a line break.
 async fn ask(io: &mut (impl AsyncRead + AsyncWrite + Unpin), lines: &str) -> ReceivedAnswer {
     let request = lines.replace('|', "\r\n") + "\r\n\r\n";
     io.write_all(request.as_bytes()).await.unwrap();
@@ -274,7 +273,7 @@ async fn ask_at(at: SocketAddr, lines: &str) -> ReceivedAnswer {
     ask(&mut stream, lines).await
 }
 
-/// The service `db` on another node, which `edge` may call.
+/// Starts the service `db` on another node, with an intention that allows `edge`.
 async fn db(mesh: &TestMesh) -> (Node, SocketAddr) {
     let far = node(mesh);
     let app = application("db").await;
@@ -283,7 +282,7 @@ async fn db(mesh: &TestMesh) -> (Node, SocketAddr) {
 }
 
 #[test]
-fn the_server_name_chooses_certificate_and_listener() {
+fn sni_selects_certificate_and_listener() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
@@ -311,7 +310,7 @@ fn the_server_name_chooses_certificate_and_listener() {
                 assert_eq!(found, (status, reason.to_owned()), "{name} {host}");
             }
         }
-        // The last connections have left a ticket.
+        // The earlier connections stored a session ticket, so this handshake is resumed.
         let stream = connect(&connector, at, API).await;
         let kind = stream.get_ref().1.handshake_kind();
         assert_eq!(kind, Some(HandshakeKind::Resumed));
@@ -327,7 +326,7 @@ fn the_server_name_chooses_certificate_and_listener() {
 }
 
 #[test]
-fn http_is_redirected_to_https_where_that_is_served() {
+fn http_redirects_to_https_if_tls_listener_serves_host() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
@@ -356,7 +355,7 @@ fn http_is_redirected_to_https_where_that_is_served() {
             ),
             ("GET /a HTTP/1.1|Host: other.example", 200, ""),
             (challenge, 200, ""),
-            // The load balancer in front of the gateway has received it by HTTPS.
+            // No redirect, because the load balancer received the request over HTTPS.
             (
                 "GET / HTTP/1.1|Host: api.shop.example|X-Forwarded-Proto: https",
                 200,
@@ -371,7 +370,7 @@ fn http_is_redirected_to_https_where_that_is_served() {
 }
 
 #[test]
-fn a_route_may_be_answered_by_the_gateway() {
+fn gateway_responds_directly_for_redirect_and_not_found_routes() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
@@ -415,7 +414,7 @@ fn a_route_may_be_answered_by_the_gateway() {
             assert_eq!(answer.field("x-weft-reason"), reason, "{path}");
             assert_eq!(answer.field("location"), location, "{path}");
         }
-        // A redirect is no failure.
+        // Redirects are not counted as failures.
         let counted = gateway.plane.counted().await;
         let reasons = counted.pairs().values().flat_map(|counts| &counts.reasons);
         assert_eq!(reasons.collect::<Vec<_>>(), [(&"gateway.no_route", &2)]);
@@ -423,7 +422,7 @@ fn a_route_may_be_answered_by_the_gateway() {
 }
 
 #[test]
-fn clients_cannot_set_their_identity() {
+fn clients_cannot_spoof_identity_headers() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
@@ -475,7 +474,7 @@ fn clients_cannot_set_their_identity() {
 }
 
 #[test]
-fn errors_of_the_mesh_have_no_details_for_clients() {
+fn mesh_error_details_are_hidden_from_external_clients() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let far = node(&mesh);
@@ -496,7 +495,7 @@ fn errors_of_the_mesh_have_no_details_for_clients() {
 }
 
 #[test]
-fn the_proxy_protocol_is_for_trusted_peers_alone() {
+fn proxy_protocol_is_accepted_only_from_trusted_peers() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
@@ -570,7 +569,7 @@ fn http2_requests_share_a_tls_connection() {
 }
 
 #[test]
-fn a_changed_certificate_breaks_no_connection() {
+fn certificate_rotation_keeps_connections_open() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
@@ -580,7 +579,7 @@ fn a_changed_certificate_breaks_no_connection() {
         let new = TestCertificate::new(source, SHOP);
         let at = gateway.port(vec![secure(SHOP, &[&old])]).await;
         gateway.start().await;
-        // A client without tickets, which performs full handshakes.
+        // Use a new client each time, so that no session is resumed and every handshake is a full handshake.
         let fresh = || connector(&[&old, &new], "http/1.1");
         let request = "GET / HTTP/1.1|Host: www.shop.example";
         let mut open = connect(&fresh(), at, "www.shop.example").await;
@@ -634,7 +633,7 @@ fn tcp_is_forwarded_with_and_without_tls() {
 }
 
 #[test]
-fn unusable_parts_affect_no_others() {
+fn invalid_gateway_settings_do_not_affect_valid_listeners() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
@@ -673,7 +672,7 @@ fn unusable_parts_affect_no_others() {
             let answer = ask_at(at, &format!("GET / HTTP/1.1|Host: {host}")).await;
             assert_eq!(answer.status, status, "{host}");
         }
-        // TLS 1.3 does not depend on the list.
+        // The cipher suite list does not apply to TLS 1.3.
         let connector = connector(&[&shop], "http/1.1");
         let mut stream = connect(&connector, suites, "www.shop.example").await;
         let answer = ask(&mut stream, "GET / HTTP/1.1|Host: www.shop.example").await;
@@ -682,7 +681,7 @@ fn unusable_parts_affect_no_others() {
 }
 
 #[test]
-fn open_connections_outlive_their_port_and_an_upgrade() {
+fn open_connections_survive_upgrade_and_port_removal() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
@@ -698,7 +697,7 @@ fn open_connections_outlive_their_port_and_an_upgrade() {
         let before = std::mem::replace(&mut gateway.plane, next);
         gateway.start().await;
         before.retire().await;
-        // The response to a command shows that the earlier ones were executed.
+        // Commands run in order, so fetching the metrics waits until `retire` has been processed.
         before.counted().await;
         let answer = ask(&mut open, request).await;
         let found = (answer.status, answer.field("connection"));
@@ -715,7 +714,7 @@ fn open_connections_outlive_their_port_and_an_upgrade() {
     });
 }
 
-/// Sends `text` while it reads everything that the service sends.
+/// Sends `text` while concurrently reading, and returns everything that the service sent.
 async fn talk(io: impl AsyncRead + AsyncWrite, text: &str) -> String {
     let (mut reading, mut writing) = tokio::io::split(io);
     let saying = async {

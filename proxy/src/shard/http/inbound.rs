@@ -1,7 +1,7 @@
-//! Requests to services of this node.
+//! Handles requests to services on this node.
 //!
-//! Owns: forwarding a request that [`super::inbound_admission`] has admitted to the application, and recording it.
-//! Never: chooses another instance; the calling proxy retries.
+//! Forwards requests admitted by [`super::inbound_admission`] to the application, and records them. Retrying on another
+//! instance is left to the calling proxy.
 
 use std::pin::pin;
 use std::rc::Rc;
@@ -50,54 +50,54 @@ use crate::shard::recorder::ShardRecorder;
 use crate::shard::recorder::records::{FinishedRequest, OpenSpans};
 use crate::task::spawn_boxed;
 
-/// Header with the caller's identity for the application.
+/// Header that passes the caller's identity to the application.
 const CLIENT_CERT: &str = "x-forwarded-client-cert";
 
 /// Result of a request to an application.
 enum ApplicationOutcome {
-    /// The response was forwarded; it began at this time.
+    /// The response was forwarded. The `Duration` is the monotonic time at which the response started.
     Done(ExchangeOutcome, Duration),
     Refused(ErrorResponse, AttemptFailure),
-    /// The response was rejected for a retry elsewhere.
+    /// The response was discarded, so that the request can be retried on another endpoint.
     Declined,
     ResponseTruncated,
     ClientClosed,
 }
 
-/// Result of an inbound request, as its downstream connection needs it.
+/// Result of an inbound request, which determines what happens to the downstream connection.
 pub(super) enum InboundOutcome {
     /// The response was sent.
     Forwarded(ConnectionReuse),
     ResponseTruncated,
     ClientClosed,
-    /// Nothing was sent; the caller has to send this response, or to retry the request.
+    /// No response was sent. The caller must send this error response or retry the request.
     Refused(ErrorResponse, AttemptFailure),
-    /// The response was rejected for a retry elsewhere.
+    /// The response was discarded, so that the request can be retried on another endpoint.
     Declined,
 }
 
 /// An inbound request, and how to forward its response.
 pub(super) struct InboundRequest<'a> {
     pub(super) request: &'a ParsedRequest,
-    /// Named port of the application; `None`: the default port.
+    /// Named port of the application, or `None` for the default port.
     pub(super) port: Option<&'a str>,
     pub(super) pins: RequestPins<'a>,
-    /// Timeouts of the caller. The one for the beginning of the response is taken from the request's headers.
+    /// The caller's timeouts. The response head timeout is derived from the request headers instead.
     pub(super) timeouts: ResponseTimeouts,
-    /// The request with its body, for the upstream connection.
+    /// Transfers the request and its body to the upstream connection.
     pub(super) flow: &'a mut MessageTransfer,
     /// Whether the caller can retry the request after a response.
     pub(super) may_go_again: bool,
     /// Changes to the response's headers.
     pub(super) back: HeaderOverrides<'a>,
-    /// Headers for the response from the authorization services of the caller's route.
+    /// Response headers added by the authorization services of the caller's route.
     pub(super) authorized_headers: &'a [ResponseHeader],
-    /// Whether to reject a response for a retry elsewhere.
+    /// Callback that returns `true` to discard a response and retry on another endpoint.
     pub(super) declines: &'a mut dyn FnMut(&ReceivedResponse<'_>) -> bool,
 }
 
 impl<'a> InboundCall<'a> {
-    /// The headers with the trace context and the deadlines, and the time for which the caller's proxy still waits.
+    /// Returns the trace context and deadline headers, and the remaining time that the caller's proxy will wait.
     fn context_headers(
         &self,
         request: &ParsedRequest,
@@ -106,14 +106,14 @@ impl<'a> InboundCall<'a> {
         let took = now.saturating_sub(self.began);
         let deadlines = request.deadlines().passed_on(took, None);
         let mut headers = self.trace.map(|trace| trace.fields()).unwrap_or_default();
-        // Less is not worth writing the headers again.
+        // Only rewrite the deadline headers if at least 1 ms has elapsed.
         if took >= Duration::from_millis(1) {
             headers.extend(deadlines.fields());
         }
         (headers, deadlines.expected)
     }
 
-    /// The headers that this proxy sets, and the names of those that the application must not get.
+    /// Returns the headers to set, and the names of the headers to strip before forwarding to the application.
     fn header_changes(
         &self,
         inbound: &'a InboundListener,
@@ -137,7 +137,8 @@ impl<'a> InboundCall<'a> {
 }
 
 impl InboundRequest<'_> {
-    /// Sends the request on one connection, and forwards the response unless the caller declines it. Also returns when it began.
+    /// Sends the request on one connection, and forwards the response unless the caller declines it. Also returns the
+    /// time at which the response started.
     async fn send<A: RelayStream>(
         &mut self,
         downstream: &mut HttpConnection<A>,
@@ -162,7 +163,7 @@ impl InboundRequest<'_> {
             }
             _ => forward::request(head, bytes, target, headers),
         });
-        // HTTP/2 reports that a request was not processed, so that it can be sent again.
+        // Keep the request for resending on HTTP/2, where the server can report that it did not process a request.
         let may_resend = matches!(transport, HttpTransport::Http2(_))
             || application.was_idle && request.is_idempotent();
         self.flow.keep(self.may_go_again || may_resend);
@@ -239,7 +240,8 @@ impl From<ExchangeFailure> for ApplicationOutcome {
 }
 
 impl ProxyShard {
-    /// Serves HTTP/1 or HTTP/2 on a connection from a proxy without tunnel support, or on a stream to a pod's address.
+    /// Serves HTTP/1 or HTTP/2 on a connection from a proxy without tunnel support, or on a tunnel stream addressed to
+    /// a pod.
     pub(in super::super) async fn serve_direct_http<A: RelayStream>(
         self: &Rc<Self>,
         service: &Arc<MeshService>,
@@ -254,7 +256,7 @@ impl ProxyShard {
             IncomingHandle::Requests(Rc::downgrade(&relay_handle)),
         );
         let idle = service.inbound.as_ref().map(|inbound| inbound.idle_timeout);
-        // Pinned first, because `select!` would copy this large future.
+        // Pin the future first, because `select!` would otherwise copy this large future.
         let serving = pin!(async {
             let mut downstream = HttpConnection::new(io);
             if !is_http2(&mut downstream, idle.unwrap_or_default()).await {
@@ -286,14 +288,14 @@ impl ProxyShard {
         });
         tokio::select! {
             biased;
-            // Denied by a new intention, or the certificate was revoked.
+            // A new intention denies the caller, or the caller's certificate was revoked.
             () = relay_handle.stopped() => {}
             () = serving => {}
         }
     }
 
-    /// Serves HTTP/1 requests to the service, or to its named port, on one connection or stream until it ends. If the
-    /// service was removed or no longer uses HTTP, remaining requests are served with its last configuration.
+    /// Serves HTTP/1 requests to a service or one of its named ports until the connection or stream closes. If the
+    /// service is removed or stops using HTTP, remaining requests use its last configuration.
     pub(in super::super) async fn answer_requests<A: RelayStream>(
         &self,
         service: &Arc<MeshService>,
@@ -314,7 +316,7 @@ impl ProxyShard {
             let read = request.read(&mut downstream, last.1, idle.unwrap_or_default());
             let read = match read.await {
                 Ok(false) => break,
-                // The connection may have been idle for long: the current configuration applies.
+                // Reload the configuration, because it may have changed while the connection was idle.
                 Ok(true) => {
                     let normalised_for = last.1;
                     let is_there = refresh(&self.context.config(), &mut last);
@@ -364,7 +366,7 @@ impl ProxyShard {
         finish(&mut downstream).await;
     }
 
-    /// Handles one request with a parsed head. If the result is `Refused`, the caller has to send the response.
+    /// Handles one parsed request. If the result is `Refused`, the caller must send the error response.
     pub(super) async fn answer_request<A: RelayStream>(
         &self,
         service: &Arc<MeshService>,
@@ -404,7 +406,7 @@ impl ProxyShard {
             .call_application(&call, downstream, &mut passing, &mut tokens)
             .await;
         let over = match &answer {
-            // The request ends with the upgrade; what follows is counted as a connection.
+            // An upgraded request ends when the response starts. Later traffic is counted as a connection.
             ApplicationOutcome::Done(done, response_began) if done.upgraded => *response_began,
             _ => self.context.clock.monotonic(),
         };
@@ -529,7 +531,8 @@ impl ProxyShard {
         .await
     }
 
-    /// Sends an admitted request, on another connection if the application has not received it on the first.
+    /// Sends an admitted request to the application. Resends it on a new connection if the application did not receive
+    /// it.
     async fn send_to_application<A: RelayStream>(
         &self,
         call: &InboundCall<'_>,
@@ -665,15 +668,15 @@ impl ProxyShard {
     }
 }
 
-/// The service with the proxy registration `id`, if it uses HTTP.
+/// Returns the service with proxy id `id` and its HTTP settings, or `None` if it is missing or does not use HTTP.
 fn http_of(config: &RunningConfig, id: &str) -> Option<(Arc<MeshService>, HttpSettings)> {
     let service = config.service(id)?;
     let http = service.inbound.as_ref()?.http?;
     Some((service.clone(), http))
 }
 
-/// Names of request headers that are not forwarded: the caller's identity is set only by this proxy, and the state and
-/// the parent span of another trace are meaningless.
+/// Returns the names of request headers to strip. Only this proxy may set the caller's identity, and trace headers that
+/// belong to a different trace must not be propagated.
 pub(super) fn dropped(trace: Option<TraceContext>) -> &'static [&'static str] {
     match trace {
         Some(trace) if trace.is_root() => {
@@ -684,14 +687,15 @@ pub(super) fn dropped(trace: Option<TraceContext>) -> &'static [&'static str] {
     }
 }
 
-/// Time for the response to begin: the smaller one of the timeouts that the service and the caller have stated.
+/// Returns the response head timeout, which is the shorter of the service's and the caller's timeouts.
 fn response_head_timeout(
     inbound: &InboundListener,
     request: &ParsedRequest,
     of_caller: Option<Duration>,
 ) -> Duration {
     let http = inbound.http.unwrap_or_default();
-    // The response to a gRPC stream begins with its first message, which may take any time.
+    // Skip the default timeout for gRPC, because a streaming response starts with its first message, which can take
+    // arbitrarily long.
     let gives_way = http.is_timeout_default && (of_caller.is_some() || request.is_grpc());
     deadline::sooner(
         if gives_way {
@@ -732,8 +736,8 @@ pub(super) fn record_refusal(
     recorder.metrics().count_request(pair, outcome, took);
 }
 
-/// Updates `last` to the current configuration. `false`: the service was removed or no longer uses HTTP, and `last`
-/// is unchanged.
+/// Updates `last` to the current configuration. Returns `false` and leaves `last` unchanged if the service was removed
+/// or no longer uses HTTP.
 fn refresh(config: &RunningConfig, last: &mut (Arc<MeshService>, HttpSettings)) -> bool {
     let now = http_of(config, &last.0.id);
     let is_there = now.is_some();

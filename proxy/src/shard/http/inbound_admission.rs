@@ -1,7 +1,7 @@
-//! Whether a request may reach a service of this node.
+//! Admission checks for requests to services on this node.
 //!
-//! Owns: the validity of the caller's certificate, intentions, limits and authorization services, in this order.
-//! Never: forwards the request; [`super::inbound`] does.
+//! Checks the caller's certificate expiry, intentions, limits and authorization services, in that order.
+//! [`super::inbound`] forwards the admitted requests.
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::relay::RelayStream;
 use crate::shard::recorder::records;
 use crate::shard::recorder::records::RequestNotes;
 
-/// Caller and called service of an inbound request, and what is recorded about it.
+/// Context of an inbound request: the caller, the destination service and telemetry state.
 pub(super) struct InboundCall<'a> {
     pub(super) service: &'a Arc<MeshService>,
     pub(super) caller: &'a Rc<AuthenticatedCaller>,
@@ -35,7 +35,8 @@ pub(super) struct InboundCall<'a> {
 }
 
 impl ProxyShard {
-    /// Applies intentions, limits and authorization services. The permit is for the duration of the request.
+    /// Checks intentions, limits and authorization services. The returned permit must be held for the duration of the
+    /// request.
     pub(super) async fn admit_request<A: RelayStream>(
         &self,
         call: &InboundCall<'_>,
@@ -77,7 +78,7 @@ impl ProxyShard {
         Ok(permit)
     }
 
-    /// Applies the intentions. Returns what follows from the tokens that they require.
+    /// Checks the intentions, and returns the result of verifying any tokens that they require.
     async fn apply_intentions(
         &self,
         call: &InboundCall<'_>,
@@ -116,7 +117,7 @@ impl ProxyShard {
     }
 }
 
-/// Applies the limits. Returns a permit for the duration of the request.
+/// Checks the rate and concurrency limits. The returned permit must be held for the duration of the request.
 fn apply_limits(
     now: Duration,
     service: &MeshService,
@@ -137,7 +138,8 @@ fn apply_limits(
     })
 }
 
-/// The peer's service for which a mesh gateway has routed the request; `None`: `caller` sends it for itself.
+/// Returns the original caller from a peered cluster if a mesh gateway routed the request. Returns `None` if `caller`
+/// sent the request on its own behalf.
 pub(super) fn routed_caller(
     service: &MeshService,
     caller: &AuthenticatedCaller,
@@ -169,7 +171,7 @@ pub(super) fn routed_caller(
     })))
 }
 
-/// HTTP version of the service's application.
+/// Returns the HTTP version that the service's application uses.
 pub(super) fn protocol(service: &MeshService) -> &'static str {
     let http = service.inbound.as_ref().and_then(|inbound| inbound.http);
     if http.is_some_and(|http| http.uses_http2) {

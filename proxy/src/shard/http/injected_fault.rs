@@ -1,6 +1,6 @@
-//! Delays and errors that a route injects into its requests on purpose.
+//! Fault injection: applies the delays and errors configured on a route.
 //!
-//! Owns: the wait, and the error response. Never: decides which requests get a fault; [`crate::filter::fault`] does.
+//! [`crate::filter::fault`] decides which requests are affected.
 
 use std::future::poll_fn;
 use std::task::Poll;
@@ -14,10 +14,10 @@ use crate::relay::RelayStream;
 use crate::shard::context::ShardContext;
 use crate::shard::recorder::ShardRecorder;
 
-/// Waits for `time`; `false`: the client has closed the connection in the meantime.
+/// Sleeps for `time`. Returns `false` if the client closes the connection in the meantime.
 async fn wait<A: RelayStream>(downstream: &mut HttpConnection<A>, time: Duration) -> bool {
     let closed = poll_fn(|cx| {
-        // One read is enough: a client that still sends is there.
+        // Stop reading once there is input, because a client that is sending data is still connected.
         if !downstream.input.is_empty() {
             return Poll::Pending;
         }
@@ -33,8 +33,8 @@ async fn wait<A: RelayStream>(downstream: &mut HttpConnection<A>, time: Duration
     }
 }
 
-/// Applies the faults for a request. Returns its outcome if it is over with that. A delay counts towards the
-/// request's timeout, as that of a slow application would.
+/// Applies the injected faults to a request, and returns an outcome if they end the request. An injected delay counts
+/// towards the request timeout, just like a slow application.
 pub(super) async fn inject_fault<A: RelayStream>(
     context: &ShardContext,
     recorder: &ShardRecorder,

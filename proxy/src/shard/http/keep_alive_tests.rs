@@ -1,4 +1,4 @@
-//! Reuse of idle connections to an application.
+//! Tests for reusing idle connections to an application.
 
 use std::future::poll_fn;
 use std::net::SocketAddr;
@@ -28,7 +28,8 @@ use crate::testing::{pair, run};
 
 const POST: &str = "POST / HTTP/1.1|Host: db|Content-Length: 0";
 
-/// An application that responds with `header`, and with the number of the connection as its status: 201, 202 and so on.
+/// Starts an application whose responses include `header`. The status identifies the connection: 201 for the first, 202
+/// for the second, and so on.
 async fn application(header: &'static str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -47,7 +48,7 @@ async fn application(header: &'static str) -> SocketAddr {
     address
 }
 
-/// `false`: the connection has ended.
+/// Reads a request head. Returns `false` if the connection was closed.
 async fn read_head(stream: &mut TcpStream) -> bool {
     let mut head = Vec::new();
     while !head.ends_with(b"\r\n\r\n") {
@@ -59,7 +60,7 @@ async fn read_head(stream: &mut TcpStream) -> bool {
 }
 
 #[test]
-fn a_connection_is_not_reused_after_its_idle_time() {
+fn idle_connection_is_not_reused_after_keep_alive_timeout() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let hour = Some(Duration::from_hours(1));
@@ -88,7 +89,7 @@ fn a_connection_is_not_reused_after_its_idle_time() {
 }
 
 #[test]
-fn a_closed_connection_is_not_reused_before_the_runtime_has_noticed() {
+fn pool_detects_closed_connection_before_runtime_polls_it() {
     run(async {
         let context = ShardContext::new(Arc::new(SystemClock::new()), 1);
         let pools = ConnectionPools::new(Rc::new(context));
@@ -111,7 +112,7 @@ fn a_closed_connection_is_not_reused_before_the_runtime_has_noticed() {
         pools.keep(key, open);
 
         drop(far);
-        // Waits for the end of the stream without a turn of the runtime.
+        // Wait for EOF without yielding to the runtime.
         while observer
             .peek(&mut [std::mem::MaybeUninit::uninit()])
             .is_err()
@@ -124,7 +125,7 @@ fn a_closed_connection_is_not_reused_before_the_runtime_has_noticed() {
 }
 
 #[test]
-fn a_post_is_resent_only_if_no_byte_of_it_was_sent() {
+fn post_is_resent_only_if_no_bytes_were_written() {
     run(async {
         for (is_reset_before, expected) in [
             (true, ExchangeVerdict::Resend),

@@ -1,6 +1,7 @@
-//! Decides whether a request needs a pinned connection, and refuses it if a hop cannot provide one (ADR 62).
+//! Detects connection-based logins (such as NTLM), which need a pinned connection, and rejects the request if a hop
+//! cannot pin (ADR 62).
 //!
-//! A login is looked for in the head as it is forwarded, because routes and authorization services add and remove headers.
+//! Detection uses the forwarded request head, because routes and authorization services can add and remove headers.
 
 use bytes::BytesMut;
 
@@ -20,14 +21,14 @@ use crate::shard::pools::{ConnectionPools, PoolKey, PooledConnection};
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ForwardedLogin {
     None,
-    /// The client has sent it. Its further requests use the same connection.
+    /// The client sent the login. The client's later requests use the same connection.
     OfClient,
-    /// A route or an authorization service has added it. It was granted for this request only, so the connection is
-    /// closed afterwards.
+    /// A route or authorization service added the login. It is valid for this request only, so the connection is closed
+    /// afterwards.
     OfProxy,
 }
 
-/// The pinned connections that one attempt of a request can use.
+/// The pinned connections available to a single request attempt.
 #[derive(Clone, Copy)]
 pub(super) struct RequestPins<'a> {
     pinned: &'a PinnedConnections,
@@ -37,8 +38,10 @@ pub(super) struct RequestPins<'a> {
 }
 
 impl ForwardedLogin {
-    /// `added`: the headers that the proxy adds to `request`, whose values may have variables. `forwarded` writes the
-    /// forwarded head, and is not called for ordinary requests.
+    /// Determines the origin of any login in the forwarded request.
+    ///
+    /// `added` lists the headers that the proxy adds to `request`; their values may contain variables. `forwarded`
+    /// builds the forwarded head, and is only called if a login may be present.
     pub(super) fn of<'a>(
         request: &ParsedRequest,
         added: impl IntoIterator<Item = &'a (String, String)>,
@@ -68,7 +71,7 @@ impl ForwardedLogin {
 }
 
 impl PinnedConnections {
-    /// For the requests on `downstream`. `kind` applies unless that is a stream of HTTP/2.
+    /// Creates the pinned connection set for `downstream`. `kind` is ignored if `downstream` is an HTTP/2 stream.
     pub(super) fn of<A: RelayStream>(
         downstream: &mut HttpConnection<A>,
         kind: DownstreamKind,
@@ -81,7 +84,7 @@ impl PinnedConnections {
         })
     }
 
-    /// For a request that the proxy makes itself, such as a mirrored one.
+    /// Creates the pinned connection set for a request that the proxy originates, such as a mirrored request.
     pub(super) const fn for_own_request() -> Self {
         Self::new(DownstreamKind::Exclusive)
     }
@@ -99,10 +102,12 @@ impl<'a> RequestPins<'a> {
         }
     }
 
-    /// Sets the login of the request as it is forwarded now. Fails if it cannot be pinned to the downstream connection.
+    /// Sets the origin of the forwarded request's login. Fails if the login cannot be pinned to the downstream
+    /// connection.
     pub(super) fn with_login(self, login: ForwardedLogin) -> Result<Self, Box<ErrorResponse>> {
         let login = match (self.login, login) {
-            // The called side of a call within this node takes the caller's additions for the client's.
+            // In a same-node call, the inbound side sees a login added by the outbound side as the client's. Keep the
+            // original origin.
             (ForwardedLogin::OfProxy, ForwardedLogin::OfClient) => ForwardedLogin::OfProxy,
             _ => login,
         };
@@ -117,7 +122,7 @@ impl<'a> RequestPins<'a> {
         }
     }
 
-    /// Whether the request uses a connection that is pinned already, so that a retry would lose the login.
+    /// Returns `true` if the request uses an already pinned connection, in which case a retry would lose the login.
     pub(super) fn is_logged_in(self) -> bool {
         self.login != ForwardedLogin::OfProxy
             && self
@@ -125,13 +130,13 @@ impl<'a> RequestPins<'a> {
                 .is_some_and(|key| self.pinned.has_endpoint(key))
     }
 
-    /// Takes the pinned connection to `application`; with `None`, to the endpoint itself.
+    /// Takes the connection pinned to `application`, or to the endpoint itself if `application` is `None`.
     pub(super) fn take(self, application: Option<&TcpOrUnixAddress>) -> Option<PooledConnection> {
         self.take_if(|key| key.application.as_ref() == application && key.tls.is_none())
     }
 
     pub(super) fn take_if(self, is_wanted: impl Fn(&PinKey) -> bool) -> Option<PooledConnection> {
-        // The added login must not replace the client's own.
+        // Do not use the pinned connection, because the proxy's login would replace the client's login.
         if self.login == ForwardedLogin::OfProxy {
             return None;
         }
@@ -139,8 +144,8 @@ impl<'a> RequestPins<'a> {
             .take(|key| key.endpoint.as_ref() == self.endpoint && is_wanted(key))
     }
 
-    /// Pins the connection if the request has a login. If that is not possible, the connection is left in its `pool`.
-    /// `application`: as for [`Self::take`].
+    /// Pins the connection if the request contains a login. If pinning fails, the connection is returned to `pool`. See
+    /// [`Self::take`] for the meaning of `application`.
     pub(super) fn pin(
         self,
         pools: &ConnectionPools,
@@ -153,7 +158,7 @@ impl<'a> RequestPins<'a> {
             return Ok(open);
         }
         if let Some(obstacle) = obstacle(&open.connection.io) {
-            // A new HTTP/2 connection is in the pool already.
+            // A new HTTP/2 connection is already in the pool, so do not add it again.
             if open.was_idle || !matches!(open.connection.io, HttpTransport::Http2(_)) {
                 pools.keep(pool, open);
             }
@@ -180,15 +185,17 @@ impl<'a> RequestPins<'a> {
 }
 
 impl MessageTransfer {
-    /// Prepares `request` for a connection. An application may send the challenge of a handshake before it has read the body.
-    /// A client that waits for `100 Continue` may never send that body.
+    /// Configures whether sending the request body continues after the response arrives.
+    ///
+    /// On a pinned connection it must, because an application may send its authentication challenge before reading the
+    /// body. The exception is a client waiting for `100 Continue`, which may never send the body.
     pub(super) const fn prepare_for(&mut self, open: &PooledConnection, request: &ParsedRequest) {
         self.outlasts_response = open.pin.is_some() && !request.head.expects_continue;
     }
 }
 
 impl ErrorResponse {
-    /// What a refusal of [`RequestPins`] means for retries.
+    /// Classifies an error from [`RequestPins`] for the retry policy.
     pub(super) fn pin_failure(&self) -> AttemptFailure {
         match self.reason {
             LOGIN_NEEDS_TCP => AttemptFailure::BadRequest,
@@ -197,7 +204,7 @@ impl ErrorResponse {
     }
 }
 
-/// Why a login on this connection could reach other clients; `None`: it cannot.
+/// Returns the reason why a login on this connection could leak to other clients, or `None` if pinning is safe.
 fn obstacle(transport: &HttpTransport) -> Option<&'static str> {
     let peer_pins = match transport {
         HttpTransport::Local(_) => true,
@@ -210,7 +217,8 @@ fn obstacle(transport: &HttpTransport) -> Option<&'static str> {
     )
 }
 
-/// The status is not 5xx, which would let any client have instances ejected.
+/// Builds the response for a login that cannot be pinned. Uses status 400, because a 5xx status would let any client
+/// trigger outlier ejection.
 fn needs_tcp(obstacle: &str) -> Box<ErrorResponse> {
     let detail = refusal_detail(obstacle);
     Box::new(ErrorResponse::new(400, LOGIN_NEEDS_TCP, detail))

@@ -1,4 +1,4 @@
-//! Applications that log in a connection, as with NTLM: a login serves its own client and no other.
+//! Tests for connection-based authentication (such as NTLM). A login must never be shared with another client.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -21,8 +21,8 @@ use crate::wire::{ALPN, ALPN_PORTS};
 pub(super) const ANN: &str = "GET / HTTP/1.1|Host: db|Authorization: NTLM ann";
 pub(super) const ANONYMOUS: &str = "GET / HTTP/1.1|Host: db";
 
-/// An application that answers with the user of the connection, or with 401. `/busy` gets 503, and `/close` closes the
-/// connection after the response. Also returns the users whose connections have ended.
+/// Starts an application that responds with the connection's logged-in user, or with 401. `/busy` returns 503, and
+/// `/close` closes the connection after the response. The returned channel receives the user of each closed connection.
 pub(super) async fn application() -> (SocketAddr, mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -75,7 +75,7 @@ async fn serve(stream: TcpStream) -> Option<String> {
     user
 }
 
-/// Another node with an instance of `db`.
+/// Starts another node with an instance of `db`.
 async fn instance(mesh: &TestMesh) -> (Node, SocketAddr) {
     let far = node(mesh);
     let (app, _) = application().await;
@@ -83,7 +83,8 @@ async fn instance(mesh: &TestMesh) -> (Node, SocketAddr) {
     (far, address)
 }
 
-/// The upstream of `web` to `db`, which runs on `far` with this application. `near`: `None` for a call within `far`.
+/// Starts `db` on `far` and returns the address of `web`'s upstream to it. If `near` is `None`, `web` also runs on
+/// `far`.
 async fn upstream(mesh: &TestMesh, near: Option<&Node>, far: &Node, app: SocketAddr) -> SocketAddr {
     let db = far.called(mesh, "db", app, ALLOW_WEB).await;
     let here = near.is_none().then_some("db-proxy");
@@ -103,7 +104,7 @@ async fn assert_refused(at: SocketAddr, obstacle: &str) {
 }
 
 #[test]
-fn a_login_serves_its_client_until_that_disconnects() {
+fn login_is_pinned_to_client_until_disconnect() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for near in [Some(node(&mesh)), None] {
@@ -136,7 +137,7 @@ fn a_login_serves_its_client_until_that_disconnects() {
 }
 
 #[test]
-fn a_login_outlasts_the_idle_time_of_the_pool() {
+fn login_survives_pool_idle_timeout() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -149,7 +150,7 @@ fn a_login_outlasts_the_idle_time_of_the_pool() {
 }
 
 #[test]
-fn a_client_logs_in_again_after_the_application_has_closed_its_connection() {
+fn client_can_log_in_again_after_application_closes_connection() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for near in [Some(node(&mesh)), None] {
@@ -167,7 +168,7 @@ fn a_client_logs_in_again_after_the_application_has_closed_its_connection() {
 }
 
 #[test]
-fn a_login_stays_on_its_instance_despite_balancing_and_ejection() {
+fn login_sticks_to_instance_despite_balancing_and_ejection() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -184,7 +185,7 @@ fn a_login_stays_on_its_instance_despite_balancing_and_ejection() {
 }
 
 #[test]
-fn a_login_stays_in_its_split_and_is_not_retried() {
+fn logged_in_client_sticks_to_split_and_is_not_retried() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
@@ -207,7 +208,7 @@ fn a_login_stays_in_its_split_and_is_not_retried() {
 }
 
 #[test]
-fn each_route_of_a_connection_has_its_own_login() {
+fn logins_are_pinned_separately_per_route() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
@@ -226,7 +227,7 @@ fn each_route_of_a_connection_has_its_own_login() {
 }
 
 #[test]
-fn a_login_that_a_route_adds_serves_one_request() {
+fn login_added_by_route_applies_to_single_request() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut robot = route(r#"{"PathPrefix":"/robot"}"#, 0);
@@ -251,7 +252,7 @@ fn a_login_that_a_route_adds_serves_one_request() {
 }
 
 #[test]
-fn the_connection_of_a_mirrored_login_is_closed() {
+fn mirror_connection_is_closed_after_mirrored_login() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
@@ -286,7 +287,7 @@ fn the_connection_of_a_mirrored_login_is_closed() {
 }
 
 #[test]
-fn each_request_of_a_logged_in_client_is_authorized() {
+fn intentions_apply_to_every_request_of_logged_in_client() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -308,7 +309,7 @@ fn each_request_of_a_logged_in_client_is_authorized() {
 }
 
 #[test]
-fn logins_are_limited_and_other_requests_are_not_affected() {
+fn login_limit_does_not_affect_anonymous_requests() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let far = node(&mesh);
@@ -331,10 +332,10 @@ fn logins_are_limited_and_other_requests_are_not_affected() {
 }
 
 #[test]
-fn a_login_is_refused_if_the_other_proxy_does_not_pin() {
+fn login_is_rejected_if_remote_proxy_does_not_support_pinning() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        // The last release, and a proxy without tunnels such as Envoy.
+        // Simulate the previous release, then a proxy without tunnel support such as Envoy.
         for protocols in [&[ALPN_PORTS, ALPN][..], &[]] {
             let near = node(&mesh);
             let mut other = node(&mesh);
@@ -345,7 +346,7 @@ fn a_login_is_refused_if_the_other_proxy_does_not_pin() {
             let bearer = format!("{ANONYMOUS}|Authorization: Bearer ntlm");
             assert_eq!(ask(web, &bearer).await.2, "nobody");
 
-            // A caller without HTTP settings does not refuse the login itself.
+            // A calling proxy without HTTP settings forwards the login, so the destination proxy must reject it.
             let (far, db) = instance(&mesh).await;
             other.http = None;
             let api = other.caller(&mesh, "web", "db", &[db]).await;
@@ -357,14 +358,14 @@ fn a_login_is_refused_if_the_other_proxy_does_not_pin() {
 }
 
 #[test]
-fn a_login_survives_a_response_that_precedes_the_body() {
+fn login_survives_response_sent_before_request_body() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for near in [Some(node(&mesh)), None] {
             let far = node(&mesh);
             let web = upstream(&mesh, near.as_ref(), &far, application().await.0).await;
             let mut ann = Client::new(web).await;
-            // The application responds after the head, and ignores the line of the body.
+            // The application responds as soon as it has the head, and ignores the single-line body.
             let body = "x".repeat(300_000) + "\n";
             let head = format!("{ANN}|Content-Length: {}", body.len());
             assert_eq!(user(&mut ann, &head).await, "ann");
@@ -375,7 +376,7 @@ fn a_login_survives_a_response_that_precedes_the_body() {
 }
 
 #[test]
-fn a_login_goes_to_an_upgraded_instance_and_ejects_no_other() {
+fn login_fails_over_to_upgraded_proxy_without_ejection() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -393,7 +394,7 @@ fn a_login_goes_to_an_upgraded_instance_and_ejects_no_other() {
 }
 
 #[test]
-fn a_login_is_not_sent_to_an_application_with_http2() {
+fn login_to_http2_application_is_rejected() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -425,7 +426,7 @@ fn a_login_is_not_sent_to_an_application_with_http2() {
 }
 
 #[test]
-fn a_login_of_an_http2_client_is_refused() {
+fn login_from_http2_client_is_rejected() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);

@@ -1,4 +1,4 @@
-//! Mirrored requests: another service gets copies, and the original ones are not affected.
+//! Tests for request mirroring, which must not affect the original requests.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use crate::filter::mirror::MirrorPlan;
 use crate::observe::telemetry::MirrorMetrics;
 use crate::testing::run;
 
-/// An application that sends each request to the test. `status`: of its responses; `None`: it never responds.
+/// Starts an application that passes each request to the returned channel. It responds with `status`, or never responds
+/// if `status` is `None`.
 async fn recorder(status: Option<u16>) -> (SocketAddr, mpsc::UnboundedReceiver<String>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -42,7 +43,7 @@ async fn recorder(status: Option<u16>) -> (SocketAddr, mpsc::UnboundedReceiver<S
     (address, received)
 }
 
-/// A caller of `db` whose requests are mirrored to `shadow`.
+/// Starts a caller of `db` with a route that mirrors requests to `shadow`.
 async fn mirrored(mesh: &TestMesh, shadow: SocketAddr) -> (SocketAddr, [Node; 3]) {
     let mut near = node(mesh);
     let one = node(mesh);
@@ -74,7 +75,7 @@ async fn until_counted(near: &Node, expected: MirrorMetrics) {
 }
 
 #[test]
-fn another_service_gets_copies_and_their_statuses_are_compared() {
+fn mirror_receives_copy_and_statuses_are_compared() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let chunked = "Transfer-Encoding: chunked||3|end|0|";
@@ -105,7 +106,7 @@ fn another_service_gets_copies_and_their_statuses_are_compared() {
 }
 
 #[test]
-fn requests_are_answered_whatever_becomes_of_their_copies() {
+fn original_request_succeeds_when_mirror_hangs_or_is_skipped() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (shadow, mut received) = recorder(None).await;
@@ -115,7 +116,7 @@ fn requests_are_answered_whatever_becomes_of_their_copies() {
             assert_eq!(ask(web, post).await.0, 200);
         }
         assert!(received.recv().await.is_some());
-        // A large body has no copy.
+        // Requests with a large body are not mirrored.
         let body = "x".repeat(70_000);
         let large = format!("POST / HTTP/1.1|Host: db|Content-Length: 70000||{body}");
         assert_eq!(ask(web, &large).await.0, 200);

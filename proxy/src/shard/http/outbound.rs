@@ -1,7 +1,7 @@
-//! HTTP connections of local applications to their upstreams.
+//! Handles HTTP connections from local applications to their upstreams.
 //!
-//! Owns: reading the requests of a connection, and whether it can be reused after each response.
-//! Never: routes or retries a request; [`super::request_retries`] does.
+//! Reads requests and decides after each response whether the connection can be reused. Routing and retries are done by
+//! [`super::request_retries`].
 
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -26,12 +26,12 @@ use crate::shard::outbound::outbound_pair;
 use crate::shard::pools::pinned::{DownstreamKind, PinnedConnections};
 use crate::task::spawn_boxed;
 
-/// The client of a connection.
+/// Information about the client of a downstream connection.
 #[derive(Clone)]
 pub(super) struct DownstreamClient {
     /// Labels for metrics. For clients of a gateway, [`OutboundListener::branch_pairs`] takes precedence.
     pub(super) pair: ServicePair,
-    /// `None` for Unix sockets.
+    /// Address of the client, or `None` for Unix sockets.
     pub(super) address: Option<SocketAddr>,
     /// HTTP version for the access log.
     pub(super) protocol: &'static str,
@@ -39,13 +39,13 @@ pub(super) struct DownstreamClient {
     pub(super) gateway: Option<SocketAddr>,
     /// The certificate of a client outside the mesh.
     pub(super) certificate: Option<Rc<ClientCertificate>>,
-    /// The peer's service for which a mesh gateway routes requests.
+    /// The calling service in a peered cluster, if a mesh gateway is routing its requests.
     pub(super) peer_caller: Option<Rc<AuthenticatedCaller>>,
     pub(super) container_call: Option<Rc<ContainerCall>>,
 }
 
 impl DownstreamClient {
-    /// A client on this machine, without an address.
+    /// Creates a client on this machine with no address.
     pub(super) fn local(service: &MeshService, outbound: &OutboundListener) -> Self {
         Self {
             pair: outbound_pair(service, outbound.destination.clone()),
@@ -75,7 +75,7 @@ impl ProxyShard {
         self.connections
             .watch_call(&service, Some(&outbound), requests);
         {
-            // Pinned first, because `select!` would copy this large future.
+            // Pin the future first, because `select!` would otherwise copy this large future.
             let calling = pin!(self.call_one_by_one(
                 service,
                 outbound,
@@ -87,7 +87,7 @@ impl ProxyShard {
             tokio::select! {
                 biased;
                 () = calling => return,
-                // The upstream was removed, or the process ends.
+                // The upstream was removed, or the process is shutting down.
                 () = relay_handle.stopped() => {}
             }
         }
@@ -174,7 +174,7 @@ impl ProxyShard {
                     break;
                 }
             }
-            // Use the current configuration, not that of the connection's beginning.
+            // Reload the configuration, because it may have changed since the connection was opened.
             let now = upstream(&self.context.config(), &service.id, &outbound.name);
             let wall =
                 || i64::try_from(self.context.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
@@ -189,8 +189,8 @@ impl ProxyShard {
                 refuse(&mut downstream, &refused, None).await;
                 break;
             }
-            // If the upstream was removed or another process takes over, the client has to open a new connection for
-            // further requests.
+            // Disable keep-alive if the upstream was removed or another process is taking over, so that the client
+            // reconnects.
             request.head.keeps_alive &= now.is_some() && !self.connections.is_draining();
             let (service, outbound) = now.unwrap_or_else(|| (service.clone(), outbound.clone()));
             let destination = (&service, &*outbound);
@@ -206,7 +206,7 @@ impl ProxyShard {
     }
 }
 
-/// The upstream `name` of a service in the current configuration.
+/// Looks up the upstream `name` of service `id` in the current configuration.
 fn upstream(
     config: &RunningConfig,
     id: &str,

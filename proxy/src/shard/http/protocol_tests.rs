@@ -1,4 +1,4 @@
-//! Applications that do not speak the declared protocol, and services without instances.
+//! Tests for applications that do not use the declared protocol, and for services without instances.
 
 use std::net::SocketAddr;
 
@@ -11,7 +11,7 @@ use crate::config::HttpSettings;
 use crate::http::spoken_protocol::WRONG_PROTOCOL;
 use crate::testing::run;
 
-/// An application that sends `answer` to whatever it receives, and then closes the connection.
+/// Starts an application that replies to any input with `answer` and then closes the connection.
 async fn speaking(answer: &'static [u8]) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -37,7 +37,7 @@ fn of_version(mesh: &TestMesh, uses_http2: bool) -> Node {
 }
 
 #[test]
-fn an_application_with_another_protocol_is_the_stated_cause() {
+fn application_protocol_mismatch_is_reported_as_cause() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let cases: &[(bool, &[u8], &str)] = &[
@@ -75,7 +75,7 @@ fn an_application_with_another_protocol_is_the_stated_cause() {
 }
 
 #[test]
-fn an_application_that_has_answered_in_http_may_close_a_connection() {
+fn close_after_valid_http_response_is_not_protocol_mismatch() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -86,7 +86,7 @@ fn an_application_that_has_answered_in_http_may_close_a_connection() {
             let answer = b"HTTP/1.1 204 Done\r\nConnection: close\r\n\r\n";
             for answer in [&answer[..], b""] {
                 let (mut stream, _) = listener.accept().await.unwrap();
-                // Unread bytes would turn the regular end into a reset.
+                // Read the whole request, because closing with unread bytes would reset the connection.
                 let mut received = Vec::new();
                 while !received.ends_with(b"\r\n\r\n") {
                     stream.read_buf(&mut received).await.unwrap();
@@ -103,7 +103,7 @@ fn an_application_that_has_answered_in_http_may_close_a_connection() {
 }
 
 #[test]
-fn a_caller_that_does_not_send_http_is_the_stated_cause() {
+fn non_http_caller_is_reported_as_wrong_protocol() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -117,7 +117,7 @@ fn a_caller_that_does_not_send_http_is_the_stated_cause() {
             let mut client = TcpStream::connect(web).await.unwrap();
             client.write_all(sent).await.unwrap();
             let mut received = Vec::new();
-            // The client learns it at once, although its request has no end that HTTP knows.
+            // The proxy responds immediately, although the input never forms a complete HTTP request head.
             client.read_to_end(&mut received).await.unwrap();
             let received = String::from_utf8(received).unwrap();
             assert!(received.starts_with("HTTP/1.1 400 "), "{received}");
@@ -134,7 +134,7 @@ fn a_caller_that_does_not_send_http_is_the_stated_cause() {
 }
 
 #[test]
-fn a_service_without_instances_is_named_with_its_subset() {
+fn no_endpoint_error_names_service_and_subset() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for uses_http in [true, false] {
@@ -153,7 +153,7 @@ fn a_service_without_instances_is_named_with_its_subset() {
                     let (status, _, body) = ask(web, "GET / HTTP/1.1|Host: db").await;
                     assert_eq!((status, body.trim()), (503, expected));
                 } else {
-                    // The proxy may close the connection before this returns.
+                    // Ignore the result, because the proxy may close the connection before `connect` returns.
                     drop(TcpStream::connect(web).await);
                 }
                 let seen = near.record(|_| true).await;

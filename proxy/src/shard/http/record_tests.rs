@@ -1,4 +1,4 @@
-//! Records of requests that fail between the proxies of two nodes.
+//! Tests for the recording of failed requests between the proxies of two nodes.
 
 use weft_proto::v1::{ObservedRequest, RequestTap};
 
@@ -10,7 +10,7 @@ use crate::plan::SplitPlan;
 use crate::testing::run;
 
 #[test]
-fn a_denied_request_is_recorded_and_an_allowed_one_is_not() {
+fn only_denied_requests_are_recorded() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -36,7 +36,7 @@ fn a_denied_request_is_recorded_and_an_allowed_one_is_not() {
 }
 
 #[test]
-fn both_proxies_record_a_request_without_application_under_one_id() {
+fn both_proxies_record_unreachable_application_with_same_id() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -57,19 +57,19 @@ fn both_proxies_record_a_request_without_application_under_one_id() {
         assert!(called.detail.contains(&nowhere.to_string()), "{called:?}");
         assert!(!called.request_id.is_empty());
         assert_eq!(called.request_id, calling.request_id);
-        // No tap has collected the decisions, but these are known.
+        // Even without a tap, the trail includes the endpoint and the intention decision.
         assert_eq!(calling.trail[0], format!("endpoint {db}"));
         assert_eq!(called.trail[0], "intention web => db allows");
         for seen in [&called, &calling] {
             let reason = format!("proxy.no_application: {}", seen.detail);
-            // Long steps are cut.
+            // Compare by prefix, because long trail entries are truncated.
             assert!(reason.starts_with(&*seen.trail[1]), "{seen:?}");
         }
     });
 }
 
 #[test]
-fn a_request_that_cannot_be_read_is_recorded_too() {
+fn malformed_request_is_recorded() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -98,7 +98,7 @@ fn is_tapped(seen: &ObservedRequest) -> bool {
 }
 
 #[test]
-fn a_marked_request_is_recorded_with_the_decisions_of_both_proxies() {
+fn tap_records_decisions_of_both_proxies_for_marked_request() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -113,7 +113,7 @@ fn a_marked_request_is_recorded_with_the_decisions_of_both_proxies() {
         client.ask("GET /unmarked HTTP/1.1|Host: db").await;
         let marked = "GET /marked HTTP/1.1|Host: db|X-Weft-Explain: tap-1";
         let (status, _, body) = client.ask(marked).await;
-        // The connections of all three requests are the same ones.
+        // All three requests reuse the same connections.
         assert!(status == 200 && body.starts_with("db/1 "), "{body}");
         assert!(!body.to_lowercase().contains("explain"), "{body}");
         let calling = near.record(is_tapped).await;
@@ -125,7 +125,7 @@ fn a_marked_request_is_recorded_with_the_decisions_of_both_proxies() {
         assert_eq!(calling.trail, [format!("endpoint {db} (of 1)")]);
         let expected = ["intention web => db allows", &format!("application {app}")];
         assert_eq!(called.trail, expected);
-        // Without the tap, the mark has no effect but is still not shown to the application.
+        // Without a tap the explain header has no effect, but it is still stripped before reaching the application.
         far.tap(&[]).await;
         let (_, _, body) = client.ask(marked).await;
         assert!(!body.to_lowercase().contains("explain"), "{body}");
@@ -133,7 +133,7 @@ fn a_marked_request_is_recorded_with_the_decisions_of_both_proxies() {
 }
 
 #[test]
-fn a_trail_has_route_split_and_retries() {
+fn trail_includes_route_split_and_retries() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
@@ -173,7 +173,7 @@ fn a_trail_has_route_split_and_retries() {
 }
 
 #[test]
-fn audit_mode_denies_no_request_and_records_those_it_would_deny() {
+fn audit_mode_allows_and_records_requests_that_would_be_denied() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);

@@ -1,8 +1,7 @@
-//! Sends a request to one endpoint: to another proxy, or to a service of this node.
+//! Sends a request to one endpoint, which is either another proxy or a service on this node.
 //!
-//! Owns: the head of the forwarded request, the choice of a connection, and whether an application may have received
-//! the request.
-//! Never: chooses an endpoint; [`super::request_retries`] does.
+//! Builds the forwarded request head, selects a connection, and determines whether the application may have received
+//! the request. [`super::request_retries`] selects the endpoint.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -51,7 +50,7 @@ use crate::shard::pools::pinned::PinQuota;
 use crate::shard::pools::tunnels::TunnelKey;
 use crate::shard::pools::{PoolKey, PooledConnection};
 
-/// Header with the original path, if a route has rewritten it.
+/// Header that carries the original path if a route rewrote the path.
 const ORIGINAL_PATH: &str = "x-envoy-original-path";
 
 impl ProxyShard {
@@ -74,7 +73,7 @@ impl ProxyShard {
         };
         let is_logged_in = pins.is_logged_in();
 
-        // Whether to reject this response and to retry the request.
+        // Returns `true` if the response should be discarded and the request retried.
         let declines = |answered: &ReceivedResponse<'_>, word: Option<&str>| {
             call.response_began
                 .set(Some(self.context.clock.monotonic()));
@@ -99,7 +98,7 @@ impl ProxyShard {
                 let port = port_at(call.container_call, target, endpoint);
                 let at = (&here, port.as_deref());
                 let asking = self.request_local_service(call, at, pins, downstream, flow, declines);
-                // Boxed: otherwise the task of every request would have room for the called side, too.
+                // Box the future to keep the inbound handler's state out of every request's task.
                 let result = Box::pin(asking).await;
                 flow.counter.set_inbound(ByteCounter::default());
                 result
@@ -116,7 +115,7 @@ impl ProxyShard {
         }
     }
 
-    /// Sends the request to a service of this node, without TLS but with the same authorization.
+    /// Sends the request to a service on this node. Skips TLS, but applies the usual authorization.
     async fn request_local_service<A: RelayStream>(
         &self,
         call: &RoutedRequest<'_>,
@@ -137,7 +136,7 @@ impl ProxyShard {
             &caller,
             IncomingHandle::Requests(Rc::downgrade(&relay_handle)),
         );
-        // The called service has its own HTTP settings, which apply to the forwarded head.
+        // Parse the forwarded head with the destination service's HTTP settings.
         let http = to.inbound.as_ref().and_then(|inbound| inbound.http);
         let mut request = match ParsedRequest::of(
             call.forwarded_head(self.context.clock.monotonic(), true),
@@ -171,7 +170,7 @@ impl ProxyShard {
         let result = tokio::select! {
             biased;
             result = self.answer_request(to, &caller, &pair, downstream, passing) => result,
-            // The connection is not allowed any more.
+            // The caller is no longer authorized.
             () = relay_handle.stopped() => return AttemptOutcome::Final(RequestOutcome::ResponseTruncated),
         };
         match result {
@@ -188,12 +187,12 @@ impl ProxyShard {
                 AttemptOutcome::Unprocessed(refused)
             }
             InboundOutcome::Refused(refused, failure) => AttemptOutcome::Failed(refused, failure),
-            // A permit for the retry was taken, so the caller does not use this value.
+            // This value is ignored, because `try_endpoint` already holds a retry permit.
             InboundOutcome::Declined => AttemptOutcome::Final(RequestOutcome::ResponseTruncated),
         }
     }
 
-    /// Sends the request to another proxy, or to a service with mutual TLS of its own.
+    /// Sends the request to another proxy, or to a service that implements mutual TLS itself.
     async fn request_endpoint<A: RelayStream>(
         &self,
         call: &RoutedRequest<'_>,
@@ -215,7 +214,8 @@ impl ProxyShard {
                 Ok(upstream) => upstream,
                 Err(outcome) => return *outcome,
             };
-            // Other connections lead directly to an application, whose headers have no meaning here.
+            // Only tunnel streams lead to a weft proxy. Proxy-internal headers received on other transports are not
+            // trusted.
             let is_proxy = matches!(upstream.connection.io, HttpTransport::Pipe(_));
             let is_http2 = matches!(upstream.connection.io, HttpTransport::Http2(_));
             if let HttpTransport::Pipe(pipe) = &upstream.connection.io {
@@ -223,7 +223,8 @@ impl ProxyShard {
             }
             flow.prepare_for(&upstream, call.request);
             flow.restart(call.forwarded_head(self.context.clock.monotonic(), is_proxy));
-            // weft's tunnels and HTTP/2 report that a request was not processed, so that it can be sent again.
+            // Keep the request for resending on tunnels and HTTP/2, where the peer can report that it did not process a
+            // request.
             flow.keep(
                 is_proxy
                     || is_http2
@@ -231,7 +232,7 @@ impl ProxyShard {
                     || call.route.retries.most > 0,
             );
             let summary = call.request.summary();
-            // What follows from a response of the other proxy that is not forwarded.
+            // These are set if the remote proxy's response is not forwarded to the client.
             let mut withheld = None;
             let mut refusal_bytes = None;
             let forward_response = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
@@ -244,7 +245,7 @@ impl ProxyShard {
                 call.notes
                     .remote_reason
                     .set(reason.filter(|_| !is_declined).map(static_reason));
-                // A client outside the mesh gets no text of another proxy.
+                // Hide the remote proxy's error details from clients outside the mesh.
                 let hidden = reason.filter(|reason| {
                     *reason != DENIED
                         && !is_declined
@@ -284,7 +285,7 @@ impl ProxyShard {
                     ));
                 }
                 (Err(ExchangeError::Declined), Some(outcome)) => {
-                    // The refusal of one request does not end the client's login.
+                    // Keep the pinned connection, so that one rejected request does not end the client's login.
                     if let Some(bytes) = refusal_bytes
                         && bytes == upstream.connection.input.len()
                     {
@@ -309,7 +310,8 @@ impl ProxyShard {
                     ErrorResponse::wrong_protocol(name, is_http2, spoken),
                     AttemptFailure::Reset,
                 ),
-                // Only the called side can judge an upstream without any answer.
+                // Treat a close without a response as an ordinary failure. Only the inbound proxy can diagnose it as a
+                // protocol mismatch.
                 ExchangeVerdict::Silent | ExchangeVerdict::Failed => {
                     call.failed(error, self.context.clock.monotonic())
                 }
@@ -317,8 +319,8 @@ impl ProxyShard {
         }
     }
 
-    /// The connection to the endpoint on which the client has logged in, or else another one, which is pinned if the
-    /// request has a login.
+    /// Returns the client's pinned connection to the endpoint if there is one. Otherwise obtains a connection, and pins
+    /// it if the request contains a login.
     async fn connection_for(
         &self,
         call: &RoutedRequest<'_>,
@@ -341,14 +343,14 @@ impl ProxyShard {
         let pinned = pins.pin(&self.pools, PoolKey::Upstream(key), open, None, quota);
         pinned.map_err(|refused| {
             Box::new(match refused.reason {
-                // During an upgrade, the proxy of another instance may pin logins already.
+                // Try another endpoint, because during a rolling upgrade its proxy may already support pinning.
                 LOGIN_NEEDS_TCP => AttemptOutcome::Unprocessed(*refused),
                 _ => AttemptOutcome::Final(RequestOutcome::Refused(*refused)),
             })
         })
     }
 
-    /// A connection to the endpoint that has carried no login.
+    /// Returns a pooled or new connection to the endpoint that has never carried a login.
     async fn connect_upstream(
         &self,
         call: &RoutedRequest<'_>,
@@ -366,7 +368,7 @@ impl ProxyShard {
         }
         let of_upstream = &call.outbound.pending;
         let pending = of_upstream.try_acquire_with(call.branch.pending.as_ref());
-        // A copy does not count: it must not keep an original request from waiting.
+        // Mirrored requests are exempt from the pending limit, so that they cannot displace original requests.
         if pending.is_none() && !call.is_copy {
             let detail = "too many requests are waiting for a connection";
             return Err(RefusalCause::with("proxy.pending", &detail));
@@ -374,7 +376,7 @@ impl ProxyShard {
         let _pending = pending.filter(|_| !call.is_copy);
         let left = call.timeouts(self.context.clock.monotonic()).whole;
         let limit = deadline::sooner(call.branch.connect_timeout, left);
-        // Boxed like all handshakes, which are rare: otherwise the task of each request would have room for one.
+        // Handshakes are rare, so box the future to keep it out of every request's task.
         let connecting =
             Box::pin(
                 self.pools
@@ -395,7 +397,8 @@ impl ProxyShard {
                 let late = |_| RefusalCause::new("proxy.connect_timeout");
                 let open = handshake.map_err(late)?;
                 let open = open.map_err(|cause| RefusalCause::with("proxy.connect", &cause))?;
-                // The scheme stays `http`: Envoy would forward `https` to its application, on a connection without TLS.
+                // Keep the `http` scheme, because Envoy would forward `https` unchanged to its application over a
+                // plaintext connection.
                 return Ok(self.pools.share_http2(PoolKey::Upstream(key), open));
             }
             UpstreamConnection::Direct(stream) => HttpTransport::Direct(stream),
@@ -411,21 +414,23 @@ impl ProxyShard {
                 .await;
             }
             UpstreamConnection::Plaintext(stream) => HttpTransport::local(stream.into()),
-            // Services of this node are called without a connection.
+            // This should not happen, because services on this node are called without a connection.
             UpstreamConnection::SameNode(_) => return Err(RefusalCause::new("proxy.no_endpoint")),
         };
         Ok(upstream.into())
     }
 }
 
-/// Reason id of a response that the upstream proxy has created.
+/// Returns the reason id if the response was generated by the upstream proxy.
 fn proxy_reason<'a>(answered: &ReceivedResponse<'a>) -> Option<&'a str> {
     let reason = forward::value(&answered.head.fields, answered.bytes, REASON);
     std::str::from_utf8(reason?).ok()
 }
 
-/// The result of an attempt if the response of the upstream proxy is not forwarded. `unprocessed`, `hidden`: its reason id,
-/// if the application has not received the request, or if the client must not see the text.
+/// Returns the attempt's outcome when the upstream proxy's response is not forwarded.
+///
+/// `unprocessed` is the reason id if the application did not receive the request. `hidden` is the reason id if the
+/// error details must be hidden from the client.
 fn withheld_outcome(
     response: &ReceivedResponse<'_>,
     unprocessed: Option<&'static str>,
@@ -441,7 +446,7 @@ fn withheld_outcome(
     })
 }
 
-/// The size of a response with its head, if the connection can carry another request after it.
+/// Returns the total size of a response, including its head, if the connection can be reused after skipping it.
 fn skippable_bytes(response: &ReceivedResponse<'_>) -> Option<usize> {
     let body = match response.head.length {
         BodyLength::None => 0,
@@ -456,7 +461,7 @@ fn skippable_bytes(response: &ReceivedResponse<'_>) -> Option<usize> {
         .filter(|_| is_reusable)
 }
 
-/// An error response that the upstream proxy has created with this reason, without its text.
+/// Recreates an error response from the upstream proxy, keeping the status and reason but not the details.
 fn proxy_error(answered: &ReceivedResponse<'_>, reason: &str) -> ErrorResponse {
     let seconds = forward::value(&answered.head.fields, answered.bytes, "retry-after");
     let seconds = seconds.and_then(|text| std::str::from_utf8(text).ok()?.parse().ok());
@@ -473,8 +478,8 @@ fn proxy_error(answered: &ReceivedResponse<'_>, reason: &str) -> ErrorResponse {
     }
 }
 
-/// Classifies a response for the retry conditions. `word`: reason id if the upstream proxy has created the response. It
-/// counts like the same failure of a service on this node.
+/// Classifies a response for the retry conditions. `word` is the reason id if the upstream proxy generated the
+/// response. Such a response is classified like the same failure of a local service.
 fn failure_of(answered: &ReceivedResponse<'_>, word: Option<&str>) -> AttemptFailure {
     let head = answered.head;
     let bytes = answered.bytes;
@@ -507,8 +512,8 @@ impl RoutedRequest<'_> {
         })
     }
 
-    /// Writes the head of the response for the client. `is_proxy`: it comes through another proxy; `is_refusal`: that one has
-    /// made it.
+    /// Writes the response head for the client. `is_proxy` is true if the response came through another proxy, and
+    /// `is_refusal` is true if that proxy generated it.
     fn forward_response(
         &self,
         response: ReceivedResponse<'_>,
@@ -522,7 +527,7 @@ impl RoutedRequest<'_> {
         let changes = response.changes_with(&changes, &self.tokens.response);
         let removed: &[&str] = match (is_proxy, is_refusal && self.is_from_outside) {
             (false, _) => &[REASON],
-            // gRPC clients receive the other proxy's text in this header.
+            // Strip `grpc-message`, which contains the remote proxy's error details.
             (true, true) => &["grpc-message"],
             (true, false) => &[],
         };
@@ -540,7 +545,7 @@ impl RoutedRequest<'_> {
         );
     }
 
-    /// The result of an attempt that got no connection.
+    /// Returns the outcome of an attempt that failed to obtain a connection.
     fn unreachable(
         &self,
         target: &UpstreamTarget,
@@ -566,13 +571,13 @@ impl RoutedRequest<'_> {
             format!("{name} cannot be reached: {}", cause.detail),
         );
         match cause.reason {
-            // Another endpoint would not help.
+            // The pending limit is local, so trying another endpoint would not help.
             "proxy.pending" => AttemptOutcome::Final(RequestOutcome::Refused(refused)),
             _ => AttemptOutcome::Unprocessed(refused),
         }
     }
 
-    /// The result of an attempt that ended with `error`.
+    /// Returns the outcome of an attempt that failed with `error`.
     fn failed(&self, error: ExchangeError, now: Duration) -> AttemptOutcome {
         let reasons = ErrorReasons {
             late: self.late_failure(now),
@@ -587,7 +592,8 @@ impl RoutedRequest<'_> {
         }
     }
 
-    /// The head of the forwarded request. `is_for_proxy`: it goes to another proxy, not directly to an application.
+    /// Builds the forwarded request head. `is_for_proxy` is true if it is sent to another proxy rather than directly to
+    /// an application.
     pub(super) fn forwarded_head(&self, now: Duration, is_for_proxy: bool) -> BytesMut {
         let request = self.request;
         let took = now.saturating_sub(self.began);

@@ -1,10 +1,10 @@
-//! Sends copies of requests to the service that their route mirrors them to.
+//! Request mirroring: sends copies of requests to a route's mirror service.
 //!
-//! A copy is sent once the original has its result, by a task of its own. It uses no permits of the upstream, and its
-//! failures do not count for outlier detection, so that it can neither delay an original request nor let it fail.
+//! A copy is sent from a separate task after the original request completes. It uses none of the upstream's permits,
+//! and its failures do not count towards outlier detection, so it cannot delay or fail an original request.
 //!
-//! Owns: the number of copies at once, and the comparison of the two statuses.
-//! Never: lets a client see the response to a copy.
+//! The number of concurrent copies is limited. The response to a copy is discarded after its status is compared with
+//! the original's status.
 
 use std::borrow::Cow;
 use std::cell::{Cell, RefCell};
@@ -38,10 +38,10 @@ use crate::shard::pools::pinned::PinnedConnections;
 use crate::shard::recorder::ShardRecorder;
 use crate::shard::recorder::records::{OpenSpans, RequestNotes};
 
-/// Maximum number of requests of a shard that are copied at once, from the beginning of the original on. Further ones
-/// are not mirrored.
+/// Maximum number of concurrently mirrored requests per shard, counted from the start of the original request. Further
+/// requests are not mirrored.
 pub(in super::super) const COPIES_MAX: u32 = 256;
-/// Time for a copy and its response.
+/// Timeout for a mirrored request, including its response.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The body of a mirrored request.
@@ -50,29 +50,29 @@ pub(super) enum MirroredBody {
     /// The request was not sent to any endpoint.
     #[default]
     Unsent,
-    /// It was too large, or did not arrive completely.
+    /// The body was too large or was not received completely.
     Missing,
     Copied(BytesMut),
 }
 
-/// A request that will be copied.
+/// Reserves capacity to mirror a request, and stores its body.
 pub(super) struct MirrorPermit {
     branch: usize,
     pub(super) body: RefCell<MirroredBody>,
     permit: ConcurrencyPermit,
 }
 
-/// A copy that is ready to be sent.
+/// A mirrored request that is ready to be sent.
 struct RequestCopy {
     service: Arc<MeshService>,
-    /// Name of the upstream that has the branch.
+    /// Name of the upstream that `branch` belongs to.
     upstream: Arc<str>,
     branch: usize,
     http: HttpSettings,
     request: ParsedRequest,
     body: BytesMut,
     hashed: Option<u64>,
-    /// Status of the original.
+    /// Response status of the original request.
     status: u16,
     pair: ServicePair,
     peer_caller: Option<Rc<AuthenticatedCaller>>,
@@ -80,7 +80,7 @@ struct RequestCopy {
 }
 
 impl MirrorPermit {
-    /// Permission to copy a request; `None`: there are too many copies already.
+    /// Acquires a permit to mirror a request. Returns `None` if too many requests are already being mirrored.
     pub(super) fn acquire(
         copies: &ConcurrencyLimit,
         recorder: &ShardRecorder,
@@ -100,7 +100,7 @@ impl MirrorPermit {
 }
 
 impl ProxyShard {
-    /// Starts sending the copy of a request that has ended with `status`.
+    /// Spawns a task that mirrors a request. `status` is the original request's response status.
     pub(super) fn send_copy(
         &self,
         call: &RoutedRequest<'_>,
@@ -113,7 +113,8 @@ impl ProxyShard {
             MirroredBody::Missing => None,
             MirroredBody::Copied(body) => Some(body),
         };
-        // The original was parsed, so its copy is valid unless the changes of a route have made it too large.
+        // The original request was valid, so parsing the copy only fails if the route's header changes made it too
+        // large.
         let head = shadow_head(&call.forwarded_head(self.context.clock.monotonic(), false));
         let request = ParsedRequest::of(head, call.http).ok();
         let (Some(body), Some(request), Some(shard)) = (body, request, self.itself.upgrade())
@@ -137,7 +138,7 @@ impl ProxyShard {
         spawn_local(async move { shard.compare_copy(copy).await });
     }
 
-    /// Sends a copy, and compares its status with that of the original.
+    /// Sends a mirrored request and compares its status class with the original request's status class.
     async fn compare_copy(&self, copy: RequestCopy) {
         let mut outbounds = copy.service.outbounds.iter();
         let outbound = outbounds.find(|outbound| outbound.name == copy.upstream);
@@ -193,8 +194,8 @@ impl ProxyShard {
     }
 }
 
-/// The downstream of a request that the proxy makes itself. It has the response with the maximum of its size; `None`: the
-/// response is discarded.
+/// In-memory downstream for a request that the proxy originates. Holds the response bytes and their size limit, or
+/// `None` to discard the response.
 pub(super) struct ResponseBuffer(Option<(Vec<u8>, usize)>);
 
 impl ResponseBuffer {
@@ -202,7 +203,7 @@ impl ResponseBuffer {
         Self(Some((Vec::new(), bytes_max)))
     }
 
-    /// The reason id if another proxy has made the response.
+    /// Returns the reason id if the response was generated by another proxy.
     pub(super) fn proxy_reason(&self) -> Option<String> {
         let (bytes, _) = self.0.as_ref()?;
         let mut head = bytes

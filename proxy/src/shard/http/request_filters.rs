@@ -1,10 +1,10 @@
-//! What a route does with a request before it is forwarded, and with the headers of its response.
+//! Applies a route's filters to a request before forwarding, and to the response headers.
 //!
-//! The order is: client networks, CORS preflight, rate limits, tokens, authorization services, the route's own response.
-//! Browsers send preflight requests without a token. Limits spare the work that follows them, so each applies as soon as
-//! the claim or header by which it tells clients apart is final.
+//! The order is: client networks, CORS preflight, rate limits, tokens, authorization services, and the route's direct
+//! response. Preflight precedes tokens because browsers send preflight requests without a token. To avoid wasted work,
+//! each rate limit applies as soon as the claim or header that it is keyed on is final.
 //!
-//! Never: decides for a single filter; [`crate::filter`] does.
+//! The individual filters are implemented in [`crate::filter`].
 
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -29,10 +29,10 @@ use crate::http::route::{RequestRoute, hash_request};
 use crate::jwt::VerifiedTokens;
 use crate::relay::RelayStream;
 
-/// Number of redirects in a row that count as a loop. Browsers give up after 20.
+/// Number of consecutive redirects that is treated as a loop. Browsers give up after 20.
 const REDIRECTS_MAX: usize = 10;
 
-/// Applies everything that precedes forwarding. The error is the response that the proxy sends instead.
+/// Runs all filters that precede forwarding. Returns `Err` with the response to send if the request is not forwarded.
 pub(super) async fn admit<A: RelayStream>(
     shard: &ProxyShard,
     call: &mut RoutedRequest<'_>,
@@ -109,7 +109,7 @@ pub(super) async fn admit<A: RelayStream>(
     }
 }
 
-/// The method that a CORS preflight request asks about; `None`: it is another request.
+/// Returns the method announced by a CORS preflight request, or `None` if this is not a preflight request.
 pub(super) fn preflight_method(request: &ParsedRequest) -> Option<&str> {
     let is_preflight = request.method() == "OPTIONS" && request.has("origin");
     is_preflight
@@ -139,7 +139,7 @@ fn answer_preflight(filters: &ActiveFilters, request: &ParsedRequest) -> Result<
     })
 }
 
-/// When a rate limit applies.
+/// Stage of request processing at which a rate limit applies.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RateStage {
     Arrived,
@@ -174,8 +174,8 @@ impl RateStage {
     }
 }
 
-/// The limits that have counted a request. If a further one refuses it, they take it back: otherwise a client above its
-/// own limit would use up that of all.
+/// The rate limits that a request has been charged to. If a later limit rejects the request, the charges are refunded,
+/// so that a client over its per-client limit cannot exhaust a shared limit.
 #[derive(Default)]
 struct TakenAllowances<'a> {
     of_route: Vec<(&'a RouteRateLimit, ClientKey)>,
@@ -198,7 +198,7 @@ impl<'a> TakenAllowances<'a> {
                 .iter()
                 .filter(|limit| RateStage::of(limit, filters, port) == stage)
             {
-                // Only the first value: otherwise a client gets a new allowance by repeating the header.
+                // Use only the first value, so that a client cannot evade the limit by repeating the header.
                 let name = Some(&limit.plan.by_header).filter(|name| !name.is_empty());
                 let header = name.and_then(|name| {
                     call.request
@@ -241,7 +241,7 @@ impl<'a> TakenAllowances<'a> {
     }
 }
 
-/// Whether the client would come back to these routes for ever.
+/// Returns `true` if these routes would redirect the client in a loop.
 fn is_redirect_loop(call: &RoutedRequest<'_>) -> bool {
     let request = call.request;
     let routes = &call.outbound.routes;
@@ -280,7 +280,8 @@ fn is_redirect_loop(call: &RoutedRequest<'_>) -> bool {
 }
 
 impl RoutedRequest<'_> {
-    /// The request's id, and the headers that the route fills with the client's address or certificate.
+    /// Returns the request id header, and the route's headers that are derived from the client's address or
+    /// certificate.
     fn headers_about_client(&self) -> HeaderChanges {
         let mut set = self.split.request.set.clone();
         set.retain(|(_, value)| value.contains("%DOWNSTREAM_"));
@@ -292,7 +293,7 @@ impl RoutedRequest<'_> {
         .into_owned()
     }
 
-    /// Changes to the headers of any response to the request, also of those that the proxy makes.
+    /// Returns the header changes for any response to this request, including proxy-generated responses.
     pub(super) fn response_changes(&self) -> Cow<'_, HeaderChanges> {
         let mut changes = self.fill(&self.split.response);
         if let Some(filters) = &self.route.filters {

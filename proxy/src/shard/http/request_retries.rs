@@ -1,16 +1,15 @@
-//! Forwards one request of a local application, and retries it if necessary.
+//! Forwards one request from a local application, retrying if necessary.
 //!
-//! There are two reasons to send a request to another endpoint:
+//! A request is sent to another endpoint in two cases:
 //!
-//! * No application has received it: up to [`TRIES`] endpoints are tried, whatever the route's settings are.
-//! * It failed, and the route's retry conditions cover the failure ([`RoutedRequest::retry_permit`]), within the number of
-//!   retries, the retry budget and the timeout of the request.
+//! * No application received it. Up to [`TRIES`] endpoints are tried, regardless of the route's settings.
+//! * It failed in a way that matches the route's retry conditions ([`RoutedRequest::retry_permit`]). This is limited by
+//!   the maximum number of retries, the retry budget and the request timeout.
 //!
-//! In both cases the body is sent again from its beginning. [`MessageTransfer`] keeps up to 64 KiB of it for that; once
-//! more was sent, the request is not retried.
+//! In both cases the body is resent from the start. [`MessageTransfer`] buffers up to 64 KiB for this, and a request
+//! that has sent more is not retried.
 //!
-//! Owns: the choice of the endpoints, the retries, and the metrics of the request.
-//! Never: sends it; [`super::request_attempt`] does.
+//! This module selects endpoints and records request metrics. [`super::request_attempt`] performs each attempt.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -61,7 +60,7 @@ use crate::shard::pools::tunnels::TunnelKey;
 use crate::shard::recorder::ShardRecorder;
 use crate::shard::recorder::records::{FinishedRequest, OpenSpans, RequestNotes};
 
-/// Maximum number of endpoints tried for a request that none of them has received.
+/// Maximum number of endpoints to try when the request does not reach an application.
 const TRIES: usize = 3;
 
 /// Defaults for upstreams without routes.
@@ -78,35 +77,36 @@ pub(super) struct RoutedRequest<'a> {
     pub(super) outbound: &'a OutboundListener,
     pub(super) http: HttpSettings,
     pub(super) request: &'a ParsedRequest,
-    /// Address of the client; `None` for Unix sockets.
+    /// Address of the client, or `None` for Unix sockets.
     pub(super) client: Option<SocketAddr>,
     /// HTTP version of the client.
     pub(super) protocol: &'static str,
     pub(super) route: &'a RequestRoute,
     pub(super) split: &'a TrafficSplit,
     pub(super) branch: &'a UpstreamBranch,
-    /// Hash for the choice of an endpoint.
+    /// Request hash used to select an endpoint.
     pub(super) hashed: Option<u64>,
-    /// Cookies for a client without those that are hashed.
+    /// Affinity cookies generated because the client did not send the cookies used for hashing.
     pub(super) new_cookies: Vec<NewCookie>,
-    /// Header changes because of the request's tokens.
+    /// Header changes that result from verifying the request's tokens.
     pub(super) tokens: VerifiedTokens,
-    /// Generated request id; `None`: the request has one. The same for all attempts and in the access log.
+    /// Generated request id, or `None` if the request already has an id. It is shared by all attempts and the access
+    /// log.
     pub(super) id: Option<String>,
     /// Path and query of the forwarded request.
     pub(super) target: Cow<'a, str>,
     pub(super) began: Duration,
-    /// Timeout for all attempts together; zero: none.
+    /// Overall timeout across all attempts. Zero means no timeout.
     pub(super) limit: Duration,
     /// Faults that the route injects.
     pub(super) fault: InjectedFault,
     pub(super) mirrors: Vec<MirrorPermit>,
     /// The client's certificate at a gateway.
     pub(super) certificate: Option<&'a ClientCertificate>,
-    /// The peer's service for which a mesh gateway routes the request.
+    /// The calling service in a peered cluster, if a mesh gateway is routing the request.
     pub(super) peer_caller: Option<&'a AuthenticatedCaller>,
     pub(super) container_call: Option<&'a ContainerCall>,
-    /// The connections on which the client has logged in.
+    /// Upstream connections pinned to this client by a login.
     pub(super) pins: &'a PinnedConnections,
     /// Whether this is the copy of a mirrored request.
     pub(super) is_copy: bool,
@@ -130,22 +130,23 @@ pub(super) enum RequestOutcome {
 /// Result of one attempt.
 pub(super) enum AttemptOutcome {
     Final(RequestOutcome),
-    /// The application has not received the request.
+    /// The request did not reach the application.
     Unprocessed(ErrorResponse),
     /// The application may have received the request, but there was no response.
     Failed(ErrorResponse, AttemptFailure),
-    /// The response was rejected for a retry. The permit is for that retry.
+    /// The response was discarded so that the request can be retried. Contains the permit for the retry.
     Declined(ConcurrencyPermit),
 }
 
 impl AttemptOutcome {
-    /// Whether the endpoint is healthy, or how it has failed; `None`: the result does not show that.
+    /// Returns whether this attempt counts as a success or a failure of the endpoint, or `None` if it is inconclusive.
     fn verdict(
         &self,
         call: &RoutedRequest<'_>,
         context: &ShardContext,
     ) -> Option<Result<(), EndpointFailure>> {
-        // A client with a short deadline must not eject the instance for all others.
+        // Ignore timeouts caused by the client's deadline, so that one client cannot get an instance ejected for all
+        // clients.
         let is_past_deadline = || {
             call.request
                 .deadlines()
@@ -171,9 +172,9 @@ impl AttemptOutcome {
             }
             Self::Final(_) | Self::Failed(_, AttemptFailure::BadRequest) => None,
             Self::Failed(refused, _) => of_status(refused.status),
-            // A new instance would be ejected just when it is ready.
+            // Ignore missing intentions, or a new instance would be ejected just as it becomes ready.
             Self::Unprocessed(refused) if refused.reason == NO_INTENTIONS => None,
-            // These limits are on this side.
+            // Failures caused by local limits do not count against the endpoint.
             Self::Unprocessed(refused) => {
                 let is_ours = matches!(
                     refused.reason,
@@ -185,7 +186,7 @@ impl AttemptOutcome {
     }
 }
 
-/// Why an attempt is followed by another one, for people.
+/// Returns a human-readable reason for retrying this attempt.
 fn retry_cause(attempt: &AttemptOutcome, response: ResponseSummary) -> String {
     match attempt {
         AttemptOutcome::Final(_) => String::new(),
@@ -199,7 +200,8 @@ fn retry_cause(attempt: &AttemptOutcome, response: ResponseSummary) -> String {
     }
 }
 
-/// Adds an attempt to the trail of a request. `tries`: number of earlier ones. `cause`: why the last one is repeated.
+/// Adds an attempt to the request's decision trail. `tries` is the number of earlier attempts, and `cause` is the
+/// reason for retrying.
 fn note_attempt(
     call: &RoutedRequest<'_>,
     target: &UpstreamTarget,
@@ -287,7 +289,7 @@ impl ProxyShard {
             RequestOutcome::Refused(ErrorResponse::new(503, "proxy.limit", detail))
         };
         let now = self.context.clock.monotonic();
-        // The request ends with the upgrade; what follows is counted as a connection.
+        // An upgraded request ends when the response starts. Later traffic is counted as a connection.
         let over = match call.notes.response.get().status {
             101 => call.response_began.get().unwrap_or(now),
             _ => now,
@@ -326,7 +328,8 @@ impl ProxyShard {
                     Some(_) => refused.for_outside_client(),
                     None => refused,
                 };
-                // Without the route's CORS headers, for example, a browser hides the status from the page.
+                // Apply the route's response headers to errors too. Without the CORS headers, for example, a browser
+                // hides the status from the page.
                 let changes = ResponseHeader::apply_all(
                     &call.tokens.response,
                     call.response_changes().into_owned(),
@@ -369,7 +372,7 @@ impl ProxyShard {
         outcome
     }
 
-    /// Sends the request to one endpoint after another, until there is a response or no reason for another attempt.
+    /// Tries endpoints one at a time, until a response is forwarded or no further attempt is allowed.
     async fn try_in_turn<A: RelayStream>(
         &self,
         call: &RoutedRequest<'_>,
@@ -377,17 +380,17 @@ impl ProxyShard {
         flow: &mut MessageTransfer,
     ) -> RequestOutcome {
         let mut tried: Vec<EndpointKey> = Vec::new();
-        // `unseen`: attempts in which no application received the request. `again`: retries that the route permitted.
+        // `unseen` counts attempts that did not reach an application. `again` counts retries allowed by the route.
         let mut unseen = 0;
         let mut again = 0;
         let mut last = None;
         let mut has_failed_over = call.is_copy;
         let mut _permit;
-        // Why the last attempt is repeated, if a tap can select the request.
+        // Reason for retrying the last attempt. Only tracked if the request may be tapped.
         let mut cause: Option<String> = None;
         loop {
             let now = self.context.clock.monotonic();
-            // The retries of a route may go to any instance.
+            // Retries allowed by the route may use any instance, not just the container that was called.
             let called = call.container_call.filter(|_| again == 0);
             let pinned = call.pinned_endpoint(&tried);
             let is_pinned = pinned.is_some();
@@ -396,14 +399,15 @@ impl ProxyShard {
                     .pick(call.branch, called, &tried, now, call.hashed)
             });
             if picked.is_none() && again > 0 {
-                // All endpoints were tried; one of them may have recovered.
+                // All endpoints have been tried. Start over, because an endpoint may have recovered.
                 tried.clear();
                 picked =
                     self.picker
                         .pick(call.branch, call.container_call, &tried, now, call.hashed);
             }
             let Some((target, endpoint)) = picked else {
-                // No endpoint is left, and none has received the request.
+                // No endpoints remain and the request never reached an application, so retry only if the route allows
+                // it.
                 let permit = match unseen {
                     0 => None,
                     _ => call.retry_permit(
@@ -454,7 +458,7 @@ impl ProxyShard {
             drop(active);
             let (refused, failure) = match result {
                 AttemptOutcome::Final(answer) => return answer,
-                // The client is still logged in here, and would not be at another endpoint.
+                // Do not retry on another endpoint, because the client is only logged in at this endpoint.
                 AttemptOutcome::Unprocessed(refused) | AttemptOutcome::Failed(refused, _)
                     if is_pinned && call.pins.has_endpoint(&TunnelKey::new(target, &endpoint)) =>
                 {
@@ -513,7 +517,7 @@ impl ProxyShard {
 }
 
 impl<'a> RoutedRequest<'a> {
-    /// The endpoint at which the client has logged in, unless it is in `tried`.
+    /// Returns the endpoint at which the client is logged in, unless it is in `tried`.
     fn pinned_endpoint(&self, tried: &[EndpointKey]) -> Option<(&'a UpstreamTarget, Endpoint)> {
         self.pins.find(|key| {
             let (target, endpoint) = key.endpoint_in(self.branch)?;
@@ -521,7 +525,7 @@ impl<'a> RoutedRequest<'a> {
         })
     }
 
-    /// Whether the client can avoid the refusal by repeating its request with HTTP/1.1.
+    /// Returns `true` if the client can avoid this error by retrying the request over HTTP/1.1.
     fn can_fall_back(&self, refused: &ErrorResponse) -> bool {
         self.pins.downstream
             == DownstreamKind::Http2 {
@@ -532,7 +536,8 @@ impl<'a> RoutedRequest<'a> {
             && !self.request.is_grpc()
     }
 
-    /// Requests without a route or a valid token are usual at a gateway, and are not logged.
+    /// Returns `true` for routine gateway rejections that should not be logged, such as a missing route or an invalid
+    /// token.
     fn is_usual(&self, refused: &ErrorResponse) -> bool {
         refused.status == 404 && self.route.response.is_some()
             || self.is_from_outside
@@ -563,8 +568,8 @@ impl<'a> RoutedRequest<'a> {
         }
     }
 
-    /// A permit for another attempt after `failure`; `None`: the request is not retried. `again`: number of retries so
-    /// far. `can_go_again`: whether the request's body can be sent again.
+    /// Acquires a permit to retry after `failure`, or returns `None` if the request must not be retried. `again` is the
+    /// number of earlier retries. `can_go_again` is true if the request body can be resent.
     pub(super) fn retry_permit(
         &self,
         now: Duration,
@@ -581,7 +586,8 @@ impl<'a> RoutedRequest<'a> {
             return None;
         }
         let outbound = self.outbound;
-        // The permit of the present retry is released when the new one is stored.
+        // Allow one extra permit during a retry, because the current permit is only released when the new permit is
+        // stored.
         let permit = outbound.retrying.try_acquire_below(
             RouteRetryPolicy::budget(outbound.gate.in_use()) + u32::from(again > 0),
         );
@@ -590,10 +596,10 @@ impl<'a> RoutedRequest<'a> {
         permit
     }
 
-    /// Whether the route's settings permit a retry after `failure`.
+    /// Returns `true` if the route's retry conditions match `failure`.
     fn covers(&self, failure: AttemptFailure) -> bool {
         let retries = &self.route.retries;
-        // As in Envoy, the end of an attempt's time counts as a reset too. The called proxy may notice it first.
+        // As in Envoy, a per-try timeout also counts as a reset. The remote proxy may detect the timeout first.
         let is_reset =
             matches!(failure, AttemptFailure::NoResponse) && !self.route.try_timeout.is_zero();
         if retries.permits(failure)
@@ -601,7 +607,8 @@ impl<'a> RoutedRequest<'a> {
         {
             return true;
         }
-        // Without a response, gRPC clients receive a status from the proxy; the retry conditions apply to that one.
+        // If there is no response, the proxy generates a gRPC status for the client. Match the retry conditions against
+        // that status.
         let code = refusal_code(failure.status());
         !matches!(
             failure,
@@ -610,7 +617,7 @@ impl<'a> RoutedRequest<'a> {
             && self.request.is_grpc()
     }
 
-    /// Changes to headers, with the values of their variables.
+    /// Returns `changes` with all variables substituted.
     pub(super) fn fill<'c>(&self, changes: &'c HeaderChanges) -> Cow<'c, HeaderChanges> {
         if changes.is_empty() {
             return Cow::Borrowed(changes);
@@ -630,7 +637,7 @@ impl<'a> RoutedRequest<'a> {
         })
     }
 
-    /// `Set-Cookie` headers for the response.
+    /// Returns the `Set-Cookie` headers for the response.
     pub(super) fn cookies(&self) -> Vec<(&str, &str)> {
         let cookies = self.new_cookies.iter();
         cookies
@@ -638,7 +645,8 @@ impl<'a> RoutedRequest<'a> {
             .collect()
     }
 
-    /// The failure of an attempt whose response has not begun in time: another one follows only if there is time left.
+    /// Classifies an attempt that timed out waiting for the response. It is retryable only if a per-try timeout expired
+    /// and the overall timeout has not.
     pub(super) fn late_failure(&self, now: Duration) -> AttemptFailure {
         if self.route.try_timeout.is_zero() || self.is_late(now) {
             AttemptFailure::Late
@@ -656,7 +664,7 @@ impl<'a> RoutedRequest<'a> {
         let left = if self.limit.is_zero() {
             Duration::ZERO
         } else {
-            // Zero would mean no timeout.
+            // Use at least 1 ms, because zero would disable the timeout.
             self.limit
                 .saturating_sub(took)
                 .max(Duration::from_millis(1))
@@ -686,7 +694,7 @@ fn write_call(
     };
     let (upstream, tries) = call.last_attempt.get();
     let received = call.response_began.get();
-    // A delayed request is marked, although it may have succeeded.
+    // Mark a request with an injected delay in the log, even if it succeeded.
     let mark = if call.fault.delay.is_zero() {
         ""
     } else {

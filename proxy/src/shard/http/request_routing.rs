@@ -1,6 +1,6 @@
-//! Selects the route of a request, and its split.
+//! Selects the route and traffic split for a request.
 //!
-//! Never: sends the request; [`super::request_retries`] does.
+//! [`super::request_retries`] sends the request.
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -27,7 +27,7 @@ use crate::observe::trace::SpanKind;
 use crate::shard::pools::pinned::PinnedConnections;
 use crate::shard::recorder::records::OpenSpans;
 
-/// Weight of a split with all requests, in hundredths of a percent.
+/// Weight of a split that receives all requests, in hundredths of a percent.
 const WHOLE: u32 = 10_000;
 
 /// Selects the route, the split and the branch of a request.
@@ -59,7 +59,7 @@ pub(super) fn route<'a>(
         }
     };
     let split = route.share(hash(&route.split_hash, &mut rng), &mut *rng);
-    // A client stays with the split in which it has logged in.
+    // Keep a logged-in client on the split that contains its pinned connection.
     let pinned = pins.find(|key| {
         split
             .into_iter()
@@ -133,7 +133,8 @@ pub(super) fn route<'a>(
     }
 }
 
-/// Index of the first route that matches. A CORS preflight request belongs to the route of the request that it asks about.
+/// Returns the index of the first matching route. A CORS preflight request is matched using the method that it
+/// announces.
 fn matching_route(routes: &[RequestRoute], request: &ParsedRequest) -> Option<usize> {
     request.with_view(|seen| {
         let first =
@@ -157,7 +158,7 @@ fn matching_route(routes: &[RequestRoute], request: &ParsedRequest) -> Option<us
     })
 }
 
-/// Adds the choice of a route, by its index, and of a split to the trail of a request.
+/// Adds the selected route and split to the request's decision trail.
 fn note_route(
     notes: &RequestNotes,
     outbound: &OutboundListener,

@@ -1,8 +1,8 @@
-//! Requests that need a token, because of the intentions of a service or of a gateway's route.
+//! Handles requests that need a JWT because of a service's intentions or a gateway route.
 //!
-//! Owns: how long a request waits for the key of its token. A provider may have replaced its keys a moment ago, and a
-//! request that is refused then would be refused wrongly.
-//! Never: verifies a token ([`crate::jwt`] does), or fetches keys (the agent does, when it is asked here).
+//! If a token's signing key is unknown, the request waits briefly while the agent refetches the keys. This avoids
+//! rejecting valid tokens right after a provider rotates its keys. The tokens themselves are verified by
+//! [`crate::jwt`].
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -27,22 +27,23 @@ use crate::shard::context::ShardContext;
 
 /// Longest time that a request waits for new keys.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(3);
-/// Time after which a request can be sent again if its token could not be judged. The agent fetches keys that often.
+/// `Retry-After` delay for a request with a token that could not be verified for lack of keys. Matches the agent's key
+/// fetch interval.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// The decision about a request, and the result of verifying the tokens that it needs.
 type JudgedRequest = (IntentionDecision, Result<VerifiedTokens, TokenRefusal>);
 
-/// Maximum number of requests of a shard that wait for new keys to verify their tokens.
+/// Maximum number of requests per shard that may wait for new signing keys.
 const WAITING_FOR_KEYS_MAX: u32 = 256;
 
 /// Verifies the tokens of a shard's requests.
 pub(in crate::shard) struct RequestTokens {
     context: Rc<ShardContext>,
     verified: RefCell<VerifiedTokenCache>,
-    /// Limit of requests that wait for the keys of their tokens.
+    /// Limits the number of requests waiting for signing keys.
     waiting_for_keys: ConcurrencyLimit,
-    /// Asks the agent for keys.
+    /// Sends key requests to the agent.
     agent: ObservationWriter,
 }
 
@@ -56,7 +57,7 @@ impl RequestTokens {
         }
     }
 
-    /// Decides about a request by the intentions and its tokens.
+    /// Evaluates the intentions for a request, and verifies any tokens that they require.
     pub(super) async fn judge_request(
         &self,
         service: &MeshService,
@@ -121,8 +122,8 @@ impl RequestTokens {
         Ok(verified)
     }
 
-    /// Waits for newer keys if they can change the result, and judges the request `again` with them. `awaited`: the
-    /// provider whose keys are missing.
+    /// If newer keys could change the result, waits for them and re-evaluates the request with `again`. `awaited`
+    /// returns the provider with missing keys, if any.
     async fn with_new_keys<T>(
         &self,
         judged: T,
@@ -142,7 +143,7 @@ impl RequestTokens {
         timeout(KEYS_TIMEOUT, newest).await.unwrap_or(judged)
     }
 
-    /// `arrived`: when the request arrived.
+    /// Evaluates a request with the current keys, without waiting. `arrived` is the request's arrival time.
     fn judge_now(
         &self,
         inbound: &InboundListener,
@@ -167,7 +168,7 @@ impl RequestTokens {
     }
 }
 
-/// The provider whose newest keys may verify the tokens of a refused request.
+/// Returns the provider for which refreshed keys might verify a rejected token.
 fn awaited_provider(result: &Result<VerifiedTokens, TokenRefusal>) -> Option<&str> {
     let refusal = result.as_ref().err()?;
     refusal.waits_for.as_deref()

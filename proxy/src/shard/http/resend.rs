@@ -1,4 +1,4 @@
-//! Whether a request goes again on another connection to the same endpoint, because no application has seen it.
+//! Decides whether a failed request can safely be resent to the same endpoint on a new connection.
 
 use super::HttpTransport;
 use super::wrong_protocol::other_protocol;
@@ -6,19 +6,19 @@ use crate::http::exchange::{ExchangeError, MessageTransfer};
 use crate::http::spoken_protocol::SpokenProtocol;
 use crate::shard::pools::PooledConnection;
 
-/// Maximum number of connections that may refuse one request.
+/// Maximum number of connections on which a request is refused before the endpoint is considered to be draining.
 const REFUSALS_MAX: u32 = 3;
 
-/// What is known after an exchange has failed.
+/// Properties of a failed exchange that determine whether to resend the request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct FailedExchange {
-    /// The other side of a new connection speaks this instead of the expected protocol.
+    /// The unexpected protocol that the peer used on a new connection, if any.
     other_protocol: Option<SpokenProtocol>,
-    /// No response has begun, and the whole request can be sent again.
+    /// True if no response has started and the whole request can be resent.
     can_resend: bool,
-    /// The other side has stated that it has not processed the request, or no byte of the request was sent.
+    /// True if the peer reported that it did not process the request, or if no bytes of the request were sent.
     is_unprocessed: bool,
-    /// The other side may have closed the idle connection first, and a repetition of the request does no harm.
+    /// True if the peer may have closed the idle connection before the request arrived, and the request is idempotent.
     may_be_stale: bool,
 }
 
@@ -41,25 +41,25 @@ impl FailedExchange {
     }
 }
 
-/// What follows from a [`FailedExchange`].
+/// Action to take after a [`FailedExchange`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ExchangeVerdict {
     /// Send the request on a new connection.
     Resend,
-    /// The endpoint accepts no requests; another one may.
+    /// The endpoint is not accepting requests, so try another endpoint.
     Draining,
     WrongProtocol(SpokenProtocol),
-    /// A new connection was closed without a byte, which may or may not be a matter of the protocol.
+    /// A new connection was closed without any response bytes, which may indicate a protocol mismatch.
     Silent,
-    /// The error is the result.
+    /// Report the error without resending.
     Failed,
 }
 
-/// The connections that one request has tried at one endpoint.
+/// Tracks the connection attempts of one request to one endpoint.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionAttempts {
     refusals: u32,
-    /// Idle connections must not be used any more.
+    /// True if the next attempt must use a new connection instead of a pooled connection.
     pub(super) needs_new: bool,
 }
 
@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_request_that_no_application_has_seen_or_that_is_harmless_is_resent() {
+    fn only_unprocessed_or_idempotent_requests_are_resent() {
         let tls = Some(SpokenProtocol::Tls);
         let nothing = Some(SpokenProtocol::Nothing);
         for (other_protocol, can_resend, is_unprocessed, may_be_stale, expected) in [
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn an_endpoint_that_refuses_on_three_connections_is_draining() {
+    fn endpoint_is_considered_draining_after_three_refusals() {
         let refused = FailedExchange {
             can_resend: true,
             is_unprocessed: true,

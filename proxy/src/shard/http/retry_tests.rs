@@ -1,4 +1,5 @@
-//! Retries: always for requests that no application has received, otherwise as the route permits.
+//! Tests for retries. Requests that did not reach an application are always retried. Other requests follow the route's
+//! retry policy.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::filter::retry::{RetryCondition, RouteRetryPolicy};
 use crate::plan::RoutePlan;
 use crate::testing::run;
 
-/// Behaviour of a test application, once it has read the whole request.
+/// What a test application does after reading the whole request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Deed {
     HangsUp,
@@ -27,7 +28,7 @@ enum Deed {
     Waits,
 }
 
-/// An application with HTTP/1 or HTTP/2 that counts its requests.
+/// Starts an HTTP/1 or HTTP/2 application that counts its requests.
 async fn counting(deed: Deed, two: bool) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -90,7 +91,7 @@ async fn in_two(deed: Deed, stream: TcpStream, count: Arc<AtomicUsize>) {
     }
 }
 
-/// A caller of `db`, on the same node or on another one.
+/// Starts `db` and a caller, either on the same node or on separate nodes.
 async fn calls(mesh: &TestMesh, app: SocketAddr, near: bool, two: bool, route: RoutePlan) -> Calls {
     let http = Some(HttpSettings {
         uses_http2: two,
@@ -128,7 +129,7 @@ struct Calls {
 const POST: &str = "POST / HTTP/1.1|Host: db|Content-Length: 3";
 
 #[test]
-fn a_condition_means_the_same_for_every_instance_and_protocol() {
+fn retry_conditions_are_consistent_across_nodes_and_protocols() {
     use RetryCondition::{
         Conflict, ConnectFailure, GatewayError, Grpc, RateLimited, RefusedStream, Reset,
         ServerError,
@@ -147,7 +148,7 @@ fn a_condition_means_the_same_for_every_instance_and_protocol() {
         Grpc(13),
         Grpc(14),
     ];
-    // Conditions for HTTP, then those for gRPC.
+    // Each case lists the conditions that trigger a retry for HTTP, then the additional conditions for gRPC.
     let cases: &[(Deed, &[RetryCondition], &[RetryCondition])] = &[
         (
             Deed::HangsUp,
@@ -189,7 +190,7 @@ fn a_condition_means_the_same_for_every_instance_and_protocol() {
 }
 
 #[test]
-fn a_listed_status_is_retried_from_application_and_proxy() {
+fn configured_status_is_retried_whether_sent_by_application_or_proxy() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for (deed, status) in [(Deed::Answers(418), 418), (Deed::HangsUp, 502)] {
@@ -211,8 +212,8 @@ fn a_listed_status_is_retried_from_application_and_proxy() {
     });
 }
 
-/// An HTTP/2 server without a library. It answers the first request of each connection and declares the second one as
-/// unprocessed, with GOAWAY or a refused stream.
+/// Starts a hand-written HTTP/2 server. It responds to the first request on each connection, and rejects the second as
+/// unprocessed with GOAWAY or `REFUSED_STREAM`.
 async fn picky(by_goaway: bool) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -260,11 +261,11 @@ async fn pick(by_goaway: bool, mut stream: TcpStream, count: Arc<AtomicUsize>) {
             SETTINGS if !ends => frame(SETTINGS, 1, 0, &[]),
             PING if !ends => frame(PING, 1, 0, &payload),
             HEADERS if id > 1 && by_goaway => frame(GOAWAY, 0, 0, &[0, 0, 0, 1, 0, 0, 0, 0]),
-            // REFUSED_STREAM.
+            // Error code 7 is `REFUSED_STREAM`.
             HEADERS if id > 1 => frame(RST_STREAM, 0, id, &[0, 0, 0, 7]),
             HEADERS | DATA if ends && id == 1 => {
                 count.fetch_add(1, Relaxed);
-                // Status 200.
+                // 0x88 is the HPACK encoding of `:status: 200`.
                 let head = frame(HEADERS, 4, id, &[0x88]);
                 [head, frame(DATA, 1, id, b"ok")].concat()
             }
@@ -274,7 +275,7 @@ async fn pick(by_goaway: bool, mut stream: TcpStream, count: Arc<AtomicUsize>) {
 }
 
 #[test]
-fn an_unprocessed_http2_request_is_sent_again_with_its_body() {
+fn unprocessed_http2_request_is_resent_with_body() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for (near, by_goaway) in [(false, true), (true, true), (false, false), (true, false)] {
@@ -290,7 +291,7 @@ fn an_unprocessed_http2_request_is_sent_again_with_its_body() {
 }
 
 #[test]
-fn a_body_goes_along_to_the_instance_that_listens() {
+fn request_body_is_resent_when_failing_over_to_healthy_instance() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -312,8 +313,8 @@ fn a_body_goes_along_to_the_instance_that_listens() {
                 format!("POST / HTTP/1.1|Host: db|Content-Length: 50000||{long}"),
                 50_000,
             ),
-            // Larger than the part that is kept for a retry. An instance without an application accepts only a small
-            // part of it.
+            // This body exceeds the retry buffer. Failover still works, because a proxy without an application accepts
+            // only a small part of the body.
             (
                 format!("POST / HTTP/1.1|Host: db|Content-Length: 3000000||{longer}"),
                 3_000_000,
@@ -325,7 +326,7 @@ fn a_body_goes_along_to_the_instance_that_listens() {
         ];
         for (request, bytes) in cases {
             for n in 0..6 {
-                // The following bytes belong to the next request.
+                // `ask` appends a blank line after the body, which belongs to the next request.
                 let (status, reason, body) = ask(web, &request).await;
                 let case = format!("{bytes} bytes, request {n}: {reason} {body}");
                 assert_eq!(status, 200, "{case}");
@@ -352,7 +353,7 @@ fn a_body_goes_along_to_the_instance_that_listens() {
 }
 
 #[test]
-fn each_attempt_has_only_so_much_time() {
+fn per_try_timeout_triggers_retry_for_matching_conditions() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let grpc = RetryCondition::Grpc(4);

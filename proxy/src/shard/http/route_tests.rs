@@ -1,4 +1,4 @@
-//! Routes: which branch receives a request, how it is changed, how often it is retried, and how long it may take.
+//! Tests for routes: branch selection, request rewriting, retries and timeouts.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,7 +19,7 @@ use crate::http::route::{GeneratedCookie, HashedPart, RequestHashPolicy};
 use crate::plan::{RoutePlan, SplitPlan};
 use crate::testing::run;
 
-/// A route that sends requests matching `http` to the branch with this index.
+/// Builds a route that sends requests matching `http` to the branch at index `branch`.
 pub(super) fn route(http: &str, branch: usize) -> RoutePlan {
     let split = SplitPlan {
         weight: 10_000,
@@ -33,7 +33,7 @@ pub(super) fn route(http: &str, branch: usize) -> RoutePlan {
     }
 }
 
-/// Like [`route`], for all requests and with these retries.
+/// Like [`route`], but matches all requests and has the given retry policy.
 pub(super) fn again(most: u32, on: RetryCondition) -> RoutePlan {
     RoutePlan {
         retries: RouteRetryPolicy {
@@ -46,7 +46,7 @@ pub(super) fn again(most: u32, on: RetryCondition) -> RoutePlan {
 }
 
 #[test]
-fn the_first_route_that_takes_a_request_decides() {
+fn first_matching_route_is_applied() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
@@ -98,7 +98,7 @@ fn the_first_route_that_takes_a_request_decides() {
     });
 }
 
-/// Sends a request with these header lines on a connection of its own, and returns the whole response.
+/// Sends a request with the given header lines on a new connection, and returns the whole response.
 async fn whole_response(at: SocketAddr, fields: &str) -> String {
     let mut stream = TcpStream::connect(at).await.unwrap();
     let request = format!("GET / HTTP/1.1\r\nHost: db\r\nConnection: close\r\n{fields}\r\n");
@@ -109,7 +109,7 @@ async fn whole_response(at: SocketAddr, fields: &str) -> String {
 }
 
 #[test]
-fn a_client_stays_with_the_version_that_it_got() {
+fn affinity_cookie_keeps_client_on_same_split() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
@@ -161,7 +161,7 @@ fn a_client_stays_with_the_version_that_it_got() {
 }
 
 #[test]
-fn a_route_injects_its_faults_until_they_end() {
+fn route_injects_faults_until_they_expire() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let far = node(&mesh);
@@ -234,8 +234,8 @@ fn a_route_injects_its_faults_until_they_end() {
     });
 }
 
-/// An application that sends this head in response to the first `bad` requests, and a success to all others. It reads
-/// every request completely.
+/// Starts an application that responds with `head` to the first `bad` requests, and with 200 afterwards. It reads every
+/// request completely.
 async fn unwell(bad: u32, head: &'static str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -268,7 +268,7 @@ async fn unwell(bad: u32, head: &'static str) -> SocketAddr {
 }
 
 #[test]
-fn a_request_is_retried_by_the_policy_of_its_route() {
+fn request_is_retried_according_to_route_policy() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let far = node(&mesh);
@@ -301,7 +301,7 @@ fn a_request_is_retried_by_the_policy_of_its_route() {
 }
 
 #[test]
-fn a_route_has_only_so_much_time() {
+fn route_timeout_is_propagated_and_enforced() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
@@ -336,7 +336,7 @@ fn a_route_has_only_so_much_time() {
 }
 
 #[test]
-fn a_body_that_cannot_be_read_is_not_read_again() {
+fn request_with_malformed_body_is_not_retried() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
@@ -355,7 +355,7 @@ fn a_body_that_cannot_be_read_is_not_read_again() {
 }
 
 #[test]
-fn a_request_to_a_starting_service_is_retried() {
+fn request_is_retried_until_service_starts() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);

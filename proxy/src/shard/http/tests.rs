@@ -1,4 +1,4 @@
-//! HTTP requests between applications on loopback sockets, through the proxies of two nodes.
+//! Tests for HTTP requests through the proxies of two nodes, using loopback sockets.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::testing::run;
 
 pub(super) const HTTP: HttpSettings = HttpSettings {
     streams_max: 0,
-    // Tests count connections, also on a slow machine.
+    // Use a long timeout, so that connection counts are stable even on a slow machine.
     keep_alive_timeout: Some(Duration::from_hours(1)),
     paths: PathNormalization {
         escaped_slashes: crate::http::path::EscapedSlashes::Keep,
@@ -40,7 +40,7 @@ pub(super) fn node(mesh: &TestMesh) -> Node {
     node
 }
 
-/// An application that responds with its name and the request.
+/// Starts an application that responds with its name and echoes the request.
 pub(super) async fn application(name: &'static str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -115,7 +115,8 @@ impl Client {
         }
     }
 
-    /// Status, `x-weft-reason` and body of the response. `lines` has `|` between the lines.
+    /// Sends a request and returns the response's status, `x-weft-reason` header and body. In `lines`, `|` represents a
+    /// line break.
     pub(super) async fn ask(&mut self, lines: &str) -> (u16, String, String) {
         let request = lines.replace('|', "\r\n") + "\r\n\r\n";
         self.stream.write_all(request.as_bytes()).await.unwrap();
@@ -159,7 +160,7 @@ pub(super) async fn ask(at: SocketAddr, lines: &str) -> (u16, String, String) {
 }
 
 #[test]
-fn requests_share_what_is_open() {
+fn requests_reuse_open_connections() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -180,7 +181,7 @@ fn requests_share_what_is_open() {
             let caller = format!(";URI={}", mesh.spiffe("web"));
             assert!(body.contains(&caller), "{body}");
         }
-        // A second client causes the same connection to the application to be reused.
+        // A second client reuses the same connection to the application.
         let (_, _, body) = ask(
             web,
             "POST / HTTP/1.1|Host: db|X-Request-Id: mine|Content-Length: 5||hello",
@@ -199,7 +200,7 @@ fn requests_share_what_is_open() {
 }
 
 #[test]
-fn the_second_proxy_accepts_as_many_headers_as_the_first_forwards() {
+fn header_count_limit_allows_for_headers_added_by_proxy() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -208,7 +209,7 @@ fn the_second_proxy_accepts_as_many_headers_as_the_first_forwards() {
             .called(&mesh, "db", application("db").await, ALLOW_WEB)
             .await;
         let web = near.caller(&mesh, "web", "db", &[db]).await;
-        // The proxy adds `Host` and `Connection` to this, beside its usual headers.
+        // The proxy adds `Host` and `Connection` to this request, in addition to its usual headers.
         let request = |headers: usize| {
             let others = "|A: b".repeat(headers - 1);
             format!("GET /a/../b HTTP/1.0|TE: trailers{others}")
@@ -224,7 +225,7 @@ fn the_second_proxy_accepts_as_many_headers_as_the_first_forwards() {
 }
 
 #[test]
-fn a_drained_proxy_does_not_wait_for_idle_clients() {
+fn draining_proxy_does_not_wait_for_idle_clients() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -243,7 +244,7 @@ fn a_drained_proxy_does_not_wait_for_idle_clients() {
 }
 
 #[test]
-fn requests_for_a_named_port_reach_it_or_are_refused() {
+fn requests_reach_named_port_and_fail_for_unknown_port() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for is_near in [false, true] {
@@ -274,7 +275,7 @@ fn requests_for_a_named_port_reach_it_or_are_refused() {
 }
 
 #[test]
-fn the_permissions_of_an_intention_decide_each_request() {
+fn intention_permissions_are_checked_per_request() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -308,7 +309,7 @@ fn the_permissions_of_an_intention_decide_each_request() {
             paths.collect::<Vec<_>>(),
             [("GET", "/x", 1), ("GET", "/y", 1)]
         );
-        // The same is true for a request with a body.
+        // A request with a body is denied too.
         for _ in 0..5 {
             let post = "POST /x HTTP/1.1|Host: db|Content-Length: 3000||x";
             let (status, reason, _) = ask(web, post).await;
@@ -326,7 +327,7 @@ fn the_permissions_of_an_intention_decide_each_request() {
 }
 
 #[test]
-fn services_of_one_node_meet_by_the_same_rules() {
+fn intentions_apply_between_services_on_same_node() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let node = node(&mesh);
@@ -354,7 +355,7 @@ fn services_of_one_node_meet_by_the_same_rules() {
 }
 
 #[test]
-fn a_malformed_request_is_not_forwarded() {
+fn malformed_request_is_not_forwarded() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -383,7 +384,7 @@ fn a_malformed_request_is_not_forwarded() {
             let answer = client.ask(lines).await;
             assert_eq!((answer.0, answer.1.as_str()), (status, reason), "{lines}");
             let mut rest = Vec::new();
-            // The bytes after the response are not a new request.
+            // The proxy must close the connection instead of parsing the remaining bytes as a new request.
             let _ = client.stream.read_to_end(&mut rest).await;
             assert_eq!(rest, b"", "{lines}");
         }
@@ -398,7 +399,7 @@ fn a_malformed_request_is_not_forwarded() {
 }
 
 #[test]
-fn a_request_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
+fn request_fails_over_if_remote_proxy_has_no_intentions_yet() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -424,7 +425,7 @@ fn a_request_goes_to_another_instance_if_a_proxy_has_no_intentions_yet() {
 }
 
 #[test]
-fn an_unprocessed_request_goes_to_another_endpoint() {
+fn unprocessed_request_is_retried_on_another_endpoint() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -450,7 +451,7 @@ fn an_unprocessed_request_goes_to_another_endpoint() {
 }
 
 #[test]
-fn an_upgraded_connection_is_carried_until_it_is_denied() {
+fn upgraded_connection_is_relayed_until_intention_denies_it() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -470,7 +471,7 @@ fn an_upgraded_connection_is_carried_until_it_is_denied() {
         far.call_at(&mesh, "db", db, app, r#"[{"Name":"web","Action":"deny"}]"#)
             .await;
         let mut rest = Vec::new();
-        // Either a reset or a regular end is correct.
+        // Both a reset and a clean close are acceptable.
         let _ = client.stream.read_to_end(&mut rest).await;
         assert_eq!(rest, b"");
         let (status, reason, _) = ask(web, "GET / HTTP/1.1|Host: db").await;
@@ -478,7 +479,7 @@ fn an_upgraded_connection_is_carried_until_it_is_denied() {
     });
 }
 
-/// An application that uses gRPC as far as its content type shows.
+/// Starts a minimal HTTP/2 application that imitates a gRPC server.
 async fn application_of_two() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
@@ -502,7 +503,7 @@ async fn application_of_two() -> SocketAddr {
 }
 
 #[test]
-fn http2_and_grpc_calls_get_refusals_in_their_protocol() {
+fn grpc_calls_are_forwarded_and_denied_with_grpc_status() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
@@ -558,7 +559,7 @@ fn http2_and_grpc_calls_get_refusals_in_their_protocol() {
 }
 
 #[test]
-fn a_stream_begins_before_its_first_message() {
+fn grpc_stream_is_forwarded_before_first_message() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut near = node(&mesh);
@@ -580,7 +581,7 @@ fn a_stream_begins_before_its_first_message() {
         let request = http::Request::post("http://db/pkg.Service/Talk");
         let request = request.header("content-type", "application/grpc");
         let mut ready = requests.ready().await.unwrap();
-        // The application answers although nothing of the body was sent.
+        // The application responds even though no part of the body has been sent.
         let (answer, _body) = ready
             .send_request(request.body(()).unwrap(), false)
             .unwrap();
@@ -589,7 +590,7 @@ fn a_stream_begins_before_its_first_message() {
 }
 
 #[test]
-fn a_client_that_disconnects_ends_its_request() {
+fn client_disconnect_cancels_request() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -607,14 +608,14 @@ fn a_client_that_disconnects_ends_its_request() {
         let mut received = vec![0; 4];
         request.read_exact(&mut received).await.unwrap();
         drop(client);
-        // The application's connection is closed.
+        // This returns once the proxy closes the connection to the application.
         let _ = request.read_to_end(&mut received).await;
         assert!(received.starts_with(b"GET /slow"));
     });
 }
 
 #[test]
-fn an_answer_without_length_arrives_whole() {
+fn response_without_content_length_is_delivered_completely() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -650,7 +651,7 @@ fn an_answer_without_length_arrives_whole() {
 }
 
 #[test]
-fn more_requests_than_a_service_takes_are_refused() {
+fn requests_above_rate_limit_are_rejected() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -678,7 +679,7 @@ fn more_requests_than_a_service_takes_are_refused() {
 }
 
 #[test]
-fn fields_with_underscores_are_what_the_mesh_makes_of_them() {
+fn underscore_headers_are_dropped_or_rejected_as_configured() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let request = "GET / HTTP/1.1|Host: db|X_User: root|X-Other: 1";
@@ -705,7 +706,7 @@ fn fields_with_underscores_are_what_the_mesh_makes_of_them() {
 }
 
 #[test]
-fn a_service_of_the_same_node_reads_requests_by_its_own_rules() {
+fn same_node_request_uses_http_settings_of_destination() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut node = node(&mesh);

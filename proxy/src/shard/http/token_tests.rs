@@ -1,4 +1,4 @@
-//! Requests that need a token, through the proxies of two nodes.
+//! Tests for requests that need a JWT, sent through the proxies of two nodes.
 
 use serde_json::json;
 use weft_proto::clock::{Clock as _, SystemClock};
@@ -13,7 +13,7 @@ const NEEDS_TOKEN: &str = r#"[{"Name":"web","Permissions":[
     {"Action":"allow","HTTP":{"PathPrefix":"/open"}},
     {"Action":"allow","HTTP":{"PathPrefix":"/"},"JWT":{"Providers":[{"Name":"corp"}]}}]}]"#;
 
-/// The provider `corp`, whose keys were fetched now.
+/// Builds the JWT provider `corp` with freshly fetched keys.
 pub(super) fn corp(keys: &[&TestKey]) -> JwtProviderPlan {
     JwtProviderPlan {
         name: "corp".to_owned(),
@@ -34,7 +34,7 @@ pub(super) fn corp(keys: &[&TestKey]) -> JwtProviderPlan {
 }
 
 #[test]
-fn the_application_gets_verified_claims_and_nothing_else() {
+fn application_receives_only_verified_claims() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);
@@ -55,13 +55,13 @@ fn the_application_gets_verified_claims_and_nothing_else() {
             "{body}"
         );
         assert!(!body.contains("forged") && !body.contains(&token), "{body}");
-        // Without a requirement, the token belongs to the application.
+        // If the path requires no JWT, the token is forwarded to the application.
         let (status, _, body) = ask(web, &with_token.replace("GET /", "GET /open")).await;
         assert_eq!(status, 200, "{body}");
         assert!(!body.contains("forged") && body.contains(&token), "{body}");
         let (status, reason, _) = ask(web, "GET / HTTP/1.1|Host: db").await;
         assert_eq!((status, &*reason), (401, "jwt.missing"));
-        // In gRPC, the status is in the headers.
+        // gRPC reports the error in a header, so the HTTP status is 200.
         let grpc = "POST / HTTP/1.1|Host: db|Content-Type: application/grpc|Content-Length: 0";
         let (status, reason, _) = ask(web, grpc).await;
         assert_eq!((status, &*reason), (200, "jwt.missing"));
@@ -69,7 +69,7 @@ fn the_application_gets_verified_claims_and_nothing_else() {
 }
 
 #[test]
-fn a_request_waits_for_the_new_key_of_its_token() {
+fn request_waits_for_key_refresh_when_signing_key_is_unknown() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = node(&mesh);

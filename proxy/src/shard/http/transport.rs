@@ -16,30 +16,32 @@ use crate::wire::ResetReason;
 
 /// A connection that carries HTTP/1 requests one after the other.
 pub(in super::super) enum HttpTransport {
-    /// To an application.
+    /// A connection to an application.
     Local(AppSocket),
-    /// To another proxy, as a stream of a tunnel.
+    /// A tunnel stream to another proxy.
     Pipe(StreamPipe),
-    /// To another proxy without tunnel support.
+    /// A TLS connection to another proxy without tunnel support.
     Direct(Box<DirectTlsStream<TcpStream>>),
-    /// On an HTTP/2 connection, with a stream for each request.
+    /// An HTTP/2 connection, using one stream per request.
     Http2(Http1OverHttp2),
 }
 
 impl HttpTransport {
-    /// HTTP/1 on a new connection to an application.
+    /// Wraps a new HTTP/1 connection to an application.
     pub(super) fn local(socket: AppSocket) -> Self {
-        // The response timeout restarts with each write of a body.
+        // Keep the send buffer small so that writes reflect real progress, because each body write restarts the
+        // response timeout.
         socket.limit_unsent_bytes();
         Self::Local(socket)
     }
 
-    /// Whether an idle connection to an application has received something, such as its end.
+    /// Returns `true` if an idle connection to an application has pending input, such as EOF.
     pub(in crate::shard) fn has_unread_input(&self) -> bool {
         matches!(self, Self::Local(socket) if socket.has_unread_input())
     }
 
-    /// Whether a failed write has sent nothing. With TLS, it may have sent some of its records.
+    /// Returns `true` if a failed write guarantees that nothing was sent. With TLS, some records may already have been
+    /// sent.
     pub(super) fn fails_before_sending(&self) -> bool {
         match self {
             Self::Local(socket) => !socket.is_tls(),
@@ -48,11 +50,12 @@ impl HttpTransport {
         }
     }
 
-    /// After a failure without a response: whether the peer states that it has not processed the request.
+    /// Returns `true` if the peer reported that it did not process the request. Only meaningful after a failure without
+    /// a response.
     pub(super) fn was_unprocessed(&self) -> bool {
         match self {
             Self::Http2(requests) => requests.unanswered() == MissingResponse::Unprocessed,
-            // Streams that were accepted are reset with other reasons.
+            // These two reasons are only used for streams that were never accepted.
             Self::Pipe(pipe) => matches!(
                 pipe.reset(),
                 Some(ResetReason::Drained | ResetReason::Limit)
@@ -61,8 +64,8 @@ impl HttpTransport {
         }
     }
 
-    /// After a failure without a response: whether the peer may have closed the idle connection before the request
-    /// arrived.
+    /// Returns `true` if the peer may have closed the idle connection before the request arrived. Only meaningful after
+    /// a failure without a response.
     pub(super) fn may_have_been_closed(&self) -> bool {
         match self {
             Self::Http2(requests) => requests.unanswered() == MissingResponse::Lost,
@@ -70,7 +73,8 @@ impl HttpTransport {
         }
     }
 
-    /// Whether another request can be sent: the underlying connection is not closing, and the peer responds.
+    /// Returns `true` if another request can be sent, i.e. the underlying connection is not closing and the peer is
+    /// responsive.
     pub(in crate::shard) fn is_reusable(&self) -> bool {
         match self {
             Self::Pipe(pipe) => pipe.may_go_on(),
@@ -80,7 +84,7 @@ impl HttpTransport {
     }
 }
 
-/// Evaluates an expression for the connection in any variant.
+/// Evaluates an expression on the inner connection of any `HttpTransport` variant.
 macro_rules! each {
     ($carried:expr, $io:ident => $run:expr) => {
         match $carried.get_mut() {
@@ -122,7 +126,7 @@ impl AsyncWrite for HttpTransport {
 
 impl RelayStream for HttpTransport {
     fn abort(&self) {
-        // Dropping the others sends no regular end, so they need no abort.
+        // The other transports need no explicit abort, because dropping them does not signal a clean close.
         if let Self::Local(local) = self {
             local.abort();
         }

@@ -1,6 +1,4 @@
-//! Explains failures of services whose application does not speak the protocol that they are declared with.
-//!
-//! Owns: when a failure has this cause, and the text for the user. Never: retries a request.
+//! Detects when an application does not use its service's declared protocol, and builds a helpful error message.
 
 use super::{ErrorResponse, HttpTransport};
 use crate::http::exchange::{ExchangeError, HttpConnection};
@@ -8,8 +6,8 @@ use crate::http::head::MessageRefusal;
 use crate::http::spoken_protocol::{SpokenProtocol, WRONG_PROTOCOL};
 use crate::observe::telemetry::ServicePair;
 
-/// The protocol of a peer that has failed because it speaks another one than expected. `None`: the failure has another
-/// cause, or a part of the response was forwarded.
+/// Returns the peer's protocol if the exchange failed because of a protocol mismatch. Returns `None` if the failure had
+/// another cause or part of the response was already forwarded.
 pub(super) fn other_protocol(
     error: &ExchangeError,
     connection: &HttpConnection<HttpTransport>,
@@ -33,7 +31,7 @@ pub(super) fn other_protocol(
 }
 
 impl ErrorResponse {
-    /// The response if the application of the service `name` speaks `found`.
+    /// Builds the error response for when the application of service `name` uses the unexpected protocol `found`.
     pub(super) fn wrong_protocol(name: &str, uses_http2: bool, found: SpokenProtocol) -> Self {
         let (declared, expected, other) = if uses_http2 {
             ("http2 or grpc", "HTTP/2", "http")
@@ -60,7 +58,8 @@ impl ErrorResponse {
         Self::new(502, WRONG_PROTOCOL, detail)
     }
 
-    /// The response to a request that could not be read. `pair`: the caller and the called service.
+    /// Builds the error response for a request that could not be parsed. `pair` identifies the caller and the
+    /// destination.
     pub(super) fn unreadable(refusal: MessageRefusal, pair: &ServicePair) -> Self {
         if refusal.reason != WRONG_PROTOCOL {
             return refusal.into();

@@ -1,4 +1,4 @@
-//! Changes of the configuration while connections and requests are open.
+//! Tests for configuration changes while connections and requests are open.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,11 +15,11 @@ use crate::config::HttpSettings;
 use crate::testing::run;
 
 const ALLOW_WEB: &str = r#"[{"Name":"web","Action":"allow"}]"#;
-/// More than the buffers of sockets and the tunnel hold.
+/// Response size that exceeds the socket and tunnel buffers.
 const BYTES: usize = 8_000_000;
 
 #[test]
-fn what_comes_back_in_time_is_not_ended() {
+fn drain_period_is_cancelled_when_service_reappears() {
     let absence = DrainPeriod::default();
     absence.note(true, 0);
     assert!(!absence.has_lasted(1_000));
@@ -62,7 +62,7 @@ enum Change {
     PortMoved,
     ProtocolChanged,
     CallerRemoved,
-    /// Another certificate, other endpoints, and another port for the upstream.
+    /// The upstream gets a new certificate, new endpoints and a new port.
     UpstreamChanged,
 }
 
@@ -101,7 +101,7 @@ impl Change {
 }
 
 #[test]
-fn what_an_application_answers_arrives_whatever_is_removed_meanwhile() {
+fn in_flight_response_completes_despite_configuration_changes() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for speaks_http in [true, false] {
@@ -155,8 +155,8 @@ struct TestClock {
 }
 
 impl TestClock {
-    /// Advances the clock, and waits long enough for the shard to check its timeouts. Steps must be shorter than the
-    /// time after which a silent tunnel counts as lost.
+    /// Advances the clock, and waits long enough for the shard to check its timeouts. Each step must be shorter than
+    /// the tunnel's keepalive timeout.
     async fn advance(&self, seconds: u32) {
         let seconds = u64::from(seconds);
         self.added_seconds.fetch_add(seconds, Ordering::Relaxed);
@@ -180,7 +180,8 @@ async fn assert_echoes(client: &mut TcpStream, when: &str) {
     assert_eq!(client.read_u8().await.expect(when), b'x', "{when}");
 }
 
-/// Removes the calling or the called service while a connection is open, and follows that connection to its end.
+/// Removes the caller or the destination service while a connection is open, and checks that the connection is reset
+/// after the drain period.
 async fn drain_one(mesh: &TestMesh, removes_caller: bool) {
     // Only the proxy of the removed service uses the test clock.
     let clock = Arc::new(TestClock::default());
@@ -212,7 +213,7 @@ async fn drain_one(mesh: &TestMesh, removes_caller: bool) {
 }
 
 #[test]
-fn a_connection_of_a_removed_service_is_ended_after_the_drain_time() {
+fn connection_of_removed_service_is_reset_after_drain_period() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         tokio::join!(drain_one(&mesh, true), drain_one(&mesh, false));

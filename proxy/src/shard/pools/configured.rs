@@ -1,6 +1,6 @@
-//! Tells whether a pooled connection still leads to an endpoint of the configuration.
+//! Checks whether a pooled connection's endpoint is still in the configuration.
 //!
-//! Never: lists the endpoints of upstreams, which would make each change as costly as the largest service.
+//! Avoids enumerating upstream endpoints, which would make the cost of each change proportional to the largest service.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use crate::shard::external;
 
 #[derive(Default)]
 pub(super) struct ConfiguredEndpoints {
-    /// By the address of [`TunnelKey::client`].
+    /// Upstream targets, keyed by the pointer value of [`TunnelKey::client`].
     targets: HashMap<*const ClientConfig, Vec<ConfiguredTarget>>,
     outside_mesh: HashSet<TunnelKey>,
 }
@@ -65,7 +65,7 @@ impl ConfiguredEndpoints {
         self.outage_timeout(key).is_some()
     }
 
-    /// The outage timeout of the caller; `None`: the endpoint is not configured.
+    /// Returns the calling service's outage timeout, or `None` if the endpoint is not configured.
     pub(super) fn outage_timeout(&self, key: &TunnelKey) -> Option<Duration> {
         let mut targets = self
             .targets

@@ -1,4 +1,4 @@
-//! HTTP connections that are kept for further requests.
+//! Pools of idle HTTP connections.
 
 use std::cell::RefCell;
 use std::collections::HashMap;
@@ -19,7 +19,7 @@ const WAITING_MAX: usize = 256;
 /// HTTP/2 connections by destination.
 pub(super) type Http2Pool<K> = RefCell<HashMap<K, Vec<Http2Connection>>>;
 
-/// A connection that accepts another request immediately.
+/// Returns an HTTP/2 connection that can accept another request immediately.
 pub(super) async fn find_open<K: Eq + Hash>(
     known: &Http2Pool<K>,
     key: &K,
@@ -40,7 +40,7 @@ pub(super) async fn find_open<K: Eq + Hash>(
     found
 }
 
-/// Closes unused connections but the first to each destination.
+/// Closes unused connections, except for the first connection to each destination.
 pub(super) fn close_spare<K>(known: &Http2Pool<K>) {
     known.borrow_mut().retain(|_, all| {
         let mut is_first = true;
@@ -49,7 +49,7 @@ pub(super) fn close_spare<K>(known: &Http2Pool<K>) {
     });
 }
 
-/// Idle HTTP/1 connections by destination. The most recently used one is taken first.
+/// Idle HTTP/1 connections by destination. The most recently used connection is reused first.
 pub(super) struct IdleConnections<K> {
     by_key: HashMap<K, Vec<(HttpConnection<HttpTransport>, IdlePeriod)>>,
 }
@@ -63,14 +63,14 @@ impl<K> Default for IdleConnections<K> {
 }
 
 impl<K: Eq + Hash + Clone> IdleConnections<K> {
-    /// Takes a connection that seems to be open still.
+    /// Takes an idle connection that still appears to be open.
     pub(super) async fn take(
         waiting: &RefCell<Self>,
         key: &K,
     ) -> Option<(HttpConnection<HttpTransport>, IdlePeriod)> {
         loop {
             let (mut peer, period) = waiting.borrow_mut().by_key.get_mut(key)?.pop()?;
-            // Unexpected data, a closed connection, or a closing tunnel: it cannot be reused.
+            // Discard the connection if it has unexpected data, is closed, or belongs to a closing tunnel.
             let is_quiet = poll_fn(|cx| Poll::Ready(peer.poll_more(cx).is_pending())).await;
             if is_quiet && peer.io.is_reusable() && !period.has_ended(&peer.io, Instant::now()) {
                 return Some((peer, period));
@@ -88,7 +88,7 @@ impl<K: Eq + Hash + Clone> IdleConnections<K> {
         }
     }
 
-    /// Closes connections whose idle period is over or that cannot be reused, and all whose key is not `is_current`.
+    /// Closes connections that have timed out or are not reusable, and all connections for keys that fail `is_current`.
     pub(super) fn sweep(&mut self, now: Instant, is_current: impl Fn(&K) -> bool) {
         self.by_key.retain(|key, connections| {
             connections.retain(|(peer, period)| !period.is_over(now) && peer.io.is_reusable());

@@ -1,4 +1,4 @@
-//! The time in which an idle connection may carry another request.
+//! Idle timeouts for pooled connections.
 
 use std::time::Duration;
 
@@ -9,12 +9,13 @@ use crate::http::exchange::ExchangeOutcome;
 use crate::http::keep_alive::{self, DEFAULT_IDLE_TIME, LONG_IDLE_TIME};
 use crate::shard::http::HttpTransport;
 
-/// Idle time of the converter for requests to an HTTP/2 application. The HTTP/2 connection itself stays open.
+/// Idle timeout of the HTTP/1-to-HTTP/2 adapter for an application. The underlying HTTP/2 connection remains open.
 const HTTP2_IDLE_TIME: Duration = Duration::from_secs(4);
-/// A connection that is reused within this time cannot have reached an idle timeout, so a busy proxy saves a system call.
+/// Connections reused within this time skip the liveness check, because the server's idle timeout cannot have expired
+/// yet. This saves a system call under load.
 const BUSY_IDLE_TIME: Duration = Duration::from_millis(10);
 
-/// Since when a connection is idle, and for how long it may be.
+/// The time at which a connection became idle, and its idle timeout.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::shard) struct IdlePeriod {
     since: Instant,
@@ -22,7 +23,7 @@ pub(in crate::shard) struct IdlePeriod {
 }
 
 impl IdlePeriod {
-    /// For a connection that has carried no request yet.
+    /// Creates the idle period for a connection that has not carried a request yet.
     pub(super) const fn of_unused(now: Instant) -> Self {
         Self {
             since: now,
@@ -30,7 +31,8 @@ impl IdlePeriod {
         }
     }
 
-    /// For a connection whose response has ended at `now`. `configured`: the service's `local_keep_alive_timeout_ms`.
+    /// Creates the idle period for a connection that completed a response at `now`. `configured` is the service's
+    /// `local_keep_alive_timeout_ms`.
     pub(super) fn after_response(
         key: PoolKey<'_>,
         used: &PooledConnection,
@@ -39,7 +41,7 @@ impl IdlePeriod {
         now: Instant,
     ) -> Self {
         if used.pin.is_some() {
-            // Closing the connection ends the client's login, so only the server's own timeout is a reason for it.
+            // Closing a pinned connection ends the client's login, so apply only the timeout advertised by the server.
             return Self {
                 since: now,
                 max: done.advertised_idle_time.unwrap_or(Duration::MAX),
@@ -56,8 +58,8 @@ impl IdlePeriod {
             (HttpTransport::Pipe(_) | HttpTransport::Http2(_), _) => HTTP2_IDLE_TIME,
         };
         Self {
-            // The server's idle time begins when it has written the response, which may be long before a slow client
-            // has read the response.
+            // The server's idle timer starts once it has written the response, which may be long before a slow client
+            // has read it.
             since: done.response_began,
             max,
         }
@@ -67,10 +69,10 @@ impl IdlePeriod {
         now.saturating_duration_since(self.since) >= self.max
     }
 
-    /// Whether the period is over, or the server has closed the connection already.
+    /// Returns `true` if the idle timeout has expired or the server has already closed the connection.
     ///
-    /// The runtime learns of a close only in its next turn. A request that is written before that fails, and cannot be sent
-    /// again unless it is idempotent, so this queries the kernel.
+    /// This queries the kernel, because the runtime only detects a close on its next poll. A request written before
+    /// then would fail, and could not be resent unless it is idempotent.
     pub(super) fn has_ended(self, transport: &HttpTransport, now: Instant) -> bool {
         self.is_over(now)
             || now.saturating_duration_since(self.since) >= BUSY_IDLE_TIME

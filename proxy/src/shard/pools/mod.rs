@@ -1,4 +1,4 @@
-//! The connections that a shard has opened, and keeps for further use.
+//! A shard's pools of reusable outbound connections.
 
 mod configured;
 mod idle;
@@ -33,13 +33,13 @@ use crate::tls::handshake::{self, AuthenticatedStream};
 use crate::tunnel::{Tunnel, TunnelSide};
 use crate::wire::{ResetReason, TunnelVersion};
 
-/// Maximum number of applications that are known to answer in HTTP.
+/// Maximum size of the set of applications known to respond with HTTP.
 const ANSWERING_MAX: usize = 1_024;
 
-/// An application that closes a connection within this time has not worked on the request.
+/// An application that closes a connection within this time is assumed not to have processed the request.
 const AT_ONCE: Duration = Duration::from_secs(1);
 
-/// Reason id: timeout while another task performed the handshake.
+/// Reason id: timed out while waiting for another task's handshake.
 pub(super) const WAITED: &str = "proxy.connect_waited";
 
 /// A connection to an endpoint.
@@ -47,21 +47,22 @@ pub(super) enum UpstreamConnection {
     Tunnel(Tunnel),
     Direct(Box<DirectTlsStream<TcpStream>>),
     SameNode(Arc<MeshService>),
-    /// To a pod without a proxy at this port.
+    /// A plaintext connection to a pod port that has no proxy.
     Plaintext(TcpStream),
 }
 
 /// Identifies the HTTP connections that a request may use.
 #[derive(Clone, Copy)]
 pub(super) enum PoolKey<'a> {
-    /// Without TLS.
+    /// Plaintext connections to an application.
     Application(&'a TcpOrUnixAddress),
     Pod(PodConnectionKey),
-    /// With TLS: to another proxy, or to an instance outside the mesh.
+    /// TLS connections to another proxy or to an external instance.
     Upstream(&'a TunnelKey),
 }
 
-/// The application of a pod sees its caller's address, so callers share no connection.
+/// Pool key for connections to a pod's application. Includes the caller's address, because the application sees it as
+/// the connection's source.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(super) struct PodConnectionKey {
     caller: IpAddr,
@@ -69,7 +70,7 @@ pub(super) struct PodConnectionKey {
 }
 
 impl<'a> PoolKey<'a> {
-    /// `source`: the address that the application sees.
+    /// Returns the pool key for an application. `source` is the caller address to present to the application, if any.
     pub(super) const fn of_application(
         address: &'a TcpOrUnixAddress,
         source: Option<IpAddr>,
@@ -87,11 +88,11 @@ impl<'a> PoolKey<'a> {
 /// A connection for one request.
 pub(super) struct PooledConnection {
     pub(super) connection: HttpConnection<HttpTransport>,
-    /// It was idle, so the other side may have closed it just now.
+    /// True if the connection was idle in a pool, so the peer may have just closed it.
     pub(super) was_idle: bool,
-    /// `None`: it has not been in a pool yet.
+    /// The current idle period, or `None` if the connection has never been pooled.
     idle_period: Option<IdlePeriod>,
-    /// `None`: it has carried no login, so any client may use it next.
+    /// Set if the connection has carried a login. If `None`, any client may reuse the connection.
     pub(super) pin: Option<Box<ConnectionPin>>,
 }
 
@@ -106,11 +107,11 @@ impl From<HttpTransport> for PooledConnection {
     }
 }
 
-/// Tunnels to other proxies, and HTTP connections to them and to applications.
+/// Pools of tunnels to other proxies, and of HTTP connections to proxies and applications.
 pub(super) struct ConnectionPools {
     context: Rc<ShardContext>,
     tunnels: RefCell<TunnelPool>,
-    /// Connections to other endpoints are closed.
+    /// The endpoints in the current configuration. Pooled connections to any other endpoint are closed.
     configured: RefCell<ConfiguredEndpoints>,
     application_http1: RefCell<IdleConnections<TcpOrUnixAddress>>,
     application_http2: Http2Pool<TcpOrUnixAddress>,
@@ -118,7 +119,7 @@ pub(super) struct ConnectionPools {
     pod_http2: Http2Pool<PodConnectionKey>,
     upstream_http1: RefCell<IdleConnections<TunnelKey>>,
     upstream_http2: Http2Pool<TunnelKey>,
-    /// Applications that have answered an HTTP/1 request.
+    /// Applications that have responded to an HTTP/1 request.
     answering: RefCell<HashSet<TcpOrUnixAddress>>,
     pub(super) pins: PinRegistry,
 }
@@ -140,7 +141,8 @@ impl ConnectionPools {
         }
     }
 
-    /// An idle HTTP/1 connection unless `needs_new`, or else an open HTTP/2 connection with room for a request.
+    /// Returns an idle HTTP/1 connection, or else an HTTP/2 connection with capacity for a request. Idle connections
+    /// are skipped if `needs_new` is set.
     pub(super) async fn take(
         &self,
         key: PoolKey<'_>,
@@ -170,7 +172,7 @@ impl ConnectionPools {
         open.map(|open| HttpTransport::Http2(open.connection()).into())
     }
 
-    /// Like [`Self::keep`], after a complete response, which begins a new idle period. `configured`: the service's
+    /// Like [`Self::keep`], but starts a new idle period after a completed response. `configured` is the service's
     /// `local_keep_alive_timeout_ms`.
     pub(super) fn keep_after_response(
         &self,
@@ -187,7 +189,7 @@ impl ConnectionPools {
         }
     }
 
-    /// Keeps a connection for further requests: of any client, or if it is pinned only of its own.
+    /// Stores a connection for reuse. A pinned connection is returned to its client instead of the shared pool.
     pub(super) fn keep(&self, key: PoolKey<'_>, used: PooledConnection) {
         let PooledConnection {
             connection,
@@ -212,7 +214,7 @@ impl ConnectionPools {
         }
     }
 
-    /// Lets further requests share a new HTTP/2 connection, and returns it for the first.
+    /// Adds a new HTTP/2 connection to the pool, and returns a handle for the first request.
     pub(super) fn share_http2(&self, key: PoolKey<'_>, open: Http2Connection) -> PooledConnection {
         let transport = HttpTransport::Http2(open.connection());
         match key {
@@ -238,13 +240,13 @@ impl ConnectionPools {
         transport.into()
     }
 
-    /// Drains the tunnels to endpoints that a new configuration lacks.
+    /// Drains tunnels to endpoints that were removed from the configuration.
     pub(super) fn follow_config(&self) {
         *self.configured.borrow_mut() = ConfiguredEndpoints::of(&self.context.config());
         self.sweep_tunnels();
     }
 
-    /// Closes connections that were idle for too long, or whose endpoint is gone.
+    /// Closes connections that have been idle for too long, and connections to removed endpoints.
     pub(super) fn check_timeouts(&self) {
         for tunnel in self.sweep_tunnels() {
             tunnel.check_timeouts(0);
@@ -260,7 +262,7 @@ impl ConnectionPools {
             .borrow_mut()
             .retain(|key, _| configured.contains(key));
         self.pod_http1.borrow_mut().sweep(now, |_| true);
-        // Callers come and go, so none keeps a connection that it does not use.
+        // Pod callers are often short-lived, so do not keep unused connections for them.
         self.pod_http2
             .borrow_mut()
             .retain(|_, open| !open.iter().all(Http2Connection::is_unused));
@@ -276,21 +278,21 @@ impl ConnectionPools {
             .sweep(|key| configured.outage_timeout(key))
     }
 
-    /// Lets the tunnels end with their last stream.
+    /// Drains all tunnels, so that each closes after its last stream.
     pub(super) fn drain(&self) {
         for tunnel in self.tunnels.borrow().tunnels() {
             tunnel.drain(ResetReason::Drained);
         }
     }
 
-    /// Whether the endpoint is known to need a TLS connection for each call.
+    /// Returns `true` if the endpoint is known not to support tunnels.
     pub(super) fn lacks_tunnels(&self, target: &UpstreamTarget, endpoint: &Endpoint) -> bool {
         self.tunnels
             .borrow()
             .is_plain(&TunnelKey::new(target, endpoint))
     }
 
-    /// A tunnel to the endpoint, or a new connection to it within `limit`.
+    /// Returns an existing tunnel to the endpoint, or opens a new connection with the timeout `limit`.
     pub(super) async fn connect_endpoint(
         &self,
         service: &MeshService,
@@ -377,7 +379,7 @@ impl ConnectionPools {
         })
     }
 
-    /// Notes that an application has answered an HTTP/1 request.
+    /// Records that an application has responded to an HTTP/1 request.
     pub(super) fn note_answering(&self, application: &TcpOrUnixAddress) {
         let mut answering = self.answering.borrow_mut();
         if !answering.contains(application) {
@@ -388,8 +390,8 @@ impl ConnectionPools {
         }
     }
 
-    /// Whether the protocol may be the reason why an application has closed a connection without an answer. `since`:
-    /// time at which the request was sent, if the connection was new.
+    /// Returns `true` if a close without a response could be due to a protocol mismatch. `since` is the time at which
+    /// the request was sent, and is only set for new connections.
     pub(super) fn may_be_silent(
         &self,
         application: &TcpOrUnixAddress,
@@ -412,7 +414,7 @@ async fn connect_plaintext(
     }
 }
 
-/// `is_reached` is set once the address has accepted the connection.
+/// Connects to an endpoint and performs the TLS handshake. Sets `is_reached` once the TCP connection is established.
 async fn handshake(
     service: &MeshService,
     target: &UpstreamTarget,

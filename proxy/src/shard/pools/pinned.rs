@@ -1,7 +1,7 @@
-//! Upstream connections that have carried a login, and therefore belong to one downstream connection (ADR 62).
+//! Pins upstream connections that have carried a login to a single downstream connection (ADR 62).
 //!
-//! A connection with a [`ConnectionPin`] never enters a shared pool: it returns to its downstream connection, or is closed.
-//! Closing it is always safe, because the application then asks the client to log in again.
+//! A connection with a [`ConnectionPin`] never enters a shared pool. It is either returned to its downstream connection
+//! or closed. Closing is always safe, because the application then challenges the client to log in again.
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::HashMap;
@@ -22,35 +22,37 @@ use crate::config::{
 use crate::http::exchange::HttpConnection;
 use crate::shard::http::HttpTransport;
 
-/// Maximum number of connections that are pinned to one downstream connection. A further one replaces the least recently
-/// used.
+/// Maximum number of connections pinned to one downstream connection. At the limit, the least recently used connection
+/// is evicted.
 const PER_DOWNSTREAM_MAX: usize = 8;
 /// Maximum number of a shard's pinned connections from one proxy to one service.
 const PER_SERVICE_MAX: u32 = 4_096;
 
-/// The idle pinned connections of one downstream connection, the most recently used last.
+/// The idle pinned connections of one downstream connection, ordered from least to most recently used.
 type PinList = RefCell<Vec<PinnedConnection>>;
 
 /// Whether a login can be pinned to a downstream connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::shard) enum DownstreamKind {
-    /// It serves one client, at least from the first login on: HTTP/1 from the client itself, or from a proxy that pins.
+    /// An HTTP/1 connection that serves a single client, at least after the first login. It comes directly from the
+    /// client or from a proxy that supports pinning.
     Exclusive,
-    /// A proxy may use it for any of its clients.
+    /// A connection from a proxy that may share it between clients.
     SharedByProxy,
-    /// It is a single request of an HTTP/2 connection.
+    /// A single stream of an HTTP/2 connection.
     Http2 {
-        /// Whether the client has negotiated the version, so that it can change to HTTP/1.1.
+        /// True if the client negotiated HTTP/2 and can therefore fall back to HTTP/1.1.
         can_fall_back: bool,
     },
 }
 
-/// Where a pinned connection leads.
+/// Destination of a pinned connection.
 #[derive(Debug)]
 pub(in crate::shard) struct PinKey {
-    /// The endpoint that this proxy has chosen for the caller; `None`: another proxy has chosen this one.
+    /// The endpoint that this proxy selected for the caller. `None` on the inbound side, where the remote proxy
+    /// selected the endpoint.
     pub(in crate::shard) endpoint: Option<TunnelKey>,
-    /// `None`: the connection leads to the endpoint itself.
+    /// Address of the application, or `None` if the connection is to the endpoint's proxy.
     pub(in crate::shard) application: Option<TcpOrUnixAddress>,
     /// The TLS settings for an instance outside the mesh.
     pub(in crate::shard) tls: Option<TunnelKey>,
@@ -59,7 +61,7 @@ pub(in crate::shard) struct PinKey {
 /// Marks a connection that must not be shared.
 pub(in crate::shard) struct ConnectionPin {
     pub(in crate::shard) key: PinKey,
-    /// Dangling if the connection is for a single request.
+    /// The downstream connection's list of pinned connections. Dangling if the connection is for a single request.
     owner: Weak<PinList>,
     _permit: ConcurrencyPermit,
 }
@@ -73,12 +75,12 @@ struct PinnedConnection {
 /// The connections that are pinned to one downstream connection. They are closed when this is dropped.
 pub(in crate::shard) struct PinnedConnections {
     pub(in crate::shard) downstream: DownstreamKind,
-    /// Allocated with the first login.
+    /// Idle pinned connections. Allocated lazily on the first login.
     idle: OnceCell<Rc<PinList>>,
     client: Cell<Option<IpAddr>>,
 }
 
-/// Counts the pinned connections of a shard, and closes those that cannot be used any more.
+/// Counts a shard's pinned connections, and closes pinned connections that are no longer usable.
 #[derive(Default)]
 pub(in crate::shard) struct PinRegistry {
     owners: RefCell<Vec<Weak<PinList>>>,
@@ -106,8 +108,8 @@ impl PinnedConnections {
         }
     }
 
-    /// Closes all connections if the address of the client has changed: a load balancer in front of a gateway may use one
-    /// connection for several clients.
+    /// Records the client address, and closes all pinned connections if it has changed. A load balancer in front of a
+    /// gateway may use one connection for several clients.
     pub(in crate::shard) fn set_client(&self, address: IpAddr) {
         if self.client.replace(Some(address)) != Some(address)
             && let Some(idle) = self.idle.get()
@@ -116,19 +118,19 @@ impl PinnedConnections {
         }
     }
 
-    /// The first result of `find`, beginning with the most recently used connection.
+    /// Returns the first `Some` result of `find`, searching from the most recently used connection.
     pub(in crate::shard) fn find<T>(&self, find: impl Fn(&PinKey) -> Option<T>) -> Option<T> {
         let idle = self.idle.get()?.borrow();
         idle.iter().rev().find_map(|one| find(&one.pin.key))
     }
 
-    /// Whether a connection to this endpoint is pinned.
+    /// Returns `true` if a connection to `endpoint` is pinned.
     pub(in crate::shard) fn has_endpoint(&self, endpoint: &TunnelKey) -> bool {
         self.find(|key| (key.endpoint.as_ref() == Some(endpoint)).then_some(()))
             .is_some()
     }
 
-    /// Takes the most recently used connection that `is_wanted`, if it is still open.
+    /// Takes the most recently used connection that matches `is_wanted`, if it is still open.
     pub(in crate::shard) fn take(
         &self,
         is_wanted: impl Fn(&PinKey) -> bool,
@@ -146,7 +148,8 @@ impl PinnedConnections {
 }
 
 impl PinKey {
-    /// The endpoint of `branch` that the connection leads to. It may be ejected, or belong to a failover target.
+    /// Returns the endpoint in `branch` that this connection is connected to. The endpoint may be ejected or belong to
+    /// a failover target.
     pub(in crate::shard) fn endpoint_in<'a>(
         &self,
         branch: &'a UpstreamBranch,
@@ -160,7 +163,7 @@ impl PinKey {
 }
 
 impl ConnectionPin {
-    /// Returns the connection to its downstream connection, or closes it if there is none.
+    /// Returns the connection to its downstream's pinned list, or closes it if the downstream no longer exists.
     pub(super) fn keep(
         self: Box<Self>,
         connection: HttpConnection<HttpTransport>,
@@ -182,7 +185,8 @@ impl ConnectionPin {
 }
 
 impl PinnedConnection {
-    /// `false`: it has unexpected data, the other side has closed it or is about to, or its tunnel is closing.
+    /// Returns `false` if the connection has unexpected data, has been or is about to be closed by the peer, or belongs
+    /// to a closing tunnel.
     fn is_open(&mut self) -> bool {
         let connection = &mut self.connection;
         let cx = &mut Context::from_waker(Waker::noop());
@@ -194,8 +198,8 @@ impl PinnedConnection {
 }
 
 impl PinRegistry {
-    /// A pin for a further connection; `None`: the limit is reached. Without an `owner`, the connection is closed after one
-    /// request.
+    /// Creates a pin for a connection. Returns `None` if the quota is exhausted. Without an `owner`, the connection is
+    /// closed after one request.
     pub(in crate::shard) fn pin(
         &self,
         owner: Option<&PinnedConnections>,
@@ -221,7 +225,7 @@ impl PinRegistry {
         }))
     }
 
-    /// Closes idle connections that cannot be used any more, so that they keep no tunnel from draining.
+    /// Closes idle pinned connections that are no longer usable, so that they do not prevent a tunnel from draining.
     pub(super) fn sweep(&self) {
         self.owners.borrow_mut().retain(|owner| {
             let Some(idle) = owner.upgrade() else {

@@ -1,7 +1,7 @@
 //! Pool of open tunnels.
 //!
-//! Owns: which tunnel a new stream may share, and that concurrent connections wait for a single handshake.
-//! Never: connects. A tunnel is shared only for the same identity, target and endpoint: the whole key is compared.
+//! Streams share a tunnel only if their identity, target and endpoint all match. Concurrent connections wait for a
+//! single handshake, which the caller performs.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -19,13 +19,13 @@ use crate::wire::ResetReason;
 /// Identifies tunnels that may be shared.
 #[derive(Clone, Debug)]
 pub(in crate::shard) struct TunnelKey {
-    /// Represents both the identity and the target: it is created for one leaf certificate, one set of roots and the
-    /// accepted SPIFFE ids. Compared by address.
+    /// TLS configuration, compared by pointer. It identifies both the caller and the target, because it is built from
+    /// one leaf certificate, one set of roots and the accepted SPIFFE ids.
     pub(in crate::shard) client: Arc<ClientConfig>,
     pub(in crate::shard) endpoint: EndpointKey,
-    /// Named port that is called; `None`: the default port.
+    /// Named destination port, or `None` for the default port.
     pub(in crate::shard) port: Option<Arc<str>>,
-    /// Keeps the idle connections from before a pod joined the mesh out of use.
+    /// Part of the key, so that idle plaintext connections are not reused after a pod joins the mesh.
     pub(in crate::shard) is_plaintext: bool,
 }
 
@@ -41,7 +41,7 @@ impl PartialEq for TunnelKey {
 impl Eq for TunnelKey {}
 
 impl TunnelKey {
-    /// The key of an endpoint of `target`.
+    /// Returns the key for an endpoint of `target`.
     pub(in crate::shard) fn new(target: &UpstreamTarget, endpoint: &Endpoint) -> Self {
         Self {
             client: target.client.clone(),
@@ -51,7 +51,7 @@ impl TunnelKey {
         }
     }
 
-    /// The key of the endpoint that stands for all undeclared ports of a pod.
+    /// Returns this key with port 0, which represents all undeclared ports of a pod.
     fn without_port(&self) -> Self {
         let mut key = self.clone();
         key.endpoint.address.set_port(0);
@@ -67,10 +67,11 @@ impl std::hash::Hash for TunnelKey {
     }
 }
 
-/// Tunnels of one key.
+/// The pooled tunnels for one `TunnelKey`.
 struct PooledTunnels {
     tunnels: Vec<Tunnel>,
-    /// Whether the last peer did not support tunnels. Connections do not wait for each other's handshake then.
+    /// True if the last handshake showed that the peer does not support tunnels. Handshakes then run concurrently
+    /// instead of one at a time.
     is_plain: bool,
     turn: Arc<Semaphore>,
 }
@@ -82,7 +83,7 @@ pub(in crate::shard) struct TunnelPool {
 }
 
 impl TunnelPool {
-    /// A tunnel that accepts another stream.
+    /// Returns a tunnel with capacity for another stream.
     pub(in crate::shard) fn get(&self, key: &TunnelKey) -> Option<Tunnel> {
         let entry = self.by_key.get(key)?;
         entry.tunnels.iter().find(|t| t.has_room()).cloned()
@@ -92,8 +93,8 @@ impl TunnelPool {
         self.by_key.get(key).is_some_and(|entry| entry.is_plain)
     }
 
-    /// Semaphore for the handshake, so that waiting connections can share its tunnel; `None`: the peer does not support
-    /// tunnels, and each connection needs a handshake of its own.
+    /// Returns the semaphore that serializes handshakes, so that waiting connections can share the resulting tunnel.
+    /// Returns `None` if the peer does not support tunnels.
     pub(in crate::shard) fn handshake_semaphore(
         &mut self,
         key: &TunnelKey,
@@ -102,14 +103,14 @@ impl TunnelPool {
         (!entry.is_plain).then(|| entry.turn.clone())
     }
 
-    /// Stores the result of a handshake; `tunnel`: `None` if the peer does not support tunnels.
+    /// Stores the result of a handshake. `tunnel` is `None` if the peer does not support tunnels.
     pub(in crate::shard) fn store_result(
         &mut self,
         key: &TunnelKey,
         tunnel: Option<Tunnel>,
         turn: Option<OwnedSemaphorePermit>,
     ) {
-        // The entry may have been removed in the meantime; the next sweep drains tunnels of older configurations.
+        // Recreate the entry if it was removed during the handshake. If it is stale, the next sweep drains the tunnel.
         let entry = self.place(key);
         entry.is_plain = tunnel.is_none();
         entry.tunnels.extend(tunnel);
@@ -126,8 +127,8 @@ impl TunnelPool {
             })
     }
 
-    /// Drains tunnels that are not in the current configuration, and removes those that have ended. Returns the others.
-    /// `outage_timeout`: `None` for keys that the configuration lacks.
+    /// Drains tunnels that are not in the current configuration, removes closed tunnels, and returns the remaining
+    /// tunnels. `outage_timeout` must return `None` for keys that are not configured.
     pub(in crate::shard) fn sweep(
         &mut self,
         outage_timeout: impl Fn(&TunnelKey) -> Option<Duration>,
@@ -135,7 +136,8 @@ impl TunnelPool {
         let mut live = Vec::new();
         self.by_key.retain(|key, entry| {
             entry.tunnels.retain(|tunnel| tunnel.ended().is_none());
-            // A tunnel to an undeclared port is kept only while it is used, because there may be one for each number.
+            // Keep a tunnel to an undeclared port only while it is in use, because there could be one tunnel per port
+            // number.
             let is_used = || entry.tunnels.iter().any(|tunnel| tunnel.streams() > 0);
             let current = outage_timeout(key)
                 .or_else(|| outage_timeout(&key.without_port()).filter(|_| is_used()));

@@ -1,6 +1,6 @@
 //! Observability: metrics, logs, spans and records of finished connections and requests.
 //!
-//! Owns: that all of them agree. Never: influences a connection.
+//! All of these are written in one place so that they are consistent. Recording never affects a connection.
 
 pub(super) mod records;
 
@@ -32,7 +32,7 @@ use crate::observe::writer::ObservationWriter;
 use crate::tunnel::ConnectionOutcome;
 use crate::wire::ResetReason;
 
-/// Addresses of a connection, as far as they are known.
+/// The known addresses of a connection.
 #[derive(Clone, Copy, Default)]
 pub(super) struct ConnectionAddresses<'a> {
     /// Address of the downstream peer.
@@ -44,7 +44,7 @@ pub(super) struct ConnectionAddresses<'a> {
 }
 
 impl<'a> ConnectionAddresses<'a> {
-    /// Addresses of a connection to `service`.
+    /// Returns the addresses of an inbound connection to `service`.
     pub(super) fn inbound(service: &'a MeshService, caller: &'a AuthenticatedCaller) -> Self {
         let inbound = service.inbound.as_ref();
         Self {
@@ -57,10 +57,10 @@ impl<'a> ConnectionAddresses<'a> {
     }
 }
 
-/// Maximum number of refusals logged per second; all are counted.
+/// Maximum number of refusals logged per second. Metrics still count every refusal.
 const REFUSALS_LOGGED_PER_SECOND: u32 = 20;
 
-/// Writes all that a shard records.
+/// Writes a shard's metrics, logs, spans and failure records.
 pub(super) struct ShardRecorder {
     context: Rc<ShardContext>,
     telemetry: RefCell<ProxyMetrics>,
@@ -68,12 +68,12 @@ pub(super) struct ShardRecorder {
     /// Unix time at which the monotonic clock was at zero.
     clock_origin: Cell<Duration>,
     observed: ObservationWriter,
-    /// The current second, and the refusals in it.
+    /// The current second and the number of refusals in that second, for log rate limiting.
     refusals_logged: Cell<(u32, u32)>,
 }
 
 impl ShardRecorder {
-    /// Records of failures are sent to `outbox`; `None`: there are none.
+    /// Creates a recorder. Failure records are sent to `outbox`, if provided.
     pub(super) fn new(context: Rc<ShardContext>, outbox: Option<Arc<LineQueue>>) -> Self {
         Self {
             context,
@@ -85,7 +85,7 @@ impl ShardRecorder {
         }
     }
 
-    /// The shard's metrics. Release them before any other call of the recorder.
+    /// Borrows the shard's metrics. The guard must be dropped before calling any other recorder method.
     pub(super) fn metrics(&self) -> RefMut<'_, ProxyMetrics> {
         self.telemetry.borrow_mut()
     }
@@ -103,7 +103,7 @@ impl ShardRecorder {
         ByteCounter::new(total, pair.direction == TrafficDirection::Inbound)
     }
 
-    /// Adds the bytes that have flowed since the last call to the metrics.
+    /// Adds the bytes transferred since the last call to the metrics.
     pub(super) fn collect_bytes(&self) {
         let mut metrics = self.metrics();
         self.bytes.borrow_mut().retain(|pair, total| {
@@ -136,7 +136,8 @@ impl ShardRecorder {
         self.refusals_logged.set((now, logged + 1));
         logged < REFUSALS_LOGGED_PER_SECOND
     }
-    /// Counts a connection that `gateway` has not accepted. On the internet there are many, so they cause no warning.
+    /// Counts a connection that `gateway` rejected. Logs only at debug level, because such connections are common on
+    /// the internet.
     pub(super) fn turn_client_away(&self, gateway: &Arc<str>, cause: &RefusalCause) {
         if cause.reason == CLOSED_WITHOUT_HELLO {
             return;
@@ -145,7 +146,7 @@ impl ShardRecorder {
         telemetry.handshake_failed(gateway, cause.reason);
         tracing::debug!(service.name = %gateway, reason = cause.reason, detail = %cause.detail, "gateway rejected a client");
     }
-    /// Counts and logs a connection that has ended. `began`: start of the connection on the shard's clock.
+    /// Counts and logs a closed connection. `began` is its start time on the shard's clock.
     pub(super) fn closed(
         &self,
         service: &MeshService,
@@ -198,7 +199,8 @@ impl ShardRecorder {
         self.write_refusal(service, pair, cause, true, ends);
     }
 
-    /// Writes a refused connection to the access log and to taps. `has_failed`: `weft explain` sees it too.
+    /// Writes a refused connection to the access log and to taps. If `has_failed` is set, it is also recorded for `weft
+    /// explain`.
     pub(super) fn write_refusal(
         &self,
         service: &MeshService,
@@ -217,8 +219,8 @@ impl ShardRecorder {
         });
     }
 
-    /// Logs a connection if `service` enables that, and records it if it has failed or is tapped. `decision`: of the
-    /// intentions, if they have refused it.
+    /// Writes a connection to the access log if enabled, and records it if it failed or is tapped. `decision` is set if
+    /// the intentions denied the connection.
     fn write_connection<'a>(
         &self,
         service: &MeshService,
@@ -241,8 +243,8 @@ impl ShardRecorder {
         }
     }
 
-    /// Writes the access log and the span of a request if `service` enables them. Also records it, unless it is a success
-    /// and its notes do not need a record.
+    /// Writes a request's access log entry and spans, if enabled for `service`. Also records the request if it failed,
+    /// was audited or may be tapped.
     pub(super) fn write_request<'a>(
         &self,
         service: &MeshService,
@@ -280,7 +282,7 @@ impl ShardRecorder {
         }
     }
 
-    /// The record of a request that has just ended.
+    /// Builds the access record for a request that has just finished.
     pub(super) fn request_record<'a>(
         &self,
         pair: &'a ServicePair,
@@ -296,7 +298,7 @@ impl ShardRecorder {
         }
     }
 
-    /// Writes the spans of a request that is sampled.
+    /// Writes a request's spans if the request is sampled.
     pub(super) fn write_spans(
         &self,
         service: &MeshService,
@@ -329,7 +331,8 @@ impl ShardRecorder {
         }
     }
 
-    /// The wall clock has only milliseconds. The origin is moved only as far as needed to agree with it, so it gets more exact.
+    /// Returns the Unix time at which the monotonic clock was zero. The wall clock has only millisecond resolution, so
+    /// the estimate is adjusted as little as possible on each call and becomes more precise over time.
     fn clock_origin(&self) -> Duration {
         let clock = &self.context.clock;
         let before = clock.monotonic();

@@ -1,4 +1,4 @@
-//! Where the calls of containers go, and the query for a listener.
+//! Tests for the routing of container calls and for listener queries.
 
 use super::*;
 use crate::config::{CapturedContainer, HttpSettings, IDLE_TIMEOUT, UpstreamBranch};
@@ -8,7 +8,7 @@ use crate::shard::container_call::{CalledAddress, ContainerCall, InstanceChoice,
 
 const WHOLE_SERVICE: &str = "db.default.dc1.internal.test.consul";
 
-/// The service `db` with the default port 5432, and `web`, which calls it.
+/// Test fixture with the service `db` on port 5432 and its caller `web`.
 struct TwoServices {
     db: Arc<MeshService>,
     web: Arc<MeshService>,
@@ -30,7 +30,7 @@ impl TwoServices {
         }
     }
 
-    /// `healthy`: the ids of its endpoints' proxies.
+    /// Builds an upstream target with one endpoint for each proxy id in `healthy`.
     fn target(
         &self,
         server_name: &'static str,
@@ -56,7 +56,7 @@ impl TwoServices {
         }
     }
 
-    /// What the attempts of a call to the address of `db` get.
+    /// Describes which instances are selected by successive attempts of a call to the address of `db`.
     fn attempts(&self, targets: Vec<UpstreamTarget>, is_stopping: bool) -> &'static str {
         let config = RunningConfig {
             services: vec![in_container(
@@ -124,7 +124,7 @@ pub(super) fn in_container(service: &MeshService, plan: ContainerPlan) -> Arc<Me
 }
 
 #[tokio::test]
-async fn the_address_of_a_replica_is_that_replica_unless_an_entry_says_otherwise() {
+async fn call_to_replica_address_reaches_replica_unless_rerouted() {
     let services = TwoServices::new(None).await;
     let target = |name, healthy| services.target(name, healthy, BalancingPolicy::default());
     let both = &["other", "db-proxy"][..];
@@ -158,7 +158,7 @@ async fn the_address_of_a_replica_is_that_replica_unless_an_entry_says_otherwise
 }
 
 #[tokio::test]
-async fn a_stopping_replica_gives_way_only_to_a_healthy_one() {
+async fn stopping_replica_is_bypassed_only_if_healthy_replica_exists() {
     for (http, with_other) in [
         (None, "called, then any"),
         (Some(HttpSettings::default()), "any"),
@@ -178,7 +178,7 @@ async fn a_stopping_replica_gives_way_only_to_a_healthy_one() {
 }
 
 #[tokio::test]
-async fn an_address_counts_only_in_a_network_of_the_caller() {
+async fn container_address_resolves_only_within_caller_network() {
     let services = TwoServices::new(None).await;
     let former = FormerAddress {
         address: [172, 18, 0, 9].into(),
@@ -217,7 +217,7 @@ async fn an_address_counts_only_in_a_network_of_the_caller() {
 }
 
 #[tokio::test]
-async fn a_numbered_port_leads_only_into_a_container_and_never_past_its_http_rules() {
+async fn numbered_port_is_limited_to_container_and_keeps_http_rules() {
     let machine = TwoServices::new(Some(HttpSettings::default())).await.db;
     let container = in_container(&machine, plan("172.18.0.2"));
     let at =
@@ -234,7 +234,7 @@ async fn a_numbered_port_leads_only_into_a_container_and_never_past_its_http_rul
 }
 
 #[tokio::test]
-async fn only_port_80_of_a_virtual_address_stands_for_the_port_of_the_service() {
+async fn port_80_of_virtual_address_maps_to_service_port() {
     let services = TwoServices::new(None).await;
     let upstream = |name, bind, port: Option<&str>| {
         let target = UpstreamTarget {
@@ -271,7 +271,7 @@ async fn only_port_80_of_a_virtual_address_stands_for_the_port_of_the_service() 
 }
 
 #[tokio::test]
-async fn an_allowed_caller_learns_of_a_listener_without_a_connection_to_it() {
+async fn listener_query_checks_intentions_and_does_not_connect() {
     let mesh = TestMesh::new(CLUSTER);
     let near = Node::new(&mesh);
     let mut far = Node::new(&mesh);
@@ -311,7 +311,7 @@ async fn an_allowed_caller_learns_of_a_listener_without_a_connection_to_it() {
 }
 
 #[tokio::test]
-async fn an_idle_connection_between_containers_of_a_host_stays_open() {
+async fn default_idle_timeout_is_disabled_for_local_container_calls() {
     let TwoServices { db, web } = TwoServices::new(None).await;
     let caller = AuthenticatedCaller::here(web.identity.spiffe.clone());
     let timeouts = [in_container(&db, plan("172.18.0.2")), db]

@@ -1,4 +1,4 @@
-//! Calls through a mesh gateway.
+//! Tests for calls through a mesh gateway.
 
 use super::*;
 use crate::data_plane::DataPlane;
@@ -7,7 +7,8 @@ use crate::plan::EndpointPlan;
 use crate::plan::passthrough::{PassthroughPlan, PassthroughRoutePlan};
 use crate::plan::{ProxySnapshot, ServicePlan};
 
-/// A gateway at `port` with routes for these server names. An endpoint is an instance with a label.
+/// Builds a snapshot with a mesh gateway at `port`. Each route maps a server name to pairs of endpoint address and
+/// instance label.
 fn gateway(
     mesh: &TestMesh,
     port: SocketAddr,
@@ -56,7 +57,7 @@ fn gateway(
 }
 
 #[test]
-fn a_mesh_gateway_forwards_by_server_name() {
+fn mesh_gateway_routes_by_server_name() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let first = Node::new(&mesh);
@@ -100,7 +101,7 @@ fn a_mesh_gateway_forwards_by_server_name() {
         let key: (Arc<str>, &'static str) = ("mesh-gateway".into(), "gateway.unknown_name");
         assert!(refused.get(&key).is_some_and(|count| *count >= 2));
 
-        // The connection for a name without a route waits until the agent has looked it up.
+        // A connection with an unknown server name waits until the agent has configured a route for it.
         let web = "web.default.dc1.internal.mesh";
         let looking_up = async {
             let sink = LineDestination::RequestedAddresses {

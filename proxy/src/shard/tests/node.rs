@@ -50,31 +50,32 @@ pub(in crate::shard) struct Node {
     pub(in crate::shard) running: ShardHandle,
     config: Mutex<RunningConfig>,
     lines: Arc<LineQueue>,
-    /// Records that no test has looked at yet.
+    /// Records that the test has not consumed yet.
     records: Mutex<Vec<ObservedRequest>>,
-    /// Whether its services only record what the intentions deny.
+    /// Whether the node's services run in audit mode, recording denials instead of enforcing them.
     pub(in crate::shard) audits_all: bool,
-    /// Whether its services have received their intentions.
+    /// Whether the node's services have received their intentions.
     pub(in crate::shard) has_intentions: bool,
-    /// HTTP settings of its services; `None`: TCP.
+    /// HTTP settings of the node's services, or `None` for TCP.
     pub(in crate::shard) http: Option<HttpSettings>,
-    /// Routes of its upstreams. If there are any, each endpoint is a branch of its own.
+    /// Routes of the node's upstreams. If non-empty, each endpoint is placed in a separate branch.
     pub(in crate::shard) routes: Vec<RoutePlan>,
-    /// Rate limits of its services.
+    /// Rate limits of the node's services.
     pub(in crate::shard) rates: Vec<RateLimitPlan>,
-    /// Issuers of the tokens that its services require.
+    /// JWT providers of the node's services.
     pub(in crate::shard) jwt_providers: Vec<JwtProviderPlan>,
-    /// Named ports of its services, and the one that its upstreams use.
+    /// Named ports of the node's services. `port` below is the named port that its upstreams call.
     pub(in crate::shard) ports: BTreeMap<String, TcpOrUnixAddress>,
     pub(in crate::shard) port: Option<Arc<str>>,
     pub(super) idle_timeout: Duration,
-    /// SNI for its upstreams.
+    /// SNI used by the node's upstreams.
     pub(in crate::shard) server_name: &'static str,
-    /// The ALPN names that it offers and accepts, to act as an earlier version or another proxy; `None`: all.
+    /// Restricts the node's ALPN protocols, to simulate an older version or another proxy. `None` enables all
+    /// protocols.
     pub(in crate::shard) protocols: Option<&'static [&'static [u8]]>,
-    /// Peered clusters to which its services are exported.
+    /// Peered clusters that the node's services are exported to.
     pub(super) exported_to: Vec<Arc<str>>,
-    /// Peered cluster that its upstreams belong to; `None`: its own.
+    /// Peered cluster that the node's upstreams belong to, or `None` for the local cluster.
     pub(super) peer: Option<Arc<str>>,
 }
 
@@ -288,7 +289,7 @@ impl Node {
         bind
     }
 
-    /// Waits for the next record that `is_wanted`.
+    /// Waits for the next record that matches `is_wanted`.
     pub(in crate::shard) async fn record(
         &self,
         is_wanted: impl Fn(&ObservedRequest) -> bool,
@@ -310,7 +311,7 @@ impl Node {
         }
     }
 
-    /// Waits until a request needs the newest keys of a provider.
+    /// Waits until the proxy requests a refresh of a JWT provider's keys.
     pub(in crate::shard) async fn key_request(&self) {
         let is_it = |(to, _): &(LineDestination, _)| *to == LineDestination::TokenKeys;
         while !self.lines.next().await.parts.iter().any(is_it) {}

@@ -1,4 +1,4 @@
-//! Calls between two peered clusters, each with an authority of its own.
+//! Tests for calls between two peered clusters with separate CAs.
 
 use weft_identity::ca::FederatedTrust;
 
@@ -6,7 +6,7 @@ use super::*;
 
 const ALLOW_PEER: &str = r#"[{"Name":"web","Peer":"west","Action":"allow"}]"#;
 
-/// The trust of a cluster that calls another one `name`.
+/// Builds the trust configuration of the cluster `own`, with `other` added as a peer called `name`.
 fn trust(own: &TestMesh, name: &str, other: &TestMesh) -> FederatedTrust {
     let mut trust = FederatedTrust::from(own.bundle());
     trust.add_peer(name.into(), other.bundle()).unwrap();
@@ -14,7 +14,7 @@ fn trust(own: &TestMesh, name: &str, other: &TestMesh) -> FederatedTrust {
 }
 
 #[test]
-fn a_caller_of_a_peer_needs_trust_an_export_and_an_intention() {
+fn peer_caller_requires_trust_export_and_intention() {
     run(async {
         let east = TestMesh::new(CLUSTER);
         let west = TestMesh::new("22222222-2222-3333-4444-555555555555");
@@ -22,7 +22,7 @@ fn a_caller_of_a_peer_needs_trust_an_export_and_an_intention() {
         for (is_trusted, exported_to, sources, refusal) in [
             (true, "west", ALLOW_PEER, None),
             (true, "north", ALLOW_PEER, Some("proxy.not_exported")),
-            // A local service has the same name.
+            // An intention for a local service with the same name must not match the peer's service.
             (true, "west", ALLOW_WEB, Some("intention.default_deny")),
             (
                 false,
@@ -60,7 +60,7 @@ fn a_caller_of_a_peer_needs_trust_an_export_and_an_intention() {
 }
 
 #[test]
-fn a_withdrawn_export_ends_the_tunnels_of_the_peer() {
+fn removing_export_closes_peer_tunnels() {
     run(async {
         let east = TestMesh::new(CLUSTER);
         let west = TestMesh::new("22222222-2222-3333-4444-555555555555");
@@ -85,9 +85,9 @@ fn a_withdrawn_export_ends_the_tunnels_of_the_peer() {
     });
 }
 
-/// The called service is in another cluster than the local one of the same name, which must never answer for it.
+/// A local service must never be accepted in place of a peer's service with the same name.
 #[test]
-fn a_local_service_never_answers_for_that_of_a_peer() {
+fn local_service_cannot_impersonate_peer_service() {
     run(async {
         let east = TestMesh::new(CLUSTER);
         let west = TestMesh::new("22222222-2222-3333-4444-555555555555");

@@ -1,4 +1,4 @@
-//! Which port and which name a call to a pod gets.
+//! Tests for selecting the port and the guarding service of a call to a pod.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::config::HttpSettings;
 use crate::plan::{ContainerPlan, PodPlan};
 use crate::shard::pod_ports::PodCall;
 
-/// A name of the one pod, with an HTTP protocol and the default port 80.
+/// Builds one of the test pod's services, using HTTP and the default port 80.
 async fn name(service: &str, sources: &Value, mut ports: Value) -> Arc<MeshService> {
     let mesh = TestMesh::new(CLUSTER);
     let mut node = Node::new(&mesh);
@@ -53,7 +53,7 @@ fn source(name: &str, action: &str) -> Value {
 }
 
 #[tokio::test]
-async fn the_most_specific_intention_among_the_names_of_a_port_decides() {
+async fn pod_port_is_guarded_by_most_specific_intention() {
     let none = source("other", "allow");
     let allow = source("web", "allow");
     let deny = source("web", "deny");
@@ -84,7 +84,7 @@ async fn the_most_specific_intention_among_the_names_of_a_port_decides() {
 }
 
 #[tokio::test]
-async fn a_call_keeps_its_ip_version_and_cannot_name_another_port() {
+async fn pod_call_keeps_ip_version_and_rejects_numbered_ports() {
     let ports = json!({"Ports": [{"Port": 80}, {"Port": 7000, "Protocol": "Tcp"}]});
     let db = name("db", &source("web", "allow"), ports).await;
     let by_name = PodCall::Name("fd00::7".parse().unwrap());

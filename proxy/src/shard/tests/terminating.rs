@@ -1,4 +1,4 @@
-//! Calls to services outside the mesh through a terminating gateway.
+//! Tests for calls to external services through a terminating gateway.
 
 use rustls::ServerConfig;
 use rustls_pki_types::pem::PemObject as _;
@@ -32,7 +32,7 @@ async fn secure_application(name: &'static str) -> (SocketAddr, String) {
         while let Ok((stream, _)) = listener.accept().await {
             let acceptor = acceptor.clone();
             tokio::spawn(async move {
-                // A client that does not trust the certificate ends the handshake.
+                // The handshake fails if the client does not trust the certificate.
                 let Ok(stream) = acceptor.accept(stream).await else {
                     return;
                 };
@@ -46,7 +46,7 @@ async fn secure_application(name: &'static str) -> (SocketAddr, String) {
     (address, certificate)
 }
 
-/// A service that the gateway `out` is linked to; `v2.db` is a subset of one.
+/// Builds a service that is linked to the gateway `out`. A name like `v2.db` selects subset `v2` of `db`.
 fn linked(
     mesh: &TestMesh,
     name: &str,
@@ -105,7 +105,7 @@ fn linked(
 }
 
 #[test]
-fn a_gateway_stands_for_each_of_its_services() {
+fn terminating_gateway_serves_only_linked_services() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let port = free().await;
@@ -125,7 +125,7 @@ fn a_gateway_stands_for_each_of_its_services() {
                 linked(&mesh, "db", port, application("db:").await, None),
                 linked(&mesh, "v2.db", port, application("v2:").await, None),
                 linked(&mesh, "mail", port, secure, tls(MAIL)),
-                // The instance proves neither this name nor its address.
+                // The instance's certificate matches neither `post.example` nor its IP address.
                 linked(&mesh, "post", port, secure, tls("post.example")),
                 linked(&mesh, "pop", port, secure, tls("")),
             ],
@@ -157,7 +157,7 @@ fn a_gateway_stands_for_each_of_its_services() {
                 Some("v2:hello"),
             ),
             ("api", "db", "v2.db.default.dc1.internal.mesh", None),
-            // The gateway is not linked to the first, and the second has no such subset.
+            // `shop` is not linked to the gateway, and `db` has no subset `v1`.
             ("web", "shop", "shop.default.dc1.internal.mesh", None),
             ("web", "db", "v1.db.default.dc1.internal.mesh", None),
         ] {

@@ -1,4 +1,4 @@
-//! Certificate authorities that check the host names of a gateway.
+//! Tests for ACME challenges served by a gateway.
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::{DigitallySignedStruct, SignatureScheme};
@@ -6,8 +6,8 @@ use rustls_pki_types::UnixTime;
 
 use super::*;
 
-/// Accepts every certificate. Other verifiers refuse the one that answers a check, because they do not know its critical
-/// extension.
+/// A verifier that accepts any certificate. Standard verifiers reject ACME challenge certificates because of their
+/// unknown critical extension.
 #[derive(Debug)]
 struct AnyCertificate;
 
@@ -47,7 +47,7 @@ impl ServerCertVerifier for AnyCertificate {
 }
 
 #[test]
-fn certificate_authorities_get_the_answers_to_their_checks() {
+fn gateway_responds_to_http_and_tls_acme_challenges() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;

@@ -1,4 +1,4 @@
-//! Clients that need a certificate of their own.
+//! Tests for gateway listeners that require client certificates.
 
 use rustls::SupportedProtocolVersion;
 use rustls::version::{TLS12, TLS13};
@@ -8,7 +8,7 @@ use super::*;
 
 const WWW: &str = "www.shop.example";
 
-/// A client of the gateway with the certificate `shop`. `own`: the certificate of the client.
+/// Builds a TLS client that trusts `shop` and presents `own` as its client certificate.
 fn client(
     shop: &TestCertificate,
     version: &'static SupportedProtocolVersion,
@@ -31,7 +31,8 @@ fn client(
     Arc::new(config).into()
 }
 
-/// Whether a request is answered. With TLS 1.3, a client learns only then that it was refused.
+/// Returns `true` if a request succeeds. A request is needed because a TLS 1.3 client only learns of a rejection after
+/// the handshake.
 async fn is_served(client: &TlsConnector, at: SocketAddr) -> bool {
     let stream = TcpStream::connect(at).await.unwrap();
     let name = ServerName::try_from(WWW).unwrap();
@@ -46,7 +47,7 @@ async fn is_served(client: &TlsConnector, at: SocketAddr) -> bool {
 }
 
 #[test]
-fn a_client_needs_a_certificate_of_the_authority() {
+fn listener_requires_client_certificate_from_configured_ca() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
@@ -64,7 +65,7 @@ fn a_client_needs_a_certificate_of_the_authority() {
                 let client = client(&shop, version, own);
                 assert_eq!(is_served(&client, guarded).await, expected, "{version:?}");
             }
-            // A session of the other port does not replace the certificate.
+            // Resuming a session from the other port must not bypass the client certificate check.
             let client = client(&shop, version, None);
             assert!(is_served(&client, open).await, "{version:?}");
             assert!(!is_served(&client, guarded).await, "{version:?}");

@@ -1,11 +1,11 @@
-//! Limits of a gateway's port, and the responses that the gateway makes itself.
+//! Tests for gateway port limits and gateway-generated error responses.
 
 use super::*;
 use crate::config::HttpSettings;
 use crate::shard::http::route_tests::route;
 
 #[test]
-fn the_gateways_own_errors_have_the_response_headers_of_their_route() {
+fn gateway_errors_include_route_response_headers() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut gateway = TestGateway::new(&mesh, free().await);
@@ -28,7 +28,7 @@ fn the_gateways_own_errors_have_the_response_headers_of_their_route() {
 }
 
 #[test]
-fn a_port_may_allow_larger_heads_than_the_default() {
+fn request_head_limit_can_be_raised_per_port() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut gateway = TestGateway::new(&mesh, free().await);
@@ -41,7 +41,7 @@ fn a_port_may_allow_larger_heads_than_the_default() {
             ..HTTP
         });
         gateway.start().await;
-        // 404: the gateway has read the request, and has no route for its host.
+        // Status 404 shows that the gateway accepted the request head, since the host has no route.
         for (bytes, status) in [(80_000, 404), (99_000, 431)] {
             let request = format!("GET / HTTP/1.1|Host: other|Cookie: {}", "x".repeat(bytes));
             assert_eq!(ask_at(at, &request).await.status, status, "{bytes}");
@@ -50,7 +50,7 @@ fn a_port_may_allow_larger_heads_than_the_default() {
 }
 
 #[test]
-fn a_gateway_listens_at_the_wildcard_addresses_of_both_families() {
+fn gateway_binds_ipv4_and_ipv6_wildcards_on_same_port() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;

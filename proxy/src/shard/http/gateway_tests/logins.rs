@@ -1,10 +1,10 @@
-//! Logins of a connection, as with NTLM, through a gateway.
+//! Tests for connection-based authentication (such as NTLM) through a gateway.
 
 use super::super::login_tests::{ANN, ANONYMOUS, application};
 use super::*;
 
 #[test]
-fn a_login_survives_a_denied_request_but_not_a_change_of_the_client() {
+fn login_survives_denied_request_but_not_client_address_change() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let far = node(&mesh);
@@ -29,14 +29,14 @@ fn a_login_survives_a_denied_request_but_not_a_change_of_the_client() {
                 "{request}"
             );
             assert_eq!(ask_at(at, ANONYMOUS).await.status, 401);
-            // A new configuration leaves the login alone.
+            // Applying a new configuration must not affect the login.
             gateway.start().await;
         }
     });
 }
 
 #[test]
-fn a_login_with_http2_is_reset_with_http_1_1_required() {
+fn http2_login_is_reset_with_http_1_1_required() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let mut gateway = TestGateway::new(&mesh, free().await);

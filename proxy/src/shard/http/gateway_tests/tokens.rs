@@ -1,9 +1,9 @@
-//! Tokens that the routes of a gateway require.
+//! Tests for gateway routes that require a JWT.
 
 use super::*;
 
 #[test]
-fn a_route_requires_a_token_and_forwards_its_claims() {
+fn route_requires_valid_jwt_and_forwards_claims() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let (_far, endpoint) = db(&mesh).await;
@@ -43,7 +43,7 @@ fn a_route_requires_a_token_and_forwards_its_claims() {
             let asks_for_token = answer.field("www-authenticate").starts_with("Bearer");
             assert_eq!(asks_for_token, status == 401, "{}", answer.head);
             assert!(!answer.body.contains("invented"), "{}", answer.body);
-            // The token belongs to the application only where the gateway does not use it.
+            // The token is forwarded to the application only on routes where the gateway does not verify it.
             let is_forwarded = !token.is_empty() && answer.body.contains(token);
             assert_eq!(is_forwarded, path == "/open" && !token.is_empty());
             if path == "/" && status == 200 {

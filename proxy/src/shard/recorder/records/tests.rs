@@ -1,4 +1,4 @@
-//! Records of connections that fail between the proxies of two nodes.
+//! Tests for the recording of failed connections between the proxies of two nodes.
 
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
@@ -12,7 +12,7 @@ const ALLOW_WEB: &str = r#"[{"Name":"web","Action":"allow"}]"#;
 const DENY_API: &str = r#"[{"Name":"api","Action":"deny"},{"Name":"*","Action":"allow"}]"#;
 
 #[test]
-fn a_denied_connection_is_recorded_with_its_rule() {
+fn denied_connection_is_recorded_with_matching_rule() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -53,7 +53,7 @@ fn a_denied_connection_is_recorded_with_its_rule() {
 }
 
 #[test]
-fn a_record_names_the_address_that_does_not_listen() {
+fn connect_failure_record_includes_address() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
@@ -80,7 +80,7 @@ fn a_record_names_the_address_that_does_not_listen() {
 }
 
 #[test]
-fn a_caller_without_identity_is_recorded_with_its_address() {
+fn unauthenticated_caller_is_recorded_with_address() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let far = Node::new(&mesh);
@@ -96,7 +96,7 @@ fn a_caller_without_identity_is_recorded_with_its_address() {
 }
 
 #[test]
-fn audit_mode_denies_no_connection_and_records_those_it_would_deny() {
+fn audit_mode_allows_and_records_connections_that_would_be_denied() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         let near = Node::new(&mesh);
