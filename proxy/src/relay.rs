@@ -22,7 +22,7 @@ use crate::tunnel::{ConnectionOutcome, ShardClock, StreamPipe};
 use crate::wire::ResetReason;
 
 /// Maximum number of reads from one side before yielding to other tasks.
-const READS_A_TURN: usize = 4;
+const READS_PER_POLL: usize = 4;
 
 /// One of the two connections of a relay.
 pub trait RelayStream: AsyncRead + AsyncWrite + Unpin {
@@ -196,8 +196,8 @@ impl<A: RelayStream, B: RelayStream> Future for ConnectionRelay<A, B> {
             none => *none = Some(cx.waker().clone()),
         }
         let moved = (this.out.bytes, this.back.bytes);
-        let out = this.out.carry(&mut this.a, &mut this.b, cx);
-        let back = this.back.carry(&mut this.b, &mut this.a, cx);
+        let out = this.out.poll_copy(&mut this.a, &mut this.b, cx);
+        let back = this.back.poll_copy(&mut this.b, &mut this.a, cx);
         if (this.out.bytes, this.back.bytes) != moved {
             this.counter
                 .add_local(this.out.bytes - moved.0, this.back.bytes - moved.1);
@@ -215,7 +215,7 @@ impl<A: RelayStream, B: RelayStream> Future for ConnectionRelay<A, B> {
 
 impl RelayDirection {
     /// Copies bytes until the source reaches EOF and the destination has been shut down for writing.
-    fn carry(
+    fn poll_copy(
         &mut self,
         from: &mut impl RelayStream,
         to: &mut impl RelayStream,
@@ -224,7 +224,7 @@ impl RelayDirection {
         if self.end_forwarded {
             return Poll::Ready(Ok(()));
         }
-        for _ in 0..READS_A_TURN {
+        for _ in 0..READS_PER_POLL {
             while !self.waiting.is_empty() {
                 let count = ready!(Pin::new(&mut *to).poll_write(cx, &self.waiting))?;
                 self.unflushed = true;

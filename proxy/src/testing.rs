@@ -97,7 +97,7 @@ pub(crate) fn long_link(delay: Duration) -> (DuplexStream, DuplexStream) {
     let near = tokio::io::split(near);
     let far = tokio::io::split(far);
     for (mut from, mut to) in [(near.0, far.1), (far.0, near.1)] {
-        let (sent, mut under_way) = tokio::sync::mpsc::channel(1 << 16);
+        let (sent, mut in_flight) = tokio::sync::mpsc::channel(1 << 16);
         tokio::spawn(async move {
             let mut bytes = vec![0; 1 << 16];
             while let Ok(count @ 1..) = from.read(&mut bytes).await {
@@ -107,7 +107,7 @@ pub(crate) fn long_link(delay: Duration) -> (DuplexStream, DuplexStream) {
             }
         });
         tokio::spawn(async move {
-            while let Some((due, bytes)) = under_way.recv().await {
+            while let Some((due, bytes)) = in_flight.recv().await {
                 tokio::time::sleep_until(due).await;
                 let _ = to.write_all(&bytes).await;
             }

@@ -29,16 +29,16 @@ use crate::observe::telemetry::ProxyMetrics;
 use crate::plan::ProxySnapshot;
 
 /// Timeout for a response. A healthy process responds much faster, even on a slow machine.
-const ANSWER: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout for a replace request, including the startup of the new process.
-const REPLACE: Duration = Duration::from_secs(60);
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Capacity of the response channel. Only one response is outstanding at a time.
-const ANSWERS_MAX: usize = 4;
+const RESPONSES_MAX: usize = 4;
 
 /// A connection to the proxy process. Dropping the client does not stop the process.
 pub struct ProxyProcessClient {
     out: OwnedWriteHalf,
-    answers: mpsc::Receiver<ControlMessageKind>,
+    responses: mpsc::Receiver<ControlMessageKind>,
     last: mpsc::Receiver<MetricsMessage>,
     /// Long endpoint lists from the last snapshot that the process accepted on this connection.
     sent: LongEndpointLists,
@@ -77,8 +77,8 @@ impl ProxyProcessClient {
         outbox: Arc<LineQueue>,
     ) -> io::Result<(Self, ProxyProcessInfo, Option<InheritedState>)> {
         let (read, out) = stream.into_split();
-        let (say, answers) = mpsc::channel(ANSWERS_MAX);
-        let (say_last, last) = mpsc::channel(1);
+        let (response_tx, responses) = mpsc::channel(RESPONSES_MAX);
+        let (final_metrics_tx, last) = mpsc::channel(1);
         tokio::spawn(async move {
             let mut frames = ControlFrames::new(read);
             while let Ok(Some(ControlMessage { kind })) = frames.next().await {
@@ -90,33 +90,34 @@ impl ProxyProcessClient {
                         outbox.push_batch(written.into());
                     }
                     Some(ControlMessageKind::FinalMetrics(counted)) => {
-                        let _ = say_last.try_send(counted);
+                        let _ = final_metrics_tx.try_send(counted);
                     }
                     // Unrecognized responses from a newer version are forwarded as `Unknown`.
                     answer => {
                         let answer = answer.unwrap_or(ControlMessageKind::Unknown(
                             crate::control::UnknownRequest {},
                         ));
-                        if say.send(answer).await.is_err() {
+                        if response_tx.send(answer).await.is_err() {
                             break;
                         }
                     }
                 }
             }
-            drop((say, say_last));
+            drop((response_tx, final_metrics_tx));
             lost.notify_one();
         });
         let mut client = Self {
             out,
-            answers,
+            responses,
             last,
             sent: LongEndpointLists::default(),
         };
         let hello = ControlHello {
             log_level: log_level.to_owned(),
         };
-        let ControlMessageKind::Status(here) =
-            client.ask(ControlRequestKind::Hello(hello), ANSWER).await?
+        let ControlMessageKind::Status(here) = client
+            .send_request(ControlRequestKind::Hello(hello), RESPONSE_TIMEOUT)
+            .await?
         else {
             return Err(unexpected_response());
         };
@@ -167,14 +168,17 @@ impl ProxyProcessClient {
                 endpoints,
             };
             response = Some(
-                self.ask(ControlRequestKind::ApplyChanges(changes), ANSWER)
+                self.send_request(ControlRequestKind::ApplyChanges(changes), RESPONSE_TIMEOUT)
                     .await?,
             );
         }
         if matches!(response, None | Some(ControlMessageKind::Unknown(_))) {
             response = Some(
-                self.ask(ControlRequestKind::Apply(request(snapshot)), ANSWER)
-                    .await?,
+                self.send_request(
+                    ControlRequestKind::Apply(request(snapshot)),
+                    RESPONSE_TIMEOUT,
+                )
+                .await?,
             );
         }
         let Some(ControlMessageKind::Applied(applied)) = response else {
@@ -198,7 +202,10 @@ impl ProxyProcessClient {
     /// Returns an error if the process has exited or does not respond.
     pub async fn counted(&mut self) -> io::Result<(ProxyMetrics, u32, Option<ResourceUsage>)> {
         let ControlMessageKind::Metrics(counted) = self
-            .ask(ControlRequestKind::Metrics(MetricsRequest {}), ANSWER)
+            .send_request(
+                ControlRequestKind::Metrics(MetricsRequest {}),
+                RESPONSE_TIMEOUT,
+            )
             .await?
         else {
             return Err(unexpected_response());
@@ -227,7 +234,10 @@ impl ProxyProcessClient {
             within_millis: saturating_millis(within),
             oldest,
         };
-        match self.ask(ControlRequestKind::Drain(drain), ANSWER).await? {
+        match self
+            .send_request(ControlRequestKind::Drain(drain), RESPONSE_TIMEOUT)
+            .await?
+        {
             ControlMessageKind::Done(_) => Ok(()),
             _ => Err(unexpected_response()),
         }
@@ -241,9 +251,9 @@ impl ProxyProcessClient {
     pub async fn replace(&mut self, program: &Path) -> io::Result<()> {
         let program = program.to_string_lossy().into_owned();
         match self
-            .ask(
+            .send_request(
                 ControlRequestKind::Replace(ReplaceRequest { program }),
-                REPLACE,
+                REPLACE_TIMEOUT,
             )
             .await?
         {
@@ -256,7 +266,7 @@ impl ProxyProcessClient {
     /// Returns `true` if the connection was lost.
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        self.answers.is_closed()
+        self.responses.is_closed()
     }
 
     /// Returns the final metrics, if the process sent them before exiting.
@@ -264,23 +274,23 @@ impl ProxyProcessClient {
         self.last.try_recv().ok().map(ProxyMetrics::from)
     }
 
-    async fn ask(
+    async fn send_request(
         &mut self,
         request: ControlRequestKind,
         limit: Duration,
     ) -> io::Result<ControlMessageKind> {
-        let ask = ControlRequest {
+        let send_request = ControlRequest {
             kind: Some(request),
         };
         let asking = async {
-            send(&mut self.out, &ask).await?;
+            send(&mut self.out, &send_request).await?;
             let gone = || io::Error::from(io::ErrorKind::UnexpectedEof);
-            self.answers.recv().await.ok_or_else(gone)
+            self.responses.recv().await.ok_or_else(gone)
         };
         let answered = timeout(limit, asking).await;
         answered.unwrap_or_else(|_| {
             // Close the channel, so that a late response is not mistaken for the response to the next request.
-            self.answers.close();
+            self.responses.close();
             Err(io::ErrorKind::TimedOut.into())
         })
     }

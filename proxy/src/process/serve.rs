@@ -36,7 +36,7 @@ use crate::observe::telemetry::ProxyMetrics;
 use crate::plan::ProxySnapshot;
 
 /// Interval at which the process checks whether it should exit.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const EXIT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Timeout for sending a message to the agent. The connection is closed when the timeout expires.
 pub(super) const TIME_LIMIT: Duration = Duration::from_secs(10);
 /// Grace period for open connections when the process is shut down or the node's data directory is removed.
@@ -219,8 +219,8 @@ impl ProxyServer {
     pub(super) async fn run(&mut self, control: UnixListener) -> io::Result<()> {
         let mut control = Some(control);
         let mut terminate = SignalListener::new(Signal::TERM)?;
-        let mut look = tokio::time::interval(LOOK_EVERY);
-        look.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        let mut exit_check = tokio::time::interval(EXIT_CHECK_INTERVAL);
+        exit_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         // Keep this future across loop iterations, so that other events do not reset the batching delay for log lines.
         let outbox = self.outbox.clone();
         let mut gathered = Box::pin(outbox.next());
@@ -265,7 +265,7 @@ impl ProxyServer {
                     let waits = self.expects_successor && !self.is_draining && self.applied.is_some();
                     stop_at.get_or_insert(self.clock.monotonic() + if waits { SUCCESSOR_TIMEOUT } else { Duration::ZERO });
                 }
-                _ = look.tick() => {
+                _ = exit_check.tick() => {
                     if self.is_over().await {
                         self.send_final_metrics().await;
                         return Ok(());
@@ -456,7 +456,7 @@ impl ProxyServer {
     }
 
     /// Returns the summed metrics of all proxies in this process.
-    async fn counted_here(&self) -> ProxyMetrics {
+    async fn local_metrics(&self) -> ProxyMetrics {
         let mut sum = self.plane.counted().await;
         for plane in &self.leaving {
             sum.add(&plane.counted().await);
@@ -466,7 +466,7 @@ impl ProxyServer {
 
     pub(super) async fn count(&mut self) -> MetricsMessage {
         let mut retiring = 0;
-        let mut sum = self.counted_here().await;
+        let mut sum = self.local_metrics().await;
         if let Some(before) = &mut self.previous {
             match before.counted().await {
                 Ok((counted, theirs, _)) => {
@@ -561,9 +561,9 @@ impl ProxyServer {
         let now = i64::try_from(self.clock.wall().get() / 1_000).unwrap_or(i64::MAX);
         // A draining process is normally configured by its successor, so a long time without a control connection means
         // it was abandoned.
-        let has_no_reason = is_crash_log_removed()
+        let is_abandoned = is_crash_log_removed()
             || (alone >= UNCONFIGURED_TIMEOUT && (self.is_draining || now > self.valid_until));
-        if has_no_reason && !std::mem::replace(&mut self.has_drain_limit, true) {
+        if is_abandoned && !std::mem::replace(&mut self.has_drain_limit, true) {
             self.end(DRAIN_TIMEOUT).await;
         }
         false
@@ -571,7 +571,7 @@ impl ProxyServer {
 
     async fn send_final_metrics(&mut self) {
         if self.link.as_ref().is_some_and(|link| link.greeted) {
-            let mut counted = self.counted_here().await;
+            let mut counted = self.local_metrics().await;
             counted.add(&self.counted_before);
             let batch = self.outbox.take();
             self.send_message(ControlMessageKind::AccessLog(
@@ -598,7 +598,7 @@ async fn accept(control: Option<&UnixListener>) -> UnixStream {
             Ok((stream, _)) => return stream,
             Err(error) => {
                 tracing::warn!(%error, "cannot accept agent connections on the control socket");
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(EXIT_CHECK_INTERVAL).await;
             }
         }
     }

@@ -12,7 +12,7 @@ use super::fd_passing;
 use crate::control::HandOver;
 
 /// Command line arguments of the proxy process.
-const VERB: [&str; 2] = ["proxy", "run"];
+const PROXY_ARGS: [&str; 2] = ["proxy", "run"];
 /// Timeout for the new process to read the initial message.
 const TIME_LIMIT: Duration = Duration::from_secs(20);
 
@@ -53,7 +53,7 @@ fn begin(mut command: Command) -> io::Result<(Child, UnixStream)> {
     let (ours, theirs) = UnixStream::pair()?;
     ours.set_write_timeout(Some(TIME_LIMIT))?;
     command
-        .args(VERB)
+        .args(PROXY_ARGS)
         .current_dir("/")
         .stdin(OwnedFd::from(theirs))
         .stdout(Stdio::null());

@@ -24,7 +24,7 @@ use crate::data_plane::DataPlane;
 use crate::shard::PassedListener;
 
 /// Timeout for the new process to complete the takeover.
-const TAKE_OVER: Duration = Duration::from_secs(30);
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(30);
 const TAKE_OVER_ATTEMPTS: u32 = 3;
 /// Maximum number of previous processes with open connections. At this limit, the next takeover drains the oldest
 /// process.
@@ -246,7 +246,7 @@ impl ProxyServer {
                 _ => Err(invalid("the new process ended immediately")),
             }
         };
-        let taken = timeout(TAKE_OVER, taking).await;
+        let taken = timeout(TAKEOVER_TIMEOUT, taking).await;
         let taken = taken.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         match taken {
             Ok(link) => {

@@ -41,7 +41,7 @@ use weft_proto::traffic_names::UNPROVEN;
 const UPSTREAM_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Maximum number of lookup retries for a Kubernetes address. Such an address is known to have an upstream, so a
 /// timeout means that the agent is busy or being replaced.
-const FURTHER_LOOKUPS_MAX: u32 = 5;
+const LOOKUP_RETRIES_MAX: u32 = 5;
 /// Interval at which a pending lookup request is resent to the agent.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum number of connections per shard that may wait for an upstream or route lookup.
@@ -243,7 +243,7 @@ impl ProxyShard {
                 caller.unwrap_or_default()
             );
             let cause = RefusalCause::with("proxy.unproven", &detail);
-            return self.recorder.turn_away(service, &cause, None);
+            return self.recorder.reject_caller(service, &cause, None);
         }
         let pair = ServicePair {
             direction: TrafficDirection::Inbound,
@@ -380,7 +380,7 @@ impl PendingLookups {
                     .is_some_and(|service| !service.outbounds.iter().any(is_here))
         };
         let finding = async {
-            for _ in 0..FURTHER_LOOKUPS_MAX {
+            for _ in 0..LOOKUP_RETRIES_MAX {
                 let found = self.find_or_request(context, find, request).await?;
                 if found.is_some() || !is_still_due() {
                     return Ok(found);

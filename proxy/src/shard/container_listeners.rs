@@ -110,7 +110,7 @@ impl ContainerListeners {
     }
 
     /// Returns duplicated file descriptors for all sockets.
-    pub(super) fn lend(&self) -> impl Iterator<Item = PassedListener> {
+    pub(super) fn duplicate_sockets(&self) -> impl Iterator<Item = PassedListener> {
         self.open.iter().flat_map(|(namespace, (_, sockets))| {
             sockets.iter().filter_map(|open| {
                 let socket = open.socket.as_fd().try_clone_to_owned().ok()?;

@@ -44,7 +44,7 @@ const AGENT_PAUSE: Duration = Duration::from_millis(50);
 /// Time to wait for the agent before falling back to a cached answer, if there is one.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 /// Maximum number of cached agent answers per container.
-const LAST_ANSWERS_MAX: usize = 1_024;
+const CACHED_ANSWERS_MAX: usize = 1_024;
 /// Time to wait for the agent to detect a new container that reuses the address of an exited container.
 const NEW_CONTAINER_TIMEOUT: Duration = Duration::from_secs(2);
 const TTL_SECONDS: u32 = 10;
@@ -54,7 +54,7 @@ struct ContainerNames {
     /// Id of the container's proxy.
     id: Arc<str>,
     /// Cached agent answers by name, used when the agent does not respond.
-    last_answers: RefCell<BTreeMap<String, Vec<String>>>,
+    cached_answers: RefCell<BTreeMap<String, Vec<String>>>,
 }
 
 /// Serves DNS queries from the container that belongs to proxy `id`.
@@ -62,7 +62,7 @@ pub(super) async fn serve(shard: Rc<ProxyShard>, id: Arc<str>, socket: Rc<UdpSoc
     let names = Rc::new(ContainerNames {
         shard,
         id,
-        last_answers: RefCell::default(),
+        cached_answers: RefCell::default(),
     });
     let limit = ConcurrencyLimit::new(QUERIES_MAX);
     let mut received = vec![0; QUERY_BYTES_MAX];
@@ -105,7 +105,7 @@ impl ContainerNames {
             .filter(|query| !query.queries.is_empty())
         else {
             // Forward queries that cannot be parsed, because the resolver may still understand them.
-            return timeout(RESOLVER_TIMEOUT, ask_resolver(container, packet))
+            return timeout(RESOLVER_TIMEOUT, query_resolver(container, packet))
                 .await
                 .ok()?;
         };
@@ -119,7 +119,7 @@ impl ContainerNames {
         {
             let answer = self.answer_in_domain(container, &query, packet, rest).await;
             if answer.as_deref().and_then(response_code) == Some(ResponseCode::NXDomain)
-                && let Some(resolved) = ask_resolver_in_domain(container, packet).await
+                && let Some(resolved) = query_resolver_in_domain(container, packet).await
             {
                 return Some(resolved);
             }
@@ -129,13 +129,13 @@ impl ContainerNames {
         }
         if container.plan.pod.is_some() {
             // Addresses returned by Kubernetes DNS already route into the mesh, so they need no rewriting.
-            return timeout(RESOLVER_TIMEOUT, ask_resolver(container, packet))
+            return timeout(RESOLVER_TIMEOUT, query_resolver(container, packet))
                 .await
                 .ok()?
                 .or_else(|| response(&query, ResponseCode::ServFail, None));
         }
         let is_short = asks_address && !name.is_empty() && !name.contains('.');
-        let mut resolving = std::pin::pin!(ask_resolver(container, packet));
+        let mut resolving = std::pin::pin!(query_resolver(container, packet));
         let early = timeout(
             if is_short {
                 SHORT_NAME_TIMEOUT
@@ -266,13 +266,13 @@ impl ContainerNames {
         name: &str,
     ) -> Option<Vec<u8>> {
         let Some(wanted) = ServiceQuery::parse(name) else {
-            return ask_agent(container, packet).await;
+            return query_agent(container, packet).await;
         };
         let question = query.queries.first()?;
         let asks_address = matches!(question.query_type(), RecordType::A | RecordType::AAAA);
         let asks_virtual = asks_address && wanted.is_plain("virtual") && wanted.is_local();
         if !asks_virtual && wanted.namespace.is_none() && container.plan.project.is_none() {
-            return ask_agent(container, packet).await;
+            return query_agent(container, packet).await;
         }
         let found = match self.find(container, &wanted).await {
             Ok(found) => found,
@@ -280,31 +280,32 @@ impl ContainerNames {
         };
         // Prefer the virtual address. A remote container's address is not routable, and may collide with another
         // project's container on this host.
-        let leads_into_mesh = asks_address
+        let routes_into_mesh = asks_address
             && wanted.is_plain("service")
             && !found.is_fallback
             && container.plan.pod.is_none();
         match found.virtual_address {
-            Some(address) if asks_virtual || leads_into_mesh => {
+            Some(address) if asks_virtual || routes_into_mesh => {
                 return response(query, ResponseCode::NoError, Some(address));
             }
             None if asks_virtual => return response(query, ResponseCode::NXDomain, None),
             _ => {}
         }
-        let meant = wanted.in_namespace(&found.namespace);
-        if meant == name {
-            return ask_agent(container, packet).await;
+        let resolved_name = wanted.in_namespace(&found.namespace);
+        if resolved_name == name {
+            return query_agent(container, packet).await;
         }
-        let meant = Name::from_ascii(format!("{meant}.{}.", container.plan.domain)).ok()?;
+        let resolved_name =
+            Name::from_ascii(format!("{resolved_name}.{}.", container.plan.domain)).ok()?;
         let mut renamed = query.clone();
-        renamed.queries = vec![Query::query(meant.clone(), question.query_type())];
-        let answer = ask_agent(container, &renamed.to_vec().ok()?).await?;
+        renamed.queries = vec![Query::query(resolved_name.clone(), question.query_type())];
+        let answer = query_agent(container, &renamed.to_vec().ok()?).await?;
         let mut answer = Message::from_vec(&answer).ok()?;
         answer.queries.clone_from(&query.queries);
         for record in answer
             .answers
             .iter_mut()
-            .filter(|record| record.name == meant)
+            .filter(|record| record.name == resolved_name)
         {
             record.name = question.name().clone();
         }
@@ -319,8 +320,11 @@ impl ContainerNames {
         if let Some(found) = self.configured_service(container, wanted) {
             return Ok(found);
         }
-        let is_silent = Cell::new(false);
-        let ask = async |name, kind| self.records(container, name, kind, &is_silent).await;
+        let is_agent_unresponsive = Cell::new(false);
+        let ask = async |name, kind| {
+            self.records(container, name, kind, &is_agent_unresponsive)
+                .await
+        };
         let mut found = project::find(wanted, container.plan.project.as_ref(), ask).await?;
         // A service loses its virtual address when its last instance is removed, but may still have a failover target.
         if found.virtual_address.is_none() {
@@ -346,10 +350,10 @@ impl ContainerNames {
         let here = config.services.iter().find_map(|local| {
             let name = ServiceName::parse(&local.name);
             let plan = &local.container()?.plan;
-            let is_meant = wanted.means(own, name, plan.project.as_ref());
+            let is_match = wanted.means(own, name, plan.project.as_ref());
             Some(found(
                 name.namespace(),
-                plan.virtual_address.filter(|_| is_meant)?,
+                plan.virtual_address.filter(|_| is_match)?,
             ))
         });
         here.or_else(|| {
@@ -370,17 +374,17 @@ impl ContainerNames {
         own.called_address(&key)
     }
 
-    /// Queries the agent for a name in its domain and returns the records as strings. If `is_silent` is set, the agent
+    /// Queries the agent for a name in its domain and returns the records as strings. If `is_agent_unresponsive` is set, the agent
     /// failed to respond earlier in this lookup, and only the cache is used.
     async fn records(
         &self,
         container: &CapturedContainer,
         name: String,
         kind: RecordType,
-        is_silent: &Cell<bool>,
+        is_agent_unresponsive: &Cell<bool>,
     ) -> Result<Vec<String>, ResponseCode> {
-        let last = self.last_answers.borrow().get(&name).cloned();
-        if is_silent.get() {
+        let last = self.cached_answers.borrow().get(&name).cloned();
+        if is_agent_unresponsive.get() {
             return last.ok_or(ResponseCode::ServFail);
         }
         let whole = Name::from_ascii(format!("{name}.{}.", container.plan.domain))
@@ -388,17 +392,17 @@ impl ContainerNames {
         let mut query = Message::new(1, MessageType::Query, OpCode::Query);
         query.add_query(Query::query(whole, kind));
         let packet = query.to_vec().map_err(|_| ResponseCode::NXDomain)?;
-        let patience = last.as_ref().map_or(AGENT_TIMEOUT, |_| REFRESH_TIMEOUT);
-        let answer = timeout(patience, ask_agent(container, &packet)).await;
+        let agent_timeout = last.as_ref().map_or(AGENT_TIMEOUT, |_| REFRESH_TIMEOUT);
+        let answer = timeout(agent_timeout, query_agent(container, &packet)).await;
         let answer = answer.ok().flatten();
         // Only a missing response marks the agent as unresponsive. An error for one name, such as a namespace the agent
         // may not read, does not affect other names.
-        is_silent.set(answer.is_none());
-        let Some(records) = answer.as_deref().and_then(texts) else {
+        is_agent_unresponsive.set(answer.is_none());
+        let Some(records) = answer.as_deref().and_then(record_strings) else {
             return last.ok_or(ResponseCode::ServFail);
         };
-        let mut all = self.last_answers.borrow_mut();
-        if all.len() >= LAST_ANSWERS_MAX && last.is_none() {
+        let mut all = self.cached_answers.borrow_mut();
+        if all.len() >= CACHED_ANSWERS_MAX && last.is_none() {
             all.clear();
         }
         all.insert(name, records.clone());
@@ -407,7 +411,7 @@ impl ContainerNames {
 }
 
 /// Returns the answer records as strings, or `None` if the response is an error other than NXDOMAIN.
-fn texts(response: &[u8]) -> Option<Vec<String>> {
+fn record_strings(response: &[u8]) -> Option<Vec<String>> {
     let response = Message::from_vec(response).ok()?;
     let records = response
         .answers
@@ -418,7 +422,7 @@ fn texts(response: &[u8]) -> Option<Vec<String>> {
         .then(|| records.collect())
 }
 
-async fn ask_resolver(container: &CapturedContainer, query: &[u8]) -> Option<Vec<u8>> {
+async fn query_resolver(container: &CapturedContainer, query: &[u8]) -> Option<Vec<u8>> {
     let socket = container.namespace.datagram_socket().await.ok()?;
     exchange(
         &socket,
@@ -430,19 +434,19 @@ async fn ask_resolver(container: &CapturedContainer, query: &[u8]) -> Option<Vec
 
 /// Resolves a name in the agent's domain that only the container's resolver can answer, for example because the project
 /// runs its own Consul.
-async fn ask_resolver_in_domain(container: &CapturedContainer, query: &[u8]) -> Option<Vec<u8>> {
-    let resolved = timeout(UNKNOWN_NAME_TIMEOUT, ask_resolver(container, query))
+async fn query_resolver_in_domain(container: &CapturedContainer, query: &[u8]) -> Option<Vec<u8>> {
+    let resolved = timeout(UNKNOWN_NAME_TIMEOUT, query_resolver(container, query))
         .await
         .ok()??;
     // Use the answer only if the agent returns NXDOMAIN. Otherwise a resolver that forwards to the agent would reveal
     // other projects' services.
     (response_code(&resolved)? == ResponseCode::NoError
-        && response_code(&ask_agent(container, query).await?)? == ResponseCode::NXDomain)
+        && response_code(&query_agent(container, query).await?)? == ResponseCode::NXDomain)
         .then_some(resolved)
 }
 
 /// Sends a query to the agent, retrying until the timeout in case the agent is restarting.
-async fn ask_agent(container: &CapturedContainer, query: &[u8]) -> Option<Vec<u8>> {
+async fn query_agent(container: &CapturedContainer, query: &[u8]) -> Option<Vec<u8>> {
     let agent = container.plan.agent_dns?;
     let any: IpAddr = if agent.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()

@@ -101,7 +101,7 @@ impl ProxyShard {
                 if !filters.all(|filters| filters.admits(Some(client.address.ip()))) {
                     local.abort_on_close();
                     let cause = RefusalCause::with(CLIENT_NETWORK, &client.address);
-                    self.recorder.turn_client_away(&service.name, &cause);
+                    self.recorder.reject_gateway_client(&service.name, &cause);
                     return self
                         .recorder
                         .write_refusal(&service, &pair, &cause, false, ends);

@@ -42,7 +42,7 @@ const CAPTURE_PAUSE: Duration = Duration::from_millis(10);
 const STOP_NOTICE_TIMEOUT: Duration = Duration::from_millis(300);
 /// Backoff for opening the socket that receives held calls. Opening fails briefly during a takeover, and keeps failing
 /// until an outdated capture helper is upgraded.
-const OPENING: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(30));
+const OPEN_BACKOFF: Backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(30));
 /// Number of failed attempts after which a takeover is ruled out as the cause and a warning is logged.
 const FAILURES_BEFORE_WARNING: u32 = 10;
 
@@ -102,7 +102,7 @@ impl CallHolder {
         let mut failures = 0_u32;
         loop {
             failures = failures.saturating_add(1);
-            sleep(OPENING.pause_after(failures)).await;
+            sleep(OPEN_BACKOFF.pause_after(failures)).await;
             match self.namespace.hold_calls() {
                 Ok(calls) => return calls,
                 Err(error) if failures == FAILURES_BEFORE_WARNING => {

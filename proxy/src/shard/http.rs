@@ -78,7 +78,7 @@ use crate::http::{connection_timer, forward};
 use crate::observe::outcome::{ClientOutcome, GrpcCall, RequestEnd, ResponseSummary};
 use crate::relay::RelayStream;
 
-pub(super) use authorization::{QUESTIONS_MAX, authorize_connection};
+pub(super) use authorization::{AUTHORIZATION_CHECKS_MAX, authorize_connection};
 pub(super) use exposed::serve_exposed_paths;
 pub(super) use request_copy::COPIES_MAX;
 pub(super) use request_tokens::RequestTokens;

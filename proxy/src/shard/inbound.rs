@@ -65,11 +65,11 @@ impl ProxyShard {
             .handshakes
             .in_time(inbound.handshake_timeout, proving)
             .await;
-        self.serve_proven(&service, proven, address).await;
+        self.serve_authenticated(&service, proven, address).await;
     }
 
     /// Serves a connection after its handshake. `address` is the address of the caller's proxy.
-    pub(super) async fn serve_proven(
+    pub(super) async fn serve_authenticated(
         self: &Rc<Self>,
         service: &Arc<MeshService>,
         proven: Result<AuthenticatedConnection, RefusalCause>,
@@ -78,14 +78,14 @@ impl ProxyShard {
         let (caller, stream) = match proven {
             Ok(proven) => proven,
             Err(cause) if cause.reason == CLOSED_WITHOUT_HELLO => return,
-            Err(cause) => return self.recorder.turn_away(service, &cause, address),
+            Err(cause) => return self.recorder.reject_caller(service, &cause, address),
         };
         let caller = Rc::new(AuthenticatedCaller { address, ..caller });
         match stream {
             AuthenticatedStream::Tunnel(records, _) => {
                 let Some(_permit) = self.connections.tunnel_permit(service, &caller) else {
                     let cause = RefusalCause::new("proxy.tunnels");
-                    return self.recorder.turn_away(service, &cause, address);
+                    return self.recorder.reject_caller(service, &cause, address);
                 };
                 let accept = self.streams_of(service, &caller);
                 let side = TunnelSide::Acceptor(accept);
@@ -111,9 +111,11 @@ impl ProxyShard {
         };
         // Reject this, because only weft proxies call a pod by address, and they always use tunnels.
         if matches!(caller.at_pod, Some(PodCall::Address(_))) {
-            return self
-                .recorder
-                .turn_away(service, &RefusalCause::no_port(None), caller.address);
+            return self.recorder.reject_caller(
+                service,
+                &RefusalCause::no_port(None),
+                caller.address,
+            );
         }
         let port = caller.port_of(service, None);
         if service.is_http_at(port.as_deref()) {

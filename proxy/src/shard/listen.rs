@@ -24,7 +24,7 @@ use crate::egress::observed_port;
 use crate::task::spawn_boxed;
 
 /// Delay after a failed `accept`, for example when the process is out of file descriptors.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_ERROR_DELAY: Duration = Duration::from_millis(100);
 
 /// A listener that could not be opened.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -81,7 +81,7 @@ pub(super) struct ShardListeners {
     shard: Rc<ProxyShard>,
     listens_at_paths: bool,
     /// True if the last attempt failed to open at least one socket.
-    is_missing_some: bool,
+    has_failed_listeners: bool,
     open: BTreeMap<TcpOrUnixAddress, OpenListener>,
     ports: SharedPorts,
     containers: ContainerListeners,
@@ -119,7 +119,7 @@ impl ShardListeners {
             containers: ContainerListeners::new(shard.clone(), listens_at_paths),
             shard,
             listens_at_paths,
-            is_missing_some: false,
+            has_failed_listeners: false,
             open: BTreeMap::new(),
             ports,
             given,
@@ -175,7 +175,7 @@ impl ShardListeners {
                 }
             }
         }
-        self.is_missing_some = !failures.is_empty();
+        self.has_failed_listeners = !failures.is_empty();
         // Close inherited sockets that the configuration does not need.
         self.given.clear();
         failures
@@ -183,14 +183,14 @@ impl ShardListeners {
 
     /// Retries opening the sockets that failed earlier.
     pub(super) fn retry(&mut self, config: &RunningConfig) {
-        if self.is_missing_some && self.follow(config).is_empty() {
+        if self.has_failed_listeners && self.follow(config).is_empty() {
             tracing::info!("all listeners are open now");
         }
     }
 
     /// Closes all sockets.
     pub(super) fn close(&mut self) {
-        self.is_missing_some = false;
+        self.has_failed_listeners = false;
         self.containers.close();
         for (address, open) in std::mem::take(&mut self.open) {
             close(&address, &open.task);
@@ -199,7 +199,7 @@ impl ShardListeners {
 
     /// Stops accepting connections. Does not remove Unix socket paths, because another process has taken them over.
     pub(super) fn leave(&mut self) {
-        self.is_missing_some = false;
+        self.has_failed_listeners = false;
         self.containers.close();
         for open in std::mem::take(&mut self.open).into_values() {
             open.task.abort();
@@ -207,7 +207,7 @@ impl ShardListeners {
     }
 
     /// Returns duplicated file descriptors for all sockets.
-    pub(super) fn lend(&self) -> Vec<PassedListener> {
+    pub(super) fn duplicate_sockets(&self) -> Vec<PassedListener> {
         let passed_sockets = self.open.iter().filter_map(|(address, open)| {
             let socket = match &open.socket {
                 ListeningSocket::Tcp(port) => port.socket.as_fd().try_clone_to_owned(),
@@ -222,7 +222,9 @@ impl ShardListeners {
                 socket,
             })
         });
-        passed_sockets.chain(self.containers.lend()).collect()
+        passed_sockets
+            .chain(self.containers.duplicate_sockets())
+            .collect()
     }
 
     fn take_given(&mut self, address: &TcpOrUnixAddress) -> Option<OwnedFd> {
@@ -523,7 +525,7 @@ fn bound_path(path: &Path, mode: Option<u32>) -> io::Result<UnixListener> {
 
 pub(super) async fn pause(error: &io::Error) {
     tracing::warn!(%error, "cannot accept a connection");
-    tokio::time::sleep(PAUSE).await;
+    tokio::time::sleep(ACCEPT_ERROR_DELAY).await;
 }
 
 fn shown(address: &TcpOrUnixAddress) -> String {

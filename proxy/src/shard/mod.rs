@@ -73,11 +73,11 @@ use crate::tls::ProxyTls;
 use crate::wire::ResetReason;
 
 /// Interval between checks for idle connections and closed tunnels.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Reason id: the called application has no port of that name, or its proxy does not support named ports.
 const NO_PORT: &str = "proxy.no_port";
 /// Maximum number of queued commands for a shard.
-const ORDERS_MAX: usize = 64;
+const COMMANDS_MAX: usize = 64;
 
 /// Reason why a connection was refused or could not be established.
 #[derive(Debug)]
@@ -159,7 +159,7 @@ enum ShardCommand {
     /// always given at least [`DRAIN_SECONDS`](open_connections::DRAIN_SECONDS).
     Drain(Duration),
     /// Returns duplicated file descriptors for the listening sockets.
-    Lend(oneshot::Sender<Vec<PassedListener>>),
+    DuplicateListeners(oneshot::Sender<Vec<PassedListener>>),
     /// Like `Drain`, but without a timeout. Used when another process has taken over the sockets.
     Retire,
 }
@@ -176,7 +176,7 @@ pub struct PassedListener {
 
 /// Handle of a running shard.
 pub struct ShardHandle {
-    orders: mpsc::Sender<ShardCommand>,
+    commands: mpsc::Sender<ShardCommand>,
     thread: std::thread::JoinHandle<()>,
     /// Last known metrics. These are final once the thread has exited.
     last: Arc<Mutex<ProxyMetrics>>,
@@ -304,10 +304,10 @@ impl ShardHandle {
         (ports, given): (SharedPorts, Vec<PassedListener>),
         outbox: Option<Arc<LineQueue>>,
     ) -> std::io::Result<Self> {
-        let (orders, inbox) = mpsc::channel(ORDERS_MAX);
+        let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
         let verifiers = (tls.callers(), tls.callers());
         let last = Arc::new(Mutex::default());
-        let its_last = last.clone();
+        let thread_metrics = last.clone();
         let thread = spawn_runtime(format!("proxy-{number}"), move |runtime| {
             let context = Rc::new(ShardContext::new(clock, seed ^ number as u64));
             let shard = Rc::new_cyclic(|itself| ProxyShard {
@@ -321,17 +321,17 @@ impl ShardHandle {
                 captured: PendingLookups::default(),
                 unrouted: PendingLookups::default(),
                 copies: ConcurrencyLimit::new(http::COPIES_MAX),
-                questions: ConcurrencyLimit::new(http::QUESTIONS_MAX),
+                questions: ConcurrencyLimit::new(http::AUTHORIZATION_CHECKS_MAX),
                 context,
             });
             let running = shard.clone().run(number == 0, ports, given, inbox);
             runtime.block_on(running);
             // Drop the runtime first, so that the remaining connections are closed and included in the final metrics.
             drop(runtime);
-            *its_last.lock() = shard.counted();
+            *thread_metrics.lock() = shard.counted();
         })?;
         Ok(Self {
-            orders,
+            commands,
             thread,
             last,
         })
@@ -348,7 +348,7 @@ impl ShardHandle {
             }]
         };
         if self
-            .orders
+            .commands
             .send(ShardCommand::Apply(config, answer))
             .await
             .is_err()
@@ -362,7 +362,7 @@ impl ShardHandle {
     pub async fn counted(&self) -> ProxyMetrics {
         let (answer, answered) = oneshot::channel();
         // If the command queue is full, skip this query and return the last known metrics.
-        let _ = self.orders.try_send(ShardCommand::Count(answer));
+        let _ = self.commands.try_send(ShardCommand::Count(answer));
         match answered.await {
             Ok(counted) => {
                 self.last.lock().clone_from(&counted);
@@ -376,14 +376,17 @@ impl ShardHandle {
     /// always given at least 30 s.
     pub async fn drain(&self, within: Duration) {
         // This only fails if the shard has already exited.
-        let _ = self.orders.send(ShardCommand::Drain(within)).await;
+        let _ = self.commands.send(ShardCommand::Drain(within)).await;
     }
 
     /// Returns duplicates of the listening sockets for a successor process.
     pub async fn duplicate_listeners(&self) -> Vec<PassedListener> {
         let (answer, answered) = oneshot::channel();
         // This only fails if the shard has already exited, in which case it has no sockets.
-        let _ = self.orders.send(ShardCommand::Lend(answer)).await;
+        let _ = self
+            .commands
+            .send(ShardCommand::DuplicateListeners(answer))
+            .await;
         answered.await.unwrap_or_default()
     }
 
@@ -391,7 +394,7 @@ impl ShardHandle {
     /// closes.
     pub async fn retire(&self) {
         // This only fails if the shard has already exited.
-        let _ = self.orders.send(ShardCommand::Retire).await;
+        let _ = self.commands.send(ShardCommand::Retire).await;
     }
 
     /// Returns `true` if the shard's thread has exited.
@@ -402,7 +405,7 @@ impl ShardHandle {
 
     /// Waits for the thread to exit. If [`ShardHandle::drain`] was not called first, the thread is stopped immediately.
     pub fn join(self) {
-        drop(self.orders);
+        drop(self.commands);
         // Ignore the result, because a panic in the thread has already been logged.
         let _ = self.thread.join();
     }
@@ -418,8 +421,8 @@ impl ProxyShard {
     ) {
         let began = self.context.clock.monotonic();
         let mut listeners = ShardListeners::new(self.clone(), listens_at_paths, ports, given);
-        let mut looking = tokio::time::interval(LOOK_EVERY);
-        looking.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
+        let mut timeout_check = tokio::time::interval(TIMEOUT_CHECK_INTERVAL);
+        timeout_check.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         // Drain deadlines for open connections and for in-flight requests, respectively.
         let mut until: Option<(Duration, Duration)> = None;
         // Time at which idle HTTP connections are closed during a drain. Clients can still use them until then.
@@ -452,10 +455,10 @@ impl ProxyShard {
                            let now = self.context.clock.monotonic();
                            let for_answers = Duration::from_secs(u64::from(DRAIN_SECONDS));
                            until = Some((now + within, now + within.max(for_answers)));
-                           idle_until = Some(now + LOOK_EVERY);
+                           idle_until = Some(now + TIMEOUT_CHECK_INTERVAL);
                        }
-                       Some(ShardCommand::Lend(answer)) => {
-                           let _ = answer.send(listeners.lend());
+                       Some(ShardCommand::DuplicateListeners(answer)) => {
+                           let _ = answer.send(listeners.duplicate_sockets());
                        }
                        Some(ShardCommand::Retire) => {
                            listeners.leave();
@@ -467,7 +470,7 @@ impl ProxyShard {
                        None if until.is_some() => {}
                        None => return,
                    },
-                   _ = looking.tick() => {
+                   _ = timeout_check.tick() => {
                        let now = self.context.clock.monotonic();
                        let seconds = now.saturating_sub(began).as_secs();
                        self.context.tick.set(u32::try_from(seconds).unwrap_or(u32::MAX));

@@ -33,8 +33,8 @@ pub(super) struct DrainPeriod(Cell<Option<u32>>);
 
 impl DrainPeriod {
     /// Starts or cancels the drain period after a configuration change. `now` is in seconds on the shard's clock.
-    pub(super) fn note(&self, is_there: bool, now: u32) {
-        self.0.set(if is_there {
+    pub(super) fn note(&self, is_present: bool, now: u32) {
+        self.0.set(if is_present {
             None
         } else {
             Some(self.0.get().unwrap_or(now))
@@ -42,7 +42,7 @@ impl DrainPeriod {
     }
 
     /// Returns `true` if the drain period has elapsed.
-    pub(super) fn has_lasted(&self, now: u32) -> bool {
+    pub(super) fn has_elapsed(&self, now: u32) -> bool {
         let since = self.0.get();
         since.is_some_and(|since| now.saturating_sub(since) >= DRAIN_SECONDS)
     }
@@ -93,7 +93,7 @@ impl OutgoingConnection {
 
     /// Closes the connection if a timeout has expired. Returns `false` once the connection no longer exists.
     fn check_timeouts(&self, now: u32) -> bool {
-        let is_late = self.absence.has_lasted(now);
+        let is_late = self.absence.has_elapsed(now);
         match &self.what {
             OutgoingHandle::Stream(tunnel, stream, idle_max) => {
                 tunnel.end_stream_if_idle(*stream, seconds(*idle_max));
@@ -249,7 +249,7 @@ impl OpenConnections {
             let idle_max = service.map_or(Duration::ZERO, |service| {
                 idle_timeout(service, &entry.caller)
             });
-            if entry.absence.has_lasted(now) {
+            if entry.absence.has_elapsed(now) {
                 entry.what.expire();
             }
             match &entry.what {
@@ -442,12 +442,12 @@ impl OpenConnections {
                 return true;
             };
             let inbound = service.inbound.as_ref();
-            let is_welcome =
+            let is_allowed =
                 inbound.is_some_and(|inbound| inbound.plaintext == PlaintextPolicy::Accept);
-            if !is_welcome {
+            if !is_allowed {
                 relay_handle.stop(ResetReason::Denied);
             }
-            is_welcome
+            is_allowed
         });
     }
 
@@ -455,8 +455,8 @@ impl OpenConnections {
     fn update_drain_periods(&self) {
         let config = self.context.config();
         for call in self.outgoing.borrow().iter() {
-            let is_there = call.is_configured(&config);
-            call.absence.note(is_there, self.context.tick.get());
+            let is_present = call.is_configured(&config);
+            call.absence.note(is_present, self.context.tick.get());
         }
     }
 
@@ -506,8 +506,8 @@ impl OpenConnections {
             what,
             absence: DrainPeriod::default(),
         };
-        let is_there = call.is_configured(&self.context.config());
-        call.absence.note(is_there, self.context.tick.get());
+        let is_present = call.is_configured(&self.context.config());
+        call.absence.note(is_present, self.context.tick.get());
         self.outgoing.borrow_mut().push(call);
     }
 

@@ -104,7 +104,9 @@ impl ProxyShard {
         // The last endpoint that refused the connection, and the outcome.
         let mut refusal: Option<(ConnectionOutcome, Endpoint)> = None;
         let (outcome, endpoint) = loop {
-            let reached = self.reach(service, outbound, call, pair, &mut tried).await;
+            let reached = self
+                .connect_to_endpoint(service, outbound, call, pair, &mut tried)
+                .await;
             let (connection, port, endpoint) = match (reached, refusal.take()) {
                 (Ok(found), None) => {
                     self.recorder.metrics().opened(pair);
@@ -120,7 +122,7 @@ impl ProxyShard {
             let _active = endpoint.state.begin();
             let connection = (connection, port);
             let (outcome, refused) = self
-                .carry(
+                .relay_to_endpoint(
                     service,
                     outbound,
                     connection,
@@ -153,7 +155,7 @@ impl ProxyShard {
 
     /// Forwards a connection to one endpoint until it closes. Returns the `local` socket for a retry if the endpoint
     /// refused the connection before its application received any data.
-    async fn carry(
+    async fn relay_to_endpoint(
         &self,
         service: &Arc<MeshService>,
         outbound: &OutboundListener,
@@ -219,7 +221,7 @@ impl ProxyShard {
     }
 
     /// Connects to an endpoint that is not in `tried`. Also returns the named port to use there.
-    async fn reach(
+    async fn connect_to_endpoint(
         &self,
         service: &MeshService,
         outbound: &OutboundListener,

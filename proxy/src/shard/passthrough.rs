@@ -47,12 +47,12 @@ impl ProxyShard {
         let Some(_permit) = gateway.connections.try_acquire() else {
             return self
                 .recorder
-                .turn_client_away(&gateway.name, &RefusalCause::new("proxy.limit"));
+                .reject_gateway_client(&gateway.name, &RefusalCause::new("proxy.limit"));
         };
         let Some(waiting) = gateway.hellos.try_acquire() else {
             return self
                 .recorder
-                .turn_client_away(&gateway.name, &RefusalCause::new("proxy.handshakes"));
+                .reject_gateway_client(&gateway.name, &RefusalCause::new("proxy.handshakes"));
         };
         let mut received = BytesMut::new();
         let reading = async {
@@ -68,21 +68,22 @@ impl ProxyShard {
         let late = |_| Err(RefusalCause::new("tls.handshake_timeout"));
         let server_name = match read.unwrap_or_else(late) {
             Ok(name) => name,
-            Err(cause) => return self.recorder.turn_client_away(&gateway.name, &cause),
+            Err(cause) => return self.recorder.reject_gateway_client(&gateway.name, &cause),
         };
         let (instance, name) = split_instance(&server_name);
         match self.passthrough_route(&gateway, name).await {
             Ok(route) if instance.is_none() && route.plan.routed.is_some() => {
                 if let Err(cause) = route_requests(self, &gateway, &route, stream, received).await {
-                    self.recorder.turn_client_away(&gateway.name, &cause);
+                    self.recorder.reject_gateway_client(&gateway.name, &cause);
                 }
             }
             Ok(route) => {
                 let first = instance.and_then(|label| route.instance(label)).cloned();
                 let caller = AppSocket::from(stream).replay(received);
-                self.forward_unopened(&gateway, &route, first, caller).await;
+                self.forward_passthrough(&gateway, &route, first, caller)
+                    .await;
             }
-            Err(cause) => self.recorder.turn_client_away(&gateway.name, &cause),
+            Err(cause) => self.recorder.reject_gateway_client(&gateway.name, &cause),
         }
     }
 
@@ -128,7 +129,7 @@ impl ProxyShard {
     }
 
     /// Copies bytes between a caller and an endpoint of `route`. Tries the endpoint `first` before the other endpoints.
-    async fn forward_unopened(
+    async fn forward_passthrough(
         &self,
         gateway: &PassthroughGateway,
         route: &PassthroughRoute,

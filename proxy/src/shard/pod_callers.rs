@@ -51,10 +51,10 @@ impl ProxyShard {
         let reading = async { Ok(read_host(&mut stream, &mut received, limit).await) };
         let name = match self.handshakes.in_time(limit * 2, reading).await {
             Ok(name) => name,
-            Err(cause) => return self.recorder.turn_away(&own, &cause, address),
+            Err(cause) => return self.recorder.reject_caller(&own, &cause, address),
         };
         let is_tls = received.first() == Some(&HANDSHAKE_RECORD);
-        let means_address = name
+        let is_address_call = name
             .as_deref()
             .is_some_and(|name| split_instance(name).0 == Some(PodPlan::ADDRESS_LABEL));
         let Ok(reached) = wanted.map_or_else(|| stream.local_addr(), Ok) else {
@@ -108,7 +108,7 @@ impl ProxyShard {
             .await;
         let proven = proven.map(|(mut caller, stream)| {
             // Callers from a peered cluster cannot call by address, because they may only reach the exported service.
-            if let Some(to) = wanted.filter(|_| means_address && caller.peer.is_none()) {
+            if let Some(to) = wanted.filter(|_| is_address_call && caller.peer.is_none()) {
                 caller.at_pod = Some(PodCall::Address(to));
                 // Always set the header, because the service that guards the port may use HTTP even if `service` does
                 // not.
@@ -122,19 +122,19 @@ impl ProxyShard {
             }
             (caller, stream)
         });
-        self.serve_proven(&service, proven, address).await;
+        self.serve_authenticated(&service, proven, address).await;
     }
 
     fn service_in_pod(
         &self,
         own: &MeshService,
-        is_meant: impl Fn(&MeshService) -> bool,
+        predicate: impl Fn(&MeshService) -> bool,
     ) -> Option<Arc<MeshService>> {
         let namespace = &own.container()?.plan.namespace;
         self.context
             .config()
             .names_of_pod(namespace)
-            .find(|service| is_meant(service))
+            .find(|service| predicate(service))
             .cloned()
     }
 }

@@ -58,7 +58,7 @@ impl ProxyShard {
             .in_time(HANDSHAKE_TIMEOUT, handshaking)
             .await;
         match (called.get(), proven) {
-            (Some(service), proven) => self.serve_proven(service, proven, address).await,
+            (Some(service), proven) => self.serve_authenticated(service, proven, address).await,
             (None, Err(cause)) if cause.reason != CLOSED_WITHOUT_HELLO => {
                 let mut telemetry = self.recorder.metrics();
                 telemetry.handshake_failed(&gateway, cause.reason);

@@ -13,7 +13,7 @@ use weft_identity::ca::SpiffeId;
 /// machines need about 40,000.
 const TUNNELS_MAX: usize = 65_536;
 /// Per-machine limit, which prevents a single machine from exhausting `TUNNELS_MAX`.
-const TUNNELS_OF_A_MACHINE_MAX: usize = 256;
+const TUNNELS_PER_MACHINE_MAX: usize = 256;
 /// Number of trailing signature bytes used to identify a certificate.
 const SIGNATURE_BYTES: usize = 16;
 
@@ -57,7 +57,7 @@ impl TunnelLimit {
         let mut open = self.0.borrow_mut();
         let counts = open.entry(ends.clone()).or_default();
         if counts.all >= TUNNELS_MAX
-            || counts.by_machine.get(&machine) >= Some(&TUNNELS_OF_A_MACHINE_MAX)
+            || counts.by_machine.get(&machine) >= Some(&TUNNELS_PER_MACHINE_MAX)
         {
             return None;
         }

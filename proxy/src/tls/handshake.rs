@@ -261,12 +261,20 @@ impl RustlsConnection {
     pub(super) fn step(
         &mut self,
         received: &mut [u8],
-        say: PendingWrite<'_>,
+        pending_write: PendingWrite<'_>,
         output: &mut TlsOutput,
     ) -> (usize, Result<HandshakeStep, Error>) {
         match self {
-            Self::Client(connection) => step(connection.process_tls_records(received), say, output),
-            Self::Server(connection) => step(connection.process_tls_records(received), say, output),
+            Self::Client(connection) => step(
+                connection.process_tls_records(received),
+                pending_write,
+                output,
+            ),
+            Self::Server(connection) => step(
+                connection.process_tls_records(received),
+                pending_write,
+                output,
+            ),
         }
     }
 
@@ -304,7 +312,7 @@ impl RustlsConnection {
 
 fn step<Data>(
     status: UnbufferedStatus<'_, '_, Data>,
-    say: PendingWrite<'_>,
+    pending_write: PendingWrite<'_>,
     output: &mut TlsOutput,
 ) -> (usize, Result<HandshakeStep, Error>) {
     let step = status.state.and_then(|state| match state {
@@ -328,7 +336,7 @@ fn step<Data>(
         }
         ConnectionState::WriteTraffic(mut traffic) => {
             let seal = |into: &mut [u8]| {
-                let sealed = match say {
+                let sealed = match pending_write {
                     PendingWrite::Nothing => return Ok(0),
                     PendingWrite::Bytes(bytes) => traffic.encrypt(bytes, into),
                     PendingWrite::CloseNotify => traffic.queue_close_notify(into),

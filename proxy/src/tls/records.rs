@@ -165,7 +165,7 @@ pub(crate) struct RecordLayer<Io> {
     reading: DirectionKey,
     writing: DirectionKey,
     /// Number of records after which the sending key is replaced.
-    key_seals: u64,
+    records_per_key: u64,
     /// Bytes received but not yet decrypted.
     held: BytesMut,
     /// Ciphertext not yet written to the socket.
@@ -195,7 +195,7 @@ impl<Io> RecordLayer<Io> {
             reading: DirectionKey::new(read.0, &read.1)?,
             writing: DirectionKey::new(write.0, &write.1)?,
             // Replace keys well before the limit.
-            key_seals: keys.limit() / 2,
+            records_per_key: keys.limit() / 2,
             keys,
             held,
             unsent: BytesMut::new(),
@@ -300,7 +300,7 @@ impl<Io> RecordLayer<Io> {
 
     /// Writes a KeyUpdate message if one is due, and returns its length.
     fn renew_keys(&mut self, into: &mut [u8]) -> Result<usize, FatalAlert> {
-        if !self.key_update_requested && self.writing.sequence < self.key_seals {
+        if !self.key_update_requested && self.writing.sequence < self.records_per_key {
             return Ok(0);
         }
         // Do not request a key update from the peer, which rotates its key on its own schedule.
@@ -426,13 +426,13 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for RecordLayer<Io> {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let this = &mut *self;
         ready!(this.poll_send(cx))?;
-        if let Some(goodbye) = this.closing_alert.take() {
-            let level = match goodbye.0 {
+        if let Some(final_alert) = this.closing_alert.take() {
+            let level = match final_alert.0 {
                 AlertDescription::CloseNotify => 1,
                 _ => 2,
             };
             let mut sealed = [0; HEAD_BYTES + 3 + TAG_BYTES];
-            let message = [level, goodbye.0.into()];
+            let message = [level, final_alert.0.into()];
             let length = this.writing.seal(ALERT, &message, &mut sealed)?;
             this.send_now(cx, &sealed[..length])?;
             ready!(this.poll_send(cx))?;
@@ -445,7 +445,7 @@ impl<Io: AsyncWrite + Unpin> AsyncWrite for RecordLayer<Io> {
 impl<Io> RecordLayer<Io> {
     /// Sets the number of records after which the sending key is replaced.
     pub(super) fn renewing_after(mut self, records: u64) -> Self {
-        self.key_seals = records;
+        self.records_per_key = records;
         self
     }
 
@@ -456,7 +456,7 @@ impl<Io> RecordLayer<Io> {
             keys: self.keys,
             reading: self.reading,
             writing: self.writing,
-            key_seals: self.key_seals,
+            records_per_key: self.records_per_key,
             held: self.held,
             unsent: self.unsent,
             empty_records: self.empty_records,
@@ -467,7 +467,7 @@ impl<Io> RecordLayer<Io> {
     }
 
     /// Sends an empty record.
-    pub(super) fn say_nothing(&mut self)
+    pub(super) fn send_empty_record(&mut self)
     where
         Io: Extend<u8>,
     {

@@ -15,12 +15,12 @@ use crate::scratch::SCRATCH_BYTES;
 use crate::testing::{CLUSTER, TestMesh, pair, run};
 
 /// TLS configurations for both sides of a handshake.
-struct Sides {
+struct TlsConfigPair {
     client: Arc<ClientConfig>,
     server: Arc<ServerConfig>,
 }
 
-impl Sides {
+impl TlsConfigPair {
     fn new() -> Self {
         let mesh = TestMesh::new(CLUSTER);
         let tls = ProxyTls::new(mesh.bundle());
@@ -60,14 +60,18 @@ fn text(seed: usize) -> Vec<u8> {
 }
 
 /// Sends `text` in chunks of varying size followed by `close_notify`, and returns everything received from the peer.
-async fn talk(io: impl AsyncRead + AsyncWrite, text: &[u8]) -> Vec<u8> {
-    talk_reading(io, text, SCRATCH_BYTES).await
+async fn send_and_receive(io: impl AsyncRead + AsyncWrite, text: &[u8]) -> Vec<u8> {
+    send_and_receive_with_buffer(io, text, SCRATCH_BYTES).await
 }
 
-/// Like `talk`, but reads with a buffer of `room` bytes.
-async fn talk_reading(io: impl AsyncRead + AsyncWrite, text: &[u8], room: usize) -> Vec<u8> {
+/// Like `send_and_receive`, but reads with a buffer of `room` bytes.
+async fn send_and_receive_with_buffer(
+    io: impl AsyncRead + AsyncWrite,
+    text: &[u8],
+    room: usize,
+) -> Vec<u8> {
     let (mut reading, mut writing) = tokio::io::split(io);
-    let saying = async {
+    let send_all = async {
         let mut rest = text;
         let mut length = 1;
         while !rest.is_empty() {
@@ -79,7 +83,7 @@ async fn talk_reading(io: impl AsyncRead + AsyncWrite, text: &[u8], room: usize)
         writing.flush().await.unwrap();
     };
     let mut received = Vec::new();
-    let hearing = async {
+    let receive_all = async {
         let mut buffer = vec![0; room];
         while received.len() < text.len() {
             let count = reading.read(&mut buffer).await.unwrap();
@@ -87,15 +91,15 @@ async fn talk_reading(io: impl AsyncRead + AsyncWrite, text: &[u8], room: usize)
             received.extend_from_slice(&buffer[..count]);
         }
     };
-    tokio::join!(saying, hearing);
+    tokio::join!(send_all, receive_all);
     writing.shutdown().await.unwrap();
     let mut buffer = vec![0; SCRATCH_BYTES];
     assert_eq!(reading.read(&mut buffer).await.unwrap(), 0);
     received
 }
 
-/// Like `talk`, but for a rustls peer that updates its keys at the start and during the transfer.
-async fn rustls_talks(mut io: TlsStream<TcpStream>, text: &[u8]) -> Vec<u8> {
+/// Like `send_and_receive`, but for a rustls peer that updates its keys at the start and during the transfer.
+async fn send_and_receive_with_key_updates(mut io: TlsStream<TcpStream>, text: &[u8]) -> Vec<u8> {
     let renew = |io: &mut TlsStream<TcpStream>| match io {
         TlsStream::Client(io) => io.get_mut().1.refresh_traffic_keys().unwrap(),
         TlsStream::Server(io) => io.get_mut().1.refresh_traffic_keys().unwrap(),
@@ -105,14 +109,14 @@ async fn rustls_talks(mut io: TlsStream<TcpStream>, text: &[u8]) -> Vec<u8> {
     renew(&mut io);
     let mut first = vec![0; 1_000];
     io.read_exact(&mut first).await.unwrap();
-    first.extend(talk(io, &text[1_000..]).await);
+    first.extend(send_and_receive(io, &text[1_000..]).await);
     first
 }
 
 #[test]
 fn record_layer_interoperates_with_rustls_across_key_updates() {
     run(async {
-        let sides = Sides::new();
+        let sides = TlsConfigPair::new();
         let here = text(1);
         let there = text(2);
 
@@ -120,11 +124,13 @@ fn record_layer_interoperates_with_rustls_across_key_updates() {
         let caller = async {
             let records = handshake::connect(sides.client.clone(), name(), calling).await;
             let records = tunnel(records.unwrap()).renewing_after(5);
-            assert!(talk(records, &here).await == there);
+            assert!(send_and_receive(records, &here).await == there);
         };
         let callee = async {
             let accepted = TlsAcceptor::from(sides.server.clone()).accept(called).await;
-            assert!(rustls_talks(accepted.unwrap().into(), &there).await == here);
+            assert!(
+                send_and_receive_with_key_updates(accepted.unwrap().into(), &there).await == here
+            );
         };
         tokio::join!(caller, callee);
 
@@ -132,13 +138,15 @@ fn record_layer_interoperates_with_rustls_across_key_updates() {
         let caller = async {
             let connector = TlsConnector::from(sides.client.clone());
             let connected = connector.connect(name(), calling).await;
-            assert!(rustls_talks(connected.unwrap().into(), &here).await == there);
+            assert!(
+                send_and_receive_with_key_updates(connected.unwrap().into(), &here).await == there
+            );
         };
         let callee = async {
             let shaken = handshake::accept(sides.server.clone(), called, BytesMut::new()).await;
             let (records, chain) = shaken.unwrap();
             assert_eq!(chain.len(), 1);
-            assert!(talk(tunnel(records).renewing_after(5), &there).await == here);
+            assert!(send_and_receive(tunnel(records).renewing_after(5), &there).await == here);
         };
         tokio::join!(caller, callee);
     });
@@ -221,10 +229,10 @@ fn external_clients_can_use_tls_1_2_and_1_3() {
                 let stream = connector.connect(name, calling).await.unwrap();
                 let stream = TlsStream::Client(stream);
                 if has_own_records {
-                    assert!(rustls_talks(stream, &here).await == there)
+                    assert!(send_and_receive_with_key_updates(stream, &here).await == there)
                 } else {
                     // TLS 1.2 has no key updates.
-                    assert!(talk(stream, &here).await == there)
+                    assert!(send_and_receive(stream, &here).await == there)
                 }
             };
             let callee = async {
@@ -236,7 +244,7 @@ fn external_clients_can_use_tls_1_2_and_1_3() {
                 let is_own = matches!(stream, OutsideTlsStream::Records(..));
                 assert_eq!(is_own, has_own_records);
                 // Read less than a record at a time, as the HTTP/2 implementation does.
-                assert!(talk_reading(stream, &there, 1_000).await == here);
+                assert!(send_and_receive_with_buffer(stream, &there, 1_000).await == here);
             };
             tokio::join!(caller, callee);
         }
@@ -307,7 +315,7 @@ fn modified_record_is_rejected() {
         ),
     ];
     run(async {
-        let sides = Sides::new();
+        let sides = TlsConfigPair::new();
         for (what, change, expected) in cases {
             let (near, far) = sides.ours().await;
             let mut near = near.over(Vec::new());
@@ -334,7 +342,7 @@ fn modified_record_is_rejected() {
 #[test]
 fn too_many_empty_records_close_connection() {
     run(async {
-        let sides = Sides::new();
+        let sides = TlsConfigPair::new();
         let (near, far) = sides.ours().await;
         // A key update before each record is valid as long as the records carry data.
         let mut near = near.renewing_after(0).over(Vec::new());
@@ -352,7 +360,7 @@ fn too_many_empty_records_close_connection() {
         let (near, far) = sides.ours().await;
         let mut near = near.over(Vec::new());
         for _ in 0..100 {
-            near.say_nothing();
+            near.send_empty_record();
         }
         let sent = near.into_io();
         let mut far = far.over(&sent[..]);
@@ -394,7 +402,7 @@ fn data_arriving_with_last_handshake_message_is_delivered() {
 #[test]
 fn handshake_fails_if_peer_is_not_tls_or_closes_early() {
     run(async {
-        let sides = Sides::new();
+        let sides = TlsConfigPair::new();
         for (sent, kind) in [
             ("HTTP/1.1 400 Bad Request\r\n\r\n", ErrorKind::InvalidData),
             ("\x16\x03", ErrorKind::UnexpectedEof),

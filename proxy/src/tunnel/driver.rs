@@ -111,7 +111,7 @@ impl<Io: AsyncRead + AsyncWrite + Unpin> Future for TunnelDriver<Io> {
             }
             Err(reason) => reason,
         };
-        this.tunnel.state.borrow_mut().lose(reason);
+        this.tunnel.state.borrow_mut().close_immediately(reason);
         if reason == ResetReason::Drained {
             this.lingering = Some(Box::pin(tokio::time::sleep(LINGER)));
             return this.linger(cx);

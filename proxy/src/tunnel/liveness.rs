@@ -58,7 +58,7 @@ impl TunnelState {
                 .outage_seconds
                 .saturating_add(self.outage_seconds.min(RETRANSMISSION_SECONDS_MAX))
         {
-            return self.lose(ResetReason::Lost);
+            return self.close_immediately(ResetReason::Lost);
         }
         if unanswered
             < if self.draining {
@@ -72,10 +72,10 @@ impl TunnelState {
         let waiting = self
             .streams
             .iter()
-            .filter(|(_, slot)| self.lacks_answer(slot));
+            .filter(|(_, slot)| self.is_awaiting_peer(slot));
         let waiting: Vec<u32> = waiting.map(|(id, _)| *id).collect();
         if waiting.len() == self.streams.len() {
-            return self.lose(ResetReason::Lost);
+            return self.close_immediately(ResetReason::Lost);
         }
         for id in waiting {
             self.reset_as(id, ResetReason::Lost, ResetReason::Reset);
@@ -96,7 +96,7 @@ impl TunnelState {
 
     /// Returns `true` if the stream is waiting for a response, or if nothing has been received from the peer since the
     /// stream was opened.
-    fn lacks_answer(&self, slot: &StreamState) -> bool {
+    fn is_awaiting_peer(&self, slot: &StreamState) -> bool {
         slot.awaits_response
             || self.opens
                 && slot.received == 0

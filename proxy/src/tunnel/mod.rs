@@ -57,10 +57,10 @@ const UNRESPONSIVE_AFTER_SECONDS: u32 = 2;
 const EMPTY_AFTER_SECONDS: u32 = 300;
 /// Grace period after GOAWAY during which new streams are still accepted, because the peer may have opened them before
 /// receiving the GOAWAY.
-const LATE_SECONDS: u32 = 30;
+const GOAWAY_GRACE_SECONDS: u32 = 30;
 /// How long a new stream's sent bytes are buffered for a retry on another instance. This exceeds the remote proxy's
 /// timeout for connecting to its application.
-const UNANSWERED_KEPT_SECONDS: u32 = 30;
+const RETRY_BUFFER_SECONDS: u32 = 30;
 
 /// Seconds since the shard started; updated by the shard.
 pub type ShardClock = Rc<Cell<u32>>;
@@ -455,7 +455,7 @@ impl Tunnel {
         }
         if state
             .goaway_sent
-            .is_some_and(|sent| now.saturating_sub(sent) >= LATE_SECONDS)
+            .is_some_and(|sent| now.saturating_sub(sent) >= GOAWAY_GRACE_SECONDS)
         {
             state.peer_opens_no_more = true;
             state.wake_driver();
@@ -465,7 +465,7 @@ impl Tunnel {
             return;
         }
         for slot in state.streams.values_mut() {
-            if now.saturating_sub(slot.opened) >= UNANSWERED_KEPT_SECONDS {
+            if now.saturating_sub(slot.opened) >= RETRY_BUFFER_SECONDS {
                 slot.unanswered = None;
             }
         }
@@ -564,7 +564,7 @@ impl TunnelState {
     }
 
     /// Closes the tunnel immediately, without sending anything more.
-    fn lose(&mut self, reason: ResetReason) {
+    fn close_immediately(&mut self, reason: ResetReason) {
         self.ended.get_or_insert(reason);
         let all_was_sent = self.out.is_empty();
         self.out = BytesMut::new();

@@ -217,13 +217,13 @@ impl Drop for StreamPipe {
         if !state.streams.get(&self.id).is_some_and(is_over) {
             state.reset(self.id, ResetReason::Reset);
         }
-        state.forget(self.id);
+        state.remove_stream(self.id);
     }
 }
 
 impl TunnelState {
     /// Removes a stream, and wakes the driver in case the tunnel is draining.
-    fn forget(&mut self, id: u32) {
+    fn remove_stream(&mut self, id: u32) {
         self.streams.remove(&id);
         self.held_back.remove(&id);
         self.wake_driver();

@@ -15,7 +15,7 @@ use crate::scratch;
 use crate::wire::{self, DATA_BYTES_MAX, HEADER_BYTES, RECORD_BYTES, ResetReason, TunnelFrame};
 
 /// Maximum number of frames read from one application before yielding to other tasks.
-const FRAMES_A_TURN: usize = 4;
+const FRAMES_PER_POLL: usize = 4;
 
 /// Result of a forwarded connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -81,12 +81,12 @@ impl Future for ForwardedStream {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<ConnectionOutcome> {
         let tunnel = self.tunnel.clone();
         let mut state = tunnel.state.borrow_mut();
-        let Poll::Ready(reset) = state.carry(self.id, cx) else {
+        let Poll::Ready(reset) = state.poll_transfer(self.id, cx) else {
             return Poll::Pending;
         };
         self.is_done = true;
         self.refused = state.take_refused(self.id, reset);
-        Poll::Ready(state.leave(self.id, reset))
+        Poll::Ready(state.remove_finished(self.id, reset))
     }
 }
 
@@ -95,7 +95,7 @@ impl Drop for ForwardedStream {
         if !self.is_done {
             let mut state = self.tunnel.state.borrow_mut();
             state.reset(self.id, ResetReason::Reset);
-            state.leave(self.id, Some(ResetReason::Reset));
+            state.remove_finished(self.id, Some(ResetReason::Reset));
         }
         if let Some(local) = &self.refused {
             local.abort_on_close();
@@ -105,7 +105,7 @@ impl Drop for ForwardedStream {
 
 impl TunnelState {
     /// Transfers as much of a stream's data as possible. Returns `Ready` when the stream has finished.
-    fn carry(&mut self, id: u32, cx: &mut Context<'_>) -> Poll<Option<ResetReason>> {
+    fn poll_transfer(&mut self, id: u32, cx: &mut Context<'_>) -> Poll<Option<ResetReason>> {
         let Some(slot) = self.streams.get_mut(&id) else {
             return Poll::Ready(Some(ResetReason::Reset));
         };
@@ -118,8 +118,8 @@ impl TunnelState {
         }
         let queued = self.out.len();
         let carried = slot
-            .inward(id, self.round_trip.shortest(), &mut self.out, cx)
-            .and_then(|()| self.outward(id, cx));
+            .write_to_application(id, self.round_trip.shortest(), &mut self.out, cx)
+            .and_then(|()| self.read_from_application(id, cx));
         if carried.is_err() {
             self.reset(id, ResetReason::Reset);
             return Poll::Ready(Some(ResetReason::Reset));
@@ -137,7 +137,7 @@ impl TunnelState {
     }
 
     /// Forwards data from the application to the tunnel.
-    fn outward(&mut self, id: u32, cx: &mut Context<'_>) -> io::Result<()> {
+    fn read_from_application(&mut self, id: u32, cx: &mut Context<'_>) -> io::Result<()> {
         let limits = [false, true].map(|is_bulk| self.out_limit(is_bulk));
         let Some(slot) = self.streams.get_mut(&id) else {
             return Ok(());
@@ -150,7 +150,7 @@ impl TunnelState {
             self.held_back.insert(id);
             return Ok(());
         }
-        for _ in 0..FRAMES_A_TURN {
+        for _ in 0..FRAMES_PER_POLL {
             if slot.is_bulk && self.batch > FRAME_BYTES {
                 scratch::make_room(&mut self.out);
             }
@@ -183,7 +183,7 @@ impl TunnelState {
     }
 
     /// Removes a finished stream, and wakes the driver in case the tunnel is draining.
-    fn leave(&mut self, id: u32, reset: Option<ResetReason>) -> ConnectionOutcome {
+    fn remove_finished(&mut self, id: u32, reset: Option<ResetReason>) -> ConnectionOutcome {
         self.wake_driver();
         let Some(slot) = self.streams.remove(&id) else {
             return ConnectionOutcome {
@@ -206,7 +206,7 @@ impl TunnelState {
 
 impl StreamState {
     /// Writes buffered data to the application.
-    fn inward(
+    fn write_to_application(
         &mut self,
         id: u32,
         round_trip: Option<Duration>,

@@ -19,13 +19,13 @@ fn tick() -> ShardClock {
 }
 
 /// Both ends of a tunnel. For each stream, the far end calls `serve` with the application's socket.
-struct World {
+struct TunnelFixture {
     near: Tunnel,
     far: Tunnel,
     tick: ShardClock,
 }
 
-impl World {
+impl TunnelFixture {
     fn new<F, Fut>(serve: F) -> Self
     where
         F: Fn(TcpStream) -> Fut + Clone + 'static,
@@ -69,10 +69,10 @@ async fn echo(mut stream: TcpStream) {
 #[test]
 fn concurrent_streams_deliver_all_bytes() {
     run(async {
-        let world = World::new(echo);
+        let fixture = TunnelFixture::new(echo);
         let mut running = Vec::new();
         for n in 0..50_usize {
-            let (mut app, outcome) = world.connect().await;
+            let (mut app, outcome) = fixture.connect().await;
             running.push(tokio::task::spawn_local(async move {
                 let sent: Vec<u8> = (0..n * 10_007).map(|i| (i * 31 + n) as u8).collect();
                 let (mut reading, mut writing) = app.split();
@@ -99,7 +99,7 @@ fn concurrent_streams_deliver_all_bytes() {
         for one in running {
             one.await.unwrap();
         }
-        assert_eq!(world.near.streams(), 0);
+        assert_eq!(fixture.near.streams(), 0);
     });
 }
 
@@ -142,13 +142,13 @@ fn batched_frames_are_delivered_intact_to_slow_application() {
 fn stream_supports_half_close() {
     run(async {
         // The application responds only after the client has half-closed the connection.
-        let world = World::new(|mut stream: TcpStream| async move {
+        let fixture = TunnelFixture::new(|mut stream: TcpStream| async move {
             let mut all = Vec::new();
             stream.read_to_end(&mut all).await.unwrap();
             all.reverse();
             stream.write_all(&all).await.unwrap();
         });
-        let (mut app, outcome) = world.connect().await;
+        let (mut app, outcome) = fixture.connect().await;
         app.write_all(b"abc").await.unwrap();
         app.shutdown().await.unwrap();
         let mut answer = Vec::new();
@@ -161,19 +161,19 @@ fn stream_supports_half_close() {
 #[test]
 fn stalled_application_does_not_block_other_streams() {
     run(async {
-        let world = World::new(|stream: TcpStream| async move {
+        let fixture = TunnelFixture::new(|stream: TcpStream| async move {
             // Keep the connection open without reading.
             let () = std::future::pending().await;
             drop(stream);
         });
         // Fix the round-trip time at zero, because on a busy machine the pipe could look like a high-latency link.
-        world.far.state.borrow_mut().round_trip = RoundTripProbe::measured(Duration::ZERO);
-        let (mut stuck, _running) = world.connect().await;
+        fixture.far.state.borrow_mut().round_trip = RoundTripProbe::measured(Duration::ZERO);
+        let (mut stuck, _running) = fixture.connect().await;
         let flood = vec![7_u8; 16 << 20];
         let written =
             tokio::time::timeout(Duration::from_millis(500), stuck.write_all(&flood)).await;
         assert!(written.is_err(), "16 MiB were swallowed");
-        let waiting: usize = world
+        let waiting: usize = fixture
             .far
             .state
             .borrow()
@@ -182,24 +182,24 @@ fn stalled_application_does_not_block_other_streams() {
             .map(|s| s.waiting.len())
             .sum();
         assert!(waiting <= ORDINARY_BYTES as usize, "{waiting} bytes wait");
-        assert!(world.near.state.borrow().out.len() <= OUT_HIGH_BYTES + 32_768);
+        assert!(fixture.near.state.borrow().out.len() <= OUT_HIGH_BYTES + 32_768);
         // Other streams are not affected.
-        let (app, _other) = world.connect().await;
+        let (app, _other) = fixture.connect().await;
         app.writable().await.unwrap();
-        assert_eq!(world.near.streams(), 2);
+        assert_eq!(fixture.near.streams(), 2);
     });
 }
 
 #[test]
 fn reset_and_refusal_reasons_propagate_to_caller() {
     run(async {
-        let world = World::new(|stream: TcpStream| async move {
+        let fixture = TunnelFixture::new(|stream: TcpStream| async move {
             socket2::SockRef::from(&stream)
                 .set_linger(Some(Duration::ZERO))
                 .unwrap();
             drop(stream);
         });
-        let (mut app, outcome) = world.connect().await;
+        let (mut app, outcome) = fixture.connect().await;
         app.write_all(b"hello").await.unwrap();
         let mut answer = Vec::new();
         let error = app.read_to_end(&mut answer).await.unwrap_err();
@@ -278,24 +278,24 @@ fn socket_is_returned_for_retry_only_if_stream_was_unprocessed() {
 #[test]
 fn retry_buffer_is_dropped_after_timeout() {
     run(async {
-        let world = World::new(|mut stream: TcpStream| async move {
+        let fixture = TunnelFixture::new(|mut stream: TcpStream| async move {
             let _ = stream.read_to_end(&mut Vec::new()).await;
         });
-        let (mut app, _running) = world.connect().await;
+        let (mut app, _running) = fixture.connect().await;
         let kept = || {
-            let state = world.near.state.borrow();
+            let state = fixture.near.state.borrow();
             state.streams[&1].unanswered.as_ref().map(BytesMut::len)
         };
         // Send one byte every ten seconds, which keeps the stream active without triggering a credit grant.
         for (sent, expected) in [(1, Some(1)), (2, Some(2)), (3, None)] {
-            world.tick.set(10 * sent);
+            fixture.tick.set(10 * sent);
             app.write_all(b"x").await.unwrap();
-            while world.near.state.borrow().streams[&1].sent < u64::from(sent) {
+            while fixture.near.state.borrow().streams[&1].sent < u64::from(sent) {
                 tokio::task::yield_now().await;
             }
-            world.near.check_timeouts(0);
+            fixture.near.check_timeouts(0);
             assert_eq!(kept(), expected);
-            while world.near.state.borrow().pinged.is_some() {
+            while fixture.near.state.borrow().pinged.is_some() {
                 tokio::task::yield_now().await;
             }
         }
@@ -305,13 +305,13 @@ fn retry_buffer_is_dropped_after_timeout() {
 #[test]
 fn draining_tunnel_closes_after_last_stream() {
     run(async {
-        let world = World::new(echo);
-        let (mut app, outcome) = world.connect().await;
+        let fixture = TunnelFixture::new(echo);
+        let (mut app, outcome) = fixture.connect().await;
         app.write_all(b"before").await.unwrap();
         let mut six = [0; 6];
         app.read_exact(&mut six).await.unwrap();
-        world.far.drain(ResetReason::Drained);
-        while world.near.has_room() {
+        fixture.far.drain(ResetReason::Drained);
+        while fixture.near.has_room() {
             tokio::task::yield_now().await;
         }
         app.write_all(b"after!").await.unwrap();
@@ -319,7 +319,7 @@ fn draining_tunnel_closes_after_last_stream() {
         assert_eq!(&six, b"after!");
         app.shutdown().await.unwrap();
         assert_eq!(outcome.await.unwrap().reset, None);
-        while world.near.ended().is_none() {
+        while fixture.near.ended().is_none() {
             tokio::task::yield_now().await;
         }
     });
@@ -328,11 +328,11 @@ fn draining_tunnel_closes_after_last_stream() {
 #[test]
 fn stream_opened_before_goaway_arrives_is_served() {
     run(async {
-        let world = World::new(echo);
+        let fixture = TunnelFixture::new(echo);
         let (mut app, ours) = pair().await;
         // The near side opens the stream before it receives the GOAWAY.
-        world.far.drain(ResetReason::Drained);
-        let Ok(stream) = world.near.open(ours.into()) else {
+        fixture.far.drain(ResetReason::Drained);
+        let Ok(stream) = fixture.near.open(ours.into()) else {
             panic!("no room")
         };
         let outcome = tokio::task::spawn_local(stream);
@@ -342,7 +342,7 @@ fn stream_opened_before_goaway_arrives_is_served() {
         app.read_to_end(&mut received).await.unwrap();
         assert_eq!(received, b"late");
         assert_eq!(outcome.await.unwrap().reset, None);
-        while world.far.ended().is_none() {
+        while fixture.far.ended().is_none() {
             tokio::task::yield_now().await;
         }
     });
@@ -454,22 +454,22 @@ fn transfer_on_high_latency_link_needs_few_round_trips() {
 #[test]
 fn idle_timeout_resets_only_idle_streams() {
     run(async {
-        let world = World::new(echo);
-        let (mut busy, _running) = world.connect().await;
-        let (_idle, outcome) = world.connect().await;
-        world.tick.set(5);
+        let fixture = TunnelFixture::new(echo);
+        let (mut busy, _running) = fixture.connect().await;
+        let (_idle, outcome) = fixture.connect().await;
+        fixture.tick.set(5);
         busy.write_all(b"x").await.unwrap();
         let mut one = [0; 1];
         busy.read_exact(&mut one).await.unwrap();
-        world.tick.set(8);
-        world.near.check_timeouts(8);
+        fixture.tick.set(8);
+        fixture.near.check_timeouts(8);
         assert_eq!(outcome.await.unwrap().reset, Some(ResetReason::Idle));
-        assert_eq!(world.near.streams(), 1);
+        assert_eq!(fixture.near.streams(), 1);
     });
 }
 
 /// Sends invalid frames to a tunnel, which is the opener if `opens` is true. Returns the reason why the tunnel closed.
-async fn misbehave(opens: bool, frames: &[TunnelFrame<'_>]) -> ResetReason {
+async fn send_invalid_frames(opens: bool, frames: &[TunnelFrame<'_>]) -> ResetReason {
     let (a, mut b): (_, DuplexStream) = tokio::io::duplex(256 * 1024);
     let side = if opens {
         TunnelSide::Opener
@@ -556,7 +556,8 @@ fn protocol_violation_closes_tunnel() {
     ];
     run(async move {
         for (number, (opens, frames)) in cases.iter().enumerate() {
-            let ended = tokio::time::timeout(Duration::from_secs(20), misbehave(*opens, frames));
+            let ended =
+                tokio::time::timeout(Duration::from_secs(20), send_invalid_frames(*opens, frames));
             assert_eq!(ended.await, Ok(ResetReason::Protocol), "case {number}");
         }
     });
@@ -617,18 +618,18 @@ fn peer_that_sends_without_reading_is_disconnected() {
 #[test]
 fn unused_tunnel_is_closed_after_timeout() {
     run(async {
-        let world = World::new(echo);
-        let (mut app, outcome) = world.connect().await;
+        let fixture = TunnelFixture::new(echo);
+        let (mut app, outcome) = fixture.connect().await;
         app.shutdown().await.unwrap();
         outcome.await.unwrap();
-        world.tick.set(EMPTY_AFTER_SECONDS - 1);
+        fixture.tick.set(EMPTY_AFTER_SECONDS - 1);
         // Pretend that the peer sent data recently, so that no ping is triggered.
-        world.near.state.borrow_mut().last_received = EMPTY_AFTER_SECONDS - 1;
-        world.near.check_timeouts(0);
-        assert!(world.near.has_room());
-        world.tick.set(EMPTY_AFTER_SECONDS);
-        world.near.check_timeouts(0);
-        while world.near.ended().is_none() {
+        fixture.near.state.borrow_mut().last_received = EMPTY_AFTER_SECONDS - 1;
+        fixture.near.check_timeouts(0);
+        assert!(fixture.near.has_room());
+        fixture.tick.set(EMPTY_AFTER_SECONDS);
+        fixture.near.check_timeouts(0);
+        while fixture.near.ended().is_none() {
             tokio::task::yield_now().await;
         }
     });

@@ -16,7 +16,7 @@ fn with_endpoints(ports: Range<u16>) -> ProxySnapshot {
 }
 
 /// Applies the snapshots in order, and returns the size of each request that the process accepted.
-async fn request_sizes(snapshots: &[ProxySnapshot], knows_changes: bool) -> Vec<usize> {
+async fn request_sizes(snapshots: &[ProxySnapshot], supports_deltas: bool) -> Vec<usize> {
     let (ours, theirs) = tokio::net::UnixStream::pair().unwrap();
     let agent = async {
         let (mut client, ..) =
@@ -42,7 +42,7 @@ async fn request_sizes(snapshots: &[ProxySnapshot], knows_changes: bool) -> Vec<
                 ControlRequestKind::Apply(whole) => {
                     server.apply(whole).await.map(|_| applied.clone()).unwrap()
                 }
-                ControlRequestKind::ApplyChanges(changes) if knows_changes => server
+                ControlRequestKind::ApplyChanges(changes) if supports_deltas => server
                     .apply_changes(changes)
                     .await
                     .map(|_| applied.clone())
@@ -74,11 +74,11 @@ async fn request_sizes(snapshots: &[ProxySnapshot], knows_changes: bool) -> Vec<
 fn endpoint_deltas_are_sent_only_if_process_supports_them() {
     crate::testing::run(async {
         let snapshots = [1..2, 1..3_000, 2..3_001, 2..3_001, 0..0, 1..3_000].map(with_endpoints);
-        for (knows_changes, expected) in [
+        for (supports_deltas, expected) in [
             (true, [false, true, false, false, false, true]),
             (false, [false, true, true, true, false, true]),
         ] {
-            let sizes = request_sizes(&snapshots, knows_changes).await;
+            let sizes = request_sizes(&snapshots, supports_deltas).await;
             assert_eq!(
                 Vec::from_iter(sizes.iter().map(|size| *size > sizes[0] + 100)),
                 expected

@@ -146,15 +146,15 @@ pub(super) fn is_of_another(caller: Option<&ProjectPlan>, of: Option<&ProjectPla
         .is_some_and(|(caller, of)| caller.name != of.name && !of.is_shared)
 }
 
-/// Resolves a query to a service. `ask` returns the agent's records for a name as strings, or an empty list if the name
+/// Resolves a query to a service. `query_agent` returns the agent's records for a name as strings, or an empty list if the name
 /// does not exist.
 ///
 /// # Errors
-/// Returns `NXDomain` if the name must not fall back to `default`. Errors from `ask` are propagated.
+/// Returns `NXDomain` if the name must not fall back to `default`. Errors from `query_agent` are propagated.
 pub(super) async fn find(
     query: &ServiceQuery,
     caller: Option<&ProjectPlan>,
-    ask: impl AsyncFn(String, RecordType) -> Result<Vec<String>, ResponseCode>,
+    query_agent: impl AsyncFn(String, RecordType) -> Result<Vec<String>, ResponseCode>,
 ) -> Result<FoundService, ResponseCode> {
     let (namespace, project) = match (&query.namespace, caller) {
         (Some(namespace), _) => (namespace.as_str(), Some(namespace.as_str())),
@@ -164,12 +164,12 @@ pub(super) async fn find(
     let service = &query.service;
     let address_in = async |namespace| {
         let name = query.name(&format!("{service}.virtual"), namespace);
-        let records = ask(name, RecordType::A).await?;
+        let records = query_agent(name, RecordType::A).await?;
         Ok::<_, ResponseCode>(records.first().and_then(|text| text.parse().ok()))
     };
     let projects_in = async |namespace| {
         let name = query.name(&format!("_projects.{service}.service"), namespace);
-        ask(name, RecordType::TXT).await
+        query_agent(name, RecordType::TXT).await
     };
     let found = |namespace: &str, virtual_address, is_fallback| FoundService {
         namespace: namespace.to_owned(),
@@ -197,10 +197,10 @@ pub(super) async fn find(
     if projects.iter().any(|one| one == project) {
         return Ok(found("", address, false));
     }
-    let leads_on = query.namespace.is_none()
+    let may_fall_back = query.namespace.is_none()
         && !(query.is_local() && caller.is_some_and(|own| own.services.contains(service)))
         && projects.iter().all(|one| one == NO_PROJECT);
-    if leads_on {
+    if may_fall_back {
         Ok(found("", address, true))
     } else {
         Err(ResponseCode::NXDomain)
@@ -262,7 +262,7 @@ mod tests {
             ("stopped", "-"),
             ("mixed", "- live"),
         ];
-        let ask = async |name: String, kind| {
+        let query_agent = async |name: String, kind| {
             let query = ServiceQuery::parse(&name).unwrap();
             let namespace = query.namespace.unwrap_or_default();
             let key = ServiceName::new(&namespace, &query.service).key();
@@ -291,7 +291,12 @@ mod tests {
             ("", "web.virtual", Some("")),
         ] {
             let own = Some(project(caller)).filter(|_| !caller.is_empty());
-            let found = find(&ServiceQuery::parse(name).unwrap(), own.as_ref(), ask).await;
+            let found = find(
+                &ServiceQuery::parse(name).unwrap(),
+                own.as_ref(),
+                query_agent,
+            )
+            .await;
             let namespace = found.ok().map(|found| found.namespace);
             assert_eq!(namespace.as_deref(), expected, "{caller} {name}");
         }

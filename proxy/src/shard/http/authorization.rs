@@ -45,7 +45,7 @@ use crate::shard::recorder::records::{FinishedRequest, OpenSpans, RequestNotes};
 
 /// Maximum number of in-flight authorization requests per shard. This also breaks loops between services that authorize
 /// each other.
-pub(in super::super) const QUESTIONS_MAX: u32 = 4_096;
+pub(in super::super) const AUTHORIZATION_CHECKS_MAX: u32 = 4_096;
 /// Reason id: the authorization service denied the request.
 pub(super) const DENIED: &str = "authz.denied";
 /// Reason id: the authorization service did not return a decision.
@@ -53,7 +53,7 @@ const UNAVAILABLE: &str = "authz.unavailable";
 /// Route and destination name used in the span of an authorization request.
 const SPAN_NAME: &str = "(authorization)";
 /// Maximum size of an authorization response, including the error page for a denied client.
-const ANSWER_BYTES_MAX: usize = 256 * 1024;
+const RESPONSE_BYTES_MAX: usize = 256 * 1024;
 /// Timeout for reading the part of the request body that is sent to the authorization service.
 const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum encoded size, including chunk framing, of the request body that is buffered for authorization.
@@ -149,7 +149,7 @@ pub(super) async fn authorize_request<A: RelayStream>(
             .collect();
         checked.body = match &authorizer.plan.with_request_body {
             Some(wanted) => {
-                invite_body(downstream, request, verified).await;
+                send_continue(downstream, request, verified).await;
                 Some(peek_body(downstream, request, wanted).await?)
             }
             None => None,
@@ -276,7 +276,7 @@ async fn decide(
             .try_acquire()
             .ok_or("too many requests are waiting for it")?;
         let shard = shard.itself.upgrade().ok_or("the proxy is stopping")?;
-        let asking = ask(
+        let asking = send_check(
             shard,
             service.clone(),
             authorizer.plan.clone(),
@@ -293,7 +293,7 @@ async fn decide(
 
 /// Sends an authorization request and returns the raw response. Runs in a separate task, because a local authorization
 /// service may itself require authorization, which would otherwise recurse on the stack.
-fn ask(
+fn send_check(
     shard: Rc<ProxyShard>,
     service: Arc<MeshService>,
     plan: ExtAuthz,
@@ -311,10 +311,10 @@ fn ask(
         };
         let request = ParsedRequest::of(head, http).map_err(|refusal| refusal.detail)?;
         let mut downstream =
-            HttpConnection::with_input(ResponseBuffer::keeping(ANSWER_BYTES_MAX), body);
+            HttpConnection::with_input(ResponseBuffer::keeping(RESPONSE_BYTES_MAX), body);
         let sending = async {
             let Some(address) = target.address() else {
-                return ask_service(
+                return send_check_to_service(
                     &shard,
                     &service,
                     &target.service.name,
@@ -359,7 +359,7 @@ fn ask(
     })
 }
 
-async fn ask_service(
+async fn send_check_to_service(
     shard: &ProxyShard,
     service: &Arc<MeshService>,
     name: &str,
@@ -454,7 +454,7 @@ fn write_span(
 }
 
 /// Responds to `Expect: 100-continue` on behalf of the application, which is not called until the body has been read.
-async fn invite_body<A: RelayStream>(
+async fn send_continue<A: RelayStream>(
     downstream: &mut HttpConnection<A>,
     request: &ParsedRequest,
     verified: &mut VerifiedTokens,

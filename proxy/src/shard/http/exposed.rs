@@ -55,12 +55,14 @@ pub(in super::super) async fn serve_exposed_paths(
     };
     let mut downstream = HttpConnection::new(&mut socket);
     if !is_http2(&mut downstream, IDLE_TIMEOUT).await {
-        return serve_in_turn(&shard, &port, downstream).await;
+        return serve_sequentially(&shard, &port, downstream).await;
     }
     let open = |stream| {
         let shard = shard.clone();
         let port = port.clone();
-        spawn_boxed(async move { serve_in_turn(&shard, &port, HttpConnection::new(stream)).await });
+        spawn_boxed(
+            async move { serve_sequentially(&shard, &port, HttpConnection::new(stream)).await },
+        );
     };
     let is_needed = |config: &RunningConfig| config.service(&port.0).is_some();
     let departure = async {
@@ -80,7 +82,7 @@ pub(in super::super) async fn serve_exposed_paths(
     .await;
 }
 
-async fn serve_in_turn<A: RelayStream>(
+async fn serve_sequentially<A: RelayStream>(
     shard: &ProxyShard,
     port: &ExposedPort,
     mut downstream: HttpConnection<A>,
@@ -120,7 +122,7 @@ async fn serve_request<A: RelayStream>(
     let Some(service) = shard.context.config().service(id).cloned() else {
         return ConnectionReuse::Abort;
     };
-    let _under_way = shard.connections.count_request();
+    let _in_flight = shard.connections.count_request();
     let began = shard.context.clock.monotonic();
     let pair = ServicePair {
         direction: TrafficDirection::Inbound,

@@ -17,9 +17,9 @@ pub(super) const FORWARDED_PROTO: &str = "x-forwarded-proto";
 const FORWARDED_HOST: &str = "x-forwarded-host";
 
 /// Prefixes of proxy-internal headers, which are never accepted from clients outside the mesh.
-const INTERNAL: [&str; 3] = ["x-envoy-", "x-weft-", "x-forwarded-client-cert"];
+const INTERNAL_PREFIXES: [&str; 3] = ["x-envoy-", "x-weft-", "x-forwarded-client-cert"];
 /// Prefixes of headers that are only accepted from trusted load balancers.
-const FROM_TRUSTED: [&str; 4] = ["x-forwarded-", "x-real-ip", "forwarded", "x-request-id"];
+const TRUSTED_ONLY_PREFIXES: [&str; 4] = ["x-forwarded-", "x-real-ip", "forwarded", "x-request-id"];
 
 /// Separator between addresses in `x-forwarded-for`.
 const SEPARATOR: &str = ", ";
@@ -94,7 +94,9 @@ impl ParsedRequest {
                 continue;
             }
             let begins = |with: &&str| begins_with(name, with);
-            if INTERNAL.iter().any(begins) || !is_trusted && FROM_TRUSTED.iter().any(begins) {
+            if INTERNAL_PREFIXES.iter().any(begins)
+                || !is_trusted && TRUSTED_ONLY_PREFIXES.iter().any(begins)
+            {
                 if !(name.eq_ignore_ascii_case(EXPLAIN.as_bytes())
                     && is_tap_id(&self.bytes[field.value.clone()]))
                 {

@@ -96,7 +96,7 @@ impl ProxyShard {
         let downstream = HttpConnection::with_input(&mut local, received);
         tokio::select! {
             biased;
-            () = self.serve_versions(connection, downstream) => return,
+            () = self.serve_http1_or_http2(connection, downstream) => return,
             // The port was removed, or the process is shutting down.
             () = relay_handle.stopped() => {}
         }
@@ -105,7 +105,7 @@ impl ProxyShard {
         }
     }
 
-    async fn serve_versions(
+    async fn serve_http1_or_http2(
         self: &Rc<Self>,
         mut connection: OutsideConnection,
         mut downstream: HttpConnection<&mut AppSocket>,
@@ -113,7 +113,7 @@ impl ProxyShard {
         if !is_http2(&mut downstream, FIRST_REQUEST_TIMEOUT).await {
             self.record_failed_client(&connection, &downstream.input);
             if !downstream.input.is_empty() {
-                self.serve_in_turn(&connection, downstream).await;
+                self.serve_sequentially(&connection, downstream).await;
             }
             return;
         }
@@ -124,7 +124,7 @@ impl ProxyShard {
             let connection = connection.clone();
             spawn_boxed(async move {
                 let downstream = HttpConnection::new(between);
-                shard.serve_in_turn(&connection, downstream).await;
+                shard.serve_sequentially(&connection, downstream).await;
                 connection.used.set(shard.context.tick.get());
             });
         };
@@ -162,7 +162,7 @@ impl ProxyShard {
     }
 
     /// Serves HTTP/1 requests sequentially on one connection or stream until it closes.
-    async fn serve_in_turn<A: RelayStream>(
+    async fn serve_sequentially<A: RelayStream>(
         &self,
         connection: &OutsideConnection,
         mut downstream: HttpConnection<A>,

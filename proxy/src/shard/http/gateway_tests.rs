@@ -622,9 +622,9 @@ fn tcp_is_forwarded_with_and_without_tls() {
         gateway.start().await;
         let text = "0123456789".repeat(100_000);
         let stream = TcpStream::connect(plain).await.unwrap();
-        assert!(talk(stream, &text).await == format!("db:{text}"));
+        assert!(send_and_receive(stream, &text).await == format!("db:{text}"));
         let stream = connect(&connector(&[&shop], "any"), tls, "www.shop.example").await;
-        assert!(talk(stream, &text).await == format!("db:{text}"));
+        assert!(send_and_receive(stream, &text).await == format!("db:{text}"));
         let counted = gateway.plane.counted().await;
         let pairs = counted.pairs().iter();
         let pairs = pairs.map(|(pair, counts)| (&*pair.destination, counts.opened));
@@ -715,15 +715,15 @@ fn open_connections_survive_upgrade_and_port_removal() {
 }
 
 /// Sends `text` while concurrently reading, and returns everything that the service sent.
-async fn talk(io: impl AsyncRead + AsyncWrite, text: &str) -> String {
+async fn send_and_receive(io: impl AsyncRead + AsyncWrite, text: &str) -> String {
     let (mut reading, mut writing) = tokio::io::split(io);
-    let saying = async {
+    let send_all = async {
         writing.write_all(text.as_bytes()).await.unwrap();
         writing.shutdown().await.unwrap();
     };
     let mut received = String::new();
-    let hearing = reading.read_to_string(&mut received);
-    let ((), result) = tokio::join!(saying, hearing);
+    let receive_all = reading.read_to_string(&mut received);
+    let ((), result) = tokio::join!(send_all, receive_all);
     result.unwrap();
     received
 }

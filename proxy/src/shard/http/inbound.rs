@@ -87,7 +87,7 @@ pub(super) struct InboundRequest<'a> {
     /// Transfers the request and its body to the upstream connection.
     pub(super) flow: &'a mut MessageTransfer,
     /// Whether the caller can retry the request after a response.
-    pub(super) may_go_again: bool,
+    pub(super) may_retry: bool,
     /// Changes to the response's headers.
     pub(super) back: HeaderOverrides<'a>,
     /// Response headers added by the authorization services of the caller's route.
@@ -166,7 +166,7 @@ impl InboundRequest<'_> {
         // Keep the request for resending on HTTP/2, where the server can report that it did not process a request.
         let may_resend = matches!(transport, HttpTransport::Http2(_))
             || application.was_idle && request.is_idempotent();
-        self.flow.keep(self.may_go_again || may_resend);
+        self.flow.keep(self.may_retry || may_resend);
         let summary = request.summary();
         let mut start = Duration::ZERO;
         let forward_response = |response: ReceivedResponse<'_>, out: &mut ForwardedResponse| {
@@ -319,8 +319,8 @@ impl ProxyShard {
                 // Reload the configuration, because it may have changed while the connection was idle.
                 Ok(true) => {
                     let normalised_for = last.1;
-                    let is_there = refresh(&self.context.config(), &mut last);
-                    request.head.keeps_alive &= is_there && !self.connections.is_draining();
+                    let is_configured = refresh(&self.context.config(), &mut last);
+                    request.head.keeps_alive &= is_configured && !self.connections.is_draining();
                     if last.1 == normalised_for {
                         Ok(())
                     } else {
@@ -342,7 +342,7 @@ impl ProxyShard {
                 pins: RequestPins::new(&pins, None),
                 timeouts: ResponseTimeouts::default(),
                 flow: &mut MessageTransfer::new(BytesMut::new(), request.head.length),
-                may_go_again: false,
+                may_retry: false,
                 back: HeaderOverrides::default(),
                 authorized_headers: &[],
                 declines: &mut |_| false,
@@ -375,7 +375,7 @@ impl ProxyShard {
         downstream: &mut HttpConnection<A>,
         mut passing: InboundRequest<'_>,
     ) -> InboundOutcome {
-        let _under_way = self.connections.count_request();
+        let _in_flight = self.connections.count_request();
         let began = self.context.clock.monotonic();
         let request = passing.request;
         let routed = match routed_caller(service, caller, request) {
@@ -595,7 +595,7 @@ impl ProxyShard {
             let error = match outcome {
                 Ok(done) => {
                     if sent_at.is_some() {
-                        self.pools.note_answering(address);
+                        self.pools.record_http_response(address);
                     }
                     if done.upgraded {
                         self.relay_upgraded(call, downstream, application.connection)
@@ -625,7 +625,7 @@ impl ProxyShard {
                 }
                 ExchangeVerdict::WrongProtocol(spoken) => spoken,
                 ExchangeVerdict::Silent
-                    if is_http2 || self.pools.may_be_silent(address, sent_at) =>
+                    if is_http2 || self.pools.may_be_protocol_mismatch(address, sent_at) =>
                 {
                     SpokenProtocol::Nothing
                 }
@@ -696,9 +696,9 @@ fn response_head_timeout(
     let http = inbound.http.unwrap_or_default();
     // Skip the default timeout for gRPC, because a streaming response starts with its first message, which can take
     // arbitrarily long.
-    let gives_way = http.is_timeout_default && (of_caller.is_some() || request.is_grpc());
+    let skips_default = http.is_timeout_default && (of_caller.is_some() || request.is_grpc());
     deadline::sooner(
-        if gives_way {
+        if skips_default {
             Duration::ZERO
         } else {
             http.timeout
@@ -740,9 +740,9 @@ pub(super) fn record_refusal(
 /// or no longer uses HTTP.
 fn refresh(config: &RunningConfig, last: &mut (Arc<MeshService>, HttpSettings)) -> bool {
     let now = http_of(config, &last.0.id);
-    let is_there = now.is_some();
+    let is_configured = now.is_some();
     if let Some(now) = now {
         *last = now;
     }
-    is_there
+    is_configured
 }

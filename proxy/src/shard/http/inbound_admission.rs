@@ -99,7 +99,7 @@ impl ProxyShard {
         let name = caller.service();
         let (decision, tokens) = self
             .tokens
-            .judge_request(service, inbound, name, request)
+            .evaluate_request(service, inbound, name, request)
             .await;
         let is_audited = inbound.intentions.is_audited(&decision);
         let result = match (decision.allowed || is_audited, tokens) {

@@ -157,12 +157,12 @@ impl<'a> RequestPins<'a> {
         if self.login == ForwardedLogin::None || open.pin.is_some() {
             return Ok(open);
         }
-        if let Some(obstacle) = obstacle(&open.connection.io) {
+        if let Some(pin_blocker) = pin_blocker(&open.connection.io) {
             // A new HTTP/2 connection is already in the pool, so do not add it again.
             if open.was_idle || !matches!(open.connection.io, HttpTransport::Http2(_)) {
                 pools.keep(pool, open);
             }
-            return Err(needs_tcp(obstacle));
+            return Err(needs_tcp(pin_blocker));
         }
         let key = PinKey {
             endpoint: self.endpoint.cloned(),
@@ -205,7 +205,7 @@ impl ErrorResponse {
 }
 
 /// Returns the reason why a login on this connection could leak to other clients, or `None` if pinning is safe.
-fn obstacle(transport: &HttpTransport) -> Option<&'static str> {
+fn pin_blocker(transport: &HttpTransport) -> Option<&'static str> {
     let peer_pins = match transport {
         HttpTransport::Local(_) => true,
         HttpTransport::Pipe(pipe) => pipe.peer_pins_logins(),
@@ -219,7 +219,7 @@ fn obstacle(transport: &HttpTransport) -> Option<&'static str> {
 
 /// Builds the response for a login that cannot be pinned. Uses status 400, because a 5xx status would let any client
 /// trigger outlier ejection.
-fn needs_tcp(obstacle: &str) -> Box<ErrorResponse> {
-    let detail = refusal_detail(obstacle);
+fn needs_tcp(pin_blocker: &str) -> Box<ErrorResponse> {
+    let detail = refusal_detail(pin_blocker);
     Box::new(ErrorResponse::new(400, LOGIN_NEEDS_TCP, detail))
 }

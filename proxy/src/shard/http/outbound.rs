@@ -76,7 +76,7 @@ impl ProxyShard {
             .watch_call(&service, Some(&outbound), requests);
         {
             // Pin the future first, because `select!` would otherwise copy this large future.
-            let calling = pin!(self.call_one_by_one(
+            let calling = pin!(self.call_http1_or_http2(
                 service,
                 outbound,
                 http,
@@ -96,7 +96,7 @@ impl ProxyShard {
         }
     }
 
-    async fn call_one_by_one(
+    async fn call_http1_or_http2(
         self: &Rc<Self>,
         service: Arc<MeshService>,
         outbound: Arc<OutboundListener>,
@@ -113,7 +113,7 @@ impl ProxyShard {
         };
         let mut downstream = HttpConnection::new(local);
         if !is_http2(&mut downstream, outbound.idle_timeout).await {
-            let calling = self.call_in_turn(service, outbound, http, &client, downstream);
+            let calling = self.call_sequentially(service, outbound, http, &client, downstream);
             return calling.await;
         }
         client.protocol = "HTTP/2";
@@ -129,7 +129,7 @@ impl ProxyShard {
             let client = client.clone();
             spawn_boxed(async move {
                 let downstream = HttpConnection::new(between);
-                let calling = shard.call_in_turn(service, outbound, http, &client, downstream);
+                let calling = shard.call_sequentially(service, outbound, http, &client, downstream);
                 calling.await;
             });
         };
@@ -141,7 +141,7 @@ impl ProxyShard {
         http2::serve(downstream, http, distance, open, departure).await;
     }
 
-    async fn call_in_turn<A: RelayStream>(
+    async fn call_sequentially<A: RelayStream>(
         &self,
         service: Arc<MeshService>,
         outbound: Arc<OutboundListener>,

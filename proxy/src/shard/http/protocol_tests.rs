@@ -12,7 +12,7 @@ use crate::http::spoken_protocol::WRONG_PROTOCOL;
 use crate::testing::run;
 
 /// Starts an application that replies to any input with `answer` and then closes the connection.
-async fn speaking(answer: &'static [u8]) -> SocketAddr {
+async fn application_replying_with(answer: &'static [u8]) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -60,7 +60,7 @@ fn application_protocol_mismatch_is_reported_as_cause() {
         for (uses_http2, answer, expected) in cases {
             let near = of_version(&mesh, *uses_http2);
             let far = of_version(&mesh, *uses_http2);
-            let app = speaking(answer).await;
+            let app = application_replying_with(answer).await;
             let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
             let web = near.caller(&mesh, "web", "db", &[db]).await;
             let (status, reason, body) = ask(web, "GET / HTTP/1.1|Host: db").await;

@@ -74,14 +74,14 @@ impl ProxyShard {
         let is_logged_in = pins.is_logged_in();
 
         // Returns `true` if the response should be discarded and the request retried.
-        let declines = |answered: &ReceivedResponse<'_>, word: Option<&str>| {
+        let declines = |answered: &ReceivedResponse<'_>, reason_id: Option<&str>| {
             call.response_began
                 .set(Some(self.context.clock.monotonic()));
             if call.route.retries.most == 0 || is_logged_in {
                 return false;
             }
 
-            let failure = failure_of(answered, word);
+            let failure = failure_of(answered, reason_id);
             let retry = call.retry_permit(
                 self.context.clock.monotonic(),
                 &self.recorder,
@@ -164,7 +164,7 @@ impl ProxyShard {
                 ..HeaderOverrides::default()
             },
             authorized_headers: &call.tokens.response,
-            may_go_again: call.route.retries.most > 0,
+            may_retry: call.route.retries.most > 0,
             declines: &mut |answered| declines(answered, None),
         };
         let result = tokio::select! {
@@ -478,9 +478,9 @@ fn proxy_error(answered: &ReceivedResponse<'_>, reason: &str) -> ErrorResponse {
     }
 }
 
-/// Classifies a response for the retry conditions. `word` is the reason id if the upstream proxy generated the
+/// Classifies a response for the retry conditions. `reason_id` is the reason id if the upstream proxy generated the
 /// response. Such a response is classified like the same failure of a local service.
-fn failure_of(answered: &ReceivedResponse<'_>, word: Option<&str>) -> AttemptFailure {
+fn failure_of(answered: &ReceivedResponse<'_>, reason_id: Option<&str>) -> AttemptFailure {
     let head = answered.head;
     let bytes = answered.bytes;
     let value = |name| forward::value(&head.fields, bytes, name);
@@ -488,12 +488,12 @@ fn failure_of(answered: &ReceivedResponse<'_>, word: Option<&str>) -> AttemptFai
         return AttemptFailure::RateLimited;
     }
     let grpc = answered.grpc_status().map(GrpcStatus::code);
-    match word {
+    match reason_id {
         Some("proxy.application_gone" | "proxy.application_protocol" | WRONG_PROTOCOL) => {
             AttemptFailure::Reset
         }
         Some("proxy.timeout") => AttemptFailure::NoResponse,
-        Some(word) if word.starts_with("http.") => AttemptFailure::BadRequest,
+        Some(reason_id) if reason_id.starts_with("http.") => AttemptFailure::BadRequest,
         Some(_) if grpc == Some(refusal_code(403)) => AttemptFailure::Status(403, grpc),
         _ => AttemptFailure::Status(head.status, grpc),
     }

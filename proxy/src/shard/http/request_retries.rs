@@ -232,7 +232,7 @@ impl ProxyShard {
         downstream: &mut HttpConnection<A>,
         request: &ParsedRequest,
     ) -> ConnectionReuse {
-        let _under_way = self.connections.count_request();
+        let _in_flight = self.connections.count_request();
         let began = self.context.clock.monotonic();
         let mut call = route(
             self,
@@ -320,7 +320,7 @@ impl ProxyShard {
                 ConnectionReuse::Abort
             }
             RequestOutcome::Refused(refused) => {
-                if refused.is_failure && !call.is_usual(&refused) {
+                if refused.is_failure && !call.is_routine_rejection(&refused) {
                     self.recorder
                         .log_refusal(pair, &RefusalCause::with(refused.reason, &refused.detail));
                 }
@@ -360,7 +360,7 @@ impl ProxyShard {
         if !call.mirrors.is_empty() {
             flow.copy_body();
         }
-        let outcome = self.try_in_turn(call, downstream, &mut flow).await;
+        let outcome = self.try_with_retries(call, downstream, &mut flow).await;
         call.notes.progress.set(flow.progress);
         let body = flow.take_copy();
         for mirror in &call.mirrors {
@@ -373,16 +373,16 @@ impl ProxyShard {
     }
 
     /// Tries endpoints one at a time, until a response is forwarded or no further attempt is allowed.
-    async fn try_in_turn<A: RelayStream>(
+    async fn try_with_retries<A: RelayStream>(
         &self,
         call: &RoutedRequest<'_>,
         downstream: &mut HttpConnection<A>,
         flow: &mut MessageTransfer,
     ) -> RequestOutcome {
         let mut tried: Vec<EndpointKey> = Vec::new();
-        // `unseen` counts attempts that did not reach an application. `again` counts retries allowed by the route.
-        let mut unseen = 0;
-        let mut again = 0;
+        // `unprocessed_attempts` counts attempts that did not reach an application. `retry_count` counts retries allowed by the route.
+        let mut unprocessed_attempts = 0;
+        let mut retry_count = 0;
         let mut last = None;
         let mut has_failed_over = call.is_copy;
         let mut _permit;
@@ -391,14 +391,14 @@ impl ProxyShard {
         loop {
             let now = self.context.clock.monotonic();
             // Retries allowed by the route may use any instance, not just the container that was called.
-            let called = call.container_call.filter(|_| again == 0);
+            let called = call.container_call.filter(|_| retry_count == 0);
             let pinned = call.pinned_endpoint(&tried);
             let is_pinned = pinned.is_some();
             let mut picked = pinned.or_else(|| {
                 self.picker
                     .pick(call.branch, called, &tried, now, call.hashed)
             });
-            if picked.is_none() && again > 0 {
+            if picked.is_none() && retry_count > 0 {
                 // All endpoints have been tried. Start over, because an endpoint may have recovered.
                 tried.clear();
                 picked =
@@ -408,13 +408,13 @@ impl ProxyShard {
             let Some((target, endpoint)) = picked else {
                 // No endpoints remain and the request never reached an application, so retry only if the route allows
                 // it.
-                let permit = match unseen {
+                let permit = match unprocessed_attempts {
                     0 => None,
                     _ => call.retry_permit(
                         self.context.clock.monotonic(),
                         &self.recorder,
                         AttemptFailure::Connect,
-                        again,
+                        retry_count,
                         flow.can_restart(),
                     ),
                 };
@@ -423,8 +423,8 @@ impl ProxyShard {
                 };
                 _permit = permit;
                 tried.clear();
-                again += 1;
-                pause_before_retry(&self.context, again).await;
+                retry_count += 1;
+                pause_before_retry(&self.context, retry_count).await;
                 continue;
             };
             tried.push(endpoint.key());
@@ -438,7 +438,7 @@ impl ProxyShard {
             }
             let active = endpoint.state.begin();
             let result = self
-                .try_endpoint(call, target, &endpoint, downstream, flow, again)
+                .try_endpoint(call, target, &endpoint, downstream, flow, retry_count)
                 .await;
             call.notes.response.set(flow.response);
             cause = call
@@ -465,8 +465,8 @@ impl ProxyShard {
                     return RequestOutcome::Refused(refused);
                 }
                 AttemptOutcome::Unprocessed(refused) => {
-                    unseen += 1;
-                    if unseen < TRIES && flow.can_restart() {
+                    unprocessed_attempts += 1;
+                    if unprocessed_attempts < TRIES && flow.can_restart() {
                         last = Some(refused);
                         continue;
                     }
@@ -475,8 +475,8 @@ impl ProxyShard {
                 AttemptOutcome::Failed(refused, failure) => (refused, failure),
                 AttemptOutcome::Declined(permit) => {
                     _permit = permit;
-                    again += 1;
-                    pause_before_retry(&self.context, again).await;
+                    retry_count += 1;
+                    pause_before_retry(&self.context, retry_count).await;
                     continue;
                 }
             };
@@ -484,15 +484,15 @@ impl ProxyShard {
                 self.context.clock.monotonic(),
                 &self.recorder,
                 failure,
-                again,
+                retry_count,
                 flow.can_restart(),
             ) {
                 Some(permit) => _permit = permit,
                 None => return RequestOutcome::Refused(refused),
             }
             last = Some(refused);
-            again += 1;
-            pause_before_retry(&self.context, again).await;
+            retry_count += 1;
+            pause_before_retry(&self.context, retry_count).await;
         }
     }
 
@@ -538,7 +538,7 @@ impl<'a> RoutedRequest<'a> {
 
     /// Returns `true` for routine gateway rejections that should not be logged, such as a missing route or an invalid
     /// token.
-    fn is_usual(&self, refused: &ErrorResponse) -> bool {
+    fn is_routine_rejection(&self, refused: &ErrorResponse) -> bool {
         refused.status == 404 && self.route.response.is_some()
             || self.is_from_outside
                 && (refused.status == 401 || matches!(refused.reason, DENIED | CLIENT_NETWORK))
@@ -568,18 +568,18 @@ impl<'a> RoutedRequest<'a> {
         }
     }
 
-    /// Acquires a permit to retry after `failure`, or returns `None` if the request must not be retried. `again` is the
+    /// Acquires a permit to retry after `failure`, or returns `None` if the request must not be retried. `retry_count` is the
     /// number of earlier retries. `can_go_again` is true if the request body can be resent.
     pub(super) fn retry_permit(
         &self,
         now: Duration,
         recorder: &ShardRecorder,
         failure: AttemptFailure,
-        again: u32,
+        retry_count: u32,
         can_go_again: bool,
     ) -> Option<ConcurrencyPermit> {
         let retries = &self.route.retries;
-        if !can_go_again || again >= retries.most || !self.covers(failure) {
+        if !can_go_again || retry_count >= retries.most || !self.covers(failure) {
             return None;
         }
         if self.is_late(now) {
@@ -589,7 +589,7 @@ impl<'a> RoutedRequest<'a> {
         // Allow one extra permit during a retry, because the current permit is only released when the new permit is
         // stored.
         let permit = outbound.retrying.try_acquire_below(
-            RouteRetryPolicy::budget(outbound.gate.in_use()) + u32::from(again > 0),
+            RouteRetryPolicy::budget(outbound.gate.in_use()) + u32::from(retry_count > 0),
         );
         let mut telemetry = recorder.metrics();
         telemetry.retried(self.pair, permit.is_some());

@@ -28,7 +28,7 @@ use crate::shard::pools::pinned::PinnedConnections;
 use crate::shard::recorder::records::OpenSpans;
 
 /// Weight of a split that receives all requests, in hundredths of a percent.
-const WHOLE: u32 = 10_000;
+const FULL_WEIGHT: u32 = 10_000;
 
 /// Selects the route, the split and the branch of a request.
 pub(super) fn route<'a>(
@@ -88,7 +88,7 @@ pub(super) fn route<'a>(
     let mirrors = route
         .mirrors
         .iter()
-        .filter(|plan| !request.head.upgrades && rng.random_range(0..WHOLE) < plan.share);
+        .filter(|plan| !request.head.upgrades && rng.random_range(0..FULL_WEIGHT) < plan.share);
     let mirrors = mirrors
         .filter_map(|plan| MirrorPermit::acquire(&shard.copies, &shard.recorder, pair, plan))
         .collect();
@@ -181,11 +181,11 @@ fn note_route(
         });
     }
     let branch = outbound.branches.get(split.branch);
-    if (1..WHOLE).contains(&split.weight)
+    if (1..FULL_WEIGHT).contains(&split.weight)
         && let Some(target) = branch.and_then(|branch| branch.targets.first())
     {
         notes.note(|| {
-            let percent = f64::from(split.weight) / f64::from(WHOLE / 100);
+            let percent = f64::from(split.weight) / f64::from(FULL_WEIGHT / 100);
             format!("split: {percent} % to {}", target.label())
         });
     }

@@ -32,7 +32,7 @@ const KEYS_TIMEOUT: Duration = Duration::from_secs(3);
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 /// The decision about a request, and the result of verifying the tokens that it needs.
-type JudgedRequest = (IntentionDecision, Result<VerifiedTokens, TokenRefusal>);
+type EvaluatedRequest = (IntentionDecision, Result<VerifiedTokens, TokenRefusal>);
 
 /// Maximum number of requests per shard that may wait for new signing keys.
 const WAITING_FOR_KEYS_MAX: u32 = 256;
@@ -58,25 +58,25 @@ impl RequestTokens {
     }
 
     /// Evaluates the intentions for a request, and verifies any tokens that they require.
-    pub(super) async fn judge_request(
+    pub(super) async fn evaluate_request(
         &self,
         service: &MeshService,
         inbound: &InboundListener,
         caller: CallingService<'_>,
         request: &ParsedRequest,
-    ) -> JudgedRequest {
+    ) -> EvaluatedRequest {
         let arrived = self.context.clock.wall();
-        let judged = self.judge_now(inbound, caller, request, arrived);
+        let evaluated = self.evaluate_now(inbound, caller, request, arrived);
         // In audit mode the request passes anyway.
-        if inbound.intentions.is_audited(&judged.0) {
-            return judged;
+        if inbound.intentions.is_audited(&evaluated.0) {
+            return evaluated;
         }
         let again = || {
             let newest = self.context.config().service(&service.id).cloned();
             let inbound = newest.and_then(|service| service.inbound.clone())?;
-            Some(self.judge_now(&inbound, caller, request, arrived))
+            Some(self.evaluate_now(&inbound, caller, request, arrived))
         };
-        self.with_new_keys(judged, |(_, tokens)| awaited_provider(tokens), again)
+        self.with_new_keys(evaluated, |(_, tokens)| awaited_provider(tokens), again)
             .await
     }
 
@@ -126,31 +126,31 @@ impl RequestTokens {
     /// returns the provider with missing keys, if any.
     async fn with_new_keys<T>(
         &self,
-        judged: T,
+        evaluated: T,
         awaited: impl Fn(&T) -> Option<&str>,
         again: impl Fn() -> Option<T>,
     ) -> T {
-        let Some(provider) = awaited(&judged) else {
-            return judged;
+        let Some(provider) = awaited(&evaluated) else {
+            return evaluated;
         };
         let permit = self.waiting_for_keys.try_acquire();
         if permit.is_none() || !self.agent.request_token_keys(provider) {
-            return judged;
+            return evaluated;
         }
         let newest = self
             .context
             .wait_for(|| again().filter(|newest| awaited(newest).is_none()));
-        timeout(KEYS_TIMEOUT, newest).await.unwrap_or(judged)
+        timeout(KEYS_TIMEOUT, newest).await.unwrap_or(evaluated)
     }
 
     /// Evaluates a request with the current keys, without waiting. `arrived` is the request's arrival time.
-    fn judge_now(
+    fn evaluate_now(
         &self,
         inbound: &InboundListener,
         caller: CallingService<'_>,
         request: &ParsedRequest,
         arrived: UnixMillis,
-    ) -> JudgedRequest {
+    ) -> EvaluatedRequest {
         request.with_view(|seen| {
             let verdict = inbound.decide_request(caller, seen);
             if verdict.tokens.is_empty() {

@@ -21,15 +21,15 @@ use crate::testing::run;
 
 /// What a test application does after reading the whole request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Deed {
-    HangsUp,
+enum AppBehavior {
+    ClosesConnection,
     Answers(u16),
     AnswersGrpc(u8),
     Waits,
 }
 
 /// Starts an HTTP/1 or HTTP/2 application that counts its requests.
-async fn counting(deed: Deed, two: bool) -> (SocketAddr, Arc<AtomicUsize>) {
+async fn counting_application(behavior: AppBehavior, two: bool) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let seen = Arc::new(AtomicUsize::new(0));
@@ -38,16 +38,16 @@ async fn counting(deed: Deed, two: bool) -> (SocketAddr, Arc<AtomicUsize>) {
         while let Ok((stream, _)) = listener.accept().await {
             let count = count.clone();
             if two {
-                tokio::spawn(in_two(deed, stream, count))
+                tokio::spawn(serve_http2(behavior, stream, count))
             } else {
-                tokio::spawn(in_one(deed, stream, count))
+                tokio::spawn(serve_http1(behavior, stream, count))
             };
         }
     });
     (address, seen)
 }
 
-async fn in_one(deed: Deed, mut stream: TcpStream, count: Arc<AtomicUsize>) {
+async fn serve_http1(behavior: AppBehavior, mut stream: TcpStream, count: Arc<AtomicUsize>) {
     let mut received = Vec::new();
     while !received.ends_with(b"end") {
         if stream.read_buf(&mut received).await.unwrap_or_default() == 0 {
@@ -55,17 +55,17 @@ async fn in_one(deed: Deed, mut stream: TcpStream, count: Arc<AtomicUsize>) {
         }
     }
     count.fetch_add(1, Relaxed);
-    let head = match deed {
-        Deed::HangsUp => return,
-        Deed::Waits => return std::future::pending().await,
-        Deed::Answers(status) => format!("HTTP/1.1 {status} So"),
-        Deed::AnswersGrpc(code) => format!("HTTP/1.1 200 OK\r\ngrpc-status: {code}"),
+    let head = match behavior {
+        AppBehavior::ClosesConnection => return,
+        AppBehavior::Waits => return std::future::pending().await,
+        AppBehavior::Answers(status) => format!("HTTP/1.1 {status} So"),
+        AppBehavior::AnswersGrpc(code) => format!("HTTP/1.1 200 OK\r\ngrpc-status: {code}"),
     };
     let answer = format!("{head}\r\nContent-Length: 0\r\nConnection: close\r\n\r\n");
     stream.write_all(answer.as_bytes()).await.unwrap();
 }
 
-async fn in_two(deed: Deed, stream: TcpStream, count: Arc<AtomicUsize>) {
+async fn serve_http2(behavior: AppBehavior, stream: TcpStream, count: Arc<AtomicUsize>) {
     let Ok(mut connection) = h2::server::handshake(stream).await else {
         return;
     };
@@ -76,11 +76,11 @@ async fn in_two(deed: Deed, stream: TcpStream, count: Arc<AtomicUsize>) {
             while body.data().await.is_some() {}
             count.fetch_add(1, Relaxed);
             let mut response = Response::new(());
-            match deed {
-                Deed::HangsUp => return answer.send_reset(Reason::INTERNAL_ERROR),
-                Deed::Waits => return std::future::pending().await,
-                Deed::Answers(status) => *response.status_mut() = status.try_into().unwrap(),
-                Deed::AnswersGrpc(code) => {
+            match behavior {
+                AppBehavior::ClosesConnection => return answer.send_reset(Reason::INTERNAL_ERROR),
+                AppBehavior::Waits => return std::future::pending().await,
+                AppBehavior::Answers(status) => *response.status_mut() = status.try_into().unwrap(),
+                AppBehavior::AnswersGrpc(code) => {
                     let mut fields = HeaderMap::new();
                     fields.insert("grpc-status", u16::from(code).into());
                     *response.headers_mut() = fields;
@@ -149,24 +149,24 @@ fn retry_conditions_are_consistent_across_nodes_and_protocols() {
         Grpc(14),
     ];
     // Each case lists the conditions that trigger a retry for HTTP, then the additional conditions for gRPC.
-    let cases: &[(Deed, &[RetryCondition], &[RetryCondition])] = &[
+    let cases: &[(AppBehavior, &[RetryCondition], &[RetryCondition])] = &[
         (
-            Deed::HangsUp,
+            AppBehavior::ClosesConnection,
             &[ServerError, GatewayError, Reset],
             &[Grpc(14)],
         ),
-        (Deed::Answers(500), &[ServerError], &[]),
-        (Deed::Answers(503), &[ServerError, GatewayError], &[]),
-        (Deed::Answers(409), &[Conflict], &[]),
-        (Deed::AnswersGrpc(14), &[Grpc(14)], &[]),
-        (Deed::AnswersGrpc(4), &[Grpc(4)], &[]),
+        (AppBehavior::Answers(500), &[ServerError], &[]),
+        (AppBehavior::Answers(503), &[ServerError, GatewayError], &[]),
+        (AppBehavior::Answers(409), &[Conflict], &[]),
+        (AppBehavior::AnswersGrpc(14), &[Grpc(14)], &[]),
+        (AppBehavior::AnswersGrpc(4), &[Grpc(4)], &[]),
     ];
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        for (deed, in_http, in_grpc) in cases {
+        for (behavior, in_http, in_grpc) in cases {
             for (two, is_grpc) in [(false, false), (true, false), (true, true)] {
                 for near in [false, true] {
-                    let (app, seen) = counting(*deed, two).await;
+                    let (app, seen) = counting_application(*behavior, two).await;
                     for condition in ALL {
                         seen.store(0, Relaxed);
                         let calls = calls(&mesh, app, near, two, again(1, condition)).await;
@@ -179,7 +179,7 @@ fn retry_conditions_are_consistent_across_nodes_and_protocols() {
                         let is_covered =
                             in_http.contains(&condition) || is_grpc && in_grpc.contains(&condition);
                         let case = format!(
-                            "{deed:?}, {condition:?}, near: {near}, HTTP/2: {two}, gRPC: {is_grpc}"
+                            "{behavior:?}, {condition:?}, near: {near}, HTTP/2: {two}, gRPC: {is_grpc}"
                         );
                         assert_eq!(seen.load(Relaxed), 1 + usize::from(is_covered), "{case}");
                     }
@@ -193,9 +193,12 @@ fn retry_conditions_are_consistent_across_nodes_and_protocols() {
 fn configured_status_is_retried_whether_sent_by_application_or_proxy() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
-        for (deed, status) in [(Deed::Answers(418), 418), (Deed::HangsUp, 502)] {
+        for (behavior, status) in [
+            (AppBehavior::Answers(418), 418),
+            (AppBehavior::ClosesConnection, 502),
+        ] {
             for near in [false, true] {
-                let (app, seen) = counting(deed, false).await;
+                let (app, seen) = counting_application(behavior, false).await;
                 let route = RoutePlan {
                     retries: RouteRetryPolicy {
                         most: 2,
@@ -214,14 +217,14 @@ fn configured_status_is_retried_whether_sent_by_application_or_proxy() {
 
 /// Starts a hand-written HTTP/2 server. It responds to the first request on each connection, and rejects the second as
 /// unprocessed with GOAWAY or `REFUSED_STREAM`.
-async fn picky(by_goaway: bool) -> (SocketAddr, Arc<AtomicUsize>) {
+async fn refusing_http2_server(by_goaway: bool) -> (SocketAddr, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     let answered = Arc::new(AtomicUsize::new(0));
     let count = answered.clone();
     tokio::spawn(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(pick(by_goaway, stream, count.clone()));
+            tokio::spawn(serve_first_stream_only(by_goaway, stream, count.clone()));
         }
     });
     (address, answered)
@@ -240,7 +243,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&head, payload].concat()
 }
 
-async fn pick(by_goaway: bool, mut stream: TcpStream, count: Arc<AtomicUsize>) {
+async fn serve_first_stream_only(by_goaway: bool, mut stream: TcpStream, count: Arc<AtomicUsize>) {
     let mut preface = [0; 24];
     let _ = stream.read_exact(&mut preface).await;
     let mut out = frame(SETTINGS, 0, 0, &[]);
@@ -279,7 +282,7 @@ fn unprocessed_http2_request_is_resent_with_body() {
     run(async {
         let mesh = TestMesh::new(CLUSTER);
         for (near, by_goaway) in [(false, true), (true, true), (false, false), (true, false)] {
-            let (app, answered) = picky(by_goaway).await;
+            let (app, answered) = refusing_http2_server(by_goaway).await;
             let calls = calls(&mesh, app, near, true, again(0, RetryCondition::Reset)).await;
             for n in 1..=6 {
                 let (status, ..) = ask(calls.web, &format!("{POST}||end")).await;
@@ -346,7 +349,7 @@ fn request_body_is_resent_when_failing_over_to_healthy_instance() {
                 client.stream.write_all(part.as_bytes()).await.unwrap();
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
-            let (status, _, body) = client.hear().await;
+            let (status, _, body) = client.receive_response().await;
             assert!(status == 200 && body.contains(" 9 POST"), "{n}: {body}");
         }
     });
@@ -365,7 +368,7 @@ fn per_try_timeout_triggers_retry_for_matching_conditions() {
             (grpc, false, 0),
         ] {
             for near in [false, true] {
-                let (app, _) = counting(Deed::Waits, false).await;
+                let (app, _) = counting_application(AppBehavior::Waits, false).await;
                 let route = RoutePlan {
                     timeout: Duration::from_secs(60),
                     try_timeout: Duration::from_millis(50),

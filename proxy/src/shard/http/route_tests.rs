@@ -236,7 +236,7 @@ fn route_injects_faults_until_they_expire() {
 
 /// Starts an application that responds with `head` to the first `bad` requests, and with 200 afterwards. It reads every
 /// request completely.
-async fn unwell(bad: u32, head: &'static str) -> SocketAddr {
+async fn flaky_application(bad: u32, head: &'static str) -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -288,7 +288,7 @@ fn request_is_retried_according_to_route_policy() {
                 statuses: vec![],
             };
             near.routes = vec![retried];
-            let app = unwell(bad, "HTTP/1.1 503 Not Now").await;
+            let app = flaky_application(bad, "HTTP/1.1 503 Not Now").await;
             let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
             let web = near.caller(&mesh, "web", "db", &[db]).await;
             let (found, _, body) = ask(web, request).await;

@@ -120,10 +120,10 @@ impl Client {
     pub(super) async fn ask(&mut self, lines: &str) -> (u16, String, String) {
         let request = lines.replace('|', "\r\n") + "\r\n\r\n";
         self.stream.write_all(request.as_bytes()).await.unwrap();
-        self.hear().await
+        self.receive_response().await
     }
 
-    pub(super) async fn hear(&mut self) -> (u16, String, String) {
+    pub(super) async fn receive_response(&mut self) -> (u16, String, String) {
         let request = crate::http::head::RequestSummary {
             head: false,
             upgrade: true,
@@ -480,7 +480,7 @@ fn upgraded_connection_is_relayed_until_intention_denies_it() {
 }
 
 /// Starts a minimal HTTP/2 application that imitates a gRPC server.
-async fn application_of_two() -> SocketAddr {
+async fn http2_application() -> SocketAddr {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap();
     tokio::spawn(async move {
@@ -515,7 +515,7 @@ fn grpc_calls_are_forwarded_and_denied_with_grpc_status() {
         near.http = Some(two);
         far.http = Some(two);
         let db = far
-            .called(&mesh, "db", application_of_two().await, ALLOW_WEB)
+            .called(&mesh, "db", http2_application().await, ALLOW_WEB)
             .await;
         let call = async |at: SocketAddr, path: &str| {
             let stream = TcpStream::connect(at).await.unwrap();
@@ -570,7 +570,7 @@ fn grpc_stream_is_forwarded_before_first_message() {
         };
         near.http = Some(two);
         far.http = Some(two);
-        let app = application_of_two().await;
+        let app = http2_application().await;
         let db = far.called(&mesh, "db", app, ALLOW_WEB).await;
         let web = near.caller(&mesh, "web", "db", &[db]).await;
         let stream = TcpStream::connect(web).await.unwrap();

@@ -8,7 +8,7 @@ use tokio::net::{TcpListener, TcpStream};
 use weft_proto::clock::{Clock, SystemClock};
 use weft_proto::ids::UnixMillis;
 
-use super::super::LOOK_EVERY;
+use super::super::TIMEOUT_CHECK_INTERVAL;
 use super::super::tests::{CLUSTER, Node, TestMesh, application, free};
 use super::*;
 use crate::config::HttpSettings;
@@ -22,14 +22,14 @@ const BYTES: usize = 8_000_000;
 fn drain_period_is_cancelled_when_service_reappears() {
     let absence = DrainPeriod::default();
     absence.note(true, 0);
-    assert!(!absence.has_lasted(1_000));
+    assert!(!absence.has_elapsed(1_000));
     absence.note(false, 10);
     // Further configurations do not extend the drain period.
     absence.note(false, 20);
-    assert!(!absence.has_lasted(9 + DRAIN_SECONDS));
-    assert!(absence.has_lasted(10 + DRAIN_SECONDS));
+    assert!(!absence.has_elapsed(9 + DRAIN_SECONDS));
+    assert!(absence.has_elapsed(10 + DRAIN_SECONDS));
     absence.note(true, 30);
-    assert!(!absence.has_lasted(1_000));
+    assert!(!absence.has_elapsed(1_000));
 }
 
 /// An application that accepts one request and lets the test write the response.
@@ -160,7 +160,7 @@ impl TestClock {
     async fn advance(&self, seconds: u32) {
         let seconds = u64::from(seconds);
         self.added_seconds.fetch_add(seconds, Ordering::Relaxed);
-        tokio::time::sleep(LOOK_EVERY * 3 / 2).await;
+        tokio::time::sleep(TIMEOUT_CHECK_INTERVAL * 3 / 2).await;
     }
 }
 

@@ -14,7 +14,7 @@ use crate::http::http2::Http2Connection;
 use crate::shard::http::HttpTransport;
 
 /// Maximum number of idle connections per application or endpoint.
-const WAITING_MAX: usize = 256;
+const IDLE_CONNECTIONS_MAX: usize = 256;
 
 /// HTTP/2 connections by destination.
 pub(super) type Http2Pool<K> = RefCell<HashMap<K, Vec<Http2Connection>>>;
@@ -26,15 +26,15 @@ pub(super) async fn find_open<K: Eq + Hash>(
 ) -> Option<Http2Connection> {
     let all = known.borrow().get(key).cloned().unwrap_or_default();
     let mut found = None;
-    let mut is_gone = false;
+    let mut has_closed = false;
     for application in all {
         if !application.is_open().await {
-            is_gone = true;
+            has_closed = true;
         } else if found.is_none() && application.has_room() {
             found = Some(application);
         }
     }
-    if is_gone && let Some(all) = known.borrow_mut().get_mut(key) {
+    if has_closed && let Some(all) = known.borrow_mut().get_mut(key) {
         all.retain(|application| !application.is_over());
     }
     found
@@ -83,7 +83,7 @@ impl<K: Eq + Hash + Clone> IdleConnections<K> {
             Some(connections) => connections,
             None => self.by_key.entry(key.clone()).or_default(),
         };
-        if connections.len() < WAITING_MAX && peer.input.is_empty() {
+        if connections.len() < IDLE_CONNECTIONS_MAX && peer.input.is_empty() {
             connections.push((peer, period));
         }
     }

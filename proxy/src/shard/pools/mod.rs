@@ -34,10 +34,10 @@ use crate::tunnel::{Tunnel, TunnelSide};
 use crate::wire::{ResetReason, TunnelVersion};
 
 /// Maximum size of the set of applications known to respond with HTTP.
-const ANSWERING_MAX: usize = 1_024;
+const HTTP_APPLICATIONS_MAX: usize = 1_024;
 
 /// An application that closes a connection within this time is assumed not to have processed the request.
-const AT_ONCE: Duration = Duration::from_secs(1);
+const IMMEDIATE_CLOSE_WINDOW: Duration = Duration::from_secs(1);
 
 /// Reason id: timed out while waiting for another task's handshake.
 pub(super) const WAITED: &str = "proxy.connect_waited";
@@ -120,7 +120,7 @@ pub(super) struct ConnectionPools {
     upstream_http1: RefCell<IdleConnections<TunnelKey>>,
     upstream_http2: Http2Pool<TunnelKey>,
     /// Applications that have responded to an HTTP/1 request.
-    answering: RefCell<HashSet<TcpOrUnixAddress>>,
+    http_applications: RefCell<HashSet<TcpOrUnixAddress>>,
     pub(super) pins: PinRegistry,
 }
 
@@ -136,7 +136,7 @@ impl ConnectionPools {
             pod_http2: RefCell::default(),
             upstream_http1: RefCell::default(),
             upstream_http2: RefCell::default(),
-            answering: RefCell::default(),
+            http_applications: RefCell::default(),
             pins: PinRegistry::default(),
         }
     }
@@ -380,25 +380,26 @@ impl ConnectionPools {
     }
 
     /// Records that an application has responded to an HTTP/1 request.
-    pub(super) fn note_answering(&self, application: &TcpOrUnixAddress) {
-        let mut answering = self.answering.borrow_mut();
-        if !answering.contains(application) {
-            if answering.len() >= ANSWERING_MAX {
-                answering.clear();
+    pub(super) fn record_http_response(&self, application: &TcpOrUnixAddress) {
+        let mut http_applications = self.http_applications.borrow_mut();
+        if !http_applications.contains(application) {
+            if http_applications.len() >= HTTP_APPLICATIONS_MAX {
+                http_applications.clear();
             }
-            answering.insert(application.clone());
+            http_applications.insert(application.clone());
         }
     }
 
     /// Returns `true` if a close without a response could be due to a protocol mismatch. `since` is the time at which
     /// the request was sent, and is only set for new connections.
-    pub(super) fn may_be_silent(
+    pub(super) fn may_be_protocol_mismatch(
         &self,
         application: &TcpOrUnixAddress,
         since: Option<Duration>,
     ) -> bool {
         let took = since.map(|since| self.context.clock.monotonic().saturating_sub(since));
-        took.is_some_and(|took| took < AT_ONCE) && !self.answering.borrow().contains(application)
+        took.is_some_and(|took| took < IMMEDIATE_CLOSE_WINDOW)
+            && !self.http_applications.borrow().contains(application)
     }
 }
 

@@ -99,7 +99,7 @@ impl TunnelPool {
         &mut self,
         key: &TunnelKey,
     ) -> Option<Arc<Semaphore>> {
-        let entry = self.place(key);
+        let entry = self.get_or_insert_entry(key);
         (!entry.is_plain).then(|| entry.turn.clone())
     }
 
@@ -111,13 +111,13 @@ impl TunnelPool {
         turn: Option<OwnedSemaphorePermit>,
     ) {
         // Recreate the entry if it was removed during the handshake. If it is stale, the next sweep drains the tunnel.
-        let entry = self.place(key);
+        let entry = self.get_or_insert_entry(key);
         entry.is_plain = tunnel.is_none();
         entry.tunnels.extend(tunnel);
         drop(turn);
     }
 
-    fn place(&mut self, key: &TunnelKey) -> &mut PooledTunnels {
+    fn get_or_insert_entry(&mut self, key: &TunnelKey) -> &mut PooledTunnels {
         self.by_key
             .entry(key.clone())
             .or_insert_with(|| PooledTunnels {

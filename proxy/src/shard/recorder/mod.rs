@@ -138,7 +138,7 @@ impl ShardRecorder {
     }
     /// Counts a connection that `gateway` rejected. Logs only at debug level, because such connections are common on
     /// the internet.
-    pub(super) fn turn_client_away(&self, gateway: &Arc<str>, cause: &RefusalCause) {
+    pub(super) fn reject_gateway_client(&self, gateway: &Arc<str>, cause: &RefusalCause) {
         if cause.reason == CLOSED_WITHOUT_HELLO {
             return;
         }
@@ -253,21 +253,21 @@ impl ShardRecorder {
         (took, outcome): (Duration, ClientOutcome),
         with: impl FnOnce(AccessRecord<'a>) -> AccessRecord<'a>,
     ) {
-        let is_well = outcome.is_success();
+        let succeeded = outcome.is_success();
         let needs_record = |finished: FinishedRequest<'_>| finished.notes.need_record();
-        let is_observed = !is_well || finished.is_some_and(needs_record);
+        let is_observed = !succeeded || finished.is_some_and(needs_record);
         if !is_observed && service.log.is_none() && service.tracer.is_none() {
             return;
         }
         let record = with(self.request_record(pair, outcome, took));
         if is_observed {
-            self.observe_request(&record, is_well, finished);
+            self.observe_request(&record, succeeded, finished);
         }
         if let Some(finished) = finished {
             self.write_spans(service, finished, &record);
         }
         let Some(log) = &service.log else { return };
-        if !log.wants(is_well, &mut *self.context.rng.borrow_mut()) {
+        if !log.wants(succeeded, &mut *self.context.rng.borrow_mut()) {
             return;
         }
         match finished {

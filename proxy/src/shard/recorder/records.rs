@@ -145,7 +145,7 @@ impl ShardRecorder {
     pub(in crate::shard) fn observe_request(
         &self,
         record: &AccessRecord<'_>,
-        is_well: bool,
+        succeeded: bool,
         finished: Option<FinishedRequest<'_>>,
     ) {
         let observed = || match finished {
@@ -153,11 +153,11 @@ impl ShardRecorder {
             None => with_decision(observed(record), None, false),
         };
         let is_audited = finished.is_some_and(|finished| finished.notes.is_audited.get());
-        if !is_well || is_audited {
+        if !succeeded || is_audited {
             self.observe_failure(record.pair, observed);
         }
         if let Some(taps) = finished.and_then(|finished| finished.notes.taps.as_ref()) {
-            self.observe_tapped(taps, (record.counted_status, is_well), observed);
+            self.observe_tapped(taps, (record.counted_status, succeeded), observed);
         }
     }
 
@@ -166,12 +166,12 @@ impl ShardRecorder {
     pub(in crate::shard) fn observe_connection(
         &self,
         record: &AccessRecord<'_>,
-        is_well: bool,
+        succeeded: bool,
         decision: Option<&IntentionDecision>,
         taps: Option<&CandidateTaps>,
     ) {
         let progress = match record.bytes {
-            (_, 1..) if is_well => ExchangeProgress::LastByte,
+            (_, 1..) if succeeded => ExchangeProgress::LastByte,
             (_, 1..) => ExchangeProgress::FirstByte,
             (1.., _) => ExchangeProgress::Sent,
             _ if record.took.is_zero() => ExchangeProgress::NotConnected,
@@ -181,11 +181,11 @@ impl ShardRecorder {
             progress: progress.as_str().to_owned(),
             ..with_decision(observed(record), decision, false)
         };
-        if !is_well {
+        if !succeeded {
             self.observe_failure(record.pair, observed);
         }
         if let Some(taps) = taps {
-            self.observe_tapped(taps, (record.status, is_well), observed);
+            self.observe_tapped(taps, (record.status, succeeded), observed);
         }
     }
 
@@ -203,7 +203,7 @@ impl ShardRecorder {
     }
 
     /// Counts, logs and records a caller that failed to authenticate.
-    pub(in crate::shard) fn turn_away(
+    pub(in crate::shard) fn reject_caller(
         &self,
         service: &MeshService,
         cause: &RefusalCause,
@@ -242,7 +242,7 @@ impl ShardRecorder {
         if cause.reason == CLOSED_WITHOUT_HELLO {
             return;
         }
-        self.turn_client_away(&gateway.name, cause);
+        self.reject_gateway_client(&gateway.name, cause);
         let pair = ServicePair {
             instance: gateway.id.clone(),
             ..ServicePair::of_clients(&gateway.name)
