@@ -1,11 +1,12 @@
-//! Merges a proxy's registration with config entries, for `merge-central-config` and for the proxies' own
-//! configuration.
+//! Merges a proxy's registration with config entries, both for `merge-central-config` and to configure the proxies.
 //!
-//! Owns: the order in which settings override each other. For a proxy: `proxy-defaults`, then `service-defaults` of its
-//! service, then its registration. For an upstream: the protocol in `proxy-defaults` and in the upstream's
-//! `service-defaults`, then `UpstreamConfig` of the calling service, then the registration.
-//! Never: changes stored data.
-//! Source: Consul docs, "Service defaults" and "Proxy defaults"; Consul HTTP API, parameter `merge-central-config`.
+//! Later sources override earlier sources. For a proxy, the order is `proxy-defaults`, the `service-defaults` of its
+//! service, and the registration. For an upstream, the order is the protocol from `proxy-defaults` and from the
+//! upstream's `service-defaults`, the `UpstreamConfig` of the calling service, and the registration. Stored data is
+//! never modified.
+//!
+//! See the Consul docs, "Service defaults" and "Proxy defaults", and the Consul HTTP API parameter
+//! `merge-central-config`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,24 +15,25 @@ use serde_json::{Map, Value, json};
 use weft_catalog::config_entry::{Kind, ParsedConfigEntry};
 use weft_proto::v1;
 
-/// Kind of the instances that are merged.
+/// Service kind of sidecar proxies. Only instances of this kind are merged with config entries.
 const SIDECAR: &str = "connect-proxy";
 
-/// Reads a config entry, with the index of the answer.
+/// Callback that reads a config entry and returns it together with the index of the read.
 pub type CentralEntryReader<'f> =
     dyn FnMut(Kind, &str) -> (u64, Option<Arc<ParsedConfigEntry>>) + 'f;
 
 /// The config entries that affect a set of proxy registrations.
 #[derive(Debug, Default)]
 pub struct CentralConfig {
-    /// Highest index of these reads. Missing entries count too, because they may be created later.
+    /// Highest index of all config entry reads. Reads of missing entries count too, because the entries may be created
+    /// later.
     pub index: u64,
     proxies: Value,
     services: BTreeMap<String, Value>,
 }
 
 impl CentralConfig {
-    /// Reads the config entries that these instances need.
+    /// Reads the config entries that apply to `instances`.
     pub fn read<'a>(
         instances: impl Iterator<Item = &'a v1::Service>,
         fetch: &mut CentralEntryReader<'_>,
@@ -68,7 +70,7 @@ impl CentralConfig {
         value.and_then(Result::ok).unwrap_or_default()
     }
 
-    /// The merged registration; `None` if the instance is not a sidecar proxy and stays as it is.
+    /// Returns the registration merged with the config entries, or `None` if the instance is not a sidecar proxy.
     pub fn merged(&self, service: &v1::Service) -> Option<v1::Service> {
         if service.kind != SIDECAR {
             return None;
@@ -124,7 +126,7 @@ impl CentralConfig {
         }
     }
 
-    /// `of_proxy`: `MeshGateway.Mode` as the proxy was registered with it.
+    /// Merges config entries into an upstream. `of_proxy` is the `MeshGateway.Mode` from the proxy's registration.
     fn merge_upstream(&self, upstream: &mut Value, of_proxy: &Value, own: &Value) {
         let name = text(upstream, "DestinationName");
         let peer = text(upstream, "DestinationPeer");
@@ -145,7 +147,7 @@ impl CentralConfig {
         let mut config = Map::new();
         let of_all = in_any_case(&self.proxies["Config"], "protocol");
         for protocol in [of_all, &theirs["Protocol"]] {
-            // The entries of this cluster say nothing about the service of a peer.
+            // Local config entries do not determine the protocol of a service in a peered cluster.
             if peer.is_empty() && !is_empty(protocol) {
                 config.insert("protocol".to_owned(), protocol.clone());
             }
@@ -180,7 +182,7 @@ fn text(value: &Value, name: &str) -> String {
     value[name].as_str().unwrap_or_default().to_owned()
 }
 
-/// Finds a setting without regard to case: users spell the names of this map freely.
+/// Looks up a setting case-insensitively, because users may write the keys of `Config` in any case.
 fn in_any_case<'a>(config: &'a Value, name: &str) -> &'a Value {
     let mut settings = config.as_object().into_iter().flatten();
     let found = settings.find(|(key, _)| key.eq_ignore_ascii_case(name));
@@ -191,7 +193,7 @@ fn list<'a>(value: &'a Value, name: &str) -> impl Iterator<Item = &'a Value> {
     value[name].as_array().into_iter().flatten()
 }
 
-/// Whether a value counts as not set: absent, false, zero, or empty.
+/// Returns `true` if the value is considered unset: absent, false, zero, or empty.
 fn is_empty(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -203,13 +205,13 @@ fn is_empty(value: &Value) -> bool {
     }
 }
 
-/// The first value that is set.
+/// Returns the first value in `layers` that is set.
 fn first<const N: usize>(layers: [&Value; N]) -> Value {
     let found = layers.into_iter().find(|value| !is_empty(value));
     found.cloned().unwrap_or_default()
 }
 
-/// Sets a member, unless the value counts as not set.
+/// Sets a field of a JSON object. Does nothing if `value` is considered unset.
 fn put(object: &mut Value, name: &str, value: Value) {
     if !is_empty(&value) {
         object[name] = value;
@@ -222,7 +224,7 @@ fn overlay(below: &mut Map<String, Value>, above: &Value) {
     }
 }
 
-/// Like [`overlay`], but skips values that count as not set.
+/// Like [`overlay`], but skips values that are considered unset.
 fn overlay_set(below: &mut Map<String, Value>, above: &Value) {
     for (name, value) in above.as_object().into_iter().flatten() {
         if !is_empty(value) {
@@ -231,7 +233,7 @@ fn overlay_set(below: &mut Map<String, Value>, above: &Value) {
     }
 }
 
-/// The settings of `service-defaults` that belong into a proxy's `Config`.
+/// Returns the `service-defaults` settings that are merged into a proxy's `Config`.
 fn service_settings(defaults: &Value) -> Value {
     settings(
         defaults,
@@ -246,7 +248,7 @@ fn service_settings(defaults: &Value) -> Value {
     )
 }
 
-/// The settings of `UpstreamConfig` that belong into an upstream's `Config`.
+/// Returns the `UpstreamConfig` settings that are merged into an upstream's `Config`.
 fn upstream_settings(entry: &Value) -> Value {
     settings(
         entry,

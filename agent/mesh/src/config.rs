@@ -1,6 +1,4 @@
-//! Settings and dependencies of the mesh.
-//!
-//! Owns: [`MeshConfig`] and [`MeshDeps`]. Never: reads configuration files or config entries.
+//! Settings ([`MeshConfig`]) and dependencies ([`MeshDeps`]) of the mesh. The caller reads the configuration files.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -23,13 +21,13 @@ pub struct MeshDeps {
     pub local: LocalState,
     /// Leaf certificates of the services registered on this node.
     pub leaf_certificates: LeafCertificates,
-    /// The catalog, on a server.
+    /// Direct access to the catalog. Used on servers.
     pub backend: Arc<dyn Backend>,
     /// Cached catalog views; set on client agents only. Servers read `backend` instead.
     pub views: Option<CatalogViews>,
-    /// Other datacenters; `None`: they cannot be called.
+    /// Access to other datacenters. If `None`, services in other datacenters are unreachable.
     pub datacenters: Option<RemoteDatacenters>,
-    /// Looks up the instances of services outside the mesh, for terminating gateways.
+    /// Resolves the host names of services outside the mesh, for terminating gateways.
     pub hostnames: Arc<dyn HostnameResolver>,
     pub clock: Arc<dyn Clock>,
 }
@@ -37,26 +35,26 @@ pub struct MeshDeps {
 /// Settings of the mesh.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MeshConfig {
-    /// This agent's node.
+    /// Name of this agent's node.
     pub node_name: String,
     pub datacenter: String,
     /// Default bind address of proxies (`bind_addr`).
     pub bind: IpAddr,
-    /// Applies to connections that match no intention (`default_intention_policy`).
+    /// Policy for connections that match no intention (`default_intention_policy`).
     pub default_policy: DefaultPolicy,
-    /// Ports of the agent's own APIs, to which config entries must not lead a proxy.
+    /// Ports of the agent's own APIs. Config entries must not be able to point a proxy at these ports.
     pub agent_ports: BTreeSet<u16>,
-    /// Address of the agent's DNS, for the queries of containers.
+    /// Address of the agent's DNS server, used for queries from containers.
     pub dns: Option<std::net::SocketAddr>,
-    /// Its domain, in lowercase and without dots at its ends.
+    /// Domain of the agent's DNS server, in lowercase and without leading or trailing dots.
     pub domain: String,
-    /// Whether this agent runs the proxies whose registrations do not decide it (`connect.builtin_proxy`).
+    /// Whether this agent runs a proxy by default, if the registration does not specify it (`connect.builtin_proxy`).
     pub builtin_proxy: bool,
     /// Seed of the random number generator (jitter, load balancing).
     pub seed: u64,
-    /// The separate process that runs the proxies; `None`: they run inside the agent.
+    /// Settings of the separate process that runs the proxies. If `None`, the proxies run inside the agent.
     pub process: Option<ProcessConfig>,
-    /// Settings of a proxy process that an earlier agent with other settings may have left running. If the proxies run
-    /// inside this agent, that process is stopped first.
+    /// Settings for finding a proxy process left running by a previous agent with a different configuration. If the
+    /// proxies now run inside the agent, that process is stopped first.
     pub previous_process: Option<ProcessConfig>,
 }

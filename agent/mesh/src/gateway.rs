@@ -1,9 +1,11 @@
-//! Compiles the plans of this node's gateways, through which requests from outside reach the services of the mesh, and
-//! those of the mesh services outside it ([`terminating`]) or in other clusters ([`mesh_gateway`]).
+//! Compiles the plans of this node's gateways. API and ingress gateways route external requests into the mesh.
+//! [`terminating`] gateways route to services outside the mesh, and a [`mesh_gateway`] routes to other clusters.
 //!
-//! Owns: which kinds of gateways are served, and when a gateway's data is complete enough to replace its plan.
-//! Never: binds routes to listeners ([`weft_catalog::gateway`] does), opens a socket, or forwards a request.
-//! Source: Consul docs, "API gateway", "Ingress gateway".
+//! This module defines which gateway kinds are supported, and decides when a gateway's data is complete enough to
+//! replace its plan. Routes are bound to listeners by [`weft_catalog::gateway`], and the proxy handles sockets and
+//! requests.
+//!
+//! See the Consul docs, "API gateway" and "Ingress gateway".
 
 mod certificate_files;
 mod certificates;
@@ -55,11 +57,11 @@ use crate::leaf_certificates::LeafWithKey;
 use crate::observe::{access_log, traces};
 use crate::token_keys::keys::{KeyFetcher, ProviderKeys};
 
-/// Reason id: a gateway cannot listen on one of its ports. It concerns no other proxy of the node.
+/// Reason ID reported when a gateway cannot listen on one of its ports. Other proxies on the node are not affected.
 pub(super) const LISTEN: &str = "gateway.listen";
 
-/// The kind of config entry with the listeners of a gateway; `None`: the gateway has none, or weft does not serve gateways
-/// of this kind.
+/// Returns the kind of config entry that defines a gateway's listeners. Returns `None` if the gateway kind has no such
+/// entry or is not supported.
 pub(super) fn entry_kind(service_kind: &str) -> Option<Kind> {
     let served = [Kind::ApiGateway, Kind::IngressGateway];
     served
@@ -67,7 +69,7 @@ pub(super) fn entry_kind(service_kind: &str) -> Option<Kind> {
         .find(|kind| kind.as_str() == service_kind)
 }
 
-/// Whether weft serves gateways of this service kind.
+/// Returns `true` if weft supports gateways of this service kind.
 #[must_use]
 pub fn is_served_gateway(service_kind: &str) -> bool {
     entry_kind(service_kind).is_some()
@@ -75,17 +77,17 @@ pub fn is_served_gateway(service_kind: &str) -> bool {
         || is_mesh_gateway(service_kind)
 }
 
-/// Whether gateways of this service kind connect clusters.
+/// Returns `true` if the service kind is a mesh gateway, which connects clusters.
 pub(super) fn is_mesh_gateway(service_kind: &str) -> bool {
     service_kind == mesh_gateway::MESH_GATEWAY
 }
 
-/// Whether gateways of this service kind lead out of the mesh.
+/// Returns `true` if the service kind is a terminating gateway, which routes traffic out of the mesh.
 pub(super) fn is_terminating(service_kind: &str) -> bool {
     service_kind == Kind::TerminatingGateway.as_str()
 }
 
-/// Addresses at which a terminating or mesh gateway accepts callers. `bind`: the default address of proxies.
+/// Returns the listen addresses of a terminating or mesh gateway. `bind` is the default bind address of proxies.
 pub(super) fn terminating_ports(
     service: &v1::Service,
     bind: IpAddr,
@@ -111,37 +113,37 @@ pub(super) fn terminating_ports(
     ports.map(|ip| SocketAddr::new(ip, port_at(ip))).collect()
 }
 
-/// The `Config` object of a gateway's registration.
+/// Returns the `Config` object of a gateway's registration.
 pub(super) fn config(service: &v1::Service) -> Map<String, Value> {
     let proxy: Value = serde_json::from_str(&service.proxy_json).unwrap_or_default();
     proxy["Config"].as_object().cloned().unwrap_or_default()
 }
 
-/// `connect_timeout_ms` of a gateway, which Nomad always sets.
+/// Returns the gateway's `connect_timeout_ms`. Nomad always sets this value.
 pub(super) fn connect_timeout(service: &v1::Service) -> Option<Duration> {
     OpaqueSettings(&config(service))
         .time("connect_timeout_ms")
         .filter(|time| !time.is_zero())
 }
 
-/// What the plan of a gateway is compiled from.
+/// Inputs for compiling the plan of a gateway.
 pub(super) struct GatewayInputs<'a> {
     /// The registration, merged with config entries.
     pub(super) service: &'a v1::Service,
     /// The gateway's own mesh certificate.
     pub(super) leaf: Option<LeafPlan>,
-    /// That certificate with the private keys of certificates for clients outside the mesh.
+    /// The mesh certificate together with the private keys of the certificates served to clients outside the mesh.
     pub(super) signed: Option<&'a LeafWithKey>,
-    /// The plan in force; `None`: there is none yet.
+    /// The currently active plan, if any.
     pub(super) before: Option<&'a Arc<ServicePlan>>,
     pub(super) catalog: &'a CatalogInputReader,
     pub(super) node: &'a NodeContext,
     /// Proxies that this agent runs, by id.
     pub(super) proxies: &'a BTreeMap<&'a str, &'a v1::Service>,
     pub(super) clock: &'a dyn Clock,
-    /// Keys for the tokens of requests.
+    /// Keys for verifying the JWTs in requests.
     pub(super) keys: (&'a ProviderKeys, &'a KeyFetcher),
-    /// Ports of this machine that the gateway's `service-defaults` must not lead to.
+    /// Local ports that the gateway's `service-defaults` must not point to.
     pub(super) reserved_ports: &'a BTreeSet<u16>,
 }
 
@@ -149,13 +151,15 @@ pub(super) struct GatewayInputs<'a> {
 pub(super) struct CompiledGateway {
     pub(super) plan: ServicePlan,
     pub(super) problems: Vec<ProxyProblem>,
-    /// Highest catalog index among its data.
+    /// Highest catalog index of the data used to compile the plan.
     pub(super) index: u64,
-    /// The gateway needs a mesh certificate that was signed at this catalog index or later, with the names of its hosts.
+    /// If set, the gateway needs a mesh certificate signed at this catalog index or later, so that the certificate
+    /// includes its host names.
     pub(super) needs_leaf_since: Option<u64>,
-    /// A private key did not come with the newest mesh certificate.
+    /// True if a required private key was not delivered with the latest mesh certificate.
     pub(super) lacks_keys: bool,
-    /// The plan has the previous listeners and routes, because data such as a certificate file is still on its way.
+    /// True if the plan keeps the previous listeners and routes because data, such as a certificate file, is still
+    /// loading.
     pub(super) is_waiting: bool,
 }
 
@@ -167,7 +171,8 @@ pub(super) struct GatewayCompiler {
 }
 
 impl GatewayCompiler {
-    /// `changed` is notified when a certificate has changed. `keys`: private keys that the servers have.
+    /// Creates a compiler that notifies `changed` when a certificate changes. `keys` fetches private keys from the
+    /// servers.
     pub(super) fn new(
         changed: Arc<Notify>,
         keys: Arc<dyn super::leaf_certificates::GatewayKeySource>,
@@ -179,8 +184,8 @@ impl GatewayCompiler {
         }
     }
 
-    /// Compiles the plan of a gateway. While data of it is on the way, its previous ports and upstreams stay in force,
-    /// so that no request fails because of a change.
+    /// Compiles the plan of a gateway. While data is still loading, the previous ports and upstreams remain active, so
+    /// that configuration changes do not cause failed requests.
     pub(super) fn compile(&mut self, known: GatewayInputs<'_>) -> CompiledGateway {
         let GatewayInputs { service, node, .. } = known;
         let mut problems = Vec::new();
@@ -226,7 +231,7 @@ impl GatewayCompiler {
                 needs_leaf_since = ports.lacks_host_name.then_some(*changed);
                 let failed = bound.conditions.iter().filter_map(condition_problem);
                 ports.problems.extend(failed);
-                // The gateway serves its other routes.
+                // An unserved route is only a warning, because the gateway still serves its other routes.
                 let unserved = bound.unserved_routes.iter().map(|what| ProxyProblem {
                     severity: ProblemSeverity::Warning,
                     ..ProxyProblem::new("gateway.route", what)
@@ -289,24 +294,24 @@ impl GatewayCompiler {
         }
     }
 
-    /// Ends a reconciliation: releases what belongs to gateways that are gone.
+    /// Releases the resources of deregistered gateways. Called at the end of each reconciliation.
     pub(super) fn end_round(&mut self, is_registered: impl Fn(&str) -> bool) {
         self.files.stop_unused();
         self.issued.stop_unused();
         self.pending.retain(is_registered);
     }
 
-    /// When a gateway stops waiting for data that no server sends, on the monotonic clock.
+    /// Returns the next monotonic time at which a gateway stops waiting for missing data.
     pub(super) fn next_deadline(&self, now: Duration) -> Option<Duration> {
         self.pending.next_deadline(now)
     }
 }
 
-/// The problem that a condition of the config entries describes; `None`: it is fulfilled.
+/// Converts a failed status condition of a config entry into a problem. Returns `None` if the condition is met.
 fn condition_problem(condition: &GatewayCondition) -> Option<ProxyProblem> {
     let expected = match condition.kind {
         "Conflicted" => "False",
-        // The conditions of the listeners have the details.
+        // Skip this condition, because the listener conditions report the invalid certificates in detail.
         "Accepted" if condition.reason == "InvalidCertificates" => condition.status,
         _ => "True",
     };
@@ -321,7 +326,7 @@ fn condition_problem(condition: &GatewayCondition) -> Option<ProxyProblem> {
     (condition.status != expected).then(|| ProxyProblem::new("gateway.condition", what))
 }
 
-/// The issuers of the tokens that routes require.
+/// Returns the JWT providers required by the routes of `upstreams`.
 fn token_providers(
     upstreams: &[UpstreamPlan],
     reader: &GatewayReader<'_>,
@@ -348,7 +353,7 @@ fn token_providers(
     plans
 }
 
-/// The problem that servers have not sent some data for a while.
+/// Builds the problem reported when data from the servers is overdue. Returns `None` if `overdue` is empty.
 fn missing_data_problem(overdue: &BTreeSet<String>) -> Option<ProxyProblem> {
     let names: Vec<&str> = overdue.iter().map(String::as_str).collect();
     let what = format!(
@@ -358,12 +363,12 @@ fn missing_data_problem(overdue: &BTreeSet<String>) -> Option<ProxyProblem> {
     (!overdue.is_empty()).then(|| ProxyProblem::new("gateway.unknown", what))
 }
 
-/// Services behind the gateway that refuse all of its requests, because of their intentions.
+/// Returns a problem for each backend service with intentions that deny all requests from the gateway.
 fn refusing_services(known: &GatewayInputs<'_>, reader: &GatewayReader<'_>) -> Vec<ProxyProblem> {
     let gateway = known.service.name.as_str();
     let caller = CallingService::local(gateway);
     let endpoints = reader.endpoints();
-    // Other clusters have intentions of their own.
+    // Only check local services, because other clusters have their own intentions.
     let services: BTreeSet<&str> = endpoints
         .keys()
         .filter(|target| target.place == ClusterPlace::Local)
@@ -372,7 +377,7 @@ fn refusing_services(known: &GatewayInputs<'_>, reader: &GatewayReader<'_>) -> V
     let refuses = |service: &&str| {
         let intentions = known.catalog.intentions(service);
         let rules = RequestRules::new(intentions.entries());
-        // The intentions may allow only some requests.
+        // Use `may_allow`, because L7 intentions may allow some requests and deny the rest.
         let may_call = rules.may_allow(caller, intentions.default);
         let is_audited = || intentions.is_audited(&intentions.decide(caller));
         intentions.index.is_some() && !may_call && !is_audited()
@@ -390,7 +395,8 @@ fn refusing_services(known: &GatewayInputs<'_>, reader: &GatewayReader<'_>) -> V
     problems.collect()
 }
 
-/// Gives the faults of gateways' listeners a reason id of their own, and those of linked services the id of the gateway.
+/// Assigns a gateway-specific reason ID to listener faults of gateways, and attributes faults of linked services to
+/// their gateway.
 pub(super) fn name_listen_faults(
     faults: Vec<SnapshotFault>,
     snapshot: &ProxySnapshot,

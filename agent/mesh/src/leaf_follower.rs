@@ -1,6 +1,6 @@
-//! Keeps the leaf certificates of the services that have a proxy here up to date.
+//! Keeps the leaf certificates up to date for all services with a local proxy.
 //!
-//! Owns: one background task per service, and the newest leaf certificate of each. Never: issues certificates.
+//! Runs one background task per service and caches the latest certificate for each service.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,12 +17,12 @@ use weft_proxy::plan::LeafPlan;
 use super::problem::ProxyProblem;
 use crate::leaf_certificates::{LeafCertificates, LeafError, LeafWithKey};
 
-/// Longest wait for a new leaf certificate. Asking at least this often marks the certificate as in use.
+/// Maximum time to wait for a new leaf certificate. Requesting it at least this often marks the certificate as in use.
 const WAIT: Duration = Duration::from_mins(10);
-/// Pauses between failed attempts to get a leaf certificate.
+/// Backoff between failed attempts to obtain a leaf certificate.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(200), Duration::from_secs(5));
 
-/// The newest leaf certificate of a service, or why there is none.
+/// The latest leaf certificate of a service, or the error from requesting it.
 pub(super) type LeafResult = Result<Arc<LeafWithKey>, LeafError>;
 
 /// The leaf certificates of this node's proxies.
@@ -30,12 +30,12 @@ pub(super) struct LeafFollower {
     leaves: LeafCertificates,
     changed: Arc<Notify>,
     known: Arc<Mutex<BTreeMap<String, LeafResult>>>,
-    /// By service, with the service whose registration has the ACL token.
+    /// Background tasks by service. Each task is stored with the name of the service that provides the ACL token.
     tasks: BTreeMap<String, (String, AbortHandle)>,
 }
 
 impl LeafFollower {
-    /// `changed` is notified of every new leaf certificate.
+    /// Creates a follower that notifies `changed` of every new leaf certificate.
     pub(super) fn new(leaves: LeafCertificates, changed: Arc<Notify>) -> Self {
         Self {
             leaves,
@@ -45,8 +45,8 @@ impl LeafFollower {
         }
     }
 
-    /// Follows exactly these services. The values: the service whose registration has the ACL token for the certificate,
-    /// which is the service itself or a gateway.
+    /// Starts and stops tasks so that exactly the keys of `services` are tracked. Each value names the service that
+    /// provides the ACL token, which is either the service itself or a gateway.
     pub(super) fn follow_services(&mut self, services: &BTreeMap<String, String>) {
         let known = &self.known;
         self.tasks.retain(|service, (owner, task)| {
@@ -73,14 +73,15 @@ impl LeafFollower {
         }
     }
 
-    /// The newest leaf certificate of a service for its proxy, or the problem with it. Neither, if it has not arrived
-    /// yet.
+    /// Returns either the latest leaf certificate for a service's proxy or a problem. Returns `(None, None)` while the
+    /// first request is still in flight.
     pub(super) fn leaf_plan(
         &self,
         service: ServiceName<'_>,
     ) -> (Option<LeafPlan>, Option<ProxyProblem>) {
         let problem = |reason, why: String| (None, Some(ProxyProblem::new(reason, why)));
-        // `shop/db` in `default` has the key of `db` in `shop`, whose certificate may be here for another proxy.
+        // A service named `shop/db` in `default` has the same key as `db` in namespace `shop`, and must not receive
+        // that service's certificate.
         if service.name().contains('/') {
             return problem(
                 "proxy.leaf",
@@ -108,7 +109,7 @@ impl LeafFollower {
         }
     }
 
-    /// Renews the leaf certificate of a service if it was signed before this catalog index.
+    /// Renews the leaf certificate of a service if it was signed before the catalog index `index`.
     pub(super) fn renew_if_older(&self, service: &str, index: u64) {
         self.leaves.renew_if_older(service, index);
     }
@@ -118,7 +119,7 @@ impl LeafFollower {
         self.leaves.renew_if_aged(service, age);
     }
 
-    /// The newest leaf certificate of a service; `None` if it has not arrived yet.
+    /// Returns the latest leaf certificate of a service, or `None` while the first request is still in flight.
     pub(super) fn latest(&self, service: &str) -> Option<LeafResult> {
         self.known.lock().get(service).cloned()
     }
@@ -159,10 +160,11 @@ async fn follow(
         };
         {
             let mut known = known.lock();
-            // After an error, the last leaf certificate stays in use.
+            // On error, keep using the previous leaf certificate.
             let keeps = got.is_err() && matches!(known.get(&service), Some(Ok(_)));
             if !keeps {
-                // With an expired one from before a restart, the proxy names it as the reason why calls are refused.
+                // Fall back to an expired certificate from before a restart, so that the proxy can report the expiry as
+                // the cause of rejected connections.
                 let latest = got.or_else(|why| leaves.last(&service).ok_or(why));
                 known.insert(service.clone(), latest);
             }

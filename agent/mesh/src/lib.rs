@@ -1,10 +1,11 @@
 //! Keeps this node's service proxies configured according to the catalog.
 //!
-//! Owns: which proxies run, their configuration, their status, and what they have observed. A change of a leaf
-//! certificate, a CA root, an intention, an endpoint or a registration produces a new snapshot; while no server can be
-//! reached, the last snapshot stays in force.
-//! Never: forwards traffic ([`weft_proxy`] does), signs certificates, or decides which service may call which.
-//! See ADR 22 (proxies in a separate process), ADR 27 (transparent proxies) and ADR 33 (reports to the servers).
+//! This crate decides which proxies run, compiles their configuration, and collects their status and telemetry. Any
+//! change to a leaf certificate, CA root, intention, endpoint or registration produces a new snapshot. While no server
+//! is reachable, the last snapshot remains active.
+//!
+//! Traffic is forwarded and authorized by [`weft_proxy`], and certificates are signed by the servers. See ADR 22
+//! (proxies in a separate process), ADR 27 (transparent proxies) and ADR 33 (reports to the servers).
 
 pub mod central_config;
 mod chain;
@@ -75,10 +76,10 @@ pub use self::runtime::sidecar_tasks::RequestedProbe;
 pub use self::runtime::visible_plan::{ProxyRights, visible_plan};
 use self::state::{NodeMeshState, ReconciledIndex};
 
-/// Longest time that [`NodeMesh::claim_proxy`] waits for this agent to release the proxy's ports.
+/// Maximum time that [`NodeMesh::claim_proxy`] waits for this agent to release the proxy's ports.
 const PORT_RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Longest wait for the telemetry of the proxies. A process that is stopped must not hold up metrics and reports.
+/// Timeout for fetching telemetry from the proxies. A suspended proxy process must not block metrics and reports.
 const TELEMETRY_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(2_500);
 
 /// Handle to the proxies of this node. Cheap to clone.
@@ -88,7 +89,7 @@ pub struct NodeMesh {
 }
 
 impl NodeMesh {
-    /// Creates a mesh that does nothing until [`NodeMesh::run`].
+    /// Creates a mesh that stays idle until [`NodeMesh::run`] is called.
     #[must_use]
     pub fn new() -> Self {
         Self {
@@ -96,7 +97,7 @@ impl NodeMesh {
         }
     }
 
-    /// Registers the metrics. Call it once.
+    /// Registers the metrics. Must be called only once.
     pub fn register_metrics(&self, registry: &mut Registry) {
         self.state.apply_metrics.register(registry);
         self.state.process_metrics.register(registry);
@@ -106,13 +107,13 @@ impl NodeMesh {
         observe::metrics_collector::register(registry, self.state.clone());
     }
 
-    /// How much of their limits the proxies use.
+    /// Returns the proxies' current usage of their capacity limits.
     #[must_use]
     pub fn limit_usage(&self) -> Vec<LimitUsage> {
         observe::metrics_collector::limit_usage(&self.state)
     }
 
-    /// Status of each proxy of this node, ordered by id.
+    /// Returns the status of each proxy on this node, ordered by ID.
     #[must_use]
     pub fn status(&self) -> Arc<Vec<ProxyStatus>> {
         let mut rows = self.state.observed.status.load_full();
@@ -131,8 +132,8 @@ impl NodeMesh {
         rows
     }
 
-    /// The current and the previous plan of a proxy as JSON for operators; `None` if the proxy has no plan. A terminating
-    /// gateway has the plans of its services.
+    /// Returns the current and previous plan of a proxy as JSON, or `None` if the proxy has no plan. For a terminating
+    /// gateway, returns the plans of its linked services.
     #[must_use]
     pub fn plan(&self, id: &str) -> Option<(serde_json::Value, Option<serde_json::Value>)> {
         let plans = self.state.observed.plans.lock();
@@ -151,7 +152,7 @@ impl NodeMesh {
         ))
     }
 
-    /// Number of inbound connections to `service` that failed the TLS handshake, by reason, as of the last
+    /// Returns the number of failed inbound TLS handshakes for `service` by reason, as of the last
     /// [`NodeMesh::refresh_telemetry`].
     #[must_use]
     pub fn refused_handshakes(&self, service: &str) -> Vec<(&'static str, u64)> {
@@ -161,8 +162,9 @@ impl NodeMesh {
         of.map(|((_, reason), count)| (*reason, *count)).collect()
     }
 
-    /// Traffic between services in about the last `window`, with the number of connections that are open, and the time
-    /// that the figures really cover (at most 15 minutes). Each instance on this node has a row of its own.
+    /// Returns the traffic between services during approximately the last `window`, together with the period actually
+    /// covered (at most 15 minutes). There is one row per local instance and service pair, which includes the number of
+    /// open connections.
     pub async fn edges(
         &self,
         window: Duration,
@@ -181,39 +183,42 @@ impl NodeMesh {
         (covered, edges.collect())
     }
 
-    /// Number of inbound requests and TCP connections that the proxy `id` is serving; `None` if it does not report that.
+    /// Returns the number of inbound requests and TCP connections that the proxy `id` is serving, or `None` if the
+    /// proxy does not report it.
     pub async fn open_inbound(&self, id: &str) -> Option<u64> {
         self.refresh_telemetry().await;
         let observed = &self.state.observed;
-        // Held while the flag is read, so that a count from before a silence is not combined with a newer flag.
+        // Hold the lock while reading `is_silent`, so that a stale count from before the proxy stopped responding is
+        // not combined with a newer flag value.
         let telemetry = observed.telemetry.lock();
         let open = telemetry.open_inbound.get(id).copied();
         open.filter(|_| !observed.is_silent.load(Relaxed))
     }
 
-    /// Which containers may send datagrams to which. A new container is in it before its proxy listens.
+    /// Returns a watch of which containers may exchange datagrams. A new container is added before its proxy starts
+    /// listening.
     #[must_use]
     pub fn datagram_senders(&self) -> watch::Receiver<DatagramSenders> {
         self.state.observed.datagram_senders.subscribe()
     }
 
-    /// The separate process that runs the proxies, if there is one.
+    /// Returns the separate process that runs the proxies, if any.
     #[must_use]
     pub fn process(&self) -> Option<Arc<ProxyProcess>> {
         self.state.observed.process.load_full()
     }
 
-    /// The node leaves for good: when [`NodeMesh::run`] stops, the proxy process stops too.
+    /// Marks the node as leaving permanently, so that the proxy process also stops when [`NodeMesh::run`] returns.
     pub fn leave(&self) {
         self.state.control.leaves_for_good.store(true, Relaxed);
     }
 
-    /// Lets the external program `holder` run the proxy `id` for `ttl` (clamped to between 1 s and 10 min) and returns
-    /// the clamped `ttl` once this agent has released the proxy's ports. Claims on proxies that are not registered are
-    /// dropped.
+    /// Lets the external program `holder` run the proxy `id` for `ttl`, clamped to between 1 s and 10 min. Returns the
+    /// clamped `ttl` once this agent has released the proxy's ports. Claims on unregistered proxies are dropped.
     ///
     /// # Errors
-    /// The name of the current holder, if the call only `renews` a claim and another program holds it.
+    ///
+    /// Returns the name of the current holder if `renews` is true and another program holds the claim.
     pub async fn claim_proxy(
         &self,
         id: &str,
@@ -232,11 +237,12 @@ impl NodeMesh {
         Ok(ttl)
     }
 
-    /// Lets an external Envoy, described by `name`, run the proxy `id` with a plan of this agent. Returns once this agent
-    /// has released the proxy's ports.
+    /// Lets an external Envoy, identified by `name`, run the proxy `id` with a plan compiled by this agent. Returns
+    /// once this agent has released the proxy's ports.
     ///
     /// # Errors
-    /// The name of another program that has claimed the proxy.
+    ///
+    /// Returns the name of the current holder if another program has claimed the proxy.
     pub async fn connect_envoy(&self, id: &str, name: &str) -> Result<EnvoyConnection, String> {
         let rounds = self.state.requests.rounds.subscribe();
         self.state.requests.claims.begin_envoy(id, name, false)?;
@@ -245,11 +251,12 @@ impl NodeMesh {
         Ok(connection)
     }
 
-    /// Like [`NodeMesh::connect_envoy`], for weft's proxy as a sidecar task. `service`: the one that it represents; `None` for a
-    /// gateway.
+    /// Like [`NodeMesh::connect_envoy`], but for weft's proxy running as a sidecar task. `service` is the proxied
+    /// service, or `None` for a gateway.
     ///
     /// # Errors
-    /// The name of another program that has claimed the proxy.
+    ///
+    /// Returns the name of the current holder if another program has claimed the proxy.
     pub async fn connect_sidecar_task(
         &self,
         hello: v1::SidecarHello,
@@ -265,7 +272,8 @@ impl NodeMesh {
         Ok(connection)
     }
 
-    /// The plans of external proxies, to wait for changes. From now on they include that of `id` while it is claimed.
+    /// Subscribes to the plans of external proxies. From now on, they include the plan for `id` for as long as that
+    /// proxy is claimed.
     #[must_use]
     pub fn follow_plan(&self, id: &str) -> watch::Receiver<Arc<ExternalPlans>> {
         if self.state.requests.claims.request_plan(id) {
@@ -274,24 +282,24 @@ impl NodeMesh {
         self.state.envoys.plans.subscribe()
     }
 
-    /// Reconciles the proxies, and waits until the ports of a claimed one are released.
+    /// Triggers a reconciliation and waits until the ports of the claimed proxy `id` are released.
     async fn ports_released(&self, id: &str, mut rounds: watch::Receiver<ReconciledIndex>) {
         let requests = &self.state.requests;
         requests.changed.notify_one();
         let letting_go =
             async { while requests.claims.is_pending(id) && rounds.changed().await.is_ok() {} };
-        // An agent that is stopping reconciles no more; its ports are closed with it.
+        // Ignore a timeout. An agent that is shutting down no longer reconciles, and its ports close when it exits.
         let _ = tokio::time::timeout(PORT_RELEASE_TIMEOUT, letting_go).await;
     }
 
-    /// Default bind address of proxies; `None` until the mesh runs.
+    /// Returns the default bind address of proxies, or `None` if the mesh is not running yet.
     #[must_use]
     pub fn bind(&self) -> Option<IpAddr> {
         self.state.control.bind.get().copied()
     }
 
-    /// Releases the claim on a proxy (of `holder`, if given), so that this agent runs it again. Returns whether there
-    /// was such a claim.
+    /// Releases the claim on a proxy, so that this agent runs the proxy again. If `holder` is given, only that holder's
+    /// claim is released. Returns `true` if a claim was released.
     pub fn release_proxy(&self, id: &str, holder: Option<&str>) -> bool {
         let was_held = self.state.requests.claims.release(id, holder);
         self.state.requests.changed.notify_one();
@@ -324,8 +332,8 @@ impl NodeMesh {
         }
     }
 
-    /// Keeps the proxies configured according to the catalog until `stop`. Proxies inside the agent then stop soon
-    /// after; a separate process keeps running, unless [`NodeMesh::leave`] was called.
+    /// Keeps the proxies configured according to the catalog until `stop` is cancelled. In-process proxies stop shortly
+    /// afterwards. A separate proxy process keeps running unless [`NodeMesh::leave`] was called.
     pub fn run(
         self,
         config: MeshConfig,

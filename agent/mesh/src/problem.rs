@@ -1,19 +1,18 @@
-//! Settings and conditions that keep a proxy from doing all that is configured.
+//! Defines [`ProxyProblem`], which describes why a proxy does not work as configured.
 //!
-//! Owns: [`ProxyProblem`], with a stable reason id for each cause. Never: finds a problem; the modules that compile a
-//! plan do.
+//! Each cause has a stable reason ID. Problems are detected by the modules that compile plans.
 
-/// How bad a [`ProxyProblem`] is.
+/// The severity of a [`ProxyProblem`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProblemSeverity {
-    /// Traffic is not forwarded, or not as securely as configured.
+    /// Traffic is not forwarded, or is forwarded less securely than configured.
     Critical,
     /// A setting has no effect.
     Warning,
 }
 
 impl ProblemSeverity {
-    /// The name in API responses.
+    /// Returns the name used in API responses.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -23,7 +22,7 @@ impl ProblemSeverity {
     }
 }
 
-/// A setting or condition that keeps a proxy from doing all that is configured.
+/// A setting or condition that prevents a proxy from working as configured.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProxyProblem {
     /// Stable reason id.
@@ -42,7 +41,7 @@ impl ProxyProblem {
         }
     }
 
-    /// A value that is replaced by another one.
+    /// Creates a warning for an invalid setting that is replaced with a fallback value.
     pub(super) fn unusable_setting(detail: impl Into<String>) -> Self {
         Self {
             severity: ProblemSeverity::Warning,

@@ -1,8 +1,8 @@
-//! The reconciliation loop: keeps the proxies configured according to the catalog.
+//! The reconciliation loop, which keeps the proxies configured according to the catalog.
 //!
-//! Owns: when the snapshot is compiled again, which plan is in force while data is missing or unconfirmed, and what
-//! follows from applying a snapshot.
-//! Never: reads the catalog itself ([`crate::inputs::reader`] does), or runs a proxy ([`crate::runtime::proxy_runtime`] does).
+//! Decides when to recompile the snapshot and which plan stays active while data is missing or unconfirmed, and updates
+//! status and metrics after a snapshot is applied. The catalog is read by [`crate::inputs::reader`], and the proxies
+//! are run by [`crate::runtime::proxy_runtime`].
 
 mod gateways;
 mod other_clusters;
@@ -53,17 +53,17 @@ use crate::runtime::proxy_runtime::{ProxyRuntime, start_runtime};
 use crate::runtime::registration_fingerprint;
 use crate::token_keys::keys::KeyFetcher;
 
-/// Wait after a change, so that changes that arrive together lead to one reconciliation.
+/// Delay after a change, so that a burst of changes triggers only one reconciliation.
 const BATCH_DELAY: Duration = Duration::from_millis(5);
-/// Longest time between two reconciliations. It keeps views from expiring and retries what failed.
+/// Maximum interval between reconciliations. Periodic runs keep views from expiring and retry failed operations.
 const RECONCILE_INTERVAL: Duration = Duration::from_secs(30);
-/// Time after which a gateway requests private keys again that have not come with its mesh certificate.
+/// Delay before a gateway re-requests private keys that were not delivered with its mesh certificate.
 const KEYS_RETRY_INTERVAL: Duration = Duration::from_secs(10);
-/// Time between two reconciliations while the port of a proxy is occupied, or an inherited plan awaits confirmation.
-/// No event reports a free port, or the confirmation of unchanged data.
+/// Polling interval while a proxy's port is in use or an inherited plan awaits confirmation. Polling is needed because
+/// no event signals a freed port or the confirmation of unchanged data.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Keeps the proxies configured until `stop`. Returns immediately if the loop has been started before.
+/// Keeps the proxies configured until `stop` is cancelled. Returns immediately if the loop has already been started.
 pub(super) async fn run(
     state: Arc<NodeMeshState>,
     config: MeshConfig,
@@ -74,7 +74,7 @@ pub(super) async fn run(
     else {
         return;
     };
-    // Cannot fail: the mesh runs only once.
+    // These calls cannot fail, because the mesh runs only once.
     let _ = state.control.bind.set(config.bind);
     let _ = state.control.started_at.set(deps.clock.monotonic());
     let _ = state.control.clock.set(deps.clock.clone());
@@ -133,7 +133,7 @@ pub(super) async fn run(
                 () = state.requests.changed.notified() => {}
                 () = watch => return catalog.last_change_age(),
                 () = woken.notified() => {}
-                // The agent holds the sender for as long as it runs.
+                // This cannot fail, because the agent holds the sender for as long as it runs.
                 _ = registrations.changed() => {}
                 () = tokio::time::sleep(rest) => {}
             }
@@ -147,7 +147,7 @@ pub(super) async fn run(
                     let is_for_good = state.control.leaves_for_good.load(Relaxed);
                     reconciler.runtime.stop(is_for_good).await;
                     ended.cancel();
-                    // A panic in the task was already logged.
+                    // If the task panicked, the panic has already been logged.
                     let _ = writing.await;
                     return;
                 }
@@ -157,7 +157,7 @@ pub(super) async fn run(
                 }
                 Some(answer) = telemetry_requests.recv() => {
                     reconciler.fetch_telemetry().await;
-                    // The caller may have given up.
+                    // The caller may have timed out.
                     let _ = answer.send(());
                 }
                 _ = marks.tick(), if !state.observed.status.load().is_empty() => {
@@ -179,21 +179,22 @@ struct MeshReconciler {
     gateways: GatewayCompiler,
     terminating: TerminatingGatewayCompiler,
     mesh_gateways: MeshGatewayCompiler,
-    /// What sidecars wait for.
+    /// Pending data that sidecars are waiting for.
     warming: PendingData,
-    /// When to log that endpoints are still unknown, by proxy and detail; `None`: it is logged.
+    /// Deadline for logging a warning about unknown endpoints, by proxy ID and problem detail. `None` once the warning
+    /// has been logged.
     unknown_endpoints: BTreeMap<(String, String), Option<Duration>>,
     runtime: ProxyRuntime,
     clock: Arc<dyn Clock>,
     topics: ReadTopics,
     topics_moved: bool,
-    /// When the change of the catalog arrived that this round is for, and its age then.
+    /// Arrival time of the catalog change that triggered this reconciliation, and the age of the change on arrival.
     change: Option<(Duration, Duration)>,
     applied: Option<(CompiledMesh, Vec<SnapshotFault>)>,
-    /// Proxies whose plans were made by an earlier agent, with the fingerprints of their registrations. Such a plan may
-    /// be newer than this agent's data, so it stays in force until a server has confirmed that data.
+    /// Registration fingerprints of the proxies that run with a plan from a previous agent. Such a plan may be newer
+    /// than this agent's data, so it remains active until a server has confirmed that data.
     inherited: BTreeMap<String, u64>,
-    /// Name of a mesh gateway that routes the requests of peers, for which it needs a certificate.
+    /// Name of the mesh gateway that routes requests from peers, if any. That gateway needs a certificate.
     routing_gateway: Option<String>,
 }
 
@@ -246,7 +247,7 @@ impl MeshReconciler {
         }
     }
 
-    /// Resumes from the snapshot that the proxy process still runs with.
+    /// Resumes from the snapshot that the proxy process is still running.
     fn resume_from(&mut self, held: InheritedState) {
         self.inputs.catalog.set_confirmed_from(held.snapshot.index);
         self.inherited = registration_fingerprint::decode(&held.memo);
@@ -260,7 +261,7 @@ impl MeshReconciler {
             snapshot: held.snapshot,
             ..CompiledMesh::default()
         };
-        // The fault never equals a real one, so the first snapshot of this agent is always applied.
+        // Record a synthetic fault, so that this agent's first snapshot is always applied.
         let reason = "proxy.taken_over";
         let fault = SnapshotFault {
             service: String::new(),
@@ -284,21 +285,21 @@ impl MeshReconciler {
         }
     }
 
-    /// Records what was counted since the previous interval.
+    /// Fetches telemetry and records the traffic since the previous interval.
     async fn record_interval(&mut self) {
         self.fetch_telemetry().await;
         let now = self.clock.monotonic();
         let observed = &self.state.observed;
         let telemetry = observed.telemetry.lock();
         observed.history.lock().end_interval(now, &telemetry);
-        // Not earlier: their last calls belong to this interval.
+        // Remove deregistered tasks only after ending the interval, so that their last requests are included in it.
         self.state
             .sidecar_tasks
             .keep(|id| self.local.registration_or_pod(id).is_some());
     }
 
-    /// Reconciles the proxies once. Returns when the next claim expires or a proxy stops waiting for data, on the
-    /// monotonic clock.
+    /// Reconciles the proxies once. Returns the next monotonic time at which a claim expires or a wait for data times
+    /// out.
     async fn reconcile(&mut self) -> Option<Duration> {
         let state = Arc::clone(&self.state);
         let requests = &state.requests;
@@ -334,8 +335,8 @@ impl MeshReconciler {
         lapses.into_iter().chain(deadlines).min()
     }
 
-    /// Records how far the proxies follow the catalog. `complete`: the index up to which it was known when the last
-    /// reconciliation began.
+    /// Records the catalog index that the proxies have applied. `complete` is the index up to which the local catalog
+    /// was complete when the last reconciliation began.
     fn record_progress(&self, complete: u64, was_incomplete: bool) {
         if self.topics_moved {
             return;
@@ -386,7 +387,8 @@ impl MeshReconciler {
         state.records.log_paths.update(&made.snapshot);
         observed.store_plans(&made);
         let faults = self.runtime.apply(&made.snapshot, beside).await;
-        // An Envoy can listen only after this agent has released the ports.
+        // Publish external plans after applying the snapshot, because an Envoy can only listen once this agent has
+        // released the ports.
         state.envoys.publish(&made.external_plans);
         let faults = gateway::name_listen_faults(faults, &made.snapshot);
         observed.process.store(self.runtime.process().map(Arc::new));
@@ -409,7 +411,7 @@ impl MeshReconciler {
         }
     }
 
-    /// The snapshot to apply; `None` if the current one is up to date and without faults.
+    /// Compiles a new snapshot. Returns `None` if the current snapshot is up to date and has no faults.
     fn compile_if_changed(
         &mut self,
         registered: &BTreeMap<String, Arc<LocalService>>,
@@ -438,7 +440,7 @@ impl MeshReconciler {
         let before = self.applied.as_ref();
         let same = match before {
             None => made == CompiledMesh::default(),
-            // After a fault the snapshot is applied again: the cause may be gone.
+            // Reapply the snapshot after a fault, because the cause may have been resolved.
             Some((was, faults)) => faults.is_empty() && *was == made,
         };
         (!same).then_some(made)
@@ -467,7 +469,7 @@ impl MeshReconciler {
             let links = gateway.links.iter().flatten();
             links.map(move |link| (link.name.clone(), gateway.service.name.clone()))
         });
-        // A service that has a proxy of its own here uses the token of its own registration.
+        // Local proxies are added last, so that a service with its own proxy uses the token of its own registration.
         let routing = self
             .routing_gateway
             .clone()
@@ -486,7 +488,7 @@ impl MeshReconciler {
         }
         let is_older = seen.is_trust_unconfirmed && !self.inherited.is_empty();
         let egress = seen.egress.clone().filter(|_| !is_older);
-        // While the policy is not known, the previous one stays in force.
+        // Keep the previous egress policy until the current policy has been loaded.
         made.snapshot.egress = egress.or_else(|| {
             let has_transparent = read.iter().any(|(_, proxy)| proxy.is_transparent);
             before.egress.clone().filter(|_| has_transparent)
@@ -498,7 +500,7 @@ impl MeshReconciler {
             .map(|plan| self.inputs.pods.with_mesh_addresses(plan));
         for (service, registration) in &read {
             let registered = proxies.get(service.id.as_str()).copied().unwrap_or(service);
-            // `destination_id` is optional: find the application by its service name then.
+            // If the optional `destination_id` is not set, find the application by service name.
             let by_name = || {
                 let of_service = |local: &&Arc<LocalService>| {
                     registration.destination_id.is_empty()
@@ -549,8 +551,8 @@ impl MeshReconciler {
         made
     }
 
-    /// The registrations that need a plan, each merged with its config entries, and the ids of those that depend on
-    /// unconfirmed data. Removes from `proxies` those that other programs configure.
+    /// Returns the registrations that need a plan, merged with config entries, and the IDs of the registrations that
+    /// depend on unconfirmed data. Removes externally configured proxies from `proxies`.
     fn read_registrations(
         &self,
         proxies: &mut BTreeMap<&str, &v1::Service>,
@@ -609,7 +611,7 @@ impl MeshReconciler {
         (read, doubtful)
     }
 
-    /// If the data of a proxy cannot be read now, its previous plan stays in force.
+    /// Keeps the previous plan for each proxy that could not be compiled in this reconciliation.
     fn keep_previous_plans(&self, proxies: &BTreeMap<&str, &v1::Service>, made: &mut CompiledMesh) {
         for id in proxies.keys() {
             let is_there = made.snapshot.services.iter().any(|plan| plan.id == *id);
@@ -623,7 +625,8 @@ impl MeshReconciler {
         }
     }
 
-    /// Registrations of the gateways of some kinds that this agent runs or configures, merged with config entries.
+    /// Returns the merged registrations of the gateways that this agent runs or configures. `is_wanted` filters by
+    /// service kind.
     fn merged_gateways(
         &self,
         services: &BTreeMap<String, Arc<LocalService>>,
@@ -650,7 +653,7 @@ impl MeshReconciler {
         gateways
     }
 
-    /// Compiles the plan of a gateway and adds it to the snapshot. `merged`: the registration with the settings of config
+    /// Compiles the plan of a gateway and adds it to the snapshot. `merged` is the registration merged with config
     /// entries.
     fn compile_gateway(
         &mut self,
@@ -696,8 +699,8 @@ impl MeshReconciler {
         self.add_gateway(registered, before, plan, seen, made);
     }
 
-    /// Whether an earlier agent's plan stays in force: the registration is unchanged, and this agent's data may be
-    /// older.
+    /// Returns `true` if the plan inherited from a previous agent should remain active. This is the case while the
+    /// registration is unchanged and this agent's data may be stale.
     fn keeps_inherited(&mut self, service: &v1::Service, is_doubtful: bool) -> bool {
         let Some(mark) = self.inherited.get(&service.id) else {
             return false;
@@ -709,7 +712,7 @@ impl MeshReconciler {
         holds
     }
 
-    /// Metadata that the proxy process stores with the snapshot.
+    /// Returns the metadata that the proxy process stores with the snapshot.
     fn snapshot_metadata(&self, made: &CompiledMesh) -> SnapshotMetadata {
         let registered = self.local.services_with_pods();
         let plans = made.snapshot.services.iter();
@@ -721,7 +724,7 @@ impl MeshReconciler {
             ))
         });
         let plans = made.snapshot.services.iter();
-        // Mesh gateways need no certificate, so they can work without an agent for any time.
+        // Mesh gateways need no certificate, so they can run without an agent indefinitely.
         let ends = plans.filter_map(|plan| {
             if plan.passthrough.is_some() {
                 Some(i64::MAX)
@@ -746,7 +749,7 @@ impl MeshReconciler {
         held.collect()
     }
 
-    /// Whether another program occupies the port of a proxy.
+    /// Returns `true` if a proxy's port is in use by another program.
     fn has_port_conflict(&self) -> bool {
         let faults = self.applied.iter().flat_map(|(_, faults)| faults);
         faults
@@ -754,12 +757,14 @@ impl MeshReconciler {
             .any(|fault| matches!(fault.reason, "proxy.listen" | gateway::LISTEN))
     }
 
-    /// Whether the last reconciliation read other topics than the ones being watched. It must then run again.
+    /// Returns `true` if the last reconciliation read a different set of topics than is being watched. In that case, it
+    /// must run again.
     fn take_topics_changed(&mut self) -> bool {
         std::mem::take(&mut self.topics_moved)
     }
 
-    /// Runs the health checks of proxies that have just begun to listen, rather than at their next interval.
+    /// Immediately runs the health checks of proxies that have just started listening, instead of waiting for the next
+    /// check interval.
     fn check_new_listeners(&self, made: &CompiledMesh, faults: &[SnapshotFault]) {
         let listens = |made: &CompiledMesh, faults: &[SnapshotFault], id: &str| {
             let plan = made.snapshot.services.iter().find(|plan| plan.id == id);
@@ -770,7 +775,8 @@ impl MeshReconciler {
         };
         for plan in &made.snapshot.services {
             let before = self.applied.as_ref();
-            // A container that has restarted is registered again, perhaps between two reconciliations.
+            // Compare network namespaces too, because a container may restart and re-register between two
+            // reconciliations.
             let namespace = |plan: &ServicePlan| Some(plan.container.as_ref()?.namespace.clone());
             let is_same =
                 |was: &Arc<ServicePlan>| was.id == plan.id && namespace(was) == namespace(plan);
@@ -784,8 +790,8 @@ impl MeshReconciler {
     }
 }
 
-/// An earlier agent's plan with the newest leaf certificate. Access log and tracing always follow this agent's
-/// settings.
+/// Returns the plan inherited from a previous agent, updated with the latest leaf certificate and this agent's access
+/// log and tracing settings.
 fn inherited_plan(was: &Arc<ServicePlan>, now: &ServicePlan) -> Arc<ServicePlan> {
     let plan = ServicePlan {
         leaf: now.leaf.clone().or_else(|| was.leaf.clone()),

@@ -1,9 +1,12 @@
-//! A proxy that runs outside an agent (`weft connect proxy`). An agent of weft sends a registered one its plan. Any other
-//! builds its configuration here, from Consul's HTTP API, and without config entries.
+//! Builds the configuration of a proxy that runs outside an agent (`weft connect proxy`).
 //!
-//! Owns: the conversion of Consul's JSON responses to a [`ProxySnapshot`]; the compiler is the agent's own (`compile`).
-//! Never: sends requests, waits or listens. Data that has not arrived yet counts as unknown, and unknown means deny.
-//! Source: Consul HTTP API, "Agent - Connect", "Health", "Intentions - Connect"; all of it exists since Consul 1.8.
+//! A registered proxy receives its plan from a weft agent. In all other cases, this module builds a [`ProxySnapshot`]
+//! from the JSON responses of Consul's HTTP API, using the agent's compiler (`compile`) but no config entries. It
+//! performs no network I/O. Data that has not arrived yet is treated as unknown, and traffic that depends on it is
+//! denied.
+//!
+//! See the Consul HTTP API, "Agent - Connect", "Health" and "Intentions - Connect". All of these endpoints have existed
+//! since Consul 1.8.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -41,9 +44,10 @@ use crate::observe::access_log::{AllowedLogPaths, ProxyRecordReceivers, process_
 use crate::runtime::visible_plan::{ProxyRights, visible_plan};
 use crate::token_keys::keys::ProviderKeys;
 
-/// Bind address when neither the registration nor the agent sets one; the default of Consul's own proxy.
+/// Bind address used if neither the registration nor the agent sets an address. Matches the default of Consul's
+/// built-in proxy.
 const BIND: IpAddr = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-/// Name for a made-up caller, used to find out what applies to services that no intention names.
+/// Name prefix for a fictitious caller, used to discover the default policy for services that match no intention.
 const UNMATCHED_CALLER: &str = "weft-nobody";
 
 /// A response that does not have the expected content.
@@ -59,7 +63,7 @@ pub enum AgentResponseError {
     /// A required value is missing or has the wrong format.
     #[error("{what}: {why}")]
     Form {
-        /// The kind of response, as the user knows it.
+        /// Human-readable name of the response type.
         what: &'static str,
         why: String,
     },
@@ -84,21 +88,22 @@ pub struct StandaloneProxy {
     application_ports: Vec<v1::NamedPort>,
     /// Endpoints of the upstreams, by name in lowercase.
     endpoints: BTreeMap<String, KnownEndpoints>,
-    /// Named ports of the upstreams that are called by a named port, by name in lowercase.
+    /// Named ports of the upstreams that specify a destination port, by lowercase service name.
     upstream_ports: BTreeMap<String, NamedPorts>,
-    /// Upstreams whose near instances are preferred, in lowercase.
+    /// Lowercase names of the upstreams that prefer nearby instances.
     near_upstreams: BTreeSet<String>,
     index: u64,
     bind: IpAddr,
-    /// Locality of the agent's node, for a registration without one.
+    /// Locality of the agent's node. Used if the registration has no locality.
     node_locality: Option<v1::Locality>,
 }
 
 impl StandaloneProxy {
-    /// Creates a proxy from its registration, as `/v1/agent/service/:id` returns it.
+    /// Creates a proxy from its registration, as returned by `/v1/agent/service/:id`.
     ///
     /// # Errors
-    /// The registration does not belong to a proxy.
+    ///
+    /// Returns an error if the registration does not describe a proxy.
     pub fn new(registration: &Value) -> Result<Self, AgentResponseError> {
         let (service, registration) = parse_registration(registration)?;
         Ok(Self {
@@ -110,7 +115,7 @@ impl StandaloneProxy {
                 entries: [None, None, None],
                 default: DefaultPolicy::Deny,
                 index: None,
-                // The proxy's token may not allow it to read the `mesh` entry.
+                // Audit mode is not supported, because the proxy's token may not be allowed to read the `mesh` entry.
                 audits_all: false,
             },
             application_ports: Vec::new(),
@@ -123,12 +128,12 @@ impl StandaloneProxy {
         })
     }
 
-    /// Sets the bind address for a registration that has none.
+    /// Sets the bind address used if the registration does not specify an address.
     pub const fn set_default_bind(&mut self, address: IpAddr) {
         self.bind = address;
     }
 
-    /// Sets the locality of the agent's node, as the API returns it.
+    /// Sets the locality of the agent's node from an API response.
     pub fn set_node_locality(&mut self, answer: &Value) {
         self.node_locality = locality(answer);
     }
@@ -136,7 +141,8 @@ impl StandaloneProxy {
     /// Updates the registration.
     ///
     /// # Errors
-    /// The registration does not belong to a proxy; the previous one stays in force.
+    ///
+    /// Returns an error if the registration does not describe a proxy. The previous registration then remains active.
     pub fn registration(&mut self, answer: &Value) -> Result<(), AgentResponseError> {
         let (service, registration) = parse_registration(answer)?;
         let before = &self.registration;
@@ -145,7 +151,7 @@ impl StandaloneProxy {
             self.application_ports.clear();
         }
         if is_of_another_service {
-            // Certificate and intentions belong to the previous service.
+            // Discard the certificate and intentions, which belong to the previous service.
             self.leaf = None;
             self.intentions.index = None;
         }
@@ -157,7 +163,8 @@ impl StandaloneProxy {
     /// Updates the CA roots from `/v1/agent/connect/ca/roots`.
     ///
     /// # Errors
-    /// The response has no valid trust domain.
+    ///
+    /// Returns an error if the response has no valid trust domain.
     pub fn roots(&mut self, answer: &Value) -> Result<(), AgentResponseError> {
         let domain = TrustDomain::parse(&text(answer, "TrustDomain"))
             .map_err(|why| AgentResponseError::form("roots", &why))?;
@@ -178,7 +185,8 @@ impl StandaloneProxy {
     /// Updates the leaf certificate from `/v1/agent/connect/ca/leaf/:service`.
     ///
     /// # Errors
-    /// The response has no valid SPIFFE id.
+    ///
+    /// Returns an error if the response has no valid SPIFFE ID.
     pub fn leaf(&mut self, answer: &Value) -> Result<(), AgentResponseError> {
         let spiffe = SpiffeId::parse(&text(answer, "ServiceURI"))
             .map_err(|why| AgentResponseError::form("leaf", &why))?;
@@ -192,11 +200,12 @@ impl StandaloneProxy {
     }
 
     /// Updates the intentions from `/v1/connect/intentions/match?by=destination&name=`. `default` applies to callers
-    /// that match none.
+    /// that match no intention.
     ///
     /// # Errors
-    /// The response is about another service, or one of its intentions is invalid. The previous intentions then stay in
-    /// force: applying only some of them could allow what the others deny.
+    ///
+    /// Returns an error if the response is for another service or contains an invalid intention. The previous
+    /// intentions then remain active, because a partial update could allow traffic that should be denied.
     pub fn intentions(
         &mut self,
         answer: &Value,
@@ -226,13 +235,13 @@ impl StandaloneProxy {
         Ok(())
     }
 
-    /// Whether the proxy has its leaf certificate and the CA roots.
+    /// Returns `true` if the proxy has its leaf certificate and the CA roots.
     #[must_use]
     pub const fn is_ready(&self) -> bool {
         self.trust.is_some() && self.leaf.is_some()
     }
 
-    /// Whether the intentions and the instances of all upstreams have arrived.
+    /// Returns `true` if the intentions and the instances of all upstreams have been received.
     #[must_use]
     pub fn is_warm(&self) -> bool {
         self.intentions.index.is_some()
@@ -246,12 +255,14 @@ impl StandaloneProxy {
                 .all(|name| self.upstream_ports.contains_key(name))
     }
 
-    /// The SPIFFE id of a made-up service that no intention in the response names. Asking the agent to authorize it
-    /// reveals the default policy. `None` if intentions match all of its own namespace and of `default`, or if the proxy is not
-    /// [ready](Self::is_ready) yet.
+    /// Returns the SPIFFE ID of a fictitious service that matches no intention in the response. Authorizing this ID
+    /// against the agent reveals the default policy.
+    ///
+    /// Returns `None` if intentions cover every caller in both the proxy's namespace and `default`, or if the proxy is
+    /// not [ready](Self::is_ready) yet.
     #[must_use]
     pub fn unmatched_caller(&self, answer: &Value) -> Option<String> {
-        // Intentions for callers from peered clusters do not match callers of this one.
+        // Ignore intentions for peered callers, because they never match local callers.
         let ours = self.matched(answer);
         let ours = ours.filter(|row| text(row, "SourcePeer").is_empty());
         let sources: BTreeSet<String> = ours
@@ -259,7 +270,8 @@ impl StandaloneProxy {
             .collect();
         let trust = self.trust.as_ref()?;
         let datacenter = self.datacenter()?;
-        // Agents without namespaces refuse to authorize a caller that has one, so a service of `default` asks for none.
+        // Try the service's own namespace first. Agents without namespace support reject namespaced callers, so a
+        // service in `default` must only probe `default`.
         let mut names = [ServiceName::parse(self.service()).namespace(), ""]
             .into_iter()
             .flat_map(|namespace| {
@@ -275,7 +287,7 @@ impl StandaloneProxy {
         Some(id.to_string())
     }
 
-    /// The proxy's datacenter, according to its certificate.
+    /// Returns the proxy's datacenter, as stated in its certificate.
     fn datacenter(&self) -> Option<&str> {
         match &self.leaf.as_ref()?.spiffe {
             SpiffeId::Service { datacenter, .. } => Some(datacenter),
@@ -293,15 +305,16 @@ impl StandaloneProxy {
             .or_else(|| answer.get(self.service()))
     }
 
-    /// The `name` by which to ask for the intentions. Only with a namespace does weft return those of all callers.
+    /// Returns the `name` parameter for the intentions query. It includes the namespace, because weft only then returns
+    /// the intentions for all callers.
     #[must_use]
     pub fn intentions_name(&self) -> String {
         let name = ServiceName::parse(self.service());
         format!("{}/{}", name.namespace(), name.name())
     }
 
-    /// The filter for `/v1/agent/services` that finds the application's registration: by instance id or, if the proxy
-    /// names none, by service name. The agent's own proxies use the same rule.
+    /// Returns the `/v1/agent/services` filter that selects the application's registration. Like the agent's own
+    /// proxies, it matches by instance ID if the proxy specifies an ID, and by service name otherwise.
     #[must_use]
     pub fn application_filter(&self) -> String {
         let short = |key| ServiceName::from_key(&self.service.namespace, key).name();
@@ -317,7 +330,7 @@ impl StandaloneProxy {
         self.application_ports = application.map(named_ports).unwrap_or_default();
     }
 
-    /// Updates an upstream's endpoints from `/v1/health/connect/:service`, with the index of the response.
+    /// Updates an upstream's endpoints from `/v1/health/connect/:service`. `index` is the index of the response.
     pub fn endpoints(&mut self, upstream: &str, answer: &Value, index: u64) {
         let records: Vec<_> = items(answer).map(InstanceRecord::of).collect();
         let rows: Vec<InstanceHealth<'_>> = records.iter().map(InstanceRecord::row).collect();
@@ -331,8 +344,8 @@ impl StandaloneProxy {
         self.index = self.index.max(index);
     }
 
-    /// Updates an upstream's named ports from `/v1/health/service/:service`; needed for [some
-    /// upstreams](Self::upstreams_by_port).
+    /// Updates an upstream's named ports from `/v1/health/service/:service`. Only needed for [upstreams with a named
+    /// port](Self::upstreams_by_port).
     pub fn upstream_ports(&mut self, upstream: &str, answer: &Value) {
         let records: Vec<_> = items(answer).map(InstanceRecord::of).collect();
         let instances = records.iter().map(|record| &*record.service);
@@ -341,14 +354,14 @@ impl StandaloneProxy {
             .insert(upstream.to_ascii_lowercase(), ports);
     }
 
-    /// Updates whether near instances of an upstream are preferred, from `/v1/discovery-chain/:service`. The proxy follows
-    /// no other setting of the chain.
+    /// Updates whether an upstream prefers nearby instances, from `/v1/discovery-chain/:service`. All other chain
+    /// settings are ignored.
     pub fn upstream_chain(&mut self, upstream: &str, answer: &Value) {
         let name = upstream.to_ascii_lowercase();
         let nodes = answer["Chain"]["Nodes"].as_object().into_iter();
         let mut resolvers = nodes.flat_map(Map::values).map(|node| &node["Resolver"]);
         let is_preferred = resolvers.any(|resolver| {
-            // `db.default.default.dc1`, or a subset of it: `v1.db.default.default.dc1`.
+            // The target ID looks like `db.default.default.dc1`, or `v1.db.default.default.dc1` for a subset.
             let target = format!(".{}", text(resolver, "Target").to_ascii_lowercase());
             let own = ServiceName::parse(&name);
             let is_own = target.contains(&format!(".{}.{}.", own.name(), own.namespace()));
@@ -361,20 +374,20 @@ impl StandaloneProxy {
         };
     }
 
-    /// Key of the service that the proxy represents.
+    /// Returns the key of the proxied service.
     #[must_use]
     pub fn service(&self) -> &str {
         &self.registration.destination_name
     }
 
-    /// Names of the upstream services, in lowercase.
+    /// Returns the lowercase names of the upstream services.
     #[must_use]
     pub fn upstreams(&self) -> BTreeSet<String> {
         let upstreams = self.registration.upstreams.iter();
         upstreams.map(|u| u.name.to_ascii_lowercase()).collect()
     }
 
-    /// Names of the upstream services that are called by a named port, in lowercase.
+    /// Returns the lowercase names of the upstream services that specify a named destination port.
     #[must_use]
     pub fn upstreams_by_port(&self) -> BTreeSet<String> {
         let upstreams = self.registration.upstreams.iter();
@@ -382,8 +395,8 @@ impl StandaloneProxy {
         by_port.map(|u| u.name.to_ascii_lowercase()).collect()
     }
 
-    /// The discovery chain of an upstream. It always leads to the service of that name: the proxy's ACL token may not
-    /// allow it to read a `service-resolver`.
+    /// Builds the discovery chain of an upstream. It always targets the named service directly, because the proxy's ACL
+    /// token may not be allowed to read a `service-resolver`.
     fn chain(&self, upstream: &RegisteredUpstream) -> DiscoveryChain {
         let name = upstream.name.to_ascii_lowercase();
         let of_default_port = || {
@@ -399,12 +412,13 @@ impl StandaloneProxy {
         } else if let Some(ports) = self.upstream_ports.get(&name) {
             resolver::named_port_chain(&name, &upstream.port, ports).unwrap_or_else(of_default_port)
         } else {
-            // Whether the port is the default one is not known yet.
+            // Route nothing until it is known whether the port is the default port.
             DiscoveryChain::default()
         }
     }
 
-    /// The proxy's configuration, and the problems with it: stable reason ids with an explanation for the user.
+    /// Returns the proxy's configuration and its problems. Each problem is a stable reason ID with a human-readable
+    /// explanation.
     #[must_use]
     pub fn snapshot(&self) -> (ProxySnapshot, PlanProblems) {
         let known = self.upstreams().into_iter().map(|name| {
@@ -433,7 +447,7 @@ impl StandaloneProxy {
             registration: &self.registration,
             leaf: self.leaf.clone(),
             intentions: self.intentions.clone(),
-            // The proxy's token may not allow it to read `service-defaults` either.
+            // Rate limits are not applied, because the proxy's token may not be allowed to read `service-defaults`.
             rates: None,
             chains: &chains,
             endpoints: &endpoints,
@@ -469,7 +483,7 @@ impl StandaloneProxy {
 /// Stable reason ids, each with an explanation for the user.
 pub type PlanProblems = Vec<(&'static str, String)>;
 
-/// What an agent answers to a proxy with these rights, and a hash of it.
+/// Returns the agent's JSON plan response for a proxy with the permissions `rights`, and a hash of the response.
 #[must_use]
 pub fn plan_answer(snapshot: &ProxySnapshot, rights: &ProxyRights<'_>) -> (String, String) {
     let (snapshot, hidden) = visible_plan(snapshot, rights);
@@ -483,10 +497,11 @@ pub fn plan_answer(snapshot: &ProxySnapshot, rights: &ProxyRights<'_>) -> (Strin
     (answer, hash)
 }
 
-/// The plan that an agent of weft has compiled, and what the token's permissions leave out of it.
+/// Decodes the plan compiled by a weft agent, along with problems for the parts omitted because of missing permissions.
 ///
 /// # Errors
-/// The response has no valid plan.
+///
+/// Returns an error if the response has no valid plan.
 pub fn compiled_plan(answer: &Value) -> Result<(ProxySnapshot, PlanProblems), AgentResponseError> {
     let bytes = STANDARD
         .decode(text(answer, "Plan"))
@@ -498,15 +513,15 @@ pub fn compiled_plan(answer: &Value) -> Result<(ProxySnapshot, PlanProblems), Ag
     Ok((snapshot, problems.collect()))
 }
 
-/// Writes the access logs and sends the spans of a proxy outside an agent.
+/// Writes access logs and exports spans for a proxy that runs outside an agent.
 pub struct StandaloneRecords {
-    /// For the proxy's data plane.
+    /// The queue to which the proxy's data plane writes its records.
     pub queue: Arc<LineQueue>,
     paths: Arc<AllowedLogPaths>,
 }
 
 impl StandaloneRecords {
-    /// Starts a task that processes the records for as long as the runtime lasts.
+    /// Spawns a task that processes the records until the runtime shuts down.
     #[must_use]
     pub fn start() -> Self {
         let records = Self {
@@ -532,13 +547,13 @@ impl StandaloneRecords {
         records
     }
 
-    /// Allows the log files that `snapshot` names.
+    /// Allows writing to the log files configured in `snapshot`.
     pub fn follow(&self, snapshot: &ProxySnapshot) {
         self.paths.update(snapshot);
     }
 }
 
-/// The discovery target with all instances of a service.
+/// Returns a discovery target that selects all instances of a service.
 fn whole_service(service: &str) -> DiscoveryTarget {
     DiscoveryTarget {
         service: service.to_owned(),
@@ -546,7 +561,7 @@ fn whole_service(service: &str) -> DiscoveryTarget {
     }
 }
 
-/// The chain of an upstream in another cluster.
+/// Returns the unreachable chain for an upstream in another cluster, which a standalone proxy does not support.
 fn remote_chain(reason: &'static str) -> DiscoveryChain {
     let what = "it is in another cluster, which only a proxy that an agent runs can call";
     unreachable_chain(ProxyProblem::new(reason, what))
@@ -577,13 +592,13 @@ fn parse_registration(
     Ok((service, registration))
 }
 
-/// The key of an intention's `Source` or `Destination`.
+/// Returns the service key of an intention's `Source` or `Destination`.
 fn intention_key(row: &Value, side: &str) -> String {
     let [namespace, name] = ["NS", "Name"].map(|part| text(row, &format!("{side}{part}")));
     ServiceName::new(&namespace, &name).key().into_owned()
 }
 
-/// Rebuilds the `service-intentions` entry of a destination from its single intentions.
+/// Rebuilds the `service-intentions` entry of a destination from its individual intentions.
 fn entry(
     destination: &str,
     rows: &[&Value],
@@ -622,7 +637,7 @@ fn entry(
     Ok(Some(Arc::new(entry)))
 }
 
-/// One instance in a response of the health API, as catalog records.
+/// An instance from a health API response, converted to catalog records.
 struct InstanceRecord {
     node: Arc<v1::Node>,
     service: Arc<v1::Service>,
@@ -677,7 +692,7 @@ impl InstanceRecord {
     }
 }
 
-/// The named ports of a service in an API response.
+/// Parses the named ports of a service from an API response.
 fn named_ports(service: &Value) -> Vec<v1::NamedPort> {
     let ports = items(&service["Ports"]).map(|port| {
         let number = port["Port"].as_u64().unwrap_or_default();
@@ -690,7 +705,7 @@ fn named_ports(service: &Value) -> Vec<v1::NamedPort> {
     ports.collect()
 }
 
-/// A locality in an API response; `None` if its region is not known.
+/// Parses a locality from an API response. Returns `None` if the region is empty.
 fn locality(answer: &Value) -> Option<v1::Locality> {
     let locality = v1::Locality {
         region: text(answer, "Region"),

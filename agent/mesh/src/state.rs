@@ -1,7 +1,7 @@
-//! What the handle of the mesh and its reconciliation loop share.
+//! State shared between the mesh handle and its reconciliation loop.
 //!
-//! Owns: the state of the proxies as last observed, requests to the loop, and the receivers of the proxies' records.
-//! Never: holds a lock across an `.await`, or changes a proxy.
+//! Contains the last observed state of the proxies, requests to the loop, and the receivers of the proxies' records.
+//! Locks must not be held across an `.await`.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -38,10 +38,10 @@ use crate::runtime::proxy_process::ProxyProcess;
 use crate::runtime::sidecar_tasks::SidecarTasks;
 use crate::token_keys::keys::ProviderKeys;
 
-/// Requests for fresh telemetry that may wait at once.
+/// Maximum number of queued telemetry refresh requests.
 const TELEMETRY_REQUESTS_MAX: usize = 64;
 
-/// The current plan of a proxy, and the previous one.
+/// The current and previous plan of a proxy.
 type PlanHistory = (Arc<ServicePlan>, Option<Arc<ServicePlan>>);
 
 /// The shared state of this node's mesh.
@@ -57,51 +57,52 @@ pub(super) struct NodeMeshState {
     pub(super) hostname_metrics: HostnameMetrics,
 }
 
-/// The proxies as of the last reconciliation.
+/// The state of the proxies as of the last reconciliation.
 pub(super) struct ObservedProxies {
     pub(super) status: ArcSwap<Vec<ProxyStatus>>,
     pub(super) telemetry: Mutex<ProxyMetrics>,
-    /// By proxy id.
+    /// Current and previous plans, by proxy ID.
     pub(super) plans: Mutex<BTreeMap<String, PlanHistory>>,
     pub(super) datagram_senders: watch::Sender<DatagramSenders>,
-    /// Has the roots that belong to `plans`, and nothing else.
+    /// A snapshot that contains only the trusted roots for `plans`.
     pub(super) roots: ArcSwap<ProxySnapshot>,
-    /// The proxies have not answered the last request for their telemetry in time.
+    /// True if the last telemetry request to the proxies timed out.
     pub(super) is_silent: AtomicBool,
     pub(super) history: Mutex<TrafficHistory>,
     /// The separate process that runs the proxies, if there is one.
     pub(super) process: ArcSwapOption<ProxyProcess>,
 }
 
-/// What external programs and applications have requested for the proxies of this node.
+/// Requests from external programs and applications that affect this node's proxies.
 pub(super) struct ProxyRequests {
     pub(super) claims: ProxyClaims,
     pub(super) virtual_addresses: Arc<RequestedVirtualAddresses>,
     /// Server names that callers have sent to mesh gateways.
     pub(super) server_names: Arc<RequestedServerNames>,
-    /// Keys that verify the tokens of requests.
+    /// Keys for verifying the JWTs in requests.
     pub(super) token_keys: Arc<ProviderKeys>,
-    /// Which requests the proxies are to record.
+    /// Taps that select the requests the proxies should record.
     pub(super) taps: Mutex<Arc<[v1::RequestTap]>>,
-    /// Notified when claims, requested virtual addresses and server names, keys of tokens or taps change.
+    /// Notified when claims, requested virtual addresses, server names, JWT keys or taps change.
     pub(super) changed: Arc<Notify>,
     /// Notified after each reconciliation.
     pub(super) rounds: watch::Sender<ReconciledIndex>,
 }
 
-/// Catalog indexes that the last reconciliations have reached.
+/// The catalog indexes reached by the latest reconciliations.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct ReconciledIndex {
-    /// The last reconciliation has read everything up to this index, as far as it was available.
+    /// Index up to which the last reconciliation read all available data.
     pub(super) read: u64,
-    /// All proxies have applied everything up to this index.
+    /// Index up to which all proxies have applied all changes.
     pub(super) settled: u64,
-    /// Each proxy has applied everything up to this index, by proxy id.
+    /// Index up to which each proxy has applied all changes, by proxy ID.
     pub(super) settled_proxies: BTreeMap<String, u64>,
 }
 
 impl ReconciledIndex {
-    /// Records that `proxies` were configured with everything up to `index`. Those with a fault have not applied it.
+    /// Records that `proxies` were configured with all changes up to `index`. Proxies with a fault keep their previous
+    /// index.
     pub(super) fn settle<'a>(
         &mut self,
         index: u64,
@@ -123,7 +124,7 @@ impl ReconciledIndex {
         }
     }
 
-    /// Whether more proxies have applied everything up to `index` than `before`.
+    /// Returns `true` if more proxies have reached `index` than in `before`.
     pub(super) fn has_advanced(&self, before: &Self, index: u64) -> bool {
         let count = |round: &Self| {
             let settled = round.settled_proxies.values();
@@ -135,7 +136,7 @@ impl ReconciledIndex {
 
 /// Access log lines and other records from the proxies, and their receivers.
 pub(super) struct ProxyRecords {
-    /// Records that are still to be processed.
+    /// Records waiting to be processed.
     pub(super) queue: Arc<LineQueue>,
     pub(super) log_metrics: AccessLogMetrics,
     pub(super) log_paths: Arc<AllowedLogPaths>,
@@ -143,20 +144,20 @@ pub(super) struct ProxyRecords {
     pub(super) observed: Arc<ObservedRequests>,
 }
 
-/// How the handle controls the reconciliation loop.
+/// State that the mesh handle uses to control the reconciliation loop.
 pub(super) struct MeshControl {
     pub(super) telemetry_requests: mpsc::Sender<oneshot::Sender<()>>,
-    /// Taken by the loop when it starts.
+    /// Receiver for `telemetry_requests`. The reconciliation loop takes it at startup.
     pub(super) telemetry_request_receiver: Mutex<Option<mpsc::Receiver<oneshot::Sender<()>>>>,
-    /// Set when the node leaves for good: the proxy process must stop too.
+    /// Set when the node leaves permanently, so that the proxy process is stopped too.
     pub(super) leaves_for_good: AtomicBool,
-    /// Default bind address of proxies; set when the mesh starts.
+    /// Default bind address of proxies. Set when the mesh starts.
     pub(super) bind: OnceLock<IpAddr>,
-    /// Set when the mesh starts.
+    /// Handle for checking catalog progress. Set when the mesh starts.
     pub(super) catalog: OnceLock<CatalogProgress>,
     /// When the mesh started, on the agent's monotonic clock.
     pub(super) started_at: OnceLock<Duration>,
-    /// Set when the mesh starts.
+    /// The agent's clock. Set when the mesh starts.
     pub(super) clock: OnceLock<Arc<dyn Clock>>,
 }
 
@@ -210,7 +211,7 @@ impl NodeMeshState {
 }
 
 impl ObservedProxies {
-    /// Keeps the plans of all proxies, and the previous plan of each.
+    /// Stores the current plans of all proxies, keeping each proxy's previous plan.
     pub(super) fn store_plans(&self, made: &CompiledMesh) {
         self.roots.store(Arc::new(ProxySnapshot {
             trust: made.snapshot.trust.clone(),
@@ -242,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proxy_with_a_fault_does_not_hold_back_the_others() {
+    fn faulty_proxy_does_not_block_progress_of_other_proxies() {
         let fault = |id: &str| SnapshotFault {
             service: id.to_owned(),
             reason: "proxy.listen",

@@ -1,4 +1,4 @@
-//! A catalog that does not change, for tests that compile proxies from it.
+//! An immutable catalog backend for tests that compile proxy plans.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -39,7 +39,7 @@ impl Backend for FixedState {
     }
 }
 
-/// Reads the current state of `catalog`, as the agent of this node does.
+/// Returns a reader over the current state of `catalog`, configured as the agent on `node`.
 pub(crate) fn input_reader(catalog: &mut Catalog, node: &str) -> CatalogInputReader {
     let (state, _) = catalog.publish();
     let backend = Arc::new(FixedState(state, WatchHub::new()));

@@ -1,4 +1,4 @@
-//! Compiles registrations, config entries and instances into proxy plans: cases as data.
+//! Table-driven tests for compiling registrations, config entries and instances into proxy plans.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ const DOMAIN: &str = "11111111-2222-3333-4444-555555555555.consul";
 /// An instance in the catalog: its service, port, version and health.
 type Instance = (&'static str, u16, &'static str, &'static str);
 
-/// Instances on the node 10.0.0.9, told apart by port.
+/// Test instances on the node 10.0.0.9, each with a unique port.
 const INSTANCES: [Instance; 5] = [
     ("db", 1, "v1", "passing"),
     ("db", 2, "v2", "passing"),
@@ -39,7 +39,7 @@ const INSTANCES: [Instance; 5] = [
     ("spare", 5, "v1", "passing"),
 ];
 
-/// A zone in the only region.
+/// Returns the locality of `zone` in the test region `eu`.
 fn locality(zone: &str) -> Option<v1::Locality> {
     Some(v1::Locality {
         region: "eu".to_owned(),
@@ -47,7 +47,7 @@ fn locality(zone: &str) -> Option<v1::Locality> {
     })
 }
 
-/// The endpoints of a target. Their zones have the names of their versions.
+/// Returns the endpoints of a target. Each instance's zone is named after its version.
 fn endpoints(target: &resolver::DiscoveryTarget) -> Vec<LocatedEndpoint> {
     let node = Arc::new(v1::Node {
         name: "far".to_owned(),
@@ -83,7 +83,8 @@ fn endpoints(target: &resolver::DiscoveryTarget) -> Vec<LocatedEndpoint> {
     proxy::endpoints(target, &rows, ("near", &|_| false))
 }
 
-/// The chain of an upstream. There are the datacenters dc1 and dc2, and the peer east without config entries.
+/// Resolves the chain of an upstream. The test setup has the datacenters dc1 and dc2, and a peer east with no config
+/// entries.
 fn upstream_chain(
     service: &str,
     key: &ChainKey,
@@ -103,7 +104,8 @@ fn upstream_chain(
     }
 }
 
-/// All clusters have the same instances. The label of each is its port.
+/// Returns the endpoints of a target. All clusters have the same instances, and remote instances are labeled with their
+/// port.
 pub(crate) fn known_endpoints(target: &DiscoveryTarget) -> KnownEndpoints {
     let mut known = KnownEndpoints {
         endpoints: endpoints(target).into_iter().collect(),
@@ -287,7 +289,7 @@ fn route(plan: &RoutePlan) -> String {
 const INBOUND: &str = "0.0.0.0:21000 to 127.0.0.1:80 connect 5s max 16384";
 
 #[test]
-fn inbound_settings_come_from_the_most_specific_layer() {
+fn most_specific_inbound_setting_takes_precedence() {
     let defaults = json!({"Kind": "proxy-defaults", "Name": "global",
         "Config": {"local_connect_timeout_ms": 100, "max_inbound_connections": 10}});
     let web = json!({"Kind": "service-defaults", "Name": "web", "LocalConnectTimeoutMs": 200, "MaxInboundConnections": 20});
@@ -320,7 +322,7 @@ fn inbound_settings_come_from_the_most_specific_layer() {
 }
 
 #[test]
-fn upstream_settings_come_from_the_most_specific_layer() {
+fn most_specific_upstream_setting_takes_precedence() {
     let web = |upstreams: Value| json!([{"Kind": "service-defaults", "Name": "web", "UpstreamConfig": upstreams}]);
     let defaults = json!({"ConnectTimeoutMs": 100, "Limits": {"MaxConnections": 10}});
     let special = json!([{"Name": "db", "ConnectTimeoutMs": 200}]);
@@ -356,7 +358,7 @@ fn upstream_settings_come_from_the_most_specific_layer() {
 }
 
 #[test]
-fn an_instance_is_left_out_after_as_many_failures_as_are_set() {
+fn passive_health_check_sets_ejection_threshold() {
     for (check, expected) in [
         (json!({}), ""),
         (json!({"MaxFailures": 3}), " out after 3"),
@@ -378,14 +380,14 @@ fn an_instance_is_left_out_after_as_many_failures_as_are_set() {
 }
 
 #[test]
-fn an_upstream_names_the_port_that_it_calls() {
+fn upstream_plan_includes_named_destination_port() {
     let proxy = json!({"Upstreams": [{"DestinationName": "db", "DestinationPort": "admin", "LocalBindPort": 5000}]});
     let upstream = "127.0.0.1:5000 to db:1+2+3 port admin connect 5s max 16384";
     assert_eq!(compiled(&json!([]), &proxy), [INBOUND, upstream]);
 }
 
 #[test]
-fn the_resolver_decides_whose_instances_are_called() {
+fn resolver_determines_upstream_instances() {
     let subsets = json!({"v1": {"Filter": "Service.Meta.version == v1"},
         "v2": {"Filter": "Service.Meta.version == v2", "OnlyPassing": true}});
     let db = |rest: Value| {
@@ -447,7 +449,7 @@ fn the_resolver_decides_whose_instances_are_called() {
 }
 
 #[test]
-fn requests_follow_routers_and_splitters() {
+fn routers_and_splitters_are_compiled_into_routes() {
     let http = json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}});
     let subsets = json!({"Kind": "service-resolver", "Name": "db", "RequestTimeout": "3s",
         "Subsets": {"v1": {"Filter": "Service.Meta.version == v1"}, "v2": {"Filter": "Service.Meta.version == v2"}}});
@@ -503,7 +505,7 @@ fn requests_follow_routers_and_splitters() {
 }
 
 #[test]
-fn a_route_has_its_policies() {
+fn route_policies_are_compiled_into_plan() {
     let http = json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}});
     let tcp = json!({"Kind": "service-defaults", "Name": "spare", "Protocol": "tcp"});
     let splitter = json!({"Kind": "service-splitter", "Name": "db",
@@ -558,7 +560,7 @@ fn a_route_has_its_policies() {
 }
 
 #[test]
-fn near_instances_are_preferred_if_that_is_set() {
+fn nearby_instances_are_preferred_when_configured() {
     let of_all = json!({"Kind": "proxy-defaults", "Name": "global", "PrioritizeByLocality": {"Mode": "failover"}});
     let of_db = |mode: &str| json!({"Kind": "service-resolver", "Name": "db", "PrioritizeByLocality": {"Mode": mode}});
     for (entries, expected) in [
@@ -578,7 +580,7 @@ fn near_instances_are_preferred_if_that_is_set() {
 }
 
 #[test]
-fn the_gateway_mode_decides_how_another_cluster_is_reached() {
+fn mesh_gateway_mode_selects_path_to_remote_cluster() {
     let remote = "spare:5@8001+5@8002";
     let local = format!("spare:5@7001, then {remote}");
     let defaults =
@@ -664,10 +666,11 @@ fn unsupported_settings_are_reported() {
 }
 
 #[test]
-fn splitters_that_meet_again_cost_no_more_than_they_are() {
+fn converging_splitters_do_not_cause_exponential_blowup() {
     let mut entries =
         vec![json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}})];
-    // Each step has two splitters that both lead to both of the next step: a billion (2^30) paths in all.
+    // Each level has two splitters, and each of them splits to both splitters of the next level. This yields 2^30 paths
+    // in total.
     for step in 0..30 {
         for side in ["a", "b"] {
             let name = if step == 0 && side == "a" {

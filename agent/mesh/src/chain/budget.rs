@@ -1,8 +1,7 @@
-//! Limits the size of a discovery chain. Each route has a copy of the shares that it leads to, and each share of the header
-//! changes above it, so that two small config entries can describe gigabytes.
+//! Limits the size of a discovery chain by estimating how much data is copied while the chain is resolved.
 //!
-//! Owns: the estimate of what a chain copies while it is resolved.
-//! Never: resolves a chain.
+//! Each route holds a copy of its splits, and each split holds a copy of the header changes that it inherits. Without a
+//! limit, two small config entries could expand to gigabytes.
 
 use weft_proxy::filter::headers::HeaderChanges;
 use weft_proxy::http::route::{HashedPart, RequestHashPolicy};
@@ -10,19 +9,19 @@ use weft_proxy::plan::SplitPlan;
 
 use crate::problem::ProxyProblem;
 
-/// Reason id of a chain whose requests are refused because of its size.
+/// Reason ID reported when requests are rejected because the discovery chain is too large.
 pub const CHAIN_TOO_LARGE: &str = "proxy.chain_too_large";
-/// Maximum size of the chain of a service, or of one rule of a gateway.
+/// Maximum size of the discovery chain of a service or of a single gateway rule.
 const CHAIN_BYTES_MAX: usize = 32 << 20;
 
-/// The bytes that a chain has copied so far.
+/// Counts the bytes copied while resolving a discovery chain.
 #[derive(Debug, Default)]
 pub(crate) struct ChainBudget {
     spent_bytes: usize,
 }
 
 impl ChainBudget {
-    /// Adds `bytes`. Returns whether they are within the limit.
+    /// Adds `bytes` to the total. Returns `true` if the total is still within the limit.
     pub(crate) fn spend(&mut self, bytes: usize) -> bool {
         self.spent_bytes = self.spent_bytes.saturating_add(bytes);
         !self.is_exceeded()
@@ -33,7 +32,7 @@ impl ChainBudget {
     }
 }
 
-/// The problem of a chain above the limit. `subject`: a service, or a rule of a gateway.
+/// Builds the problem reported for a chain that exceeds the size limit. `subject` names the service or gateway rule.
 pub(crate) fn too_large(subject: &str) -> ProxyProblem {
     let why = format!(
         "the discovery chain of {subject} is larger than {} MiB, so its requests are refused: use fewer routes, splits, header changes or hash policies",
@@ -42,7 +41,7 @@ pub(crate) fn too_large(subject: &str) -> ProxyProblem {
     ProxyProblem::new(CHAIN_TOO_LARGE, why)
 }
 
-/// Size of header changes, for requests and for responses.
+/// Returns the combined size of the request and response header changes.
 pub(crate) fn changes_bytes(request: &HeaderChanges, response: &HeaderChanges) -> usize {
     let texts = [request, response].into_iter().flat_map(|changes| {
         let pairs = changes.set.iter().chain(&changes.add);
@@ -101,13 +100,13 @@ mod tests {
         resolve("web", "http", "dc1", &mut reader(entries))
     }
 
-    /// A router whose routes have the destinations that `to` returns for their numbers.
+    /// Builds a router with `routes` routes. `to` maps a route's index to its destination.
     fn router(routes: usize, to: impl Fn(usize) -> Value) -> Value {
         let routes = (0..routes).map(|number| json!({"Destination": to(number)}));
         json!({"Kind": "service-router", "Name": "web", "Routes": routes.collect::<Vec<_>>()})
     }
 
-    /// A splitter with equal splits to `PREFIX-0`, `PREFIX-1` and so on. The first has `headers`.
+    /// Builds a splitter with equal splits to `PREFIX-0`, `PREFIX-1` and so on. `headers` is set on the first split.
     fn splitter(name: &str, prefix: &str, splits: u32, headers: Value) -> Value {
         let split = |number| json!({"Weight": 100.0 / f64::from(splits), "Service": format!("{prefix}-{number}")});
         let mut splits: Vec<Value> = (0..splits).map(split).collect();
@@ -130,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn entries_that_multiply_each_other_make_the_service_unreachable() {
+    fn service_is_unreachable_when_chain_exceeds_size_limit() {
         let large = headers(100_000);
         let to_subset = |number| json!({"ServiceSubset": format!("v{number}")});
         for (what, entries) in [
@@ -179,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn the_other_rules_of_a_gateway_keep_their_services() {
+    fn oversized_gateway_rule_does_not_affect_other_rules() {
         let entries = [
             splitter("web", "db", 1, headers(100_000)),
             splitter("db-0", "api", 400, Value::Null),
@@ -202,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn thousands_of_routes_fit() {
+    fn chain_with_thousands_of_routes_is_within_size_limit() {
         for below in [splitter("web", "db", 10, headers(200)), resolver(1, 2_000)] {
             let chain = chain_of(&[router(5_000, |_| json!({})), below]);
             assert_eq!((chain.routes.len(), chain.problems), (5_001, Vec::new()));

@@ -1,7 +1,7 @@
-//! Where a called service is: in this cluster, in a peered one, or in another datacenter.
+//! Identifies the cluster of an upstream service: the local cluster, a peered cluster, or another datacenter.
 //!
-//! Owns: what the compiler of plans must know of that cluster.
-//! Never: knows a service's instances.
+//! Also defines the information about that cluster that is needed to compile proxy plans. Service instances are handled
+//! elsewhere.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -17,14 +17,14 @@ use crate::problem::ProxyProblem;
 pub(crate) enum ClusterPlace {
     #[default]
     Local,
-    /// A peered cluster, by its name in this one.
+    /// A peered cluster, identified by its local peer name.
     Peer(String),
     /// Another datacenter.
     Datacenter(String),
 }
 
 impl ClusterPlace {
-    /// `own`: the local datacenter.
+    /// Determines the cluster from a peer name and a datacenter name. `own` is the local datacenter.
     pub(crate) fn new(peer: &str, datacenter: &str, own: &str) -> Self {
         if !peer.is_empty() {
             return Self::Peer(peer.to_ascii_lowercase());
@@ -36,12 +36,12 @@ impl ClusterPlace {
         }
     }
 
-    /// Where the service of an upstream is.
+    /// Returns the cluster that hosts the upstream's service.
     pub(crate) fn of_upstream(upstream: &RegisteredUpstream, own: &str) -> Self {
         Self::new(&upstream.peer, &upstream.datacenter, own)
     }
 
-    /// The peered cluster, for plans.
+    /// Returns the peer name for use in proxy plans, or `None` if this is not a peered cluster.
     pub(crate) fn peer(&self) -> Option<Arc<str>> {
         match self {
             Self::Peer(peer) => Some(peer.as_str().into()),
@@ -49,7 +49,7 @@ impl ClusterPlace {
         }
     }
 
-    /// The name of a service there in metrics and logs.
+    /// Returns the name used in metrics and logs for `service` in this cluster.
     pub(crate) fn label(&self, service: &str) -> String {
         match self {
             Self::Local => service.to_owned(),
@@ -58,7 +58,7 @@ impl ClusterPlace {
         }
     }
 
-    /// The problem that this cluster is not known; `None` for the local one.
+    /// Returns the problem to report if the peer or datacenter is unknown. Returns `None` for the local cluster.
     pub(crate) fn unknown_problem(&self) -> Option<ProxyProblem> {
         match self {
             Self::Local => None,
@@ -74,20 +74,22 @@ impl ClusterPlace {
     }
 }
 
-/// Which mesh gateways calls to another cluster use (`MeshGateway.Mode`).
+/// Selects the mesh gateways used for traffic to another cluster (`MeshGateway.Mode`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum GatewayMode {
-    /// None: instances are called at their own addresses. Peers cannot be called so, and `Remote` applies.
+    /// Connect directly to the instances, without a gateway. Peered clusters do not support this and use `Remote`
+    /// instead.
     #[default]
     Direct,
-    /// Those of the called cluster.
+    /// Use the mesh gateways of the destination cluster.
     Remote,
-    /// Those of the local cluster, and if none is available, those of the called one.
+    /// Use the local mesh gateways, and fall back to the destination cluster's gateways if no local gateway is
+    /// available.
     Local,
 }
 
 impl GatewayMode {
-    /// `None`: it is not set. Unknown modes are refused when they are written.
+    /// Parses a mode. Returns `None` if `mode` is empty. Unknown modes are already rejected at write time.
     pub(crate) fn parse(mode: &str) -> Option<Self> {
         match mode {
             "" => None,
@@ -98,23 +100,23 @@ impl GatewayMode {
     }
 }
 
-/// A peered cluster, as calls to its services need it.
+/// Information about a peered cluster that is needed to connect to its services.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CalledPeer {
-    /// Trust domain of its mesh.
+    /// Trust domain of the peer's mesh.
     pub(crate) domain: TrustDomain,
     pub(crate) datacenter: String,
-    /// What it calls this cluster.
+    /// The name under which the peer refers to the local cluster.
     pub(crate) name_there: String,
 }
 
 /// Addresses of mesh gateways.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ClusterGateways {
-    /// Those of the local cluster.
+    /// Mesh gateways of the local cluster.
     pub(crate) own: Vec<SocketAddr>,
-    /// Those of the called one.
+    /// Mesh gateways of the destination cluster.
     pub(crate) remote: Vec<SocketAddr>,
-    /// The mode in the `service-defaults` of the called service, for callers that set none.
+    /// The mode from the destination service's `service-defaults`. Used if the caller does not set a mode.
     pub(crate) default_mode: GatewayMode,
 }

@@ -1,8 +1,10 @@
-//! Limits the endpoints of a discovery chain. Each target has its own copy of the instances that it selects, and each subset
-//! its own failover targets, so that a small resolver and a hundred instances can need gigabytes in every caller.
+//! Limits the number of endpoints in a discovery chain.
 //!
-//! Owns: which targets' endpoints are read, and what is refused above the limit.
-//! Never: reads the catalog or selects an instance.
+//! Each target holds a copy of the instances that it selects, and each subset has its own failover targets. Without a
+//! limit, a small resolver and a hundred instances could use gigabytes of memory in every caller.
+//!
+//! This module decides for which targets endpoints are read, and which chains or rules are rejected for exceeding the
+//! limit. It does not read the catalog or select instances itself.
 
 use std::collections::BTreeSet;
 
@@ -16,13 +18,14 @@ use super::resolver::{DiscoveryBranch, DiscoveryChain, DiscoveryTarget};
 use crate::compile::proxy::TargetEndpoints;
 use crate::problem::ProxyProblem;
 
-/// Maximum number of targets and their endpoints in the chain of a service, or of one rule of a gateway.
+/// Maximum combined number of targets and endpoints in the chain of a service or of a single gateway rule.
 pub(crate) const CHAIN_ENDPOINTS_MAX: usize = 250_000;
 
-/// Returns the endpoints of a target; `None` if they are not known yet.
+/// Callback that returns the endpoints of a target, or `None` if they have not been loaded yet.
 pub(crate) type EndpointReader<'a> = dyn FnMut(&DiscoveryTarget) -> Option<KnownEndpoints> + 'a;
 
-/// Adds the endpoints of the chain of `service` to `known`. A chain with too many becomes unreachable, and adds none.
+/// Adds the endpoints of the chain of `service` to `known`. If the chain exceeds the endpoint limit, it is marked
+/// unreachable and nothing is added.
 pub(crate) fn read_service_endpoints(
     chain: &mut DiscoveryChain,
     service: &str,
@@ -34,8 +37,8 @@ pub(crate) fn read_service_endpoints(
     }
 }
 
-/// Adds the endpoints of a chain with one route for each of `rules` to `known`. A rule with too many leads nowhere; other
-/// rules are not affected.
+/// Adds the endpoints of a gateway's chain, which has one route per rule, to `known`. A rule that exceeds the endpoint
+/// limit is routed to an empty branch. Other rules are not affected.
 pub(crate) fn read_rule_endpoints(
     chain: &mut DiscoveryChain,
     rules: &[BoundRule],
@@ -74,7 +77,7 @@ pub(crate) fn read_rule_endpoints(
     }
 }
 
-/// Returns whether the endpoints of `targets` are within the limit, and adds them to `known` if so.
+/// Adds the endpoints of `targets` to `known` and returns `true`, or returns `false` if they exceed the limit.
 fn read_within_limit<'a>(
     targets: impl Iterator<Item = &'a DiscoveryTarget>,
     known: &mut TargetEndpoints,
@@ -96,7 +99,8 @@ fn read_within_limit<'a>(
     true
 }
 
-/// The problem of a chain above the limit. `subject`: a service, or a rule of a gateway.
+/// Builds the problem reported for a chain that exceeds the endpoint limit. `subject` names the service or gateway
+/// rule.
 pub(crate) fn too_many_endpoints(subject: &str) -> ProxyProblem {
     let why = format!(
         "the discovery chain of {subject} has more than {CHAIN_ENDPOINTS_MAX} endpoints, so its requests are refused. An instance counts once for each subset and failover target that selects it: use fewer of these"
@@ -111,7 +115,7 @@ mod tests {
     use super::*;
     use crate::chain::located_endpoints::LocatedEndpoint;
 
-    /// A branch whose targets are these subsets of `db`.
+    /// Builds a branch that targets the given subsets of `db`.
     fn branch(subsets: impl Iterator<Item = usize>) -> DiscoveryBranch {
         let targets = subsets.map(|number| DiscoveryTarget {
             service: "db".into(),
@@ -124,7 +128,7 @@ mod tests {
         }
     }
 
-    /// With its target, a hundredth of the limit.
+    /// Returns enough endpoints to use up 1% of the limit, including the count for the target itself.
     fn endpoints() -> KnownEndpoints {
         let endpoint = |port| LocatedEndpoint {
             plan: EndpointPlan::at(([192, 0, 2, 1], port).into()),
@@ -140,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn a_target_counts_for_each_branch_and_reading_ends_at_the_limit() {
+    fn endpoints_are_counted_per_branch_and_reading_stops_at_limit() {
         for (branches, is_refused, reads) in [
             (vec![branch(0..10); 10], false, 10),
             (vec![branch(0..10); 11], true, 10),
@@ -164,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rule_keeps_the_branch_that_it_shares_with_a_refused_one() {
+    fn rule_keeps_branch_shared_with_rejected_rule() {
         let route = |branches: &[usize]| {
             let splits = branches.iter().map(|branch| SplitPlan {
                 branch: *branch,

@@ -1,9 +1,10 @@
-//! Reads from config entries what every discovery chain needs: the protocol of a service, and the target behind its
-//! redirects with the failover targets. Pure functions.
+//! Pure functions that read the basics of a discovery chain from config entries: a service's protocol, its target after
+//! following redirects, and its failover targets.
 //!
-//! Owns: [`TargetLocation`], and what a redirect or failover target inherits from the target that it replaces.
-//! Never: decides which targets can be reached; [`super::resolver`] does for weft's proxies.
-//! Source: Consul docs, "Service resolver".
+//! Defines [`TargetLocation`] and the fields that a redirect or failover target inherits from the target it replaces.
+//! [`super::resolver`] decides which targets weft's proxies can reach.
+//!
+//! See the Consul docs, "Service resolver".
 
 use std::sync::{Arc, LazyLock};
 
@@ -14,35 +15,36 @@ use weft_catalog::config_entry::{ConfigEntryBody, Kind, ParsedConfigEntry};
 
 use crate::problem::ProxyProblem;
 
-/// Name of the `proxy-defaults` config entry; there is only one.
+/// Name of the singleton `proxy-defaults` config entry.
 pub(crate) const PROXY_DEFAULTS_ENTRY: &str = "global";
-/// Maximum number of redirects followed from one service, and of nested splitters.
+/// Maximum number of redirects followed from one service. Also the maximum nesting depth of splitters.
 pub(crate) const LINKS_MAX: usize = 32;
-/// Maximum number of traffic shares of one route.
+/// Maximum number of traffic splits per route.
 pub(crate) const SHARES_MAX: usize = 1_024;
-/// Maximum number of failover targets of one target. Agents watch the instances of each.
+/// Maximum number of failover targets per target. Agents watch the instances of every failover target.
 pub(crate) const FAILOVER_TARGETS_MAX: usize = 128;
-/// All requests of a route, in hundredths of a percent.
+/// Weight that represents 100% of a route's requests, in hundredths of a percent.
 pub(crate) const ALL_REQUESTS: u32 = 10_000;
 
-/// Reads a config entry, if it exists; outer `None`: not known yet.
+/// Callback that reads a config entry. Returns `None` if the entry has not been loaded yet, and `Some(None)` if it does
+/// not exist.
 pub(crate) type ChainEntryReader<'f> =
     dyn FnMut(Kind, &str) -> Option<Option<Arc<ParsedConfigEntry>>> + 'f;
 
-/// Whether the protocol lets single requests be routed.
+/// Returns `true` if the protocol supports per-request routing.
 pub(crate) fn is_http(protocol: &str) -> bool {
     matches!(protocol, "http" | "http2" | "grpc")
 }
 
-/// The share of all requests that a split has below another one, both in hundredths of a percent.
+/// Returns the effective weight of a split nested in a parent split. All weights are in hundredths of a percent.
 pub(crate) fn nested_weight(above: u64, below: u32) -> u32 {
     let product = above * u64::from(below);
     let part = u32::try_from(product / u64::from(ALL_REQUESTS)).unwrap_or(ALL_REQUESTS);
-    // Rounding down must not turn a small share into none.
+    // A small non-zero weight must not be rounded down to zero.
     part.max(u32::from(product > 0))
 }
 
-/// The protocol of a service; `None`: not known yet.
+/// Returns the protocol of a service, or `None` if its config entries have not been loaded yet.
 pub(crate) fn service_protocol(service: &str, fetch: &mut ChainEntryReader<'_>) -> Option<String> {
     let defaults = fetch(Kind::ServiceDefaults, service)?;
     if let Some(ConfigEntryBody::ServiceDefaults(defaults)) =
@@ -62,15 +64,15 @@ pub(crate) fn service_protocol(service: &str, fetch: &mut ChainEntryReader<'_>) 
     })
 }
 
-/// A service or one of its subsets, and where it runs.
+/// A service or service subset, together with its datacenter or peer.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct TargetLocation {
     pub(crate) service: String,
     /// The subset's name; empty for all instances.
     pub(crate) subset: String,
-    /// Empty for the service of a peered cluster.
+    /// The datacenter. Empty if the service is in a peered cluster.
     pub(crate) datacenter: String,
-    /// The peered cluster; empty for this one.
+    /// Name of the peered cluster. Empty for the local cluster.
     pub(crate) peer: String,
 }
 
@@ -84,7 +86,8 @@ impl TargetLocation {
         }
     }
 
-    /// Where a redirect at this target leads. Service and datacenter stay the same unless it names others.
+    /// Returns the target of the redirect `to`. The service and datacenter are inherited unless the redirect overrides
+    /// them.
     fn redirected(&self, to: &ServiceRedirect) -> Self {
         let or_own = |named: &String, own: &String| {
             if named.is_empty() {
@@ -105,7 +108,8 @@ impl TargetLocation {
         }
     }
 
-    /// A failover target of this target. Unless it names another service or subset, it uses the same subset.
+    /// Returns the location of the failover target `to`. The subset is inherited unless `to` names another service or
+    /// subset.
     fn replaced_by(&self, to: &ServiceRedirect) -> Self {
         let mut target = self.redirected(to);
         if target.subset.is_empty() && target.service.eq_ignore_ascii_case(&self.service) {
@@ -114,7 +118,8 @@ impl TargetLocation {
         target
     }
 
-    /// Whether both are the same target; the case of services and datacenters does not matter.
+    /// Returns `true` if `self` and `other` are the same target. Service and datacenter names are compared
+    /// case-insensitively.
     fn is_same(&self, other: &Self) -> bool {
         self.service.eq_ignore_ascii_case(&other.service)
             && self.subset == other.subset
@@ -123,16 +128,16 @@ impl TargetLocation {
     }
 }
 
-/// A target behind all redirects.
+/// A target after all redirects have been followed.
 #[derive(Clone, Debug)]
 pub(crate) struct FollowedTarget {
     pub(crate) location: TargetLocation,
-    /// Shared, not copied: every failover target may lead back to the same large entry.
+    /// The resolver entry. Stored in an `Arc` because every failover target may resolve to the same large entry.
     entry: Option<Arc<ParsedConfigEntry>>,
 }
 
 impl FollowedTarget {
-    /// The `service-resolver` entry that applies to it; without one, the default.
+    /// Returns the `service-resolver` entry for this target, or the default resolver if there is no entry.
     pub(crate) fn resolver(&self) -> &ServiceResolver {
         static DEFAULT: LazyLock<ServiceResolver> = LazyLock::new(ServiceResolver::default);
         match self.entry.as_deref().map(|entry| &entry.body) {
@@ -141,26 +146,27 @@ impl FollowedTarget {
         }
     }
 
-    /// The resolver, if its subsets and failover apply. A peer resolves those itself: entries of this cluster only say
-    /// how to connect.
+    /// Returns the resolver, or `None` if the target is in a peered cluster. A peer applies subsets and failover
+    /// itself, so local entries only provide its connection settings.
     fn local_resolver(&self) -> Option<&ServiceResolver> {
         self.location.peer.is_empty().then(|| self.resolver())
     }
 
-    /// The definition of its subset; the default selects all instances.
+    /// Returns the definition of the target's subset. The default definition selects all instances.
     pub(crate) fn subset(&self) -> ServiceSubset {
         let resolver = self.local_resolver();
         let subset = resolver.and_then(|resolver| resolver.subsets.get(&self.location.subset));
         subset.cloned().unwrap_or_default()
     }
 
-    /// The failover settings of its subset.
+    /// Returns the failover settings for the target's subset.
     pub(crate) fn failover_settings(&self) -> Option<&ServiceFailover> {
         let entries = &self.local_resolver()?.failover;
         entries.get(&self.location.subset).or(entries.get("*"))
     }
 
-    /// The targets that replace this one when no instance is available, in order; their redirects are not followed yet.
+    /// Returns the failover targets in order of preference, without following their redirects. They are used when this
+    /// target has no available instance.
     pub(crate) fn failover(&self) -> Vec<TargetLocation> {
         let targets = self
             .failover_settings()
@@ -172,23 +178,23 @@ impl FollowedTarget {
             .collect()
     }
 
-    /// Whether [`Self::failover`] leaves out targets, because there are more than [`FAILOVER_TARGETS_MAX`].
+    /// Returns `true` if [`Self::failover`] omits targets because more than [`FAILOVER_TARGETS_MAX`] are configured.
     pub(crate) fn has_excess_failover(&self) -> bool {
         let count = |to: &ServiceFailover| to.targets.len().max(to.datacenters.len());
         self.failover_settings().map_or(0, count) > FAILOVER_TARGETS_MAX
     }
 }
 
-/// Why a target leads to no instances.
+/// The reason why a target could not be resolved.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TargetFault {
-    /// A config entry is not known yet.
+    /// A required config entry has not been loaded yet.
     Unknown,
-    /// A resolver is wrong.
+    /// A resolver is misconfigured.
     Wrong(ProxyProblem),
 }
 
-/// Follows the redirects from `start`, which an entry of the service `named_by` names.
+/// Follows redirects, starting at `start`. `named_by` is the service with the config entry that references `start`.
 pub(crate) fn follow(
     start: TargetLocation,
     named_by: &str,
@@ -211,7 +217,8 @@ pub(crate) fn follow(
             return Ok(followed);
         };
         let at = &followed.location;
-        // The same entry may be used in all datacenters, so it may lead back to the same target.
+        // Ignore a redirect to the current target. This is valid, because the same entry may be used in all
+        // datacenters.
         let next = resolver.redirect.as_ref().map(|to| at.redirected(to));
         if let Some(next) = next.filter(|next| !next.is_same(at)) {
             named_by = followed.location.service;
@@ -232,7 +239,7 @@ pub(crate) fn follow(
     }
 }
 
-/// The first failover targets of a config entry, in order.
+/// Returns up to `FAILOVER_TARGETS_MAX` failover targets of a config entry, in order.
 fn failover_targets(failover: &ServiceFailover) -> Vec<ServiceRedirect> {
     if !failover.targets.is_empty() {
         let targets = failover.targets.iter().take(FAILOVER_TARGETS_MAX);

@@ -1,9 +1,10 @@
-//! Compiles the discovery chain of a service to a graph of routers, splitters and resolvers, for programs that configure
-//! other proxies (`/v1/discovery-chain`).
+//! Compiles the discovery chain of a service into a graph of routers, splitters and resolvers, for programs that
+//! configure third-party proxies (`/v1/discovery-chain`).
 //!
-//! Owns: the nodes, the targets and their names.
-//! Never: follows a redirect or adds up shares in a way of its own; [`super::entries`] does, for weft's proxies too.
-//! Source: Consul docs, "Discovery chain"; Consul HTTP API, "Discovery chain".
+//! This module builds and names the nodes and targets. Redirects and split weights are computed by [`super::entries`],
+//! which is also used for weft's own proxies.
+//!
+//! See "Discovery chain" in the Consul docs and the Consul HTTP API.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,11 +30,11 @@ use crate::compile::proxy::{CONNECT_TIMEOUT, server_name};
 use crate::compile::route_fault::time;
 use crate::problem::ProxyProblem;
 
-/// Which chain to compile.
+/// Parameters for compiling a discovery chain.
 #[derive(Clone, Copy, Debug)]
 pub struct ChainRequest<'a> {
     pub service: &'a str,
-    /// Datacenter of all targets for which the config entries name no other one.
+    /// Default datacenter for targets, used unless a config entry specifies a different datacenter.
     pub datacenter: &'a str,
     pub trust_domain: &'a TrustDomain,
     pub overrides: &'a ChainOverrides,
@@ -42,16 +43,16 @@ pub struct ChainRequest<'a> {
 /// Settings of an upstream that take precedence over config entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChainOverrides {
-    /// Mode of the mesh gateways; empty: not overridden.
+    /// Mesh gateway mode. Empty if not overridden.
     pub mesh_gateway: String,
-    /// Protocol of the service; empty: not overridden.
+    /// Protocol of the service. Empty if not overridden.
     pub protocol: String,
-    /// Timeout for connecting to an instance; zero: not overridden.
+    /// Timeout for connecting to an instance. Zero if not overridden.
     pub connect_timeout: Duration,
 }
 
 impl ChainOverrides {
-    /// A short hash, the same on all servers.
+    /// Returns a short hash of the overrides that is identical on all servers.
     #[must_use]
     pub fn hash(&self) -> String {
         let nanos = self.connect_timeout.as_nanos();
@@ -68,17 +69,17 @@ pub struct ChainGraph {
     pub customized_by: ChainOverrides,
     /// `Meta` of the service's `service-defaults`.
     pub meta: BTreeMap<String, String>,
-    /// Envoy extensions for the service's callers.
+    /// Envoy extensions that apply to clients of the service.
     pub extensions: Vec<EnvoyExtension>,
     /// Name of the first node.
     pub start: String,
-    /// Nodes by name, which begins with their type.
+    /// Nodes by name. Each name is prefixed with the node type.
     pub nodes: BTreeMap<String, ChainNode>,
     /// Targets by id.
     pub targets: BTreeMap<String, GraphTarget>,
 }
 
-/// A step of a discovery chain.
+/// A node in the discovery chain graph.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ChainNode {
     Router(Vec<GraphRoute>),
@@ -86,19 +87,19 @@ pub enum ChainNode {
     Resolver(GraphResolver),
 }
 
-/// A route of a router, and the node that gets its requests.
+/// A route of a router, and the node that receives the matching requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GraphRoute {
-    /// `None`: all requests that match no other route.
+    /// The route definition. `None` for the default route, which receives all unmatched requests.
     pub definition: Option<ServiceRoute>,
     pub next: String,
 }
 
-/// A share of a splitter, and the node that gets its requests.
+/// A split of a splitter, and the node that receives its requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GraphSplit {
     pub definition: ServiceSplit,
-    /// In hundredths of a percent; less than in the definition if the split is below another one.
+    /// Effective weight in hundredths of a percent. For a nested split, this is lower than the weight in `definition`.
     pub weight: u32,
     pub next: String,
 }
@@ -106,14 +107,14 @@ pub struct GraphSplit {
 /// A target with its timeouts and its failover targets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GraphResolver {
-    /// Whether no config entry sets anything for it.
+    /// True if no config entry customizes this resolver.
     pub is_default: bool,
     /// Id of the target.
     pub target: String,
     pub connect_timeout: Duration,
-    /// Zero: no limit.
+    /// Request timeout. Zero disables the timeout.
     pub request_timeout: Duration,
-    /// Ids of the targets that replace it, in order.
+    /// IDs of the failover targets, in order of preference.
     pub failover: Vec<String>,
     pub failover_policy: Option<FailoverPolicy>,
     pub prioritize_by_locality: Option<PrioritizeByLocality>,
@@ -126,24 +127,25 @@ pub struct GraphTarget {
     pub service: String,
     /// Name of the subset; empty for all instances.
     pub service_subset: String,
-    /// Empty for the service of a peer.
+    /// The datacenter. Empty if the service is in a peered cluster.
     pub datacenter: String,
     pub peer: String,
     pub subset: ServiceSubset,
-    /// Mode of the mesh gateways; empty if not set.
+    /// Mesh gateway mode. Empty if not set.
     pub mesh_gateway: String,
     pub is_dialed_directly: bool,
     pub connect_timeout: Duration,
     /// Whether the service is outside the mesh (`ExternalSNI`).
     pub is_external: bool,
-    /// Server name for the TLS handshake; empty if only the peer knows it.
+    /// Server name for the TLS handshake. Empty for a peered service, because the peer determines the name.
     pub sni: String,
-    /// Like `sni`, without the influence of `ExternalSNI`.
+    /// Like `sni`, but not overridden by `ExternalSNI`.
     pub name: String,
 }
 
 impl ChainGraph {
-    /// Whether all requests go to all instances of `service`, without any config entry.
+    /// Returns `true` if no config entry customizes the chain, so that requests are routed to all instances of
+    /// `service`.
     #[must_use]
     pub fn is_default(&self, service: &str) -> bool {
         let Some(ChainNode::Resolver(resolver)) = self.nodes.get(&self.start) else {
@@ -156,7 +158,8 @@ impl ChainGraph {
 
 /// Compiles the discovery chain of a service. `fetch` reads config entries.
 ///
-/// Errors: a problem of a config entry that leads requests nowhere. New entries with such a problem are refused.
+/// Returns an error if a config entry leaves requests without a destination. New entries with such a problem are
+/// rejected.
 pub fn compile_chain(
     request: &ChainRequest<'_>,
     fetch: &mut dyn FnMut(Kind, &str) -> Option<Arc<ParsedConfigEntry>>,
@@ -175,7 +178,7 @@ struct GraphCompiler<'a, 'f> {
     request: &'a ChainRequest<'a>,
     fetch: &'a mut ChainEntryReader<'f>,
     graph: ChainGraph,
-    /// The splits of a service by its lowercase name: several routes and splitters may lead to it.
+    /// Cached splits by lowercase service name. Several routes and splitters may reference the same service.
     splits: BTreeMap<String, Vec<GraphSplit>>,
 }
 
@@ -188,7 +191,8 @@ impl GraphCompiler<'_, '_> {
             self.graph.protocol.clone_from(&overrides.protocol);
             self.graph.customized_by.protocol = overrides.protocol.clone();
         }
-        // The graph grows with the same entries as the chain of a proxy, which has a limit.
+        // Resolve the proxy's chain first to enforce its size limit. The graph is built from the same entries, so this
+        // also bounds the graph.
         let chain = resolver::resolve(
             service,
             &self.graph.protocol,
@@ -217,13 +221,14 @@ impl GraphCompiler<'_, '_> {
         Ok(self.graph)
     }
 
-    /// The content of a config entry, if it exists.
+    /// Returns the body of a config entry, if the entry exists.
     fn body(&mut self, kind: Kind, name: &str) -> Option<ConfigEntryBody> {
         let entry = (self.fetch)(kind, name).flatten()?;
         Some(entry.body.clone())
     }
 
-    /// The content of an entry that applies to single requests, if it exists and the protocol is HTTP.
+    /// Returns the body of an HTTP-only config entry, or `None` if the entry does not exist or the protocol is not
+    /// HTTP.
     fn http_entry(&mut self, kind: Kind, name: &str) -> Option<ConfigEntryBody> {
         if is_http(&self.graph.protocol) {
             self.body(kind, name)
@@ -254,7 +259,7 @@ impl GraphCompiler<'_, '_> {
         Ok(name)
     }
 
-    /// The name of the node that gets the requests to a service or subset. It is added if it is new.
+    /// Returns the name of the node that receives requests for a service or subset, adding the node if necessary.
     fn destination(&mut self, service: &str, subset: &str) -> Result<String, ProxyProblem> {
         let splits = if subset.is_empty() {
             self.splits(service, &mut Vec::new())?
@@ -271,7 +276,7 @@ impl GraphCompiler<'_, '_> {
         Ok(name)
     }
 
-    /// The load balancer of a split's target if it selects instances by a hash.
+    /// Returns the load balancer of a split's target if it uses a hash-based policy.
     fn hashing(&self, split: &GraphSplit) -> Option<LoadBalancer> {
         let Some(ChainNode::Resolver(resolver)) = self.graph.nodes.get(&split.next) else {
             return None;
@@ -280,8 +285,8 @@ impl GraphCompiler<'_, '_> {
         balancer.filter(|balancer| matches!(balancer.policy.as_str(), "ring_hash" | "maglev"))
     }
 
-    /// The splits of a service, with those of the splitters below it; `None` if it has no splitter. `above`: the
-    /// splitters that led here.
+    /// Returns the splits of a service with nested splitters flattened, or `None` if the service has no splitter.
+    /// `above` lists the parent splitters.
     fn splits(
         &mut self,
         service: &str,
@@ -326,7 +331,7 @@ impl GraphCompiler<'_, '_> {
         Ok(Some(splits))
     }
 
-    /// The name of the node of a service's instances. It is added if it is new.
+    /// Returns the name of the resolver node for a service or subset, adding the node if necessary.
     fn resolver(&mut self, service: &str, subset: &str) -> Result<String, ProxyProblem> {
         let start = TargetLocation::new(service, subset, self.request.datacenter);
         let followed = self.follow(start, service)?;
@@ -381,7 +386,7 @@ impl GraphCompiler<'_, '_> {
         })
     }
 
-    /// The order of a target's failover. `proxy-defaults` applies unless the resolver sets it.
+    /// Returns the target's failover policy from its resolver, falling back to `proxy-defaults`.
     fn failover_policy(&mut self, target: &FollowedTarget) -> Option<FailoverPolicy> {
         let own = target
             .failover_settings()
@@ -395,7 +400,7 @@ impl GraphCompiler<'_, '_> {
         }
     }
 
-    /// Whether near instances are preferred. `proxy-defaults` applies unless the resolver sets it.
+    /// Returns the `PrioritizeByLocality` setting of the resolver, falling back to `proxy-defaults`.
     fn prioritize_by_locality(
         &mut self,
         resolver: &ServiceResolver,
@@ -409,7 +414,7 @@ impl GraphCompiler<'_, '_> {
         }
     }
 
-    /// Adds a target unless it is known, and returns the timeout for connecting to it.
+    /// Adds a target to the graph if it is not already present, and returns its connect timeout.
     fn add_target(&mut self, followed: &FollowedTarget) -> Duration {
         let at = &followed.location;
         let resolver = followed.resolver();
@@ -454,7 +459,7 @@ impl GraphCompiler<'_, '_> {
             self.body(Kind::ServiceDefaults, &target.service)
         {
             if !defaults.external_sni.is_empty() {
-                // Calls to a service outside the mesh do not go through mesh gateways.
+                // Traffic to a service outside the mesh does not use mesh gateways.
                 target.sni = defaults.external_sni;
                 target.is_external = true;
                 return;
@@ -485,7 +490,7 @@ fn named_or<'a>(named: &'a str, own: &'a str) -> &'a str {
     }
 }
 
-/// A service with its namespace and the only partition, as in the names of nodes and targets.
+/// Returns the service name qualified with its namespace and the `default` partition, as used in node and target names.
 fn scoped(key: &str) -> String {
     let service = ServiceName::parse(key);
     format!("{}.{}.default", service.name(), service.namespace())
@@ -500,7 +505,7 @@ fn target_id(at: &TargetLocation) -> String {
     }
 }
 
-/// Whether the target's resolver has no setting that applies to it.
+/// Returns `true` if the resolver has no settings that affect the target.
 fn is_default(target: &FollowedTarget) -> bool {
     let ServiceResolver {
         default_subset,
@@ -522,7 +527,7 @@ fn is_default(target: &FollowedTarget) -> bool {
         && (connect_timeout.nanos, request_timeout.nanos) == (0, 0)
 }
 
-/// Adds a split, or its weight to an equal one.
+/// Adds a split. If an equivalent split already exists, increases its weight instead.
 fn add_split(splits: &mut Vec<GraphSplit>, definition: ServiceSplit, weight: u32, next: String) {
     let is_same = |other: &&mut GraphSplit| {
         let other_definition = ServiceSplit {
@@ -541,7 +546,8 @@ fn add_split(splits: &mut Vec<GraphSplit>, definition: ServiceSplit, weight: u32
     }
 }
 
-/// The definition of a split below another one: both change headers, and for the same header the inner one counts.
+/// Returns the definition of a nested split with the header changes of both splits merged. On conflict, the inner split
+/// wins.
 fn below_split(outer: &ServiceSplit, inner: ServiceSplit) -> ServiceSplit {
     ServiceSplit {
         request_headers: merged_headers(&outer.request_headers, inner.request_headers),

@@ -1,6 +1,6 @@
-//! Where the instances of a target run.
+//! The endpoints of a discovery target and their localities.
 //!
-//! Owns: that services without a locality have that of their node.
+//! A service without a locality inherits the locality of its node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,12 +13,12 @@ use super::cluster_place::{CalledPeer, ClusterGateways};
 use super::located_endpoints::LocatedEndpoints;
 use crate::problem::ProxyProblem;
 
-/// The locality of a service instance.
+/// Returns the locality of a service instance, falling back to the locality of its node.
 pub(crate) fn of_instance(service: &v1::Service, node: &v1::Node) -> Option<v1::Locality> {
     service.locality.clone().or_else(|| of_node(node))
 }
 
-/// This agent's services, each with its locality.
+/// Returns the agent's services with any missing locality set to the node's locality.
 pub(crate) fn located(
     mut services: BTreeMap<String, Arc<LocalService>>,
     node: &v1::Node,
@@ -39,20 +39,22 @@ pub(crate) fn located(
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct KnownEndpoints {
     pub(crate) endpoints: LocatedEndpoints,
-    /// Whether the service is reached only through terminating gateways, which the endpoints are then.
+    /// True if the service is only reachable through terminating gateways. In that case, the endpoints are the
+    /// gateways.
     pub(crate) is_outside_mesh: bool,
-    /// The peered cluster that they belong to; `None`: this one, or its record is incomplete.
+    /// The peered cluster that hosts the endpoints. `None` if they are not in a peer, or if the peer's record is
+    /// incomplete.
     pub(crate) peer: Option<CalledPeer>,
-    /// Mesh gateways before them, if they are in another cluster.
+    /// Mesh gateways used to reach the endpoints if they are in another cluster.
     pub(crate) gateways: ClusterGateways,
-    /// Why some or all calls fail.
+    /// Problems that cause some or all requests to fail.
     pub(crate) faults: Vec<ProxyProblem>,
-    /// Whether the peer's mesh gateways route the requests, and answer in place of an instance.
+    /// True if the peer's mesh gateways terminate the connection and route the requests themselves.
     pub(crate) is_routed: bool,
 }
 
 impl KnownEndpoints {
-    /// No endpoints, because of a problem.
+    /// Creates an empty endpoint list that reports `problem` as the cause.
     pub(crate) fn without(problem: ProxyProblem) -> Self {
         Self {
             faults: vec![problem],

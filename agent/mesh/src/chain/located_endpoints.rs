@@ -1,8 +1,10 @@
-//! Groups the instances of a target by their distance from the caller (`PrioritizeByLocality`), and by the way to them.
+//! Groups the instances of a target by distance from the caller (`PrioritizeByLocality`) and by network path.
 //!
-//! Owns: what is near: the same zone, then the same region. Groups are kept, and updated by the changes of the instances.
-//! Never: knows which instances are healthy; a proxy uses the next group once no endpoint of the earlier ones is available.
-//! Source: Consul docs, "Route traffic to local upstreams".
+//! Instances in the same zone are nearest, followed by instances in the same region. Groups are cached and updated
+//! incrementally as instances change. Health is not considered here: a proxy moves on to the next group once the
+//! earlier groups have no available endpoint.
+//!
+//! See the Consul docs, "Route traffic to local upstreams".
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
@@ -15,16 +17,16 @@ use weft_catalog::entry_changes;
 use weft_proto::v1;
 use weft_proxy::plan::{EndpointPlan, EndpointSet};
 
-/// Maximum number of mesh gateways through which one instance is called. Instances differ in theirs.
+/// Maximum number of mesh gateways used to reach one instance. The gateways are chosen separately for each instance.
 const GATEWAYS_OF_AN_INSTANCE_MAX: usize = 3;
-/// Number of groupings that are kept for a target. The proxies of a node rarely differ in locality or gateways.
+/// Number of groupings cached per target. The proxies on a node rarely differ in locality or gateways.
 const GROUPINGS_KEPT: usize = 8;
 
-/// An endpoint, and where it runs.
+/// An endpoint together with its locality.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct LocatedEndpoint {
     pub(crate) plan: EndpointPlan,
-    /// `None`: neither its registration nor its node has a locality.
+    /// `None` if neither the service registration nor the node specifies a locality.
     pub(crate) locality: Option<v1::Locality>,
 }
 
@@ -32,17 +34,17 @@ pub(crate) struct LocatedEndpoint {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LocatedEndpoints {
     localities: OrdMap<EndpointPlan, Option<v1::Locality>>,
-    /// Shared with all clones, the most recently used first.
+    /// Cached groupings, most recently used first. The cache is shared by all clones.
     groupings: Arc<Mutex<VecDeque<EndpointGrouping>>>,
 }
 
-/// How a caller reaches instances.
+/// The network path from a caller to a target's instances.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum EndpointRoute {
     Unchanged,
-    /// At their own addresses, without the labels for gateways.
+    /// Connect directly to each instance's address. The instance labels used by gateways are removed.
     Direct,
-    /// Through some of these mesh gateways.
+    /// Connect through a subset of these mesh gateways.
     Gateways(Vec<SocketAddr>),
 }
 
@@ -50,7 +52,7 @@ pub(crate) enum EndpointRoute {
 struct EndpointGrouping {
     caller: Option<v1::Locality>,
     route: EndpointRoute,
-    /// The instances that the groups were last made of.
+    /// The instances from which the groups were last computed.
     source: OrdMap<EndpointPlan, Option<v1::Locality>>,
     by_distance: [EndpointSet; 3],
 }
@@ -72,14 +74,14 @@ impl LocatedEndpoints {
         self.localities.is_empty()
     }
 
-    /// All endpoints in one group.
+    /// Returns all endpoints as a single group.
     pub(crate) fn all(&self) -> EndpointSet {
         self.groups(None, &[EndpointRoute::Unchanged])
             .swap_remove(0)
     }
 
-    /// The endpoints in groups: the nearest to `caller` first, and at each distance in the order of `routes`. There is at least
-    /// one group; it is empty only if all are.
+    /// Returns the endpoints in groups, ordered by distance from `caller` and then by the order of `routes`. If there
+    /// are no endpoints, returns a single empty group.
     pub(crate) fn groups(
         &self,
         caller: Option<&v1::Locality>,
@@ -161,7 +163,8 @@ impl EndpointRoute {
                 ..instance.clone()
             }],
             Self::Gateways(gateways) => {
-                // By a hash of both, so that tunnels stay where they are when other instances or gateways come and go.
+                // Rank gateways by a hash of gateway and instance, so that existing tunnels are unaffected when other
+                // instances or gateways are added or removed.
                 let mut gateways = gateways.clone();
                 gateways.sort_by_cached_key(|gateway| {
                     BuildHasherDefault::<DefaultHasher>::default()
@@ -178,7 +181,8 @@ impl EndpointRoute {
     }
 }
 
-/// 0: the same zone, 1: the same region, 2: another region, or not known. Names of zones are unique within a region.
+/// Returns 0 for the same zone, 1 for the same region, and 2 for a different or unknown region. Zone names are only
+/// unique within a region.
 fn distance(own: &v1::Locality, other: Option<&v1::Locality>) -> usize {
     let is_same = |own: &str, other: &str| !own.is_empty() && own == other;
     match other {
@@ -202,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn the_nearest_instances_come_first() {
+    fn endpoint_groups_are_ordered_nearest_first() {
         let places = ["eu/b", "us/a", "eu/a", "", "eu/", "eu/a"];
         for (own, expected) in [
             ("eu/a", &[&[2, 5][..], &[0, 4], &[1, 3]][..]),
@@ -238,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_keeps_its_gateways_when_another_one_goes() {
+    fn gateway_assignment_is_stable_when_another_instance_is_removed() {
         let address = |port| SocketAddr::from(([10, 0, 0, 1], port));
         let instance = |number: u16| LocatedEndpoint {
             plan: EndpointPlan {

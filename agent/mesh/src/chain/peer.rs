@@ -1,6 +1,7 @@
-//! Discovery chains in peered clusters: resolved with the config entries of the peer, by the same functions as local ones.
+//! Resolves discovery chains in peered clusters, using the peer's config entries and the same logic as for local
+//! chains.
 //!
-//! Owns: that a peer's entries lead only to services of this peer, never to a local one of the same name.
+//! A peer's entries can only route to services of that peer, never to a local service with the same name.
 
 use super::cluster_place::ClusterPlace;
 use super::entries::ChainEntryReader;
@@ -9,7 +10,8 @@ use super::resolver;
 use super::resolver::{DiscoveryChain, DiscoveryTarget};
 use crate::problem::ProxyProblem;
 
-/// Resolves the chain of a service in `peer`, whose own datacenter is `datacenter`. `fetch` reads the peer's entries.
+/// Resolves the chain of a service in `peer`. `datacenter` is the peer's datacenter, and `fetch` reads the peer's
+/// config entries.
 pub(crate) fn resolve_in_peer(
     service: &str,
     protocol: &str,
@@ -18,7 +20,7 @@ pub(crate) fn resolve_in_peer(
 ) -> DiscoveryChain {
     let mut chain = resolver::resolve(service, protocol, datacenter, fetch);
     for branch in &mut chain.branches {
-        // The peer cannot lead callers to clusters that only it can reach.
+        // Drop targets in the peer's other datacenters and peers, because only the peer can reach them.
         branch
             .targets
             .retain(|target| target.place == ClusterPlace::Local);
@@ -29,8 +31,8 @@ pub(crate) fn resolve_in_peer(
     chain
 }
 
-/// Replaces services of peers in a local chain, which redirects and failover lead to, by the targets that the peers have
-/// for them. `resolve`: the chain of a service in a peer; `None`: not known.
+/// Expands each redirect or failover target that is in a peered cluster into the targets from that peer's chain.
+/// `resolve` returns the chain of a service in a peer, or `None` if the chain is unknown.
 pub(crate) fn follow_into_peers(
     chain: &mut DiscoveryChain,
     resolve: &mut dyn FnMut(&str, &str) -> Option<DiscoveryChain>,
@@ -51,7 +53,7 @@ pub(crate) fn follow_into_peers(
                 if targets.contains(&target) {
                     continue;
                 }
-                // Each target in a peer can bring as many targets as the limit allows.
+                // Enforce the limit again, because each peered target can expand to the maximum number of targets.
                 if targets.len() > FAILOVER_TARGETS_MAX {
                     let service = service.unwrap_or_default();
                     let why = format!(
@@ -74,7 +76,7 @@ mod tests {
     use super::*;
     use crate::chain::resolver::DiscoveryBranch;
 
-    /// A chain that fails over to `count` services of the peer, including the first target.
+    /// Builds a chain with `count` peered targets: the primary target followed by its failover targets.
     fn chain_of(prefix: &str, count: usize) -> DiscoveryChain {
         let targets = (0..count).map(|number| DiscoveryTarget {
             service: format!("{prefix}-{number}"),
@@ -92,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn the_targets_that_peers_add_count_towards_the_limit() {
+    fn targets_added_by_peers_count_towards_failover_limit() {
         for (own, added, reasons) in [(3, 43, &[][..]), (129, 129, &["proxy.failover"])] {
             let mut chain = chain_of("web", own);
             follow_into_peers(&mut chain, &mut |_, service| Some(chain_of(service, added)));

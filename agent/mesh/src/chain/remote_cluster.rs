@@ -1,8 +1,9 @@
-//! Services of other clusters: those of peers, and those in other datacenters.
+//! Support for services in peered clusters and other datacenters.
 //!
-//! Owns: how their instances are named in TLS handshakes, and through which mesh gateways they are called.
-//! Never: reads a catalog; [`crate::inputs::reader`] does.
-//! Source: Consul docs, "Mesh gateways", "Cluster peering".
+//! Determines the names expected in TLS handshakes with their instances, and the mesh gateways used to reach them. The
+//! catalog is read by [`crate::inputs::reader`].
+//!
+//! See the Consul docs, "Mesh gateways" and "Cluster peering".
 
 use weft_catalog::exported_routes::ROUTING_GATEWAY;
 use weft_catalog::mesh::registration::RegisteredUpstream;
@@ -16,14 +17,14 @@ use super::resolver::{DiscoveryChain, DiscoveryTarget};
 use crate::compile::proxy::{NodeContext, server_name};
 use crate::problem::ProxyProblem;
 
-/// The service of an upstream, as metrics, logs and plans name it: those of other clusters have a suffix. `datacenter`: the
-/// local one.
+/// Returns the name of an upstream's service as used in metrics, logs and plans. Services in other clusters get a
+/// suffix. `datacenter` is the local datacenter.
 #[must_use]
 pub fn upstream_label(upstream: &RegisteredUpstream, datacenter: &str) -> String {
     ClusterPlace::of_upstream(upstream, datacenter).label(&upstream.name)
 }
 
-/// The chain of an upstream that cannot be called, whatever happens to its instances.
+/// Builds the chain of an upstream that is unreachable regardless of the state of its instances.
 pub(crate) fn unreachable_chain(problem: ProxyProblem) -> DiscoveryChain {
     DiscoveryChain {
         unreachable: Some(problem),
@@ -31,16 +32,16 @@ pub(crate) fn unreachable_chain(problem: ProxyProblem) -> DiscoveryChain {
     }
 }
 
-/// How a target is called.
+/// The TLS identity and server name used to connect to a target.
 pub(crate) struct TargetIdentity {
-    /// SPIFFE ids of which its endpoints must prove one.
+    /// Accepted SPIFFE IDs. An endpoint must present one of them.
     pub(crate) expected: Vec<SpiffeId>,
     /// SNI of the TLS handshake.
     pub(crate) server_name: String,
 }
 
 impl TargetIdentity {
-    /// `None`: the trust domain is not known yet.
+    /// Builds the identity of `target`. Returns `None` if the trust domain is not available yet.
     pub(crate) fn of(
         target: &DiscoveryTarget,
         known: &KnownEndpoints,
@@ -54,11 +55,12 @@ impl TargetIdentity {
                 let Some(peer) = &known.peer else {
                     return Ok(None);
                 };
-                // Peers have no names for subsets; the instances are chosen here.
+                // Server names of peered services do not include a subset, so the instances are selected locally.
                 let name_there = &peer.name_there;
                 let domain = &peer.domain;
                 return Ok(Some(Self {
-                    // A gateway of an earlier version passes the connection on to an instance.
+                    // Also accept the service's own ID, because older gateways pass the connection through to an
+                    // instance.
                     expected: std::iter::once(service)
                         .chain(known.is_routed.then_some(ROUTING_GATEWAY))
                         .map(|name| SpiffeId::service(domain, &peer.datacenter, name))
@@ -77,7 +79,7 @@ impl TargetIdentity {
     }
 }
 
-/// The ways to the instances of a target, in order of preference.
+/// Returns the network paths to a target's instances, in order of preference.
 pub(crate) fn endpoint_routes(
     target: &DiscoveryTarget,
     gateways: ClusterGateways,

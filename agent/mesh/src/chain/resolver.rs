@@ -1,9 +1,10 @@
-//! Resolves a service's discovery chain: which instances get its requests, according to its `service-router`,
-//! `service-splitter` and `service-resolver` config entries. Pure functions.
+//! Pure functions that resolve a service's discovery chain from its `service-router`, `service-splitter` and
+//! `service-resolver` config entries.
 //!
-//! Owns: routes, traffic shares, redirects, subsets and the order of failover.
-//! Never: handles instances. Settings that cannot take effect are reported as problems.
-//! Source: Consul docs, "Discovery chain", "Service router", "Service splitter", "Service resolver".
+//! The chain describes routes, traffic splits, redirects, subsets and failover order. It does not contain service
+//! instances. Settings that cannot take effect are reported as problems.
+//!
+//! See the Consul docs, "Discovery chain", "Service router", "Service splitter" and "Service resolver".
 
 mod filters;
 mod gateway;
@@ -39,7 +40,7 @@ use super::entries::{
 use crate::compile::route_fault::{fault_plan, time};
 use crate::problem::ProxyProblem;
 
-/// The named ports of a service's instances, and whether each is the default port of one of them.
+/// The port names of a service's instances. The value is true if the port is the default port of any instance.
 pub(crate) type NamedPorts = BTreeMap<String, bool>;
 
 /// A discovery target: the instances of a service, or of one of its subsets.
@@ -50,39 +51,39 @@ pub(crate) struct DiscoveryTarget {
     pub(crate) subset: String,
     /// Filter expression that selects the instances; empty for all.
     pub(crate) filter: String,
-    /// Leave out instances with a warning.
+    /// If true, instances in the warning state are excluded.
     pub(crate) only_passing: bool,
-    /// The cluster of the instances.
+    /// The cluster that hosts the instances.
     pub(crate) place: ClusterPlace,
-    /// Service id or node of the only instance to call; empty: any.
+    /// Restricts the target to a single instance, by service ID or node name. Empty if any instance may be used.
     pub(crate) instance: String,
-    /// The named port to call; empty: the default port.
+    /// Name of the destination port. Empty for the default port.
     pub(crate) port: String,
-    /// The Kubernetes address that a pod has called, if that selects the endpoints.
+    /// The Kubernetes address that a pod connected to. Set only if that address determines the endpoints.
     pub(crate) called: Option<SocketAddr>,
 }
 
 /// The discovery chain of a service.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiscoveryChain {
-    /// Possible destinations. Without routes, the first one is used.
+    /// Possible destinations. If there are no routes, the first branch is used.
     pub(crate) branches: Vec<DiscoveryBranch>,
-    /// HTTP routes, in the order in which they are matched; empty if all requests are treated alike.
+    /// HTTP routes in matching order. Empty if no per-request routing is needed.
     pub(crate) routes: Vec<RoutePlan>,
     /// Settings of the config entries that have no effect.
     pub(crate) problems: Vec<ProxyProblem>,
-    /// For the rules of a gateway: the services in them that lead to each branch, by its index.
+    /// Maps a branch index to the services in the gateway rules that resolve to that branch. Only set for gateways.
     pub(crate) origins: BTreeMap<usize, Vec<String>>,
-    /// The upstream names the default port, so the port's name need not be sent to the proxy that is called.
+    /// True if the upstream names the default port. The port name is then not sent to the destination proxy.
     pub(crate) is_of_default_port: bool,
-    /// That of the named port that is called.
+    /// Protocol of the named destination port.
     pub(crate) protocol: PortProtocol,
-    /// Why the service can never be called; `None`: it can.
+    /// The reason why the service is unreachable, or `None` if it is reachable.
     pub(crate) unreachable: Option<ProxyProblem>,
 }
 
 impl DiscoveryChain {
-    /// The chain of a service that cannot be called.
+    /// Builds the chain of a service that is unreachable because of `problem`.
     pub(crate) fn refused(problem: ProxyProblem) -> Self {
         Self {
             problems: vec![problem.clone()],
@@ -91,32 +92,33 @@ impl DiscoveryChain {
         }
     }
 
-    /// All targets that may be called.
+    /// Returns the targets of all branches.
     pub(crate) fn targets(&self) -> impl Iterator<Item = &DiscoveryTarget> {
         self.branches.iter().flat_map(|branch| &branch.targets)
     }
 }
 
-/// One destination: a target with its failover targets.
+/// A destination in a discovery chain, consisting of a primary target and its failover targets.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct DiscoveryBranch {
-    /// Targets in order of preference; empty if not known yet, or if the resolver leads nowhere.
+    /// Targets in order of preference. Empty if they have not been loaded yet or the resolver has no valid destination.
     pub(crate) targets: Vec<DiscoveryTarget>,
-    /// Timeout for connecting to an instance; `None` if the resolver sets none.
+    /// Timeout for connecting to an instance. `None` if not set in the resolver.
     pub(crate) connect_timeout: Option<Duration>,
-    /// Load balancing policy; `None` if the resolver sets none.
+    /// Load balancing policy. `None` if not set in the resolver.
     pub(crate) policy: Option<BalancingPolicy>,
-    /// Parts of a request that select the instance, for hash policies.
+    /// Request attributes that hash-based policies use to select an instance.
     pub(crate) hash: Vec<RequestHashPolicy>,
-    /// Request timeout where no route sets one; zero for no limit.
+    /// Request timeout used if the route does not set a timeout. Zero disables the timeout.
     pub(crate) request_timeout: Duration,
-    /// Time in which the share of a new instance grows; zero: it has its whole share at once.
+    /// Period over which traffic to a new instance ramps up. Zero disables slow start.
     pub(crate) slow_start: Duration,
     /// Whether instances in the same zone or region are preferred.
     pub(crate) prefers_near: bool,
 }
 
-/// Whether an entry of this kind is part of discovery chains, so that its problems are those of the chain.
+/// Returns `true` if config entries of this kind are part of discovery chains, so that their problems are reported for
+/// the chain.
 pub(crate) const fn is_part_of_chains(kind: Kind) -> bool {
     matches!(
         kind,
@@ -124,8 +126,8 @@ pub(crate) const fn is_part_of_chains(kind: Kind) -> bool {
     )
 }
 
-/// Resolves the discovery chain of `service`. `protocol`: that of the upstream; routers and splitters apply to HTTP
-/// only.
+/// Resolves the discovery chain of `service`. `protocol` is the upstream's protocol. Routers and splitters only apply
+/// to HTTP.
 pub(crate) fn resolve(
     service: &str,
     protocol: &str,
@@ -135,7 +137,8 @@ pub(crate) fn resolve(
     resolve_at(service, protocol, datacenter, datacenter, fetch)
 }
 
-/// Like [`resolve`], for a service in the datacenter `at`. `own`: the local one, whose entries apply.
+/// Like [`resolve`], but for a service in the datacenter `at`. The config entries of the local datacenter `own` are
+/// used.
 pub(crate) fn resolve_at(
     service: &str,
     protocol: &str,
@@ -155,12 +158,12 @@ pub(crate) fn resolve_at(
     walk.finish(service)
 }
 
-/// A chain to all instances of `service`, without its router, splitter and resolver.
+/// Builds a chain that targets all instances of `service`, ignoring its router, splitter and resolver.
 pub(crate) fn direct_chain(service: &str) -> DiscoveryChain {
     port_chain(service, "")
 }
 
-/// Like [`direct_chain`], to a named port.
+/// Like [`direct_chain`], but targets a named port.
 pub(crate) fn port_chain(service: &str, port: &str) -> DiscoveryChain {
     let target = DiscoveryTarget {
         port: port.to_owned(),
@@ -176,8 +179,8 @@ pub(crate) fn port_chain(service: &str, port: &str) -> DiscoveryChain {
     }
 }
 
-/// The discovery chain of a service's named port; `None` if it is the default port, which uses the service's own chain.
-/// As in Consul, routers, splitters and resolvers apply to the default port only.
+/// Returns the discovery chain for a named port of a service. Returns `None` for the default port, which uses the
+/// service's regular chain. As in Consul, routers, splitters and resolvers only apply to the default port.
 pub(crate) fn named_port_chain(
     service: &str,
     port: &str,
@@ -199,29 +202,29 @@ pub(crate) fn named_port_chain(
     Some(chain)
 }
 
-/// How the requests to a service are divided.
+/// The traffic splits for requests to a service.
 #[derive(Clone, Debug, Default)]
 struct TrafficShares {
-    /// Empty only if the chain has exceeded its budget.
+    /// Empty only if the chain has exceeded its size limit.
     splits: Vec<SplitPlan>,
-    /// Parts of a request that select its split; empty: it is selected at random.
+    /// Request attributes that are hashed to select a split. If empty, the split is selected at random.
     hash: Vec<RequestHashPolicy>,
 }
 
 struct ChainResolver<'a, 'f> {
     /// The local datacenter.
     datacenter: &'a str,
-    /// Datacenter of the services that entries name without one.
+    /// Default datacenter for services that a config entry references without a datacenter.
     start: &'a str,
     fetch: &'a mut ChainEntryReader<'f>,
     chain: DiscoveryChain,
-    /// Traffic shares by service and subset: several routes may lead to the same ones.
+    /// Cached splits by service and subset. Several routes may share a destination.
     known: BTreeMap<(String, String), TrafficShares>,
     /// Index of the branch, by service and subset.
     known_branches: BTreeMap<(String, String), usize>,
-    /// Whether an entry that could change the chain is not known yet.
+    /// True if a config entry that could affect the chain has not been loaded yet.
     is_unknown: bool,
-    /// Once it is exceeded, the chain is incomplete and must be dropped.
+    /// Tracks the size of the chain. If the limit is exceeded, the chain is incomplete and must be discarded.
     budget: ChainBudget,
 }
 
@@ -239,10 +242,12 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         }
     }
 
-    /// The chain of `service`, if it is complete.
+    /// Returns the resolved chain. Returns an empty chain if entries are missing, or an unreachable chain if it is too
+    /// large.
     fn finish(self, service: &str) -> DiscoveryChain {
         if self.is_unknown {
-            // Route nothing until all entries are known: without its router, requests would go to the wrong service.
+            // Route nothing until all entries are loaded, because a missing router would send requests to the wrong
+            // service.
             return DiscoveryChain::default();
         }
         if self.budget.is_exceeded() {
@@ -251,7 +256,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         self.chain
     }
 
-    /// Adds the routes of requests to `service`.
+    /// Adds the HTTP routes for `service`, including the default route if it is needed.
     fn route(&mut self, service: &str) {
         let rest = self.routes(service);
         // Without routes, splits, a timeout or header changes, the default route is not needed.
@@ -263,7 +268,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         }
     }
 
-    /// Adds the routes of the service's router, and returns the route of all other requests.
+    /// Adds the routes of the service's router, and returns the default route for unmatched requests.
     fn routes(&mut self, service: &str) -> RoutePlan {
         if let Some(ConfigEntryBody::Router(router)) = self.body(Kind::ServiceRouter, service) {
             for (at, route) in router.routes.iter().enumerate() {
@@ -272,7 +277,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
             }
         }
         let TrafficShares { splits, hash } = self.shares(service, "", &mut Vec::new());
-        // The resolver's timeout applies only without a router and a splitter.
+        // The resolver's request timeout only applies if the service has neither a router nor a splitter.
         let timeout = match &splits[..] {
             [all] if self.chain.routes.is_empty() => {
                 let branch = self.chain.branches.get(all.branch);
@@ -414,7 +419,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         changes
     }
 
-    /// How requests to a service are divided. `above`: the splitters that led here, to detect loops.
+    /// Returns the traffic splits for a service. `above` lists the parent splitters and is used to detect cycles.
     fn shares(&mut self, service: &str, subset: &str, above: &mut Vec<String>) -> TrafficShares {
         if self.budget.is_exceeded() {
             return TrafficShares::default();
@@ -425,7 +430,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         shares
     }
 
-    /// Adds header changes to each of `splits`; they take precedence over those of the split.
+    /// Adds header changes to every split. The added changes take precedence over the split's own changes.
     fn change_headers(
         &mut self,
         splits: &mut Vec<SplitPlan>,
@@ -439,7 +444,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         }
     }
 
-    /// Counts a copy of the changes for each of `splits`. Removes the splits if that exceeds the budget.
+    /// Charges one copy of the header changes per split to the size budget. Clears `splits` if the budget is exceeded.
     fn spend_on_changes(
         &mut self,
         splits: &mut Vec<SplitPlan>,
@@ -481,7 +486,8 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         };
         above.push(name);
         let mut shares = Vec::new();
-        // One hash decides about all shares: without policies of its own, a splitter uses those of a splitter below it.
+        // A single hash selects among all flattened splits. A splitter without hash policies inherits them from a
+        // nested splitter.
         let mut hash: Vec<_> = splitter.hash_policies.iter().map(hashed).collect();
         for split in &splitter.splits {
             let to = match split.service.as_str() {
@@ -524,8 +530,8 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         shares
     }
 
-    /// The index of the branch for a service's instances, which is added if it is new. A branch that leads nowhere has
-    /// no targets.
+    /// Returns the index of the branch for a service and subset, adding the branch if necessary. If the service cannot
+    /// be resolved, the branch has no targets.
     fn branch(&mut self, service: &str, subset: &str) -> usize {
         let key = (service.to_owned(), subset.to_owned());
         if let Some(known) = self.known_branches.get(&key) {
@@ -569,7 +575,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         index
     }
 
-    /// The index of the branch, which is added if it is new.
+    /// Adds `branch` unless an equal branch exists, and returns its index.
     fn add_branch(&mut self, branch: DiscoveryBranch) -> usize {
         let branches = &mut self.chain.branches;
         let same = branches.iter().position(|known| *known == branch);
@@ -579,7 +585,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         })
     }
 
-    /// Whether a service's instances are preferred by locality. `proxy-defaults` applies unless the resolver sets it.
+    /// Returns `true` if nearby instances are preferred. Uses the resolver's setting, falling back to `proxy-defaults`.
     fn prefers_near(&mut self, resolver: &ServiceResolver) -> bool {
         let mode = |setting: &PrioritizeByLocality| setting.mode == "failover";
         if let Some(setting) = &resolver.prioritize_by_locality {
@@ -594,14 +600,15 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
         }
     }
 
-    /// The content of a config entry; `None` if there is none, or if it is not known yet.
+    /// Returns the body of a config entry, or `None` if the entry does not exist or has not been loaded yet.
     fn body(&mut self, kind: Kind, name: &str) -> Option<ConfigEntryBody> {
         let fetched = (self.fetch)(kind, name);
         self.is_unknown |= fetched.is_none();
         fetched.flatten().map(|entry| entry.body.clone())
     }
 
-    /// Follows redirects from `target`, which an entry of service `named_by` names.
+    /// Follows redirects, starting at `target`. `named_by` is the service with the config entry that references
+    /// `target`.
     fn follow(
         &mut self,
         target: TargetLocation,
@@ -638,7 +645,7 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
     }
 }
 
-/// Merges shares with the same destination and header changes. Keeps at most one more than [`SHARES_MAX`].
+/// Merges splits that have the same destination and header changes. Returns at most [`SHARES_MAX`] + 1 splits.
 fn merged(shares: Vec<SplitPlan>) -> Vec<SplitPlan> {
     let mut different: Vec<SplitPlan> = Vec::new();
     for share in shares {
@@ -668,7 +675,8 @@ pub(crate) fn policy(balancer: &LoadBalancer) -> Option<BalancingPolicy> {
 
 pub(crate) fn hashed(policy: &HashPolicy) -> RequestHashPolicy {
     let name = policy.field_value.clone();
-    // In a stored entry, name and path may have a line break, which would end the `Set-Cookie` header.
+    // A stored entry may contain a line break in the cookie name or path, which would terminate the `Set-Cookie`
+    // header.
     let cookie = policy
         .cookie
         .as_ref()

@@ -1,8 +1,8 @@
-//! Where the requests for a service go: its discovery chain with the instances that it selects now.
+//! Summarizes how a service's requests are routed: its discovery chain and the instances that the chain currently
+//! selects.
 //!
-//! Owns: the description of a chain for people and programs. Explanations, plans and the web UI use the same one.
-//! Never: resolves a chain or selects an endpoint in a way of its own; [`super::resolver`] and [`crate::compile::proxy`] do, for
-//! the proxies too.
+//! Explanations, plans and the web UI all use this summary. Chain resolution and endpoint selection are delegated to
+//! [`super::resolver`] and [`crate::compile::proxy`], which are also used for the proxies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,36 +28,36 @@ use crate::central_config::CentralConfig;
 use crate::compile::{proxy, settings};
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
-/// Name of a caller without settings: no config entry can have a control character in its name.
+/// Name of a placeholder caller that matches no config entry, because entry names cannot contain control characters.
 const ANY_CALLER: &str = "\u{1}";
 
-/// Reason id of a chain that works, but is too large to be described.
+/// Reason ID for a chain that works but is too large to summarize.
 pub const CHAIN_NOT_DESCRIBED: &str = "observation.chain_too_large";
-/// Maximum size of the targets in a summary, and of the routes in one answer.
+/// Maximum size of the targets in a summary, and of the routes in one response.
 const DESCRIPTION_BYTES_MAX: usize = 64 << 20;
 
-/// Where the requests for a service go.
+/// A summary of how requests for a service are routed.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChainSummary {
     pub service: String,
-    /// Protocol of the service; routes and splits apply to HTTP only.
+    /// Protocol of the service. Routes and splits only apply to HTTP.
     pub protocol: String,
-    /// In the order in which they are matched; the last one has all other requests.
+    /// Routes in matching order. The last route is the default route.
     pub routes: Vec<ChainRoute>,
-    /// Settings without effect.
+    /// Problems such as settings that have no effect.
     pub problems: Vec<ProxyProblem>,
-    /// Size of the routes when they are written, with the targets repeated for each share.
+    /// Serialized size of the routes, in which the targets are repeated for each split.
     pub written_bytes: usize,
 }
 
 impl ChainSummary {
-    /// Whether the routes fit into an answer that has `other_bytes` of other routes.
+    /// Returns `true` if the routes fit in a response that already contains `other_bytes` of routes.
     #[must_use]
     pub fn fits_beside(&self, other_bytes: usize) -> bool {
         self.written_bytes.saturating_add(other_bytes) <= DESCRIPTION_BYTES_MAX
     }
 
-    /// Replaces the routes by a problem, if they do not fit into an answer.
+    /// Removes the routes and reports a problem if they are too large for a response.
     pub fn omit_routes_if_too_large(&mut self) {
         if !self.fits_beside(0) {
             self.routes.clear();
@@ -68,24 +68,24 @@ impl ChainSummary {
     }
 }
 
-/// A route.
+/// A route in a chain summary.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChainRoute {
-    /// What it matches, such as `path /api*` or `all requests`.
+    /// Human-readable match conditions, such as `path /api*` or `all requests`.
     pub matches: String,
-    /// The conditions behind `matches`, for [`weft_catalog::request_conditions::RouteMatcher`].
+    /// The structured form of `matches`, for use with [`weft_catalog::request_conditions::RouteMatcher`].
     pub test: HttpMatch,
     pub shares: Vec<ChainShare>,
-    /// Request timeout in milliseconds; 0: none.
+    /// Request timeout in milliseconds. Zero disables the timeout.
     pub timeout_millis: u64,
-    /// Replaces the matched path or prefix; empty: the path is unchanged.
+    /// Replacement for the matched path or prefix. If empty, the path is unchanged.
     pub prefix_rewrite: String,
-    /// Replaces the whole path, in place of `prefix_rewrite`.
+    /// Replacement for the whole path. Takes precedence over `prefix_rewrite`.
     pub path_rewrite: String,
 }
 
 impl ChainRoute {
-    /// The path with which the route forwards a request; `None`: unchanged.
+    /// Returns the rewritten request path, or `None` if the route does not change the path.
     #[must_use]
     pub fn rewritten(&self, path: &str) -> Option<String> {
         PathRewrite::new("", &self.path_rewrite)
@@ -94,21 +94,21 @@ impl ChainRoute {
     }
 }
 
-/// A share of a route's requests.
+/// A weighted share of a route's requests.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChainShare {
-    /// In hundredths of a percent.
+    /// Weight in hundredths of a percent.
     pub weight: u32,
-    /// In failover order. All shares with this destination have the same allocation.
+    /// Targets in failover order. Splits with the same destination share this allocation.
     pub targets: Arc<[ChainTarget]>,
 }
 
 /// The instances of a service or subset.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChainTarget {
-    /// In another cluster, with a suffix, as in metrics.
+    /// Service name. As in metrics, a service in another cluster has a suffix.
     pub service: String,
-    /// Empty: all instances.
+    /// Subset name. Empty if the target includes all instances.
     pub subset: String,
     pub instances: Vec<ChainInstance>,
 }
@@ -128,20 +128,20 @@ pub struct ChainInstance {
     pub node: String,
     /// Id of the service instance, not of its proxy.
     pub id: String,
-    /// Address of its proxy.
+    /// Address of the instance's proxy.
     pub address: String,
-    /// Whether it gets requests: it is healthy enough.
+    /// True if the instance is healthy enough to receive requests.
     pub is_used: bool,
 }
 
-/// The node whose agent runs the proxy of an instance.
+/// Returns the name of the node on which the agent runs an instance's proxy.
 #[must_use]
 pub fn agent_node(node: &weft_proto::v1::Node) -> &str {
     weft_pod_records::agent_node(&node.name, |key| node.meta.contains_key(key))
 }
 
-/// Describes the discovery chain of `service` in a whole state, not in a view. The protocol is the one with which
-/// callers without own settings call the service.
+/// Summarizes the discovery chain of `service`. `reader` must read the full catalog state rather than a view. Uses the
+/// protocol that applies to callers without overrides.
 #[must_use]
 pub fn summarize_chain(reader: StateReader<'_>, service: &str, datacenter: &str) -> ChainSummary {
     let protocol = protocol_of(reader, service);
@@ -212,7 +212,7 @@ pub fn summarize_chain(reader: StateReader<'_>, service: &str, datacenter: &str)
     }
 }
 
-/// The chain of a peer's service; `None`: there is no such peer.
+/// Resolves the chain of a service in a peered cluster. Returns `None` if the peer does not exist.
 fn chain_in_peer(reader: StateReader<'_>, peer: &str, service: &str) -> Option<DiscoveryChain> {
     let row = reader.peering(peer).rows?;
     let import = reader.imported(peer);
@@ -225,7 +225,7 @@ fn chain_in_peer(reader: StateReader<'_>, peer: &str, service: &str) -> Option<D
     Some(chain)
 }
 
-/// The protocol of an upstream to `service`, as it results from the entries of the service and of all proxies.
+/// Returns the protocol of an upstream to `service`, based on its `service-defaults` and on `proxy-defaults`.
 fn protocol_of(reader: StateReader<'_>, service: &str) -> String {
     let proxy =
         json!({"DestinationServiceName": ANY_CALLER, "Upstreams": [{"DestinationName": service}]});
@@ -248,7 +248,7 @@ fn protocol_of(reader: StateReader<'_>, service: &str) -> String {
     )
 }
 
-/// The name of a service as its instances have it; without instances as given.
+/// Returns the service name as spelled in the catalog, or `service` unchanged if there are no instances.
 fn catalog_name(reader: StateReader<'_>, service: &str) -> String {
     let instance = reader.health_rows(service).next();
     instance.map_or_else(|| service.to_owned(), |row| row.service.name.clone())
@@ -261,9 +261,9 @@ struct BranchSummary {
     bytes: usize,
 }
 
-/// Describes each branch of the chain.
+/// Summarizes each branch of the chain.
 ///
-/// Errors: the targets are too many for the proxies, or too large for a summary.
+/// Returns an error if the targets exceed the endpoint limit of the proxies or the size limit of a summary.
 fn branch_summaries(
     reader: StateReader<'_>,
     service: &str,
@@ -329,7 +329,7 @@ fn local_target(
     }
 }
 
-/// A target in another cluster.
+/// Summarizes a target in another cluster.
 fn remote_target(
     reader: StateReader<'_>,
     target: &DiscoveryTarget,
@@ -347,7 +347,7 @@ fn remote_target(
             let rows = import.read(&trace).connect_instances(&target.service).rows;
             selected_instances(target, &rows)
         }
-        // This cluster has no catalog of other datacenters: one instance stands for all.
+        // The catalogs of other datacenters are not available here, so use a single placeholder instance.
         ClusterPlace::Datacenter(datacenter) => vec![ChainInstance {
             node: format!("datacenter {datacenter}"),
             id: target.service.clone(),
@@ -363,9 +363,9 @@ fn remote_target(
     }
 }
 
-/// The instances that belong to the target, healthy or not.
+/// Returns the instances that belong to the target, including unhealthy instances.
 fn selected_instances(target: &DiscoveryTarget, rows: &[InstanceHealth<'_>]) -> Vec<ChainInstance> {
-    // Stored entries have valid filters; an invalid one matches no instance.
+    // Filters are validated at write time. If a filter is invalid anyway, it matches no instance.
     let filter = (!target.filter.is_empty()).then(|| filter::parse(&target.filter));
     let is_selected = |row: &&InstanceHealth<'_>| match &filter {
         None => true,
@@ -412,7 +412,7 @@ fn registered_address(row: &InstanceHealth<'_>) -> String {
     format!("{address}:{}", row.service.port)
 }
 
-/// Conditions of a route as text.
+/// Formats the match conditions of a route as a human-readable string.
 #[must_use]
 pub fn route_conditions(test: &HttpMatch) -> String {
     let mut parts = Vec::new();
@@ -454,7 +454,7 @@ fn parameter_condition(parameter: &QueryMatch) -> String {
     format!("parameter {}", relation(&parameter.name, &relations))
 }
 
-/// The relation that has a value; without one, the name only has to be present.
+/// Formats the first comparison in `relations` that has a value. If all values are empty, formats a presence check.
 fn relation(name: &str, relations: &[(&str, &String)]) -> String {
     let found = relations.iter().find(|(_, value)| !value.is_empty());
     found.map_or_else(
@@ -525,7 +525,7 @@ mod tests {
         commands
     }
 
-    /// The chain of a service as text, one line per route and problem.
+    /// Formats the chain summary of a service, with one line per route and per problem.
     fn summary(service: &str, entries: &Value) -> Vec<String> {
         let mut catalog = Catalog::new();
         for command in registrations() {
@@ -559,7 +559,7 @@ mod tests {
     }
 
     #[test]
-    fn without_entries_all_requests_go_to_the_healthy_instances() {
+    fn default_chain_routes_all_requests_to_healthy_instances() {
         let all = "all requests; 10000 DB/: n1/db-1 n1/db-2 n1/db-3 !n1/db-4";
         assert_eq!(summary("db", &json!([])), ["DB tcp", all]);
         let nothing = "all requests; 10000 nope/:";
@@ -567,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn routes_splits_and_failover_are_those_of_the_proxies() {
+    fn summary_shows_routes_splits_and_failover() {
         let entries = json!([
             {"Kind": "service-defaults", "Name": "db", "Protocol": "http"},
             {"Kind": "service-defaults", "Name": "spare", "Protocol": "http"},
@@ -595,7 +595,7 @@ mod tests {
     }
 
     #[test]
-    fn a_redirect_may_lead_to_another_datacenter() {
+    fn summary_shows_redirect_to_other_datacenter() {
         let entries = json!([{"Kind": "service-resolver", "Name": "db",
             "Redirect": {"Service": "spare", "Datacenter": "dc2"}}]);
         assert_eq!(

@@ -1,7 +1,7 @@
-//! The services that must allow the requests of a proxy, from the extension `builtin/ext-authz`.
+//! Reads the external authorizers of a proxy from the `builtin/ext-authz` extension in config entries.
 //!
-//! Owns: which entries apply to which proxy. An extension that cannot be used refuses all requests.
-//! Never: reads one from a registration, whose owner could leave it out.
+//! An invalid extension denies all requests. Extensions are never read from a registration, because its owner could
+//! omit them to bypass authorization.
 
 use std::collections::BTreeSet;
 
@@ -11,10 +11,11 @@ use weft_catalog::config_entry::{ConfigEntryBody, Kind};
 use crate::chain::entries::{ChainEntryReader, PROXY_DEFAULTS_ENTRY};
 use crate::problem::ProxyProblem;
 
-/// Address of the upstreams that only the proxy itself calls.
+/// Placeholder address for upstreams that only the proxy itself uses.
 pub(crate) const NO_LISTENER: &str = "0.0.0.0";
 
-/// The authorizers of `service`, whose proxy has the service kind `kind`; `None`: its entries are not known yet.
+/// Returns the authorizers of `service`, or `None` if its config entries have not been loaded yet. `kind` is the
+/// service kind of the proxy.
 pub(crate) fn of_service(
     service: &str,
     kind: &str,
@@ -46,14 +47,16 @@ pub(crate) fn of_service(
                     problems.push(ProxyProblem::new("authz.settings", what));
                     found.push(ExtAuthz::default());
                 }
-                // With `proxy-defaults`, the service would have to ask itself about each question.
+                // Skip the authorizer for the authorization service itself. With `proxy-defaults`, that service would
+                // otherwise call itself for every request.
                 Ok(read)
                     if read
                         .config
                         .service()
                         .is_some_and(|name| name.eq_ignore_ascii_case(service)) => {}
                 Ok(read) if read.proxy_type == kind => found.push(read.config),
-                // Sidecars are the default, which is easily forgotten in a gateway's own entry.
+                // The proxy type defaults to sidecars and is easy to omit in a gateway's `service-defaults`, so apply
+                // the extension anyway.
                 Ok(read) if entry.kind == Kind::ServiceDefaults && read.proxy_type == SIDECARS => {
                     found.push(read.config)
                 }
@@ -64,8 +67,9 @@ pub(crate) fn of_service(
     Some(found)
 }
 
-/// Makes authorizers at one of these ports of the machine refuse all requests. A token for one service can write its
-/// `service-defaults`, and must not reach the agent or another application that way.
+/// Replaces authorizers that point to a `reserved` local port with an authorizer that denies all requests. A token for
+/// one service can write that service's `service-defaults`, and must not be able to use them to reach the agent or
+/// another application.
 pub(crate) fn refuse_ports(
     authorizers: &mut [ExtAuthz],
     reserved: &BTreeSet<u16>,
@@ -83,7 +87,7 @@ pub(crate) fn refuse_ports(
     }
 }
 
-/// The services of the mesh among `authorizers`, in lower case.
+/// Returns the lowercase names of the mesh services referenced by `authorizers`.
 pub(crate) fn services<'a>(
     authorizers: impl IntoIterator<Item = &'a ExtAuthz>,
 ) -> BTreeSet<String> {
@@ -91,7 +95,7 @@ pub(crate) fn services<'a>(
     names.map(str::to_ascii_lowercase).collect()
 }
 
-/// The problem that an authorization service does not have an HTTP protocol.
+/// Builds the problem reported when an authorization service does not use an HTTP-based protocol.
 pub(crate) fn protocol_problem(service: &str) -> ProxyProblem {
     let what = format!(
         "requests that {service} has to authorize are refused: set the Protocol http or grpc in its service-defaults"

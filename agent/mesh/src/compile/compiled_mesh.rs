@@ -1,6 +1,4 @@
-//! The configuration of all proxies of this node, as compiled in one reconciliation.
-//!
-//! Owns: [`CompiledMesh`]. Never: compiles it; the reconciler does.
+//! Defines [`CompiledMesh`], the configuration that the reconciler compiles for all proxies on this node in one pass.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -18,17 +16,17 @@ use crate::runtime::external_proxy::ExternalProxy;
 pub(crate) struct CompiledMesh {
     pub(crate) snapshot: ProxySnapshot,
     pub(crate) problems: BTreeMap<String, Vec<ProxyProblem>>,
-    /// Proxies registered here that an external program runs, with their service.
+    /// Locally registered proxies that are run by an external program, together with their service names.
     pub(crate) external_proxies: BTreeMap<String, (String, ExternalProxy)>,
     /// Plans of the external proxies that this agent configures.
     pub(crate) external_plans: ExternalPlans,
     /// Ids of the gateways that this agent runs.
     pub(crate) gateway_ids: BTreeSet<String>,
-    /// Ids of the gateways that keep their previous listeners and routes while they wait for data.
+    /// IDs of the gateways that keep their previous listeners and routes while waiting for data.
     pub(crate) waiting_gateways: BTreeSet<String>,
-    /// Terminating gateways that this agent runs, by id. Their services have plans of their own.
+    /// Terminating gateways that this agent runs, by ID. Each linked service has a separate plan.
     pub(crate) terminating: BTreeMap<String, RunningTerminatingGateway>,
-    /// Last second in which the leaf certificate of a plan is valid, Unix time, by proxy id.
+    /// Expiry time of each plan's leaf certificate in Unix seconds (inclusive), by proxy ID.
     pub(crate) leaves_expire_at: BTreeMap<String, i64>,
 }
 
@@ -37,12 +35,12 @@ pub(crate) struct CompiledMesh {
 pub(crate) struct RunningTerminatingGateway {
     /// Service name of the registration.
     pub(crate) name: String,
-    /// Addresses at which it accepts callers; empty while it has no service to offer.
+    /// Listen addresses. Empty while the gateway has no service to serve.
     pub(crate) ports: Vec<SocketAddr>,
 }
 
 impl CompiledMesh {
-    /// The plans of all proxies that this agent runs or configures.
+    /// Returns the plans of all proxies that this agent runs or configures.
     pub(crate) fn plans(&self) -> impl Iterator<Item = &Arc<ServicePlan>> {
         let external = self
             .external_plans
@@ -51,7 +49,8 @@ impl CompiledMesh {
         self.snapshot.services.iter().chain(external)
     }
 
-    /// Adds the plans of the registration `id`: to the snapshot, or for the external program that runs it.
+    /// Adds the plans of the registration `id` to the snapshot, or to `external_plans` if an external program runs the
+    /// proxy.
     pub(crate) fn add_plans(&mut self, id: &str, plans: Vec<Arc<ServicePlan>>, is_confirmed: bool) {
         let Some((_, program)) = self.external_proxies.get(id) else {
             return self.snapshot.services.extend(plans);

@@ -1,4 +1,5 @@
-//! Which containers of this host may send datagrams to which. Datagrams do not pass the proxy, so the packet filter enforces this.
+//! Computes which containers on this host may exchange datagrams. Datagrams bypass the proxy, so the packet filter
+//! enforces these rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -6,7 +7,8 @@ use std::path::PathBuf;
 use weft_catalog::intention::CallingService;
 use weft_proxy::plan::ProxySnapshot;
 
-/// By the network namespace of a container, those of its allowed callers. A container is missing while its intentions are not known.
+/// Maps a container's network namespace to the namespaces of its allowed senders. A container is omitted until its
+/// intentions have been loaded.
 pub type DatagramSenders = BTreeMap<PathBuf, BTreeSet<PathBuf>>;
 
 pub(crate) fn senders(snapshot: &ProxySnapshot) -> DatagramSenders {
@@ -26,7 +28,7 @@ pub(crate) fn senders(snapshot: &ProxySnapshot) -> DatagramSenders {
             .inbound
             .as_ref()
             .filter(|inbound| inbound.intentions.index.is_some())?;
-        // A service that authorizes each call cannot be consulted about a datagram.
+        // External authorizers cannot be consulted for datagrams, so a receiver that uses them allows no senders.
         let allowed = containers
             .iter()
             .filter(|_| inbound.authorizers.is_empty())

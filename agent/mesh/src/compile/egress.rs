@@ -1,8 +1,8 @@
-//! The policy for calls of applications to hosts outside the mesh.
+//! Builds the policy for traffic from applications to hosts outside the mesh.
 //!
-//! Owns: the conversion of the `mesh` config entry and of the services with a `Destination`. Never: denies a call; the
-//! proxies do.
-//! Source: Consul docs, "Mesh config entry", `MeshDestinationsOnly`.
+//! The policy is derived from the `mesh` config entry and from services with a `Destination`. The proxies enforce it.
+//!
+//! See the Consul docs, "Mesh config entry", `MeshDestinationsOnly`.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use weft_proxy::egress::{EgressDestination, EgressPlan};
 use crate::inputs::reader::CatalogInputReader;
 
 impl CatalogInputReader {
-    /// The policy, and the index of the data behind it. `None`: not known yet. `mesh`: the config entry, if it exists.
+    /// Returns the catalog index and the egress policy, or `None` if the data has not been loaded yet. `mesh` is the
+    /// `mesh` config entry, if it exists.
     pub(crate) fn egress(
         &self,
         mesh: Option<&ParsedConfigEntry>,

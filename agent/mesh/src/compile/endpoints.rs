@@ -1,4 +1,4 @@
-//! Which instances of a service are the endpoints of a target. Pure functions.
+//! Pure functions that select the endpoints of a target from a service's instances.
 
 use std::cell::LazyCell;
 use std::net::SocketAddr;
@@ -14,21 +14,22 @@ use crate::chain::locality::of_instance;
 use crate::chain::located_endpoints::LocatedEndpoint;
 use crate::chain::resolver::DiscoveryTarget;
 
-/// An instance that may get calls.
+/// An instance that is eligible to receive traffic.
 pub(crate) struct EndpointCandidate {
     pub(crate) endpoint: LocatedEndpoint,
-    /// It gets calls only if no other instance does, such as a container before its first HEALTHCHECK.
+    /// True if the instance only receives traffic when no other instance is available. This applies, for example, to a
+    /// container before its first HEALTHCHECK.
     pub(crate) is_last_resort: bool,
 }
 
-/// Endpoints of `target` among a service's instances, without those whose checks are critical. `here`: the name of this
-/// node, and whether a service id is a proxy that runs here.
+/// Selects the endpoints of `target` from a service's instances, excluding instances with critical checks. `here` holds
+/// the local node name and a predicate that returns `true` for the service IDs of local proxies.
 pub(crate) fn endpoints(
     target: &DiscoveryTarget,
     rows: &[InstanceHealth<'_>],
     here: (&str, &dyn Fn(&str) -> bool),
 ) -> Vec<LocatedEndpoint> {
-    // A service with sidecars is called through them, although a gateway may be linked to it, too.
+    // Prefer sidecars if the service has any, even if it is also linked to a terminating gateway.
     let is_in_mesh = is_in_mesh(rows);
     let rows = rows.iter().filter(|row| !is_in_mesh || !is_gateway(row));
     let (last_resort, preferred): (Vec<_>, Vec<_>) = rows
@@ -45,7 +46,8 @@ pub(crate) fn endpoints(
     found
 }
 
-/// Judges one instance, without regard to the others. `here`: as for [`endpoints`].
+/// Returns a function that evaluates a single instance as an endpoint candidate. The second argument is the same as
+/// `here` in [`endpoints`].
 pub(crate) fn candidates(
     target: &DiscoveryTarget,
     (node, is_ours): (&str, &dyn Fn(&str) -> bool),
@@ -54,12 +56,12 @@ pub(crate) fn candidates(
     move |row| {
         let is = |status: &str| row.checks.iter().any(|check| check.status == status);
         let is_meant = if is_gateway(row) {
-            // The gateway selects the instances of the subset.
+            // Do not filter terminating gateways by subset, because the gateway applies the subset filter itself.
             target.instance.is_empty()
         } else {
             is_in_subset(row) && is_instance(row, &target.instance)
         };
-        // A caller that names an address means that instance, whatever its health.
+        // If the caller addresses a specific instance by IP, use that instance regardless of its health.
         if !is_meant || (is("critical") && !has_address(row, &target.instance)) {
             return None;
         }
@@ -70,7 +72,8 @@ pub(crate) fn candidates(
     }
 }
 
-/// Whether a proxy, or an application that needs none, is the instance with this service id, node or address. Empty: any is.
+/// Returns `true` if `name` matches the service ID, node or address of a proxy or native instance. An empty `name`
+/// matches every instance.
 fn is_instance(row: &InstanceHealth<'_>, name: &str) -> bool {
     name.is_empty()
         || has_address(row, name)
@@ -87,12 +90,13 @@ fn has_address(row: &InstanceHealth<'_>, address: &str) -> bool {
     !address.is_empty() && row.service.address == address
 }
 
-/// Whether an instance belongs to the subset with this filter expression, which is empty for all.
+/// Returns a predicate that tests whether an instance belongs to a subset. An empty `expression` matches every
+/// instance.
 pub(crate) fn subset_filter(
     expression: &str,
     only_passing: bool,
 ) -> impl Fn(&InstanceHealth<'_>) -> bool {
-    // Stored entries have valid filters; an invalid one matches no instance.
+    // Filters are validated at write time. If a filter is invalid anyway, it matches no instance.
     let filter = (!expression.is_empty()).then(|| filter::parse(expression));
     move |row| {
         let warns = || row.checks.iter().any(|check| check.status == "warning");
@@ -103,18 +107,19 @@ pub(crate) fn subset_filter(
     }
 }
 
-/// Whether the service has a sidecar or a native instance that accepts calls.
+/// Returns `true` if the service has a sidecar or native instance that accepts inbound traffic.
 pub(crate) fn is_in_mesh(rows: &[InstanceHealth<'_>]) -> bool {
     rows.iter()
         .any(|row| !is_gateway(row) && !is_worker(row.service))
 }
 
-/// Whether an instance is a terminating gateway linked to the service, rather than an instance of the service itself.
+/// Returns `true` if the row is a terminating gateway linked to the service, rather than an instance of the service
+/// itself.
 pub(crate) fn is_gateway(row: &InstanceHealth<'_>) -> bool {
     row.service.kind == "terminating-gateway"
 }
 
-/// The problem that a service outside the mesh has no gateway: a reason id and the text.
+/// Returns the reason ID and message reported when a service outside the mesh has no healthy terminating gateway.
 pub(crate) fn no_gateway_problem(service: &str) -> (&'static str, String) {
     let what =
         format!("{service} is outside the mesh, and no terminating gateway for it is healthy");
@@ -133,7 +138,7 @@ fn endpoint(
         "" => row.node.address.as_str(),
         own => own,
     };
-    // A pod's proxy is reached at the called port, which network policies name.
+    // Connect to a pod's proxy on the requested port, because network policies refer to that port.
     let tags = [PortProtocol::OfService, PortProtocol::Tcp]
         .into_iter()
         .filter(|_| !named_port.is_empty());
@@ -172,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_with_a_warning_is_called_only_if_none_is_passing() {
+    fn container_in_warning_state_is_used_only_as_last_resort() {
         let node = Arc::new(v1::Node {
             address: "10.0.0.9".to_owned(),
             ..v1::Node::default()

@@ -1,6 +1,6 @@
-//! The paths of an application that clients without a certificate may request (`Expose.Paths`).
+//! Compiles the application paths that clients may request without a certificate (`Expose.Paths`).
 //!
-//! Source: Consul docs, "Expose paths configuration reference".
+//! See the Consul docs, "Expose paths configuration reference".
 
 use std::net::{Ipv4Addr, SocketAddr};
 
@@ -11,7 +11,8 @@ use weft_proxy::plan::{ExposedPathPlan, InboundPlan};
 
 use crate::problem::ProxyProblem;
 
-/// The paths of a registration that is merged with config entries. Their ports are at the addresses of `inbound`.
+/// Compiles the exposed paths of a registration that has been merged with config entries. The listeners bind to the
+/// same IP address as `inbound`.
 pub(super) fn plans(
     service: &v1::Service,
     inbound: Option<&InboundPlan>,

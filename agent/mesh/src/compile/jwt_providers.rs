@@ -1,7 +1,8 @@
-//! The issuers of the tokens that a service's intentions or a gateway's routes require, as the proxy needs them.
+//! Compiles the JWT providers required by a service's intentions or a gateway's routes.
 //!
-//! Owns: the defaults of a `jwt-provider` entry. Never: fetches keys ([`crate::token_keys::keys`] does).
-//! Source: Consul docs, "JWT provider".
+//! Applies the defaults of `jwt-provider` entries. Keys are fetched by [`crate::token_keys::keys`].
+//!
+//! See the Consul docs, "JWT provider".
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,8 +21,8 @@ use crate::problem::{ProblemSeverity, ProxyProblem};
 use crate::token_keys::key_source::ProviderKeySource;
 use crate::token_keys::keys::{KeyFetcher, ProviderKeys};
 
-/// The providers for a service, with their keys. Providers that are not known yet are left out: requests that need a
-/// token of them are refused for now.
+/// Returns the JWT providers for a service, with their keys. Providers that have not been loaded yet are omitted, so
+/// requests that require their tokens are denied in the meantime.
 pub(crate) fn plans(
     inbound: &InboundPlan,
     inputs: &CatalogInputReader,
@@ -29,7 +30,7 @@ pub(crate) fn plans(
     problems: &mut Vec<ProxyProblem>,
 ) -> Vec<JwtProviderPlan> {
     if inbound.http.is_none() {
-        // Connections have no token.
+        // Plain TCP connections do not carry tokens.
         return Vec::new();
     }
     let entry = |name: &str| inputs.entry(Kind::JwtProvider, name)?.1;
@@ -37,8 +38,8 @@ pub(crate) fn plans(
     plans_of(names, entry, (keys, fetcher), problems)
 }
 
-/// The providers with these `names`, with their keys. `entry` reads a `jwt-provider` entry; those without one are left
-/// out.
+/// Returns the providers listed in `names`, with their keys. `entry` reads a `jwt-provider` entry. Providers without an
+/// entry are omitted.
 pub(crate) fn plans_of(
     names: BTreeSet<String>,
     mut entry: impl FnMut(&str) -> Option<Arc<ParsedConfigEntry>>,
@@ -90,7 +91,7 @@ pub(crate) fn plans_of(
     plans
 }
 
-/// Names of the providers that the intentions refer to, in lowercase.
+/// Returns the lowercase names of the providers referenced by the intentions.
 pub(crate) fn names(intentions: &DestinationIntentions) -> BTreeSet<String> {
     let entries = intentions.entries().into_iter().flatten();
     let entries = entries.filter_map(intention::intentions);

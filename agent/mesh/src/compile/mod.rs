@@ -1,4 +1,4 @@
-//! Pure functions from registrations and catalog data to the plans of proxies.
+//! Pure functions that compile registrations and catalog data into proxy plans.
 
 pub(crate) mod authorizers;
 pub(crate) mod compiled_mesh;

@@ -1,4 +1,4 @@
-//! Reads the `Config` objects of registrations, whose keys and types are not validated.
+//! Reads the opaque `Config` objects of registrations. Keys and value types in these objects are not validated.
 
 use std::time::Duration;
 
@@ -7,15 +7,16 @@ use weft_catalog::config_entry::form::same_name;
 
 use crate::problem::ProxyProblem;
 
-/// Longest duration that a setting can have: 7 days.
+/// Upper bound for duration settings (7 days).
 const TIME_MAX_MILLIS: u64 = 7 * 24 * 3_600 * 1_000;
 
-/// Free-form settings of a registration. A value of the wrong type counts as absent.
+/// Free-form settings of a registration. A value of the wrong type is treated as absent.
 #[derive(Clone, Copy)]
 pub(crate) struct OpaqueSettings<'a>(pub(crate) &'a Map<String, Value>);
 
 impl<'a> OpaqueSettings<'a> {
-    /// Finds a setting in any spelling: config entries use `MaxFailures`, registrations `max_failures`.
+    /// Looks up a setting in any naming style. Config entries use `MaxFailures`, while registrations use
+    /// `max_failures`.
     pub(crate) fn find(self, name: &str) -> Option<&'a Value> {
         let any_spelling = || self.0.iter().find(|(key, _)| same_name(key, name));
         let exact = self.0.get(name);
@@ -30,7 +31,7 @@ impl<'a> OpaqueSettings<'a> {
         self.find(name)?.as_str()
     }
 
-    /// Accepts a number in quotes too: HCL sometimes produces one.
+    /// Reads a number. Also accepts numeric strings, which HCL sometimes produces.
     pub(super) fn number(self, name: &str) -> Option<u64> {
         match self.find(name)? {
             Value::String(text) => text.parse().ok(),
@@ -51,7 +52,7 @@ impl<'a> OpaqueSettings<'a> {
         Some(Duration::from_millis(millis.min(TIME_MAX_MILLIS)))
     }
 
-    /// Zero: the default.
+    /// Reads `outage_timeout_ms`. Returns zero if the default should be used.
     pub(crate) fn outage_timeout(self, problems: &mut Vec<ProxyProblem>) -> Duration {
         const NAME: &str = "outage_timeout_ms";
         let time = self
@@ -65,7 +66,7 @@ impl<'a> OpaqueSettings<'a> {
         time.unwrap_or_default()
     }
 
-    /// `None`: the default.
+    /// Reads `local_keep_alive_timeout_ms`. Returns `None` if the default should be used.
     pub(super) fn keep_alive_timeout(self, problems: &mut Vec<ProxyProblem>) -> Option<Duration> {
         const NAME: &str = "local_keep_alive_timeout_ms";
         let time = self.time(NAME);
@@ -77,7 +78,7 @@ impl<'a> OpaqueSettings<'a> {
         time
     }
 
-    /// Accepts nanoseconds or Go's duration format.
+    /// Reads a duration given in nanoseconds or in Go's duration format.
     pub(super) fn time_or_duration(self, name: &str) -> Option<Duration> {
         match self.text(name) {
             Some(text) => weft_proto::duration::parse(text).ok(),
@@ -93,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_invalid_keep_alive_timeout_is_reported() {
+    fn invalid_keep_alive_timeout_is_reported() {
         for (value, expected_millis) in [
             (json!(0), Some(0)),
             (json!("700"), Some(700)),

@@ -1,7 +1,7 @@
-//! How proxies normalize requests before intentions are evaluated.
+//! Reads the settings from the `mesh` config entry that control how proxies normalize requests before evaluating
+//! intentions.
 //!
-//! Owns: the conversion of the `mesh` config entry's settings. Never: handles a request; `weft_proxy::http` does.
-//! Source: Consul docs, "Mesh config entry", `HTTP`.
+//! The normalization itself is implemented in `weft_proxy::http`. See the Consul docs, "Mesh config entry", `HTTP`.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use weft_catalog::config_entry::{ConfigEntryBody, ParsedConfigEntry};
 use weft_proxy::config::{HttpSettings, UnderscoreHeaders};
 use weft_proxy::http::path::{EscapedSlashes, PathNormalization};
 
-/// HTTP settings of the `mesh` config entry, or the defaults without one.
+/// Returns the HTTP settings from the `mesh` config entry, or the defaults if there is no entry.
 pub(crate) fn http_settings(entry: Option<&ParsedConfigEntry>) -> HttpSettings {
     let settings = match entry.map(|entry| &entry.body) {
         Some(ConfigEntryBody::Mesh(mesh)) => mesh.http.clone().unwrap_or_default(),
@@ -51,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_mesh_entry_sets_the_normalization() {
+    fn mesh_entry_configures_request_normalization() {
         let paths = |paths| HttpSettings {
             paths,
             ..HttpSettings::default()

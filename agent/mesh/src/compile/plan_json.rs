@@ -1,6 +1,4 @@
-//! A proxy's plan as JSON for operators.
-//!
-//! Owns: the format. Never: reveals a private key.
+//! Renders a proxy's plan as JSON for operators. Private keys are never included.
 
 use std::time::Duration;
 
@@ -28,7 +26,7 @@ use weft_proxy::plan::{
     BranchPlan, InboundPlan, RoutePlan, RouteResponse, ServicePlan, TargetPlan, UpstreamPlan,
 };
 
-/// The whole plan, without the key of its certificate.
+/// Renders the whole plan as JSON, omitting the certificate's private key.
 pub(crate) fn service_plan_json(plan: &ServicePlan) -> Value {
     let leaf = plan.leaf.as_ref();
     let log = plan.log.as_ref().map(|log| match &log.sink {
@@ -60,7 +58,7 @@ pub(crate) fn service_plan_json(plan: &ServicePlan) -> Value {
         "Tracing": plan.tracing.as_ref().map(|tracing| &tracing.endpoint),
         "TracingExport": plan.tracing.as_ref().map(|tracing| json!({
             "Encoding": tracing.export.encoding().as_str_name(),
-            // Their values are secrets.
+            // List only the header names, because the values are secrets.
             "Headers": Vec::from_iter(tracing.export.headers.keys()),
             "CA": tracing.export.authorities,
         })),
@@ -384,12 +382,12 @@ fn http(settings: HttpSettings) -> Value {
     })
 }
 
-/// Converts hundredths of a percent.
+/// Converts hundredths of a percent to a percentage.
 fn percent(share: u32) -> f64 {
     f64::from(share) / 100.0
 }
 
-/// Tells files apart, as `sha256sum` does.
+/// Returns the hex SHA-256 digest of `text`, matching the output of `sha256sum`.
 fn digest(text: &str) -> String {
     hex::encode(Sha256::digest(text))
 }
@@ -402,12 +400,12 @@ fn protocol(http: Option<HttpSettings>) -> &'static str {
     }
 }
 
-/// Parses a part that is stored as JSON text.
+/// Parses a plan field that is stored as a JSON string.
 fn test(json: &str) -> Value {
     serde_json::from_str(json).unwrap_or_default()
 }
 
-/// Formats a duration; zero means no limit.
+/// Formats a timeout. Zero disables a timeout and is rendered as `none`.
 fn time(time: Duration) -> String {
     if time.is_zero() {
         "none".to_owned()

@@ -1,8 +1,8 @@
-//! Compiles a proxy's registration and catalog data into the proxy's plan. Pure functions.
+//! Pure functions that compile a proxy's registration and catalog data into the proxy's plan.
 //!
-//! Owns: defaults of timeouts, limits and addresses. Never: reads the catalog, waits,
-//! or keeps state.
-//! Source: Consul docs, "Proxy configuration reference", "Envoy proxy configuration".
+//! Defines the default timeouts, limits and addresses. The caller passes in all catalog data.
+//!
+//! See the Consul docs, "Proxy configuration reference" and "Envoy proxy configuration".
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -51,36 +51,36 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for a caller's TLS handshake (`handshake_timeout_ms`).
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Timeout for an application's response to begin (`local_request_timeout_ms`): Envoy's default.
+/// Timeout for the start of the application's response (`local_request_timeout_ms`). Matches Envoy's default.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
-/// Default limit of concurrent connections to a service (`max_inbound_connections`) and to an upstream
-/// (`limits.max_connections`). With HTTP, of concurrent requests (`limits.max_concurrent_requests`) and of requests
-/// that wait for a connection (`max_pending_requests`).
+/// Default limit on concurrent connections to a service (`max_inbound_connections`) and to an upstream
+/// (`limits.max_connections`). For HTTP, also the default limit on concurrent requests
+/// (`limits.max_concurrent_requests`) and on requests waiting for a connection (`max_pending_requests`).
 pub(crate) const CONNECTIONS_MAX: u32 = 16_384;
-/// Port at which the transparent proxy with the first sidecar port receives redirected connections. Each further proxy
-/// has a port of its own: with a shared one, the calls of one service would be made with the identity of another.
+/// Base port on which transparent proxies receive redirected connections. Each proxy adds the offset of its sidecar
+/// port. If proxies shared a port, one service's connections would use another service's identity.
 const CAPTURED_PORT: u16 = 15_001;
-/// Ports that sidecar registrations get by default (`SIDECAR_PORTS` in `agent/config`).
+/// Default port range for sidecar registrations (`SIDECAR_PORTS` in `agent/config`).
 const SIDECAR_PORTS: RangeInclusive<u16> = 21_000..=21_255;
 
-/// Endpoints by discovery target; `None` if not known yet.
+/// Endpoints by discovery target. The value is `None` if the endpoints have not been loaded yet.
 pub(crate) type TargetEndpoints = BTreeMap<DiscoveryTarget, Option<KnownEndpoints>>;
 /// Discovery chains by upstream.
 pub(crate) type DiscoveryChains = BTreeMap<ChainKey, DiscoveryChain>;
 
-/// What an upstream's discovery chain depends on.
+/// The upstream settings that determine its discovery chain.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ChainKey {
     /// The upstream's name in lowercase.
     pub(crate) service: String,
-    /// `tcp` unless a config entry sets another protocol.
+    /// The upstream's protocol. Defaults to `tcp`.
     pub(crate) protocol: String,
-    /// The named port to call; empty for the default port.
+    /// Name of the destination port. Empty for the default port.
     pub(crate) port: String,
-    /// Service id or node of the only instance to call; empty: any.
+    /// Restricts the upstream to a single instance, by service ID or node name. Empty if any instance may be used.
     pub(crate) instance: String,
     pub(crate) place: ClusterPlace,
-    /// The Kubernetes address that the upstream stands for.
+    /// The Kubernetes address that the upstream represents.
     pub(crate) called: Option<SocketAddr>,
 }
 
@@ -92,7 +92,7 @@ pub(crate) struct ProxyInputs<'a> {
     pub(crate) registration: &'a ProxyRegistration,
     /// Leaf certificate of the service that the proxy represents.
     pub(crate) leaf: Option<LeafPlan>,
-    /// Intentions with that service as destination.
+    /// Intentions that have the proxied service as their destination.
     pub(crate) intentions: DestinationIntentions,
     /// Rate limits of inbound requests.
     pub(crate) rates: Option<&'a RateLimits>,
@@ -102,24 +102,25 @@ pub(crate) struct ProxyInputs<'a> {
     pub(crate) endpoints: &'a TargetEndpoints,
 }
 
-/// Settings and facts that all proxies of a node share.
+/// Settings and state shared by all proxies on a node.
 #[derive(Clone, Debug)]
 pub(crate) struct NodeContext {
     /// Default bind address of proxies.
     pub(crate) bind: IpAddr,
     /// The local datacenter.
     pub(crate) datacenter: String,
-    /// Trust domain of the mesh; `None` if not known yet.
+    /// Trust domain of the mesh, or `None` if it has not been loaded yet.
     pub(crate) domain: Option<TrustDomain>,
     /// HTTP settings of the `mesh` config entry.
     pub(crate) http: HttpSettings,
-    /// Whether calls to virtual addresses can be resolved.
+    /// True if connections to virtual addresses can be resolved to upstreams.
     pub(crate) resolves_virtual_addresses: bool,
 }
 
 impl NodeContext {
-    /// The context of a sidecar whose check connects to this loopback address. Consul's sidecars listen on all addresses, and the
-    /// checks that it has saved rely on that. Sidecars without such a check stay closed to the other networks of the machine.
+    /// Returns the context for a sidecar with a health check that connects to the loopback address `checked`. If
+    /// necessary, the bind address is widened to all interfaces, because checks saved by Consul expect sidecars to
+    /// listen there. Sidecars without such a check are not exposed to the machine's other networks.
     pub(crate) fn for_check_at(&self, checked: Option<IpAddr>) -> Self {
         let bind = match checked {
             Some(checked) if checked != self.bind && !self.bind.is_unspecified() => {
@@ -138,7 +139,7 @@ impl NodeContext {
     }
 }
 
-/// Like [`plan`], and also reports the registration's settings without effect.
+/// Like [`plan`], but also reports registration settings that have no effect.
 pub(crate) fn plan_with_notices(
     known: ProxyInputs<'_>,
     place: &NodeContext,
@@ -149,7 +150,7 @@ pub(crate) fn plan_with_notices(
     (plan, problems)
 }
 
-/// Compiles the plan of a proxy and reports problems with it. A part with an invalid setting is left out.
+/// Compiles the plan of a proxy and returns it with any problems found. Parts with invalid settings are omitted.
 pub(crate) fn plan(
     known: ProxyInputs<'_>,
     place: &NodeContext,
@@ -157,7 +158,8 @@ pub(crate) fn plan(
     let mut problems = Vec::new();
     let registration = known.registration;
     let settings = OpaqueSettings(&registration.config);
-    // Registrations with this mode are refused, but a config entry can set it for all platforms.
+    // On unsupported platforms, registrations with transparent mode are rejected, but a config entry can still enable
+    // the mode.
     let capture = PlatformFeature::TransparentCapture.require();
     if let (true, Err(error)) = (registration.is_transparent, capture) {
         let what = format!("Mode transparent has no effect: {error}; {}", error.hint());
@@ -174,7 +176,8 @@ pub(crate) fn plan(
                 let twins = registration.upstreams.iter();
                 let twins = twins.take_while(|other| !std::ptr::eq(*other, wanted));
                 let is_twin = |other: &&RegisteredUpstream| {
-                    // A label begins with the name: most upstreams need no comparison of labels.
+                    // A label starts with the service name, so this cheap check avoids building the label for most
+                    // upstreams.
                     plan.name.starts_with(&other.name)
                         && upstream_label(other, &place.datacenter) == *plan.name
                 };
@@ -248,7 +251,7 @@ fn inbound(
         },
         LocalSocket::Unix { path, .. } => TcpOrUnixAddress::Unix(path.into(), None),
     };
-    // A container is called at any port, by its number.
+    // Containers do not need an application port, because clients can connect to any port by number.
     if matches!(&application, TcpOrUnixAddress::Tcp(address) if address.port() == 0)
         && !service.meta.contains_key(CONTAINER_META)
     {
@@ -298,7 +301,7 @@ fn inbound(
     })
 }
 
-/// Addresses of the application's named ports.
+/// Returns the addresses of the application's named ports.
 pub(crate) fn named_ports(
     registration: &ProxyRegistration,
     ports: &[v1::NamedPort],
@@ -316,7 +319,7 @@ pub(crate) fn named_ports(
     ports.collect()
 }
 
-/// The named ports of a service's instances, and whether each is the default port of one of them.
+/// Returns the port names of a service's instances. The value is true if the port is the default port of any instance.
 pub(crate) fn ports_of_instances<'a>(
     instances: impl Iterator<Item = &'a v1::Service>,
 ) -> NamedPorts {
@@ -339,7 +342,7 @@ fn captured_port(service: &v1::Service, registration: &ProxyRegistration) -> u16
     }
 }
 
-/// Limits of single paths come first: the first match decides.
+/// Compiles rate limits. Per-path limits are listed first, because the first matching limit applies.
 pub(crate) fn rates(limits: &RateLimits) -> Vec<RateLimitPlan> {
     let plan = |test, per_second: u32, burst: u32| RateLimitPlan {
         test,
@@ -367,14 +370,14 @@ pub(crate) fn rates(limits: &RateLimits) -> Vec<RateLimitPlan> {
         .collect()
 }
 
-/// The key of an upstream's discovery chain. `datacenter`: the local one.
+/// Returns the key of an upstream's discovery chain. `datacenter` is the local datacenter.
 pub(crate) fn chain_key(upstream: &RegisteredUpstream, datacenter: &str) -> ChainKey {
     let protocol = OpaqueSettings(&upstream.config).text("protocol");
     ChainKey {
         service: upstream.name.to_ascii_lowercase(),
         protocol: protocol.unwrap_or("tcp").to_ascii_lowercase(),
         port: upstream.port.clone(),
-        // A value of another type must not stand for all instances.
+        // Convert non-string values to strings. Ignoring them would select all instances.
         instance: match OpaqueSettings(&upstream.config).find("instance") {
             None | Some(Value::Null) => String::new(),
             Some(Value::String(id)) => id.clone(),
@@ -478,14 +481,15 @@ fn upstream(
             ..unusable("proxy.upstream_instance", why)
         });
     }
-    // A call to a virtual address waits until the upstream exists, so the upstream must not exist without endpoints.
+    // Connections to a virtual address wait until its upstream exists, so omit the upstream until its endpoints are
+    // loaded.
     let is_virtual = matches!(&bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0 || (known.registration.is_transparent && is_captured(at.ip(), known.service)));
     let is_unknown = |problem: &ProxyProblem| problem.reason == "proxy.endpoints_unknown";
     if is_virtual && let Some(at) = problems[before..].iter().position(is_unknown) {
         return Err(problems.remove(before + at));
     }
     let http = http_at_port(settings, chain.protocol, place).map(|http| HttpSettings {
-        // A setting of the calling proxy, not of the upstream.
+        // These limits come from the proxy's own `Config` rather than from the upstream's.
         head_bytes_max: head_bytes_max(OpaqueSettings(&known.registration.config)),
         streams_max: streams_max(OpaqueSettings(&known.registration.config)),
         ..upstream_http(http)
@@ -510,7 +514,7 @@ fn upstream(
     })
 }
 
-/// Whether an upstream stands for an address that a container or pod has called.
+/// Returns `true` if an upstream at `address` represents a destination that a container or pod connected to.
 fn is_captured(address: IpAddr, proxy: &v1::Service) -> bool {
     !address.is_loopback()
         && [weft_pod_records::POD_META, CONTAINER_META]
@@ -518,8 +522,8 @@ fn is_captured(address: IpAddr, proxy: &v1::Service) -> bool {
             .any(|key| proxy.meta.contains_key(key))
 }
 
-/// Compiles one branch of a discovery chain. `port`: the named port to call. `mode`: which mesh gateways are used for other
-/// clusters. `own_locality`: that of the calling proxy.
+/// Compiles one branch of a discovery chain. `port` is the named destination port, `mode` selects the mesh gateways for
+/// other clusters, and `own_locality` is the locality of the calling proxy.
 pub(crate) fn branch_of(
     (branch, port, mode): (&DiscoveryBranch, Option<&str>, Option<GatewayMode>),
     settings: OpaqueSettings<'_>,
@@ -536,7 +540,7 @@ pub(crate) fn branch_of(
         .unwrap_or(BalancingPolicy::LeastLoad);
     let mut targets = Vec::new();
     for target in &branch.targets {
-        // `None`: the endpoints are not known yet.
+        // `known` is `None` if the endpoints have not been loaded yet.
         let known = endpoints.get(target).cloned().flatten();
         if known.is_none() {
             let why = format!("no server has sent the instances of {} yet", target.service);
@@ -595,13 +599,13 @@ pub(crate) fn branch_of(
     }
 }
 
-/// HTTP settings of an upstream or a service; `None` if its protocol is not HTTP and its connections are forwarded as
-/// TCP. The called service's proxy enforces the request timeout.
+/// Returns the HTTP settings of an upstream or service, or `None` if its traffic is forwarded as plain TCP. The request
+/// timeout is enforced by the destination service's proxy.
 fn http(settings: OpaqueSettings<'_>, place: &NodeContext) -> Option<HttpSettings> {
     http_of_protocol(&settings.text("protocol")?.to_ascii_lowercase(), place)
 }
 
-/// Like [`http()`], for a port that may have a protocol of its own.
+/// Like [`http()`], but for a port that may override the protocol.
 fn http_at_port(
     settings: OpaqueSettings<'_>,
     port: PortProtocol,
@@ -614,7 +618,8 @@ fn http_at_port(
     })
 }
 
-/// HTTP settings of an upstream: what the `mesh` entry demands of requests applies where they enter a service.
+/// Adapts HTTP settings for an upstream. The request restrictions from the `mesh` entry are removed, because they only
+/// apply to inbound traffic.
 pub(crate) fn upstream_http(http: HttpSettings) -> HttpSettings {
     HttpSettings {
         underscores: UnderscoreHeaders::Allow,
@@ -623,7 +628,7 @@ pub(crate) fn upstream_http(http: HttpSettings) -> HttpSettings {
     }
 }
 
-/// HTTP settings for a protocol; `None` if it is not HTTP.
+/// Returns the HTTP settings for `protocol`, or `None` if the protocol is not HTTP-based.
 pub(crate) fn http_of_protocol(protocol: &str, place: &NodeContext) -> Option<HttpSettings> {
     let two = match protocol {
         "http" => false,
@@ -636,7 +641,7 @@ pub(crate) fn http_of_protocol(protocol: &str, place: &NodeContext) -> Option<Ht
     })
 }
 
-/// Maximum size of a request's head in bytes (`max_request_headers_kb`); 0: the default.
+/// Returns the maximum size of a request head in bytes (`max_request_headers_kb`), or 0 to use the default.
 pub(crate) fn head_bytes_max(settings: OpaqueSettings<'_>) -> u32 {
     let kib = settings.number("max_request_headers_kb");
     clamped(
@@ -646,12 +651,13 @@ pub(crate) fn head_bytes_max(settings: OpaqueSettings<'_>) -> u32 {
     )
 }
 
-/// Maximum number of open streams on a client's HTTP/2 connection (`http2_max_streams`); 0: the default.
+/// Returns the maximum number of open streams per HTTP/2 client connection (`http2_max_streams`), or 0 to use the
+/// default.
 pub(crate) fn streams_max(settings: OpaqueSettings<'_>) -> u32 {
     clamped(settings.number("http2_max_streams").unwrap_or_default()).min(CONNECTIONS_MAX)
 }
 
-/// Server name (SNI) for the TLS handshake, in Consul's format.
+/// Returns the server name (SNI) for the TLS handshake, in Consul's format.
 pub(crate) fn server_name(
     target: &DiscoveryTarget,
     datacenter: &str,
@@ -669,7 +675,7 @@ fn policy(settings: OpaqueSettings<'_>) -> Option<BalancingPolicy> {
     }
 }
 
-/// Settings of `passive_health_check`, with Consul's names.
+/// Reads the outlier detection settings from `passive_health_check`, which uses Consul's field names.
 fn outlier(settings: OpaqueSettings<'_>) -> OutlierDetection {
     let default = OutlierDetection::default();
     let Some(map) = settings.member("passive_health_check") else {
@@ -699,7 +705,7 @@ fn outlier(settings: OpaqueSettings<'_>) -> OutlierDetection {
         ),
         base_ejection: base.unwrap_or(default.base_ejection),
         max_percent: percent("max_ejection_percent", default.max_percent),
-        // With 0 %, instances are not ejected for their failure rate either.
+        // An enforcement percentage of 0 also disables ejection based on failure rate.
         interval: match enforced {
             0 => Duration::ZERO,
             _ => interval.unwrap_or(default.interval),

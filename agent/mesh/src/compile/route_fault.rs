@@ -7,7 +7,8 @@ use weft_catalog::config_entry::quantity::{GoDuration, SplitWeight};
 use weft_catalog::config_entry::routing::{HttpMatch, RouteAbort, RouteDelay, RouteFault};
 use weft_proxy::filter::fault::{AbortFault, DelayFault, RouteFaultPlan};
 
-/// The plan of a fault; `None`: it has no valid end, and so it never begins.
+/// Builds the plan for an injected fault. Returns `None` if the fault has no valid end time, so that it is never
+/// injected.
 pub(crate) fn fault_plan(fault: &RouteFault) -> Option<RouteFaultPlan> {
     Some(RouteFaultPlan {
         until: fault.end()?,
@@ -31,7 +32,8 @@ fn abort(abort: &RouteAbort) -> AbortFault {
     let grpc_status = grpc_error(&abort.grpc_status);
     let status = u16::try_from(abort.http_status).ok();
     AbortFault {
-        // Stored entries are valid; any other value of a newer version is an error of the server.
+        // Entries are validated at write time. Map an unexpected status, such as a value written by a newer version,
+        // to 500.
         status: match grpc_status {
             Some(code) => http_status(code),
             None => status.filter(|status| *status >= 400).unwrap_or(500),
@@ -41,12 +43,12 @@ fn abort(abort: &RouteAbort) -> AbortFault {
     }
 }
 
-/// A duration; a negative one counts as zero.
+/// Converts a Go duration. Negative values become zero.
 pub(crate) fn time(span: GoDuration) -> Duration {
     Duration::from_nanos(u64::try_from(span.nanos).unwrap_or_default())
 }
 
-/// A percentage in hundredths.
+/// Converts a percentage to hundredths of a percent.
 pub(crate) fn share(percentage: SplitWeight) -> u32 {
     u32::try_from(percentage.hundredths).unwrap_or_default()
 }

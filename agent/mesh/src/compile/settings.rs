@@ -1,7 +1,6 @@
-//! Reports settings without effect as problems of the proxies they belong to.
+//! Reports settings that have no effect as problems of the affected proxies.
 //!
-//! Owns: which proxy reports which setting. Never: decides whether a setting has an effect;
-//! `weft_catalog::config_entry::effect` does.
+//! `weft_catalog::config_entry::effect` determines whether a setting has an effect.
 
 use std::sync::Arc;
 
@@ -19,7 +18,7 @@ impl ProxyProblem {
             reason: notice.reason,
             detail: notice.message_for(subject),
             severity: if notice.is_refused {
-                // New entries with such a setting are refused, but this one was stored before.
+                // New entries with this setting are rejected, so this entry was stored before that validation existed.
                 ProblemSeverity::Critical
             } else {
                 ProblemSeverity::Warning
@@ -28,7 +27,7 @@ impl ProxyProblem {
     }
 }
 
-/// Problems with the settings of a config entry.
+/// Returns the problems with a config entry's settings.
 pub(crate) fn entry_problems(entry: &ParsedConfigEntry) -> Vec<ProxyProblem> {
     let notices = entry.notices().iter();
     let subject = || format!("{} {}", entry.kind, entry.name);
@@ -37,7 +36,7 @@ pub(crate) fn entry_problems(entry: &ParsedConfigEntry) -> Vec<ProxyProblem> {
         .collect()
 }
 
-/// Problems with the settings of a proxy's own registration.
+/// Returns the problems with the settings in a proxy's registration.
 pub(crate) fn registration_problems(service: &v1::Service, datacenter: &str) -> Vec<ProxyProblem> {
     let proxy: Value = serde_json::from_str(&service.proxy_json).unwrap_or_default();
     let locality = service.locality.as_ref();
@@ -50,8 +49,8 @@ pub(crate) fn registration_problems(service: &v1::Service, datacenter: &str) -> 
         .collect()
 }
 
-/// Settings of a router, splitter or resolver that proxies cannot follow, as messages for the user. `fetch` reads other
-/// config entries.
+/// Returns a user-facing message for each router, splitter or resolver setting that proxies cannot apply. `fetch` reads
+/// other config entries.
 pub fn chain_problems(
     entry: &Arc<ParsedConfigEntry>,
     datacenter: &str,
@@ -72,7 +71,7 @@ pub fn chain_problems(
     })
 }
 
-/// Parts of a service's discovery chain that proxies cannot follow, as messages for the user.
+/// Returns a user-facing message for each part of a service's discovery chain that proxies cannot apply.
 pub fn unreachable_parts(
     service: &str,
     protocol: &str,

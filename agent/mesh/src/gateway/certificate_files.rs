@@ -1,7 +1,7 @@
-//! Watches the files of certificates on this machine.
+//! Watches certificate files on the local machine.
 //!
-//! Owns: one task per pair of files, and the newest content of each. A change is noticed within seconds.
-//! Never: decides what happens after a bad change; the gateway's certificates do.
+//! Runs one task per certificate and key pair, and caches the latest contents. Changes are detected within seconds.
+//! `GatewayCertificates` decides how to handle invalid contents.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, Read as _};
@@ -15,46 +15,46 @@ use weft_base::platform::FileRevision;
 use weft_identity::server_pair::check_server_pair;
 use weft_identity::{CertificateFields, Secret};
 
-/// Time between two looks at the files.
+/// Interval at which the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(3);
-/// Maximum size of a file; a chain with a few certificates has some KiB.
+/// Maximum file size. A typical certificate chain is a few KiB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
-/// Maximum number of pairs that are watched.
+/// Maximum number of watched certificate and key file pairs.
 const PAIRS_MAX: usize = 1_024;
 
-/// Paths of a certificate and of its private key. An empty `key` stands for a file that has only certificates.
+/// Paths of a certificate and its private key. `key` is empty for a file that only contains certificates.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CertificatePaths {
     pub(super) certificate: String,
     pub(super) key: String,
 }
 
-/// A certificate chain with its private key; they belong together.
+/// A certificate chain and its matching private key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct CertificatePair {
-    /// PEM.
+    /// PEM-encoded certificate chain.
     pub(super) chain: String,
-    /// PEM.
+    /// PEM-encoded private key.
     pub(super) key: Secret<String>,
 }
 
-/// The newest content of a pair of files, or why it cannot be used.
+/// The latest contents of a certificate and key file pair, or an error message if they are unusable.
 pub(super) type PairResult = Result<Arc<CertificatePair>, String>;
 
-/// What tells whether a file has changed: change time, size and inode. `None`: it cannot be read.
+/// File metadata used to detect changes: change time, size and inode. `None` if the file cannot be read.
 type FileStamp = Option<FileRevision>;
 
-/// The files that this node's gateways use.
+/// Watches the certificate files used by this node's gateways.
 pub(super) struct CertificateFiles {
     changed: Arc<Notify>,
     known: Arc<Mutex<BTreeMap<CertificatePaths, PairResult>>>,
     tasks: Mutex<BTreeMap<CertificatePaths, AbortHandle>>,
-    /// Requested since the last [`CertificateFiles::stop_unused`].
+    /// Paths requested since the last call to [`CertificateFiles::stop_unused`].
     used: Mutex<BTreeSet<CertificatePaths>>,
 }
 
 impl CertificateFiles {
-    /// `changed` is notified of every change.
+    /// Creates a watcher that notifies `changed` whenever a file changes.
     pub(super) fn new(changed: Arc<Notify>) -> Self {
         Self {
             changed,
@@ -64,7 +64,8 @@ impl CertificateFiles {
         }
     }
 
-    /// The content of two files, which are watched from now on; `None`: they have not been read yet.
+    /// Returns the contents of the certificate and key files, and starts watching them if necessary. Returns `None`
+    /// until they have been read.
     pub(super) fn pair(&self, paths: &CertificatePaths) -> Option<PairResult> {
         self.used.lock().insert(paths.clone());
         let mut tasks = self.tasks.lock();
@@ -115,12 +116,12 @@ async fn watch(
         let at = paths.clone();
         let before = stamps.filter(|_| !is_retry);
         let read = tokio::task::spawn_blocking(move || read_if_changed(&at, before));
-        // A panic of the task was logged already.
+        // If the task panicked, the panic has already been logged.
         if let Ok(Some((now, pair))) = read.await {
             stamps = Some(now);
             let mut known = known.lock();
             let last = known.get(&paths);
-            // A program may be between writing the one file and the other: look again before reporting it.
+            // Another program may have updated only one of the two files so far. Retry once before reporting the error.
             let is_first_fault = pair.is_err() && !is_retry && matches!(last, Some(Ok(_)));
             is_retry = is_first_fault;
             if !is_first_fault && last != Some(&pair) {
@@ -132,7 +133,7 @@ async fn watch(
     }
 }
 
-/// Reads both files; `None` if neither has changed since `before`.
+/// Reads both files. Returns `None` if neither file has changed since `before`.
 fn read_if_changed(
     paths: &CertificatePaths,
     before: Option<[FileStamp; 2]>,
@@ -150,7 +151,7 @@ fn read_pair(paths: &CertificatePaths) -> PairResult {
     if paths.key.is_empty() {
         return read_certificates(&paths.certificate);
     }
-    // A file may have both the certificate and the key.
+    // A single file may contain both the certificate and the key.
     let certificate = Secret::new(read_text(&paths.certificate)?);
     let key = Secret::new(read_text(&paths.key)?);
     let chain = check_server_pair(certificate.reveal(), key.reveal());
@@ -158,7 +159,7 @@ fn read_pair(paths: &CertificatePaths) -> PairResult {
     Ok(Arc::new(CertificatePair { chain, key }))
 }
 
-/// Reads the certificates of authorities.
+/// Reads a file of CA certificates.
 fn read_certificates(path: &str) -> PairResult {
     let chain = read_text(path)?;
     if CertificateFields::read_pem(chain.as_bytes()).is_none() {
@@ -190,7 +191,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_change_of_both_files_is_noticed_and_a_mixed_pair_is_not_used() {
+    async fn watcher_detects_file_changes_and_rejects_mismatched_key() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name).display().to_string();
         let paths = CertificatePaths {

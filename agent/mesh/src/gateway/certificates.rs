@@ -1,8 +1,9 @@
-//! Certificates of a gateway for clients outside the mesh.
+//! Loads the certificates that a gateway uses for clients outside the mesh.
 //!
-//! Owns: where a certificate and its private key come from, and that a bad new pair does not replace the one in use.
-//! Never: chooses a certificate for a connection; the proxy does, by server name.
-//! Source: Consul docs, "Inline certificate", "File system certificate".
+//! Locates each certificate and its private key. An invalid update never replaces the certificate in use. The proxy
+//! selects the certificate for each connection by server name.
+//!
+//! See the Consul docs, "Inline certificate" and "File system certificate".
 
 use std::cell::Cell;
 
@@ -19,26 +20,26 @@ use weft_proxy::plan::gateway::GatewayCertificatePlan;
 use super::certificate_files::{CertificateFiles, CertificatePair, CertificatePaths};
 use crate::leaf_certificates::LeafWithKey;
 
-/// A certificate chain with its private key, or why they cannot be used.
+/// A certificate chain with its private key, or an error message if they are unusable.
 type PairCheck = Result<CertificatePair, String>;
 
-/// What a gateway uses the certificates of a config entry for.
+/// The purpose for which a gateway uses the certificates of a config entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum CertificateUse {
-    /// It presents them to clients, and needs their private key.
+    /// Server certificates presented to clients. Requires the private key.
     Server,
-    /// It accepts clients with certificates of these authorities.
+    /// CA certificates used to verify client certificates.
     ClientAuthority,
 }
 
-/// A certificate as the gateway can use it now.
+/// The result of loading a gateway certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct UsableCertificate {
-    /// `None`: there is none.
+    /// The certificate, or `None` if no usable certificate is available.
     pub(super) plan: Option<GatewayCertificatePlan>,
-    /// Why there is none, or none that clients accept; empty: no fault.
+    /// The reason why the certificate is unavailable or will be rejected by clients. Empty if there is no problem.
     pub(super) fault: String,
-    /// There is no config entry with this name.
+    /// True if the referenced config entry does not exist.
     is_missing: bool,
 }
 
@@ -58,27 +59,27 @@ pub(super) struct GatewayCertificates<'a> {
     pub(super) gateway: &'a str,
     pub(super) files: &'a CertificateFiles,
     pub(super) issued: &'a super::issued_certificates::IssuedCertificates,
-    /// The gateway's plan in force, with the certificates in use; `None`: it has none yet.
+    /// The gateway's active plan, which contains the certificates in use. `None` if there is no plan yet.
     pub(super) before: Option<&'a ServicePlan>,
     pub(super) now: UnixMillis,
-    /// The gateway's mesh certificate, with the private keys that came with it; `None`: it has not arrived yet.
+    /// The gateway's mesh certificate and the private keys delivered with it. `None` if it has not been issued yet.
     pub(super) leaf: Option<&'a LeafWithKey>,
-    /// What the next mesh certificate has to bring.
+    /// Requirements for the next mesh certificate.
     pub(super) wanted: Cell<WantedKeys>,
 }
 
-/// Why a gateway needs a new mesh certificate: private keys come with it.
+/// Describes a gateway's need for a new mesh certificate. Private keys are delivered together with that certificate.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct WantedKeys {
-    /// It must be signed at this catalog index or later; zero: there is no such need.
+    /// Minimum catalog index at which the mesh certificate must be signed. Zero if no new certificate is needed.
     pub(super) since: u64,
-    /// A key did not come, although the mesh certificate is newer than all entries.
+    /// True if a private key was not delivered even though the mesh certificate is newer than all config entries.
     pub(super) are_missing: bool,
 }
 
 impl GatewayCertificates<'_> {
-    /// The certificate of a config entry; `None`: it, or its private key, is not known yet. `named_since`: catalog index of
-    /// the last change of the gateway's entry, which names the certificate.
+    /// Loads the certificate of a config entry. Returns `None` if the certificate or its private key is not available
+    /// yet. `named_since` is the modify index of the gateway entry that references the certificate.
     pub(super) fn find(
         &self,
         usage: CertificateUse,
@@ -145,7 +146,7 @@ impl GatewayCertificates<'_> {
         })
     }
 
-    /// The certificates of authorities, without a private key; `None`: their file has not been read yet.
+    /// Loads CA certificates, which have no private key. Returns `None` if the file has not been read yet.
     fn authority(&self, body: &ConfigEntryBody) -> Option<PairCheck> {
         let path = match body {
             ConfigEntryBody::FileSystemCertificate(paths) => paths.certificate.clone(),
@@ -165,8 +166,9 @@ impl GatewayCertificates<'_> {
         Some(read?.map(|pair| CertificatePair::clone(&pair)))
     }
 
-    /// The checked content of an `inline-certificate`; `None`: its private key is on the way. `in_use`: a pair that was
-    /// checked before. `since`: catalog index at which the gateway began to need this content.
+    /// Returns the validated contents of an `inline-certificate`, or `None` if its private key has not arrived yet.
+    /// `in_use` is a previously validated pair. `since` is the catalog index from which the gateway needs this
+    /// certificate.
     fn inline_pair(
         &self,
         name: &str,
@@ -176,7 +178,7 @@ impl GatewayCertificates<'_> {
     ) -> Option<PairCheck> {
         let is_sealed = SealedText::is_sealed(&inline.private_key);
         let same = in_use.filter(|one| {
-            // Only one private key fits a certificate.
+            // A sealed key does not need to be compared, because only one private key can match a certificate.
             one.chain == inline.certificate
                 && (is_sealed || *one.key.reveal() == inline.private_key)
         });
@@ -217,7 +219,7 @@ impl GatewayCertificates<'_> {
         Some(result)
     }
 
-    /// The certificate from the same source that the gateway uses now.
+    /// Returns the certificate from `source` that the gateway currently uses.
     fn in_use(&self, usage: CertificateUse, source: &str) -> Option<&GatewayCertificatePlan> {
         let ports = self.before.into_iter().flat_map(|plan| &plan.gateway_ports);
         let listeners = ports.flat_map(|port| &port.listeners);
@@ -229,7 +231,7 @@ impl GatewayCertificates<'_> {
         })
     }
 
-    /// The fault of an expired certificate, or an empty text.
+    /// Returns an error message if the certificate has expired, or an empty string otherwise.
     fn expiry(&self, source: &str, chain: &str) -> String {
         let fields = CertificateFields::read_pem(chain.as_bytes());
         let end = fields.and_then(|fields| u64::try_from(fields.not_after).ok());

@@ -1,5 +1,5 @@
-//! What the filters of a gateway need beyond their routes: the gateway's own `service-defaults`, the number of its
-//! instances, and upstreams for authorization services.
+//! Adds the inputs that gateway filters need in addition to routes: the gateway's `service-defaults`, its instance
+//! count, and upstreams for authorization services.
 
 use std::collections::BTreeSet;
 
@@ -13,8 +13,8 @@ use crate::chain::entries::is_http;
 use crate::compile::{authorizers, proxy};
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
-/// Completes the routes of `ports`, and returns the limits for all requests of the gateway. `reserved`: see
-/// [`authorizers::refuse_ports`].
+/// Completes the route filters in `ports`, and returns the gateway-wide rate limits. See [`authorizers::refuse_ports`]
+/// for `reserved`.
 pub(super) fn complete(
     ports: &mut GatewayPortCompiler<'_>,
     gateway: &v1::Service,
@@ -27,7 +27,7 @@ pub(super) fn complete(
         &mut |kind, name| reader.entry(kind, name),
         &mut ports.problems,
     );
-    // While they are not known, the gateway does not change.
+    // Use a deny-all placeholder until the authorizers are loaded. The gateway keeps its previous plan in the meantime.
     let mut general = general.unwrap_or_else(|| vec![Default::default()]);
     authorizers::refuse_ports(&mut general, reserved, &mut ports.problems);
     let rates = match reader

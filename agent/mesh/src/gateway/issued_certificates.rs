@@ -1,7 +1,7 @@
-//! The certificates that the servers get from public certificate authorities, with their private keys.
+//! Fetches the certificates that the servers obtain from public CAs, together with their private keys.
 //!
-//! Owns: one task for each missing key. The previous certificate is used until the key of the next one is there.
-//! Never: stores a key on disk; after a restart, the proxies keep theirs until a server has sent it again.
+//! Runs one task per missing key. The previous certificate remains in use until the new key arrives. Keys are never
+//! written to disk. After an agent restart, the proxies keep their current keys until a server sends them again.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,31 +17,31 @@ use weft_proto::v1;
 use super::certificate_files::{CertificatePair, PairResult};
 use crate::leaf_certificates::GatewayKeySource;
 
-/// Pauses after failed requests.
+/// Backoff between failed requests.
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(500), Duration::from_secs(30));
 
-/// Names of a gateway and of an `acme-certificate` that it serves.
+/// The name of a gateway and the name of an `acme-certificate` that the gateway serves.
 type IssuedName = (String, String);
 
-/// The certificates that this node's gateways use.
+/// The ACME certificates used by this node's gateways.
 pub(super) struct IssuedCertificates {
     source: Arc<dyn GatewayKeySource>,
     changed: Arc<Notify>,
     known: Arc<Mutex<BTreeMap<IssuedName, IssuedEntry>>>,
-    /// Requested since the last [`IssuedCertificates::stop_unused`].
+    /// Certificates requested since the last call to [`IssuedCertificates::stop_unused`].
     used: Mutex<BTreeSet<IssuedName>>,
 }
 
 struct IssuedEntry {
-    /// The certificate whose key is requested, or known.
+    /// The certificate chain for which the key has been requested.
     wanted: String,
-    /// The newest certificate whose key is known; `None`: there has been no response yet.
+    /// The latest certificate for which the key is available. `None` until the first response.
     pair: Option<PairResult>,
     task: AbortHandle,
 }
 
 impl IssuedCertificates {
-    /// `changed` is notified when a key has arrived.
+    /// Creates an empty cache that notifies `changed` when a key arrives.
     pub(super) fn new(source: Arc<dyn GatewayKeySource>, changed: Arc<Notify>) -> Self {
         Self {
             source,
@@ -51,7 +51,8 @@ impl IssuedCertificates {
         }
     }
 
-    /// The certificate with its key. `chain`: the one that is issued now. `None`: no server has sent its key yet.
+    /// Returns the certificate with its key, or `None` if no server has sent the key yet. `chain` is the most recently
+    /// issued certificate.
     pub(super) fn pair(&self, gateway: &str, name: &str, chain: &str) -> Option<PairResult> {
         let id = (gateway.to_owned(), name.to_owned());
         self.used.lock().insert(id.clone());
@@ -79,7 +80,7 @@ impl IssuedCertificates {
         pair
     }
 
-    /// Forgets certificates that were not requested since the last call.
+    /// Removes certificates that have not been requested since the last call.
     pub(super) fn stop_unused(&self) {
         let used = std::mem::take(&mut *self.used.lock());
         self.known.lock().retain(|id, entry| {
@@ -100,7 +101,7 @@ impl Drop for IssuedCertificates {
     }
 }
 
-/// Why there is no certificate of a certificate authority yet.
+/// Returns a human-readable reason why the CA has not issued the certificate yet.
 pub(super) fn missing_reason(state: Option<&v1::AcmeState>) -> String {
     match state.filter(|state| !state.reason.is_empty()) {
         Some(state) => format!("not issued yet: {}", state.message),
@@ -108,7 +109,7 @@ pub(super) fn missing_reason(state: Option<&v1::AcmeState>) -> String {
     }
 }
 
-/// Requests a certificate until a server has sent it.
+/// Requests a certificate and its key from the servers, retrying until it succeeds.
 async fn fetch(
     id: IssuedName,
     source: Arc<dyn GatewayKeySource>,

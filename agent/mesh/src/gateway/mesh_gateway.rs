@@ -1,8 +1,9 @@
-//! Compiles where the mesh gateways of this node lead, by the server names (SNI) that callers have sent.
+//! Compiles the routes of this node's mesh gateways for the server names (SNI) that clients have sent.
 //!
-//! Owns: what a server name stands for: instances of a service here, the gateways of another cluster, or servers.
-//! Never: authorizes a caller; the called proxy does.
-//! Source: Consul docs, "Mesh gateways", "Cluster peering".
+//! A server name resolves to the instances of a local service, the gateways of another cluster, or servers.
+//! Authorization is left to the destination proxy.
+//!
+//! See the Consul docs, "Mesh gateways" and "Cluster peering".
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -38,38 +39,39 @@ use crate::problem::ProxyProblem;
 
 /// Service kind of mesh gateways.
 pub(crate) const MESH_GATEWAY: &str = "mesh-gateway";
-/// The service of the servers.
+/// Service name under which the servers are registered.
 const SERVERS: &str = "consul";
-/// Port of servers for other clusters, unless the metadata of their service has another one.
+/// Default port on which servers accept connections from other clusters. Can be overridden in the service metadata.
 const PEERING_PORT: u16 = 8503;
-/// Metadata of that service with the port.
+/// Service metadata key that overrides `PEERING_PORT`.
 const PEERING_PORT_META: &str = "grpc_tls_port";
 /// Name of the tagged address for callers in other clusters.
 const WAN: &str = "wan";
-/// Maximum number of exported services that are looked up before the first call.
+/// Maximum number of exported services for which routes are prepared before the first connection.
 const PREPARED_MAX: usize = 256;
 
-/// Maximum number of services in the plan of a gateway that an external proxy runs.
+/// Maximum number of services in the plan of a gateway run by an external proxy.
 const ADVANCE_SERVICES_MAX: usize = 16_384;
 
 /// Compiles the mesh gateways of a node.
 pub(crate) struct MeshGatewayCompiler {
-    /// For gateways of other clusters that are registered with a host name.
+    /// Resolves the addresses of remote gateways that are registered with a host name.
     hostnames: HostnameFollower,
     pending: PendingData,
 }
 
-/// What the plan of a mesh gateway is compiled from.
+/// Inputs for compiling the plan of a mesh gateway.
 pub(crate) struct MeshGatewayInputs<'a> {
     /// The registration, merged with config entries.
     pub(crate) service: &'a v1::Service,
-    /// Server names that callers have sent; `None`: an external proxy runs the gateway, which needs all in advance.
+    /// Server names that clients have sent. `None` if the gateway is run by an external proxy, which needs all routes
+    /// in advance.
     pub(crate) names: Option<&'a BTreeSet<String>>,
-    /// The plan in force; `None`: there is none yet.
+    /// The currently active plan, if any.
     pub(crate) before: Option<&'a ServicePlan>,
     pub(crate) catalog: &'a CatalogInputReader,
     pub(crate) node: &'a NodeContext,
-    /// On the monotonic clock.
+    /// Current monotonic time.
     pub(crate) now: Duration,
 }
 
@@ -77,7 +79,7 @@ pub(crate) struct MeshGatewayInputs<'a> {
 pub(crate) struct CompiledMeshGateway {
     pub(crate) plan: ServicePlan,
     pub(crate) problems: Vec<ProxyProblem>,
-    /// Highest catalog index among its data.
+    /// Highest catalog index of the data used to compile the plan.
     pub(crate) index: u64,
 }
 
@@ -89,7 +91,7 @@ impl MeshGatewayCompiler {
         }
     }
 
-    /// Compiles the plan of a mesh gateway. A route whose data is not known now stays as it is.
+    /// Compiles the plan of a mesh gateway. If the data for a route is unavailable, the previous route is kept.
     pub(crate) fn compile(&mut self, known: &MeshGatewayInputs<'_>) -> CompiledMeshGateway {
         let service = known.service;
         let mut problems = Vec::new();
@@ -127,37 +129,37 @@ impl MeshGatewayCompiler {
         }
     }
 
-    /// Ends a reconciliation: releases what belongs to gateways that are gone.
+    /// Releases the resources of deregistered gateways. Called at the end of each reconciliation.
     pub(crate) fn end_round(&mut self, is_registered: impl Fn(&str) -> bool) {
         self.hostnames.stop_unused();
         self.pending.retain(is_registered);
     }
 
-    /// When missing data is reported next, on the monotonic clock.
+    /// Returns the next monotonic time at which missing data becomes overdue and is reported.
     pub(crate) fn next_deadline(&self, now: Duration) -> Option<Duration> {
         self.pending.next_deadline(now)
     }
 }
 
-/// What a server name stands for within its trust domain.
+/// The destination that a server name identifies within its trust domain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum CalledTarget<'a> {
-    /// `service` or `subset.service`.
+    /// A service or subset, written as `service` or `subset.service`.
     Service {
         name: ServiceName<'a>,
         datacenter: &'a str,
     },
-    /// A service of the trust domain's cluster for one of its peers, by the name that the cluster has for it.
+    /// A service exported to a peer. `peer` is the name that the exporting cluster uses for that peer.
     Exported {
         service: ServiceName<'a>,
         peer: &'a str,
     },
-    /// The ports of a datacenter's servers for other clusters.
+    /// The peering ports of a datacenter's servers.
     Servers { datacenter: &'a str },
 }
 
 impl<'a> CalledTarget<'a> {
-    /// `None`: the server name has another form, or is not in this trust domain.
+    /// Parses a server name. Returns `None` if the format is not recognized or the name is not in `domain`.
     fn parse(server_name: &'a str, domain: &str) -> Option<Self> {
         let name = without_domain(server_name, domain)?;
         if let Some(servers) = name.strip_suffix(".peering") {
@@ -179,7 +181,7 @@ impl<'a> CalledTarget<'a> {
         })
     }
 
-    /// The name of the called service in metrics. `place`: its cluster.
+    /// Returns the destination's name for metrics. `place` is the destination's cluster.
     fn label(self, place: &ClusterPlace) -> Arc<str> {
         let name = match self {
             Self::Service { name, .. } => name.key(),
@@ -193,30 +195,30 @@ impl<'a> CalledTarget<'a> {
 /// A peered cluster.
 struct KnownPeer {
     name: String,
-    /// What it calls this cluster.
+    /// The name under which the peer refers to the local cluster.
     name_there: String,
     trust_domain: String,
     gateways: Vec<String>,
     servers: Vec<String>,
 }
 
-/// Finds out where the server names of one gateway lead.
+/// Resolves server names to routes for one gateway.
 struct ServerNameReader<'a> {
     catalog: &'a CatalogInputReader,
     hostnames: &'a HostnameFollower,
-    /// Trust domain of this cluster; `None`: not known yet.
+    /// Trust domain of this cluster, or `None` if it has not been loaded yet.
     domain: Option<String>,
-    /// Addresses of the gateway itself, to which it must not connect.
+    /// The gateway's own listen addresses. The gateway must not connect to itself.
     own_ports: &'a [SocketAddr],
-    /// `None`: not known yet.
+    /// The peered clusters, or `None` if they have not been loaded yet.
     peers: Option<Vec<KnownPeer>>,
-    /// Highest catalog index of all answers.
+    /// Highest catalog index of all data read.
     index: Cell<u64>,
     /// Data that no server has sent yet.
     unknown: RefCell<BTreeSet<String>>,
 }
 
-/// Where a server name leads, as far as it is known: `None` if data is missing.
+/// The endpoints for a server name, or `None` if the required data has not been loaded yet.
 type FoundEndpoints = Option<EndpointSet>;
 
 impl<'a> ServerNameReader<'a> {
@@ -259,7 +261,8 @@ impl<'a> ServerNameReader<'a> {
         }
     }
 
-    /// The domains of the server names that may lead somewhere. `before`: the plan in force, in case not all are known.
+    /// Returns the trust domains of all routable server names. If the peers have not been loaded yet, falls back to the
+    /// active plan `before`.
     fn trust_domains(&self, before: &PassthroughPlan) -> Vec<String> {
         let mut domains: BTreeSet<String> = self.domain.iter().cloned().collect();
         match &self.peers {
@@ -269,8 +272,8 @@ impl<'a> ServerNameReader<'a> {
         domains.into_iter().collect()
     }
 
-    /// The names by which peers call what is exported by name. The gateway has routes for these before the first call, which
-    /// may come while no server can be reached.
+    /// Returns the server names that peers use for explicitly exported services. Routes for these names are prepared in
+    /// advance, because the first connection may arrive while no server is reachable.
     fn exported_names(&self) -> BTreeSet<String> {
         let Some(domain) = &self.domain else {
             return BTreeSet::new();
@@ -285,7 +288,7 @@ impl<'a> ServerNameReader<'a> {
         names.take(PREPARED_MAX).collect()
     }
 
-    /// All server names that lead somewhere. Those of other clusters begin with a wildcard.
+    /// Returns all routable server names. Names in other clusters start with a wildcard.
     fn all_names(&self) -> BTreeSet<String> {
         let (Some(domain), here) = (&self.domain, &self.catalog.config.datacenter) else {
             return BTreeSet::new();
@@ -325,7 +328,7 @@ impl<'a> ServerNameReader<'a> {
             .datacenters()
             .into_iter()
             .filter(|name| !name.eq_ignore_ascii_case(here));
-        // Calls to `default` have a route of their own, and so their own statistics.
+        // The `default` namespace gets a separate route, so that it has separate statistics.
         for name in others {
             names.insert(internal_server_name("*", "", &name, domain));
             names.insert(format!("*.{name}.internal.{domain}"));
@@ -342,7 +345,8 @@ impl<'a> ServerNameReader<'a> {
         names.iter().map(|name| name.to_ascii_lowercase()).collect()
     }
 
-    /// How the gateway routes the requests of `peer` to `service`; inner `None`: it does not. Outer `None`: not known yet.
+    /// Returns the plan for routing requests from `peer` to `service` at the gateway. Returns `Some(None)` if the
+    /// gateway does not route these requests, and `None` if data is still missing.
     fn routed_export(&self, service: &str, peer: &str) -> Option<Option<RoutedExportPlan>> {
         let mut consumers = self.catalog.exported_to(service)?.into_iter();
         let Some(peer) = consumers.find(|consumer| consumer.eq_ignore_ascii_case(peer)) else {
@@ -363,7 +367,7 @@ impl<'a> ServerNameReader<'a> {
         })
     }
 
-    /// The route for a server name; `None`: not known yet.
+    /// Returns the route for a server name, or `None` if data is still missing.
     fn route(&self, server_name: &str) -> Option<PassthroughRoutePlan> {
         let of_peers = self.peers.iter().flatten();
         let mut of_peers = of_peers
@@ -379,7 +383,7 @@ impl<'a> ServerNameReader<'a> {
                     let endpoints = match called {
                         CalledTarget::Exported { .. } => self.resolved(&peer.gateways),
                         CalledTarget::Servers { .. } => self.resolved(&peer.servers),
-                        // Only the cluster itself uses such names.
+                        // Internal service names are only valid inside the peer's own cluster.
                         CalledTarget::Service { .. } => Some(EndpointSet::default()),
                     };
                     let place = ClusterPlace::Peer(peer.name.clone());
@@ -406,7 +410,8 @@ impl<'a> ServerNameReader<'a> {
         })
     }
 
-    /// The endpoints for a name in this cluster's own trust domain, which all its datacenters share.
+    /// Returns the label and endpoints for a name in the local trust domain, which is shared by all datacenters of this
+    /// cluster.
     fn own_target(&self, called: CalledTarget<'_>) -> (Arc<str>, FoundEndpoints) {
         let here = &self.catalog.config.datacenter;
         let endpoints = match called {
@@ -428,7 +433,7 @@ impl<'a> ServerNameReader<'a> {
         (called.label(&ClusterPlace::Local), endpoints)
     }
 
-    /// The instances of a service, if it is exported to this peer.
+    /// Returns the instances of `service`, or an empty set if the service is not exported to `peer`.
     fn exported_instances(&self, service: &str, peer: &str) -> FoundEndpoints {
         let consumers = self.catalog.exported_to(service);
         if consumers.is_none() {
@@ -442,7 +447,7 @@ impl<'a> ServerNameReader<'a> {
         }
     }
 
-    /// The service that `name` stands for, or its subset; `None`: not known yet.
+    /// Returns the service or subset that `name` identifies, or `None` if the resolver has not been loaded yet.
     fn target(&self, name: ServiceName<'_>) -> Option<DiscoveryTarget> {
         let Some((subset, service)) = name.name().split_once('.') else {
             return Some(whole_service(&name.key()));
@@ -456,7 +461,7 @@ impl<'a> ServerNameReader<'a> {
         let mut subsets = subsets.into_iter().flatten();
         let found = subsets.find(|(known, _)| known.eq_ignore_ascii_case(subset));
         let Some((subset, definition)) = found else {
-            // A service may have a dot in its name.
+            // No subset matches, so the dot is part of the service name.
             return Some(whole_service(&name.key()));
         };
         let mut target = whole_service(service);
@@ -466,7 +471,8 @@ impl<'a> ServerNameReader<'a> {
         Some(target)
     }
 
-    /// The healthy proxies of a service in this datacenter, and terminating gateways for one outside the mesh.
+    /// Returns the healthy proxies of a service in this datacenter. For a service outside the mesh, returns its
+    /// terminating gateways.
     fn instances(&self, target: &DiscoveryTarget) -> FoundEndpoints {
         let service = &target.service;
         let topic = ViewTopic::connect(service);
@@ -498,7 +504,7 @@ impl<'a> ServerNameReader<'a> {
         Some(endpoints)
     }
 
-    /// The ports of this datacenter's servers for other clusters.
+    /// Returns the peering addresses of this datacenter's healthy servers.
     fn servers(&self) -> FoundEndpoints {
         let topic = ViewTopic::service(SERVERS);
         let found = self.catalog.catalog.read(&topic, |reader| {
@@ -517,7 +523,7 @@ impl<'a> ServerNameReader<'a> {
         self.resolved(&found?)
     }
 
-    /// The healthy mesh gateways of another datacenter; none if there is no such datacenter.
+    /// Returns the healthy mesh gateways of another datacenter, or an empty set if the datacenter does not exist.
     fn gateways(&self, datacenter: &str, place: &ClusterPlace) -> FoundEndpoints {
         if !self.catalog.catalog.knows_datacenter(datacenter) {
             return Some(EndpointSet::default());
@@ -529,7 +535,7 @@ impl<'a> ServerNameReader<'a> {
         self.resolved(&addresses?)
     }
 
-    /// The addresses of these gateways for other clusters, as `host:port`.
+    /// Returns the WAN addresses of the healthy mesh gateways in `place`, as `host:port`.
     fn gateway_addresses(&self, place: &ClusterPlace) -> Option<Vec<String>> {
         let catalog = &self.catalog.catalog;
         let names = catalog.read_in(place, ViewTopic::Services, |reader| {
@@ -550,7 +556,8 @@ impl<'a> ServerNameReader<'a> {
         Some(addresses)
     }
 
-    /// Endpoints at addresses of the form `host:port`; `None`: no host name is resolved yet.
+    /// Resolves `host:port` addresses to endpoints. Returns `None` if there are no endpoints yet and a lookup is still
+    /// pending.
     fn resolved(&self, addresses: &[String]) -> FoundEndpoints {
         let mut found = BTreeSet::new();
         let mut is_waiting = false;
@@ -581,7 +588,7 @@ impl<'a> ServerNameReader<'a> {
         Some(others.map(EndpointPlan::at).collect())
     }
 
-    /// A config entry, if it exists; `None`: not known yet.
+    /// Reads a config entry. Returns `None` if it has not been loaded yet, and `Some(None)` if it does not exist.
     fn entry(&self, kind: Kind, name: &str) -> Option<Option<Arc<ParsedConfigEntry>>> {
         let found = self.catalog.entry(kind, name);
         if found.is_none() {
@@ -612,7 +619,7 @@ fn is_healthy(row: &InstanceHealth<'_>) -> bool {
     !row.checks.iter().any(|check| check.status == "critical")
 }
 
-/// The address of a gateway for callers in other clusters.
+/// Returns the address at which other clusters reach a gateway.
 fn wan_address(row: &InstanceHealth<'_>) -> String {
     let node = row.node;
     let service = row.service;
@@ -633,12 +640,13 @@ fn wan_address(row: &InstanceHealth<'_>) -> String {
     }
 }
 
-/// The server name without its trust domain; `None`: it is in another one.
+/// Strips the trust domain from a server name. Returns `None` if the name is not in `domain`.
 fn without_domain<'a>(server_name: &'a str, domain: &str) -> Option<&'a str> {
     server_name.strip_suffix(domain)?.strip_suffix('.')
 }
 
-/// Label of the application behind a proxy; `None` for a terminating gateway, which is no instance of the service.
+/// Returns the label of the application instance behind a proxy. Returns `None` for a terminating gateway, which is not
+/// an instance of the service.
 fn label(proxy: &InstanceHealth<'_>, applications: &InstanceSet) -> Option<String> {
     let node = &proxy.node.name;
     if is_gateway(proxy) {
@@ -650,7 +658,7 @@ fn label(proxy: &InstanceHealth<'_>, applications: &InstanceSet) -> Option<Strin
     let registration = ProxyRegistration::from_service(proxy.service);
     let named = registration.map(|registration| registration.destination_id);
     let named = named.ok().filter(|id| !id.is_empty());
-    // The id is optional: the application on the same node is meant then.
+    // The destination ID is optional and defaults to the application instance on the same node.
     let id = named.or_else(|| application_id(applications, node))?;
     Some(instance_label(node, &id))
 }
@@ -660,7 +668,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_name_identifies_the_called_service() {
+    fn server_name_is_parsed_into_destination() {
         let service = |key, datacenter| {
             Some(CalledTarget::Service {
                 name: ServiceName::parse(key),

@@ -1,8 +1,8 @@
-//! Compiles the listeners of a gateway into the ports of its proxy, with an upstream for each host.
+//! Compiles the listeners of a gateway into proxy ports, with one upstream per host.
 //!
-//! Owns: which listeners share a port, their TLS settings, and the names and limits of upstreams. A listener or route
-//! that cannot be used is left out and reported; all others are not affected.
-//! Never: binds a route or resolves a service in a way of its own.
+//! Determines which listeners share a port, their TLS settings, and the names and limits of the upstreams. An unusable
+//! listener or route is omitted and reported without affecting the rest. Route binding and service resolution are
+//! delegated to the shared implementations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -35,9 +35,9 @@ use crate::compile::proxy;
 use crate::compile::proxy::{CONNECTIONS_MAX, NodeContext, OpaqueSettings};
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
-/// An upstream without a listener: its requests arrive at the gateway's ports.
+/// Placeholder address for upstreams without a listener. Their requests arrive on the gateway's ports.
 const NO_LISTENER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
-/// Name of the mesh certificate in messages.
+/// Name used for the mesh certificate in problem messages.
 const MESH_CERTIFICATE: &str = "the mesh certificate of the gateway";
 
 /// Compiles the ports of one gateway.
@@ -49,14 +49,14 @@ pub(super) struct GatewayPortCompiler<'a> {
     pub(super) node: &'a NodeContext,
     /// The gateway's mesh certificate.
     pub(super) leaf: Option<&'a LeafPlan>,
-    /// The gateway's mesh certificate lacks the name of a host that it is used for.
+    /// True if the mesh certificate is served for a host name that it does not cover.
     pub(super) lacks_host_name: bool,
     pub(super) upstreams: Vec<UpstreamPlan>,
     pub(super) problems: Vec<ProxyProblem>,
 }
 
 impl GatewayPortCompiler<'_> {
-    /// The ports for these listeners, in ascending order, for each address of the gateway.
+    /// Builds the port plans for `listeners` in ascending port order, with one plan per port and gateway address.
     pub(super) fn ports(&mut self, listeners: &[BoundListener]) -> Vec<GatewayPortPlan> {
         let mut by_port: BTreeMap<u16, Vec<&BoundListener>> = BTreeMap::new();
         for listener in listeners {
@@ -65,7 +65,7 @@ impl GatewayPortCompiler<'_> {
         let mut ports = Vec::new();
         for (port, listeners) in by_port {
             let head_bytes_max = self.head_bytes_max(&listeners);
-            // Listeners that pass TLS on may stand beside any others.
+            // TLS passthrough listeners can share a port with listeners of any protocol.
             let first = listeners
                 .iter()
                 .find(|one| one.protocol != PASSTHROUGH)
@@ -102,7 +102,8 @@ impl GatewayPortCompiler<'_> {
         ports
     }
 
-    /// Maximum size of a request's head at a port; 0: the default. Its listeners take precedence over the gateway's `Config`.
+    /// Returns the maximum size of a request head on a port, or 0 to use the default. Listener settings take precedence
+    /// over the gateway's `Config`.
     fn head_bytes_max(&self, listeners: &[&BoundListener]) -> u32 {
         let kib = listeners.iter().map(|one| one.max_request_headers_kb).max();
         match kib.unwrap_or_default().min(REQUEST_HEADERS_KB_MAX) {
@@ -111,7 +112,8 @@ impl GatewayPortCompiler<'_> {
         }
     }
 
-    /// Whether a listener treats requests like the first one of its port: as HTTP or as TCP.
+    /// Returns `true` if `listener` and the port's first listener are both HTTP or both TCP. Reports a problem
+    /// otherwise.
     fn may_share_port(&mut self, first: &BoundListener, listener: &BoundListener) -> bool {
         let is_same = is_http(&first.protocol) == is_http(&listener.protocol);
         if !is_same {
@@ -149,14 +151,14 @@ impl GatewayPortCompiler<'_> {
         })
     }
 
-    /// TLS settings of a listener; `None`: it has no certificate, and clients could not connect.
+    /// Returns the TLS settings of a listener, or `None` if a required certificate is unavailable.
     fn tls(&mut self, listener: &BoundListener, tls: &BoundTls) -> Option<GatewayTlsPlan> {
         let named = tls.certificates.iter();
         let find = |usage, kind, name: &str| self.reader.certificate(usage, kind, name).plan;
         let named = named.filter_map(|(kind, name)| find(CertificateUse::Server, *kind, name));
         let mut certificates: Vec<GatewayCertificatePlan> = named.collect();
         let client_authority = match &tls.client_authority {
-            // Without the authorities, the listener would accept all clients.
+            // Drop the listener if its CA certificates are missing, because it would otherwise accept any client.
             Some((kind, name)) => Some(find(CertificateUse::ClientAuthority, *kind, name)?),
             None => None,
         };
@@ -170,7 +172,8 @@ impl GatewayPortCompiler<'_> {
             );
             self.problems
                 .push(ProxyProblem::new("gateway.certificate", what));
-            // A certificate authority may have to reach the port before there is a certificate.
+            // Keep the listener during an ACME challenge, because the CA must reach the port before issuing a
+            // certificate.
             if self.reader.acme_answers().tls_answers.is_empty() {
                 return None;
             }
@@ -184,7 +187,8 @@ impl GatewayPortCompiler<'_> {
         })
     }
 
-    /// The gateway's mesh certificate as a server certificate. Clients accept it only if it has the names of the hosts.
+    /// Returns the gateway's mesh certificate for use as a server certificate. Reports a problem if it does not cover
+    /// the listener's host names, because clients would reject it.
     fn mesh_certificate(&mut self, listener: &BoundListener) -> Option<GatewayCertificatePlan> {
         let leaf = self.leaf?;
         let fields = CertificateFields::read_pem(leaf.chain.as_bytes());
@@ -214,7 +218,7 @@ impl GatewayPortCompiler<'_> {
         host: &BoundHost,
         http: Option<HttpSettings>,
     ) -> Arc<str> {
-        // Listeners differ in their names, and their hosts in theirs.
+        // The name is unique, because listener names are unique and host names are unique within a listener.
         let name: Arc<str> = format!("{}/{}", listener.name, host.hostname).into();
         let mut chain = self
             .reader
@@ -232,7 +236,7 @@ impl GatewayPortCompiler<'_> {
             .first()
             .filter(|rule| !rule.filters.client_networks.is_empty())
         {
-            // Connections are not routed, but the proxy applies the filters.
+            // TCP connections are not routed, but the proxy still needs a route to apply the filters.
             routes.push(RoutePlan {
                 filters: rule.filters.clone(),
                 ..RoutePlan::default()
@@ -260,7 +264,7 @@ impl GatewayPortCompiler<'_> {
         name
     }
 
-    /// Adds an upstream that the gateway itself calls, such as an authorization service.
+    /// Adds an upstream that the gateway itself uses, such as an authorization service.
     pub(super) fn own_upstream(&mut self, service: &str) {
         let protocol = self.reader.protocol(service);
         let rule = BoundRule {
@@ -287,13 +291,13 @@ impl GatewayPortCompiler<'_> {
         });
     }
 
-    /// The branches of a chain with their endpoints. Takes over its problems.
+    /// Compiles the branches of a chain with their endpoints, and moves the chain's problems into `self.problems`.
     fn branches(&mut self, chain: &mut DiscoveryChain) -> Vec<BranchPlan> {
         let endpoints = self.reader.endpoints();
         let problems = &mut self.problems;
         problems.append(&mut chain.problems);
         let mut report = |reason, why: String| {
-            // Missing data is reported for the gateway as a whole.
+            // Skip unknown endpoints, because missing data is reported once for the whole gateway.
             if reason != "proxy.endpoints_unknown" {
                 problems.push(ProxyProblem::new(reason, why));
             }
@@ -309,7 +313,7 @@ impl GatewayPortCompiler<'_> {
                 self.node,
                 &mut report,
             );
-            // The gateway's own timeout is for services without one.
+            // The gateway's timeout only applies to services that do not set a connect timeout.
             BranchPlan {
                 connect_timeout: branch.connect_timeout.unwrap_or(plan.connect_timeout),
                 ..plan
@@ -318,7 +322,7 @@ impl GatewayPortCompiler<'_> {
         branches.collect()
     }
 
-    /// Applies what the entries set for single services to the branches that lead to them.
+    /// Applies the per-service settings from the gateway's config entries to the branches of each service.
     fn apply_service_settings(
         &mut self,
         host: &BoundHost,
@@ -334,7 +338,7 @@ impl GatewayPortCompiler<'_> {
         for (at, branch) in branches.iter_mut().enumerate() {
             let origins = chain.origins.get(&at).map_or(&[][..], Vec::as_slice);
             let target = branch.targets.first().map_or("", |target| &*target.service);
-            // If redirects lead several services to a branch, it has the settings of the one that is called.
+            // If several services redirect to the same branch, use the settings of the service that the branch targets.
             let called = origins
                 .iter()
                 .find(|name| name.eq_ignore_ascii_case(target));
@@ -375,13 +379,13 @@ impl GatewayPortCompiler<'_> {
     }
 }
 
-/// A limit of a config entry, or `default` if it is not set. Zero also means that it is not set.
+/// Returns `limit`, or `default` if the limit is unset or zero.
 fn limit_or(limit: Option<u32>, default: u32) -> u32 {
     limit.filter(|limit| *limit > 0).unwrap_or(default)
 }
 
-/// Whether a certificate with these names is valid for the requests to a host. `web.ingress.*` stands for names below the
-/// domains of the cluster's DNS. No certificate is valid for all hosts.
+/// Returns `true` if a certificate with these DNS names covers `host`. A host such as `web.ingress.*` represents names
+/// under the cluster's DNS domains. The host `*` is always accepted, because no certificate can cover all hosts.
 fn has_name(names: &[String], host: &str) -> bool {
     let covers = |name: &String| match host.strip_suffix('*') {
         Some(begin) => {
@@ -397,7 +401,7 @@ fn has_name(names: &[String], host: &str) -> bool {
     host == "*" || names.iter().any(covers)
 }
 
-/// What a gateway's config entry sets for a service.
+/// Converts a service's passive health check from a gateway config entry into outlier detection settings.
 fn outlier_detection(check: &PassiveHealthCheck) -> OutlierDetection {
     let default = OutlierDetection::default();
     let failures = Some(check.max_failures).filter(|failures| *failures > 0);
@@ -425,7 +429,7 @@ fn outlier_detection(check: &PassiveHealthCheck) -> OutlierDetection {
             .and_then(time)
             .unwrap_or(default.base_ejection),
         max_percent: check.max_ejection_percent.unwrap_or(default.max_percent),
-        // With 0 %, instances are not ejected for their failure rate either.
+        // An enforcement percentage of 0 also disables ejection based on failure rate.
         interval: match enforced {
             0 => Duration::ZERO,
             _ => time(check.interval).unwrap_or(default.interval),
@@ -434,7 +438,7 @@ fn outlier_detection(check: &PassiveHealthCheck) -> OutlierDetection {
     }
 }
 
-/// The services of a host, each once.
+/// Returns the distinct services referenced by a host's rules.
 fn services_of(host: &BoundHost) -> Vec<&BoundService> {
     let mut seen = BTreeSet::new();
     let services = host.rules.iter().flat_map(|rule| &rule.services);

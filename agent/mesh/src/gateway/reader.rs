@@ -1,7 +1,7 @@
-//! Reads what a gateway depends on: its config entry, routes and certificates, and the services behind them.
+//! Reads the data that a gateway depends on: its config entry, routes, certificates and backend services.
 //!
-//! Owns: the list of what no server has sent yet, so that a gateway does not change before its data is complete.
-//! Never: treats unknown data as missing, or binds a route.
+//! Tracks which data has not been received yet, so that a gateway's plan only changes once its data is complete. Data
+//! that is still loading is never treated as nonexistent.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,12 +26,12 @@ use crate::compile::proxy::TargetEndpoints;
 use crate::inputs::reader::{CatalogInputReader, with_entry_problems};
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
-/// Name of the only `proxy-defaults` entry.
+/// Name of the singleton `proxy-defaults` entry.
 const PROXY_DEFAULTS: &str = "global";
 
-/// What is known about the listeners and routes of a gateway.
+/// The result of binding a gateway's routes to its listeners.
 pub(super) enum GatewayBinding {
-    /// With the catalog index of the last change of these entries.
+    /// The bound gateway, and the highest modify index of its config entry and routes.
     Bound(BoundGateway, u64),
     /// The gateway has no config entry.
     Missing,
@@ -45,13 +45,13 @@ pub(super) struct GatewayReader<'a> {
     certificates: GatewayCertificates<'a>,
     /// Proxies that this agent runs, by id.
     proxies: &'a BTreeMap<&'a str, &'a v1::Service>,
-    /// Which mesh gateways its calls to other clusters use.
+    /// The mesh gateway mode for traffic to other clusters.
     mesh_gateways: Option<GatewayMode>,
-    /// Highest catalog index of all answers.
+    /// Highest catalog index of all data read.
     index: Cell<u64>,
     unknown: RefCell<BTreeSet<String>>,
     endpoints: RefCell<TargetEndpoints>,
-    /// Catalog index of the last change of the gateway's own entry.
+    /// Modify index of the gateway's config entry.
     own_index: Cell<u64>,
     /// Certificates read so far, by use, kind and name.
     found: RefCell<BTreeMap<(CertificateUse, Kind, String), UsableCertificate>>,
@@ -77,27 +77,27 @@ impl<'a> GatewayReader<'a> {
         }
     }
 
-    /// Highest catalog index of all data read so far.
+    /// Returns the highest catalog index of all data read so far.
     pub(super) fn index(&self) -> u64 {
         self.index.get()
     }
 
-    /// Data that no server has sent yet, for people.
+    /// Returns human-readable descriptions of the data that has not been received yet.
     pub(super) fn unknown(&self) -> BTreeSet<String> {
         self.unknown.borrow().clone()
     }
 
-    /// Endpoints of all targets read so far.
+    /// Returns the endpoints of all targets read so far.
     pub(super) fn endpoints(&self) -> Ref<'_, TargetEndpoints> {
         self.endpoints.borrow()
     }
 
-    /// Binds the routes to the listeners of a gateway. `kind`: that of its config entry.
+    /// Binds routes to the listeners of a gateway. `kind` is the kind of the gateway's config entry.
     pub(super) fn binding(&self, kind: Kind, name: &str) -> GatewayBinding {
         let entry = self.entry(kind, name);
         let mut routes = Vec::new();
         if kind == Kind::ApiGateway {
-            // Request both before waiting for either.
+            // Request both route kinds before checking the results, so that they load concurrently.
             let found = [Kind::HttpRoute, Kind::TcpRoute].map(|kind| self.entries(kind));
             let [Some(http), Some(tcp)] = found else {
                 return GatewayBinding::Unknown;
@@ -116,7 +116,8 @@ impl<'a> GatewayReader<'a> {
         }
     }
 
-    /// The discovery chain for the rules of a host, with the endpoints of its targets. `kind`: that of the gateway's entry.
+    /// Resolves the discovery chain for a host's rules and reads the endpoints of its targets. `kind` is the kind of
+    /// the gateway's config entry.
     pub(super) fn host_chain(
         &self,
         kind: Kind,
@@ -143,7 +144,8 @@ impl<'a> GatewayReader<'a> {
         } else if let Some(service) = service {
             read_service_endpoints(&mut chain, &service.name, known, read);
             if is_http(protocol) && chain.routes.is_empty() {
-                // The service cannot be called now. Without a route, its requests would get "not found".
+                // The service is currently unreachable. Add a route without targets, so that requests do not fail with
+                // "not found".
                 chain.branches = vec![DiscoveryBranch::default()];
                 chain.routes.push(RoutePlan {
                     splits: vec![SplitPlan {
@@ -173,7 +175,7 @@ impl<'a> GatewayReader<'a> {
         found
     }
 
-    /// A certificate for clients outside the mesh, or the certificates of their authorities.
+    /// Loads a server certificate or the client CA certificates for connections from outside the mesh.
     pub(super) fn certificate(
         &self,
         usage: CertificateUse,
@@ -201,12 +203,13 @@ impl<'a> GatewayReader<'a> {
         found
     }
 
-    /// Why the gateway needs a new mesh certificate.
+    /// Returns the gateway's requirements for a new mesh certificate.
     pub(super) fn wanted_keys(&self) -> WantedKeys {
         self.certificates.wanted.get()
     }
 
-    /// Faults of the certificates read so far. One that is replaced by its previous version is not critical yet.
+    /// Returns the problems with the certificates read so far. A problem is only a warning if a certificate, such as
+    /// the previous version, is still in use.
     pub(super) fn certificate_problems(&self) -> Vec<ProxyProblem> {
         let found = self.found.borrow();
         let faulty = found.values().filter(|found| !found.fault.is_empty());
@@ -220,7 +223,7 @@ impl<'a> GatewayReader<'a> {
         problems.collect()
     }
 
-    /// Number of the gateway's instances whose checks are not critical.
+    /// Returns the number of gateway instances without critical checks, but at least 1.
     pub(super) fn instance_count(&self, gateway: &str) -> u32 {
         let found = self
             .inputs
@@ -239,7 +242,7 @@ impl<'a> GatewayReader<'a> {
             .max(1)
     }
 
-    /// A config entry, if it exists; `None`: not known yet.
+    /// Reads a config entry. Returns `None` if it has not been loaded yet, and `Some(None)` if it does not exist.
     pub(super) fn entry(&self, kind: Kind, name: &str) -> Option<Option<Arc<ParsedConfigEntry>>> {
         let found = self.inputs.entry(kind, name);
         if found.is_none() {
@@ -250,7 +253,7 @@ impl<'a> GatewayReader<'a> {
         Some(entry)
     }
 
-    /// All config entries of a kind; `None`: not known yet.
+    /// Returns all config entries of a kind, or `None` if they have not been loaded yet.
     fn entries(&self, kind: Kind) -> Option<Vec<Arc<ParsedConfigEntry>>> {
         let topic = ViewTopic::config_kind(kind);
         let found = self.inputs.catalog.read(&topic, |reader| {
@@ -266,13 +269,14 @@ impl<'a> GatewayReader<'a> {
         Some(rows)
     }
 
-    /// The answers to certificate authorities, which check host names before they issue a certificate. Any gateway may
-    /// receive such a check. The gateway does not wait for this data.
+    /// Returns the responses to ACME challenges, which CAs use to validate host names before issuing a certificate. Any
+    /// gateway may receive a challenge. The gateway does not wait for this data to load.
     pub(super) fn acme_answers(&self) -> AcmeAnswersPlan {
         let topic = ViewTopic::config_kind(Kind::AcmeCertificate);
         let found = self.inputs.catalog.read(&topic, |reader| {
             let mut entries = reader.config_entries(Kind::AcmeCertificate).rows;
-            // If several authorities issue for a host, the one with an open order is about to check it: it comes last.
+            // Sort entries with an open order last, so that they win if several CAs issue for the same host. Those CAs
+            // are about to validate the host.
             entries.sort_by_key(|entry| {
                 let state = entry.acme.as_ref();
                 state.is_some_and(|state| state.order.is_some())

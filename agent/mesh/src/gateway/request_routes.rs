@@ -1,7 +1,7 @@
-//! Which rule of a gateway applies to a request, for explanations.
+//! Determines which gateway rule applies to a request, for use in explanations.
 //!
-//! Owns: the lookup by port, host and request in a whole state of the catalog.
-//! Never: binds, matches or rewrites in a way of its own; it calls the code of the proxies.
+//! Looks up the rule by port, host and request in the full catalog state. Binding, matching and rewriting use the same
+//! code as the proxies.
 
 use std::collections::BTreeSet;
 
@@ -28,17 +28,17 @@ pub struct GatewayRoutes {
     pub listeners: Vec<BoundListener>,
 }
 
-/// What a gateway does with a request.
+/// The outcome of routing a request at a gateway.
 #[derive(Clone, Debug, PartialEq)]
 pub enum GatewayDecision<'a> {
-    /// The rule's services get it. If the rule has none, the status is 500.
+    /// The request is forwarded to the rule's services. If the rule has no services, the gateway responds with 500.
     Forward {
         rule: &'a BoundRule,
-        /// The new path; `None`: unchanged.
+        /// The rewritten path, or `None` if the path is unchanged.
         rewritten: Option<String>,
     },
     Redirect {
-        /// `None`: the listener redirects to HTTPS.
+        /// The matching rule, or `None` if the listener itself redirects to HTTPS.
         rule: Option<&'a BoundRule>,
         location: String,
     },
@@ -46,7 +46,7 @@ pub enum GatewayDecision<'a> {
 }
 
 impl GatewayRoutes {
-    /// `None`: there is no config entry of a gateway with this name.
+    /// Reads the routes of a gateway. Returns `None` if no gateway config entry has this name.
     #[must_use]
     pub fn read(reader: StateReader<'_>, gateway: &str) -> Option<Self> {
         let mut kinds = [Kind::ApiGateway, Kind::IngressGateway].into_iter();
@@ -69,7 +69,7 @@ impl GatewayRoutes {
             .collect()
     }
 
-    /// `http` or `https`.
+    /// Returns the URL scheme served on `port`, either `http` or `https`.
     #[must_use]
     pub fn scheme(&self, port: u16) -> &'static str {
         let has_tls = self
@@ -79,7 +79,7 @@ impl GatewayRoutes {
         if has_tls { "https" } else { "http" }
     }
 
-    /// The rules for a `Host` header. Only those of the most specific host name apply.
+    /// Returns the rules for a `Host` header. Only the most specific matching host name is used.
     #[must_use]
     pub fn host(&self, port: u16, authority: &str) -> Option<&BoundHost> {
         let hosts = self.listener(port, authority)?.hosts.iter();
@@ -162,13 +162,14 @@ impl GatewayRoutes {
     }
 }
 
-/// Whether a host name or a pattern such as `*.example.com` accepts a `Host` header.
+/// Returns `true` if a host name or a pattern such as `*.example.com` matches the `Host` header `authority`.
 #[must_use]
 pub fn accepts_host(pattern: &str, authority: &str) -> bool {
     by_host(std::iter::once((pattern, ())), authority).is_some()
 }
 
-/// A path as proxies normalize it before they match it. One that they refuse is returned unchanged.
+/// Normalizes a path as the proxies do before matching routes. A path that the proxies would reject is returned
+/// unchanged.
 #[must_use]
 pub fn normalized_path(reader: StateReader<'_>, path: &str) -> String {
     let mesh = reader.config_entry(Kind::Mesh, "mesh").rows;
@@ -184,7 +185,8 @@ fn by_host<'a, T: Copy>(values: impl Iterator<Item = (&'a str, T)>, authority: &
     table.find(&normalized_host(authority)).copied()
 }
 
-/// What binding needs for routes. Certificates do not change which rule applies.
+/// Provides the catalog data needed to bind routes. Certificates are assumed to be usable, because they do not affect
+/// rule selection.
 struct RoutingFacts<'a>(StateReader<'a>);
 
 impl GatewayFacts for RoutingFacts<'_> {

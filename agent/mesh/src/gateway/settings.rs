@@ -1,7 +1,8 @@
-//! Settings of a gateway's registration: where it listens, and which load balancers are in front of it.
+//! Reads the settings in a gateway's registration: its bind addresses and the load balancers in front of it.
 //!
-//! Owns: their defaults, and problems with invalid ones. Never: knows ports; they come from the config entry.
-//! Source: Consul docs, "Envoy proxy configuration", gateway options (`envoy_gateway_bind_addresses` and others).
+//! Applies defaults and reports invalid values. Ports are defined by the gateway's config entry instead.
+//!
+//! See the Consul docs, "Envoy proxy configuration", gateway options (such as `envoy_gateway_bind_addresses`).
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -15,7 +16,7 @@ use crate::chain::cluster_place::GatewayMode;
 use crate::compile::proxy::OpaqueSettings;
 use crate::problem::ProxyProblem;
 
-/// Value of `proxy_protocol` with which connections must begin with the PROXY protocol.
+/// The `proxy_protocol` value that requires connections to start with a PROXY protocol header.
 const REQUIRED: &str = "require";
 
 /// The settings of a gateway's registration.
@@ -28,12 +29,12 @@ pub(super) struct GatewaySettings {
     pub(super) config: Map<String, Value>,
     /// Region and zone of the gateway.
     pub(super) locality: Option<v1::Locality>,
-    /// Which mesh gateways its calls to other clusters use.
+    /// The mesh gateway mode for traffic to other clusters.
     pub(super) mesh_gateways: Option<GatewayMode>,
 }
 
 impl GatewaySettings {
-    /// Reads the settings; invalid ones are left out and reported. `bind`: the default address of proxies.
+    /// Reads the settings. Invalid settings are ignored and reported. `bind` is the default bind address of proxies.
     pub(super) fn read(
         service: &v1::Service,
         bind: IpAddr,
@@ -56,7 +57,8 @@ impl GatewaySettings {
     }
 }
 
-/// `bind_address` has precedence over Consul's settings; without any of them, the address of the service applies.
+/// Returns the gateway's bind addresses. `bind_address` takes precedence over Consul's `envoy_gateway_*` settings. The
+/// default is the service address.
 fn addresses(
     service: &v1::Service,
     settings: OpaqueSettings<'_>,
@@ -102,7 +104,7 @@ fn addresses(
             report("gateway.bind_address", what);
         }
     }
-    // A socket for all addresses leaves no port for one with a single address.
+    // Drop specific addresses covered by a wildcard address, because both cannot be bound on the same port.
     let all: Vec<IpAddr> = found
         .iter()
         .copied()
@@ -164,7 +166,7 @@ mod tests {
 
     use super::*;
 
-    /// Addresses, trusted networks and reasons of problems of a gateway at 10.0.0.9 with this `Config`.
+    /// Reads `config` for a gateway at 10.0.0.9. Returns its bind addresses, trusted networks and problem reasons.
     fn read(config: Value) -> (String, String, Vec<&'static str>) {
         let at = |address: &str| v1::ServiceAddress {
             address: address.to_owned(),
@@ -185,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gateway_listens_where_its_registration_allows() {
+    fn bind_addresses_are_read_from_registration() {
         let bad = "gateway.bind_address";
         let named = json!({"a": {"address": "10.0.0.7", "port": 1}, "b": {"address": "10.0.0.8"}});
         for (config, addresses, problems) in [
@@ -228,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn only_trusted_proxies_name_clients() {
+    fn trusted_proxy_settings_are_parsed_and_validated() {
         for (config, trusted, problems) in [
             (
                 json!({"trusted_proxies": ["10.0.0.0/8", "::1"], "proxy_protocol": "require"}),

@@ -1,10 +1,10 @@
-//! Compiles where the terminating gateways of this node lead: the instances of the services that they are linked to, and
-//! TLS towards them.
+//! Compiles the plans of this node's terminating gateways: the instances of their linked services, and the TLS settings
+//! for connecting to those instances.
 //!
-//! Owns: which services a gateway offers, the addresses of their instances, and what stays in use while data is missing
-//! or wrong.
-//! Never: authorizes a caller. A linked service has the intentions, limits and certificate that a sidecar would have.
-//! Source: Consul docs, "Terminating gateway", "Service defaults" (`Destination`).
+//! If data is missing or invalid, the previous values remain in use. Callers are not authorized here. A linked service
+//! gets the same intentions, limits and certificate as a sidecar.
+//!
+//! See the Consul docs, "Terminating gateway" and "Service defaults" (`Destination`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -34,28 +34,28 @@ use crate::inputs::pending_data::PendingData;
 use crate::inputs::reader::CatalogInputReader;
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
-/// Maximum number of services of one gateway. Each needs a certificate.
+/// Maximum number of linked services per gateway. Each linked service needs a certificate.
 const LINKS_MAX: usize = 1_000;
-/// Default port of HTTPS.
+/// Default HTTPS port.
 const HTTPS_PORT: u16 = 443;
 
 /// A terminating gateway that this agent runs.
 pub(crate) struct TerminatingGateway {
     /// The registration, merged with config entries.
     pub(crate) service: v1::Service,
-    /// Addresses at which callers in the mesh arrive.
+    /// Addresses on which the gateway accepts connections from the mesh.
     pub(crate) ports: Vec<SocketAddr>,
-    /// The services that it is linked to, by name; `None`: not known yet.
+    /// The linked services, sorted by name. `None` if they have not been loaded yet.
     pub(crate) links: Option<Vec<LinkedService>>,
     pub(crate) problems: Vec<ProxyProblem>,
 }
 
-/// Where a linked service is, as the catalog has it.
+/// The catalog instances of a linked service.
 #[derive(Debug, Default)]
 struct KnownInstances {
-    /// Host or IP address, port and weight of the healthy ones.
+    /// Host name or IP address, port and weight of each healthy instance.
     healthy: Vec<(String, u16, u32)>,
-    /// Number of all instances.
+    /// Number of registered instances, including unhealthy instances.
     registered: usize,
     is_in_mesh: bool,
 }
@@ -63,29 +63,29 @@ struct KnownInstances {
 /// Compiles the terminating gateways of a node.
 pub(crate) struct TerminatingGatewayCompiler {
     files: CertificateFiles,
-    /// Certificates of authorities by path, so that all services that trust the same large file share its content.
+    /// CA bundles by path, so that services trusting the same large file share a single copy.
     authorities: Mutex<BTreeMap<String, Arc<str>>>,
     hostnames: HostnameFollower,
     pending: PendingData,
 }
 
-/// A linked service to compile.
+/// Inputs for compiling a linked service.
 pub(crate) struct LinkInputs<'a> {
     pub(crate) gateway: &'a TerminatingGateway,
     pub(crate) link: &'a LinkedService,
     /// Whether the service uses an HTTP protocol.
     pub(crate) is_http: bool,
-    /// The subset of its instances, with its name; `None`: all of them.
+    /// Name and definition of the selected subset. `None` selects all instances.
     pub(crate) subset: Option<(&'a str, &'a ServiceSubset)>,
-    /// How the gateway chooses an instance.
+    /// Load balancing policy for selecting an instance.
     pub(crate) policy: BalancingPolicy,
     pub(crate) hash: &'a [RequestHashPolicy],
-    /// The plan in force; `None`: there is none.
+    /// The currently active plan, if any.
     pub(crate) before: Option<&'a ExternalServicePlan>,
 }
 
 impl TerminatingGatewayCompiler {
-    /// `changed` is notified when a certificate file has changed.
+    /// Creates a compiler that notifies `changed` when a certificate file changes.
     pub(crate) fn new(hostnames: HostnameFollower, changed: Arc<Notify>) -> Self {
         Self {
             files: CertificateFiles::new(changed),
@@ -95,7 +95,7 @@ impl TerminatingGatewayCompiler {
         }
     }
 
-    /// The services that a gateway is linked to, sorted by name; `None`: not known yet.
+    /// Returns the services linked to a gateway, sorted by name, or `None` if they have not been loaded yet.
     pub(crate) fn links(
         catalog: &CatalogInputReader,
         gateway: &str,
@@ -140,7 +140,7 @@ impl TerminatingGatewayCompiler {
         Some(links.into_values().take(LINKS_MAX).collect())
     }
 
-    /// Where a linked service is called; `None`: the gateway cannot serve it now.
+    /// Builds the plan for connecting to a linked service. Returns `None` if the gateway currently cannot serve it.
     pub(crate) fn external_plan(
         &self,
         catalog: &CatalogInputReader,
@@ -179,7 +179,7 @@ impl TerminatingGatewayCompiler {
             }
             _ => found.healthy,
         };
-        // A version without instances is usual before and after a rollout.
+        // Do not report empty subsets, because a version normally has no instances before and after a rollout.
         if healthy.is_empty() && known.subset.is_none() {
             let why = match found.registered {
                 0 => "no instance is registered, and its service-defaults have no Destination",
@@ -225,7 +225,7 @@ impl TerminatingGatewayCompiler {
         })
     }
 
-    /// The addresses of a host. Those in use stay until the first lookup has succeeded.
+    /// Returns the addresses of `host`. Falls back to the addresses in the active plan until the first lookup succeeds.
     fn resolve(
         &self,
         host: &str,
@@ -249,8 +249,8 @@ impl TerminatingGatewayCompiler {
         in_use.into_iter().collect()
     }
 
-    /// TLS towards a service; inner `None`: its entry sets none. Outer `None`: the files cannot be used, and the service must
-    /// not be called without them.
+    /// Returns the TLS settings for connecting to a linked service, or `Some(None)` if TLS is not configured. Returns
+    /// `None` if the certificate files are unusable, in which case the service must not be served.
     fn tls(
         &self,
         link: &LinkedService,
@@ -303,7 +303,7 @@ impl TerminatingGatewayCompiler {
         content
     }
 
-    /// Notes which data of a gateway no server has sent yet, and reports what is missing for long.
+    /// Records the data that a gateway has not received yet. Returns a problem if any of it is overdue.
     pub(crate) fn note_unknown(
         &mut self,
         gateway: &str,
@@ -319,7 +319,7 @@ impl TerminatingGatewayCompiler {
         (!names.is_empty()).then(|| ProxyProblem::new("gateway.unknown", what))
     }
 
-    /// Ends a reconciliation: releases what belongs to gateways that are gone.
+    /// Releases the resources of deregistered gateways. Called at the end of each reconciliation.
     pub(crate) fn end_round(&mut self, is_registered: impl Fn(&str) -> bool) {
         self.files.stop_unused();
         let mut authorities = self.authorities.lock();
@@ -329,14 +329,14 @@ impl TerminatingGatewayCompiler {
         self.pending.retain(is_registered);
     }
 
-    /// When missing data is reported next, on the monotonic clock.
+    /// Returns the next monotonic time at which missing data becomes overdue and is reported.
     pub(crate) fn next_deadline(&self, now: Duration) -> Option<Duration> {
         self.pending.next_deadline(now)
     }
 }
 
-/// The services that the wildcards of gateways stand for, by key: those with instances outside the mesh, and those with a
-/// `Destination` that have no instances. `None`: not known yet.
+/// Returns the keys of the services that a gateway wildcard can match: services with instances outside the mesh, and
+/// services with a `Destination` but no instances. Returns `None` if the data has not been loaded yet.
 fn outside_services(catalog: &CatalogInputReader) -> Option<Vec<String>> {
     let registered = catalog.catalog.read(&ViewTopic::Services, |reader| {
         (reader.outside_services().rows, reader.mesh_services().rows)
@@ -355,7 +355,8 @@ fn outside_services(catalog: &CatalogInputReader) -> Option<Vec<String>> {
     Some(names)
 }
 
-/// The content of a pair of files; what is in use, if the new content is wrong.
+/// Converts the contents of a certificate file pair. Falls back to `in_use` if the files are invalid or have not been
+/// read yet.
 fn usable<T>(
     read: Option<PairResult>,
     in_use: Option<T>,
@@ -376,7 +377,7 @@ fn usable<T>(
     }
 }
 
-/// The instances of a service and whether it has sidecars; `None`: not known yet.
+/// Returns the instances of a service and whether it has sidecars, or `None` if the data has not been loaded yet.
 fn known_instances(
     catalog: &CatalogInputReader,
     service: &str,
@@ -402,7 +403,7 @@ fn known_instances(
     })
 }
 
-/// Host, port and weight of a healthy instance.
+/// Returns the host, port and weight of an instance, or `None` if it is unhealthy or has no port.
 fn instance(row: &InstanceHealth<'_>) -> Option<(String, u16, u32)> {
     let is = |status: &str| row.checks.iter().any(|check| check.status == status);
     if is("critical") {

@@ -1,4 +1,4 @@
-//! Compiles gateways from config entries, services and certificates.
+//! Tests for compiling gateways from config entries, services and certificates.
 
 mod mesh_gateway;
 mod namespaces;
@@ -23,7 +23,7 @@ use crate::leaf_certificates::GatewayKeys;
 use crate::problem::ProblemSeverity;
 use crate::testing::input_reader;
 
-/// Has the private key of one certificate.
+/// A key source that serves a single certificate and its private key.
 #[derive(Default)]
 struct TestKeySource(parking_lot::Mutex<Option<PemKeyPair>>);
 
@@ -51,13 +51,13 @@ struct TestCluster {
     before: Option<Arc<ServicePlan>>,
     /// The gateway's mesh certificate.
     signed: Option<LeafWithKey>,
-    /// Result of the last compilation.
+    /// The `needs_leaf_since` value from the last compilation.
     needs_leaf_since: Option<u64>,
     is_waiting: bool,
 }
 
 impl TestCluster {
-    /// Has the HTTP services `orders` and `cart`, and the TCP service `db`, each with a sidecar.
+    /// Creates a cluster with the HTTP services `orders` and `cart` and the TCP service `db`, each with a sidecar.
     fn new() -> Self {
         let keys = Arc::<TestKeySource>::default();
         let mut cluster = Self {
@@ -122,7 +122,7 @@ impl TestCluster {
         }
     }
 
-    /// Compiles the gateway, which is then in force, and returns its problems.
+    /// Compiles the gateway, makes the result the active plan, and returns the problems found.
     fn compile(&mut self, kind: &str) -> Vec<ProxyProblem> {
         let catalog = input_reader(&mut self.catalog, "n1");
         let node = self.node(&catalog);
@@ -155,7 +155,7 @@ impl TestCluster {
         compiled.problems
     }
 
-    /// The chain of the first certificate that is served.
+    /// Returns the chain of the first certificate that the gateway serves.
     fn certificate_in_use(&self) -> Option<String> {
         let ports = &self.before.as_ref().unwrap().gateway_ports;
         let listeners = ports.iter().flat_map(|port| &port.listeners);
@@ -163,7 +163,7 @@ impl TestCluster {
         tls.next().map(|tls| tls.certificates[0].chain.clone())
     }
 
-    /// The gateway's listeners as text, one line per host.
+    /// Formats the gateway's listeners, with one line per host.
     fn listeners(&self) -> Vec<String> {
         let plan = self.before.as_ref().unwrap();
         let mut lines = Vec::new();
@@ -182,7 +182,7 @@ impl TestCluster {
     }
 }
 
-/// Routes as `PATH 90=orders 10=cart`, and `404` for the last one.
+/// Formats each route as `PATH 90=orders 10=cart`, and the fallback route as `404`.
 fn routes(upstream: &UpstreamPlan) -> String {
     let branch = |at: usize| {
         let target = upstream.branches[at].targets.first();
@@ -231,7 +231,7 @@ fn api_gateway() -> Value {
 }
 
 #[tokio::test]
-async fn routes_lead_to_services_by_their_splitters_but_not_their_routers() {
+async fn gateway_routes_apply_splitters_but_ignore_routers() {
     let mut cluster = TestCluster::new();
     assert_eq!(reasons(&cluster.compile("api-gateway")), ["gateway.entry"]);
 
@@ -247,7 +247,7 @@ async fn routes_lead_to_services_by_their_splitters_but_not_their_routers() {
         "Rules": [{"Matches": [{"Path": {"Match": "prefix", "Value": "/orders"}}],
             "Services": [{"Name": "orders", "Weight": 3}, {"Name": "cart", "Weight": 1}]}]}),
     );
-    // A splitter of a service applies, a router does not.
+    // The gateway applies a service's splitter but ignores its router.
     cluster.write(json!({"Kind": "service-splitter", "Name": "orders",
         "Splits": [{"Weight": 80}, {"Weight": 20, "Service": "cart"}]}));
     cluster.write(json!({"Kind": "service-router", "Name": "cart",
@@ -259,7 +259,7 @@ async fn routes_lead_to_services_by_their_splitters_but_not_their_routers() {
 }
 
 #[tokio::test]
-async fn each_service_behind_a_host_has_its_own_limits() {
+async fn limits_apply_per_service_when_host_has_several_services() {
     let mut cluster = TestCluster::new();
     cluster.write(json!({"Kind": "api-gateway", "Name": "edge", "Listeners": [
         {"Name": "web", "Port": 80, "Protocol": "http"}]}));
@@ -275,7 +275,7 @@ async fn each_service_behind_a_host_has_its_own_limits() {
             vec![(2, 3), (0, 0)],
         ),
         (json!([orders, {"Name": "cart"}]), vec![(2, 3), (0, 0)]),
-        // A single service has the limits of the whole upstream.
+        // With a single service, the limits are set on the upstream instead of the branch.
         (json!([orders]), vec![(0, 0)]),
     ] {
         cluster.write(
@@ -293,7 +293,7 @@ async fn each_service_behind_a_host_has_its_own_limits() {
 }
 
 #[tokio::test]
-async fn a_sealed_private_key_comes_with_the_mesh_certificate() {
+async fn sealed_private_key_is_delivered_with_mesh_certificate() {
     let mut cluster = TestCluster::new();
     cluster.write(api_gateway());
     let pair = certificate("shop.example");
@@ -323,7 +323,7 @@ async fn a_sealed_private_key_comes_with_the_mesh_certificate() {
         root_id: String::new(),
         gateway_keys,
     };
-    // An older mesh certificate lacks the key.
+    // A mesh certificate signed before the entry was written does not include the private key.
     cluster.signed = Some(leaf(written_at - 1, GatewayKeys::new()));
     cluster.compile("api-gateway");
     assert!(!has_certificate(&cluster) && cluster.needs_leaf_since >= Some(written_at));
@@ -341,7 +341,7 @@ async fn a_sealed_private_key_comes_with_the_mesh_certificate() {
 }
 
 #[tokio::test]
-async fn a_gateway_waits_until_it_has_read_its_certificate_files() {
+async fn gateway_waits_until_certificate_files_are_read() {
     let mut cluster = TestCluster::new();
     let changed = Arc::<Notify>::default();
     cluster.compiler = GatewayCompiler::new(changed.clone(), cluster.keys.clone());
@@ -358,7 +358,7 @@ async fn a_gateway_waits_until_it_has_read_its_certificate_files() {
 }
 
 #[tokio::test]
-async fn a_bad_new_certificate_does_not_replace_the_one_in_use() {
+async fn invalid_certificate_update_keeps_previous_certificate() {
     let mut cluster = TestCluster::new();
     let pair = certificate("shop.example");
     let other = certificate("other.example");
@@ -386,7 +386,7 @@ async fn a_bad_new_certificate_does_not_replace_the_one_in_use() {
 }
 
 #[tokio::test]
-async fn an_ordered_certificate_is_served_once_its_key_has_arrived() {
+async fn acme_certificate_is_served_after_private_key_arrives() {
     let mut cluster = TestCluster::new();
     cluster.write(
         json!({"Kind": "acme-certificate", "Name": "shop", "Hostnames": ["api.shop.example"]}),
@@ -430,7 +430,7 @@ async fn an_ordered_certificate_is_served_once_its_key_has_arrived() {
 }
 
 #[tokio::test]
-async fn the_gateway_has_the_newest_keys_of_the_issuers_that_its_routes_name() {
+async fn gateway_uses_latest_keys_of_referenced_jwt_providers() {
     let mut cluster = TestCluster::new();
     cluster.write(json!({"Kind": "api-gateway", "Name": "edge", "Listeners": [
         {"Name": "web", "Port": 80, "Protocol": "http"},
@@ -462,7 +462,7 @@ async fn the_gateway_has_the_newest_keys_of_the_issuers_that_its_routes_name() {
 }
 
 #[tokio::test]
-async fn an_ingress_gateway_names_the_services_that_refuse_it() {
+async fn ingress_gateway_reports_services_denied_by_intentions() {
     let mut cluster = TestCluster::new();
     cluster.write(
         json!({"Kind": "ingress-gateway", "Name": "edge", "Listeners": [
@@ -483,7 +483,7 @@ async fn an_ingress_gateway_names_the_services_that_refuse_it() {
 }
 
 #[tokio::test]
-async fn an_ingress_gateway_follows_the_router_of_its_service() {
+async fn ingress_gateway_applies_service_router() {
     let mut cluster = TestCluster::new();
     cluster.write(json!({"Kind": "service-defaults", "Name": "site", "Protocol": "http"}));
     let destination = json!({"Service": "orders", "PrefixRewrite": "/", "RequestHeaders": {"Set": {"a": "route", "b": "route"}}});
@@ -513,7 +513,7 @@ async fn an_ingress_gateway_follows_the_router_of_its_service() {
 }
 
 #[tokio::test]
-async fn a_route_limits_a_whole_response_only_if_it_sets_a_positive_timeout() {
+async fn request_timeout_applies_only_when_positive() {
     let mut cluster = TestCluster::new();
     cluster.write(json!({"Kind": "api-gateway", "Name": "edge", "Listeners": [{"Name": "web", "Port": 80, "Protocol": "http"}]}));
     for (filter, seconds) in [
@@ -543,7 +543,7 @@ async fn a_route_limits_a_whole_response_only_if_it_sets_a_positive_timeout() {
 }
 
 #[tokio::test]
-async fn the_header_limit_of_a_listener_applies_where_requests_are_read() {
+async fn listener_header_size_limit_applies_to_gateway_port() {
     let mut cluster = TestCluster::new();
     cluster.write(json!({"Kind": "api-gateway", "Name": "edge",
         "Listeners": [{"Name": "web", "Port": 80, "Protocol": "http", "MaxRequestHeadersKB": 96}]}));
@@ -556,7 +556,7 @@ async fn the_header_limit_of_a_listener_applies_where_requests_are_read() {
 }
 
 #[test]
-fn a_port_that_is_not_free_is_a_fault_of_its_gateway() {
+fn port_in_use_is_reported_as_gateway_listen_fault() {
     let fault = |service: &str, reason, detail: &str| SnapshotFault {
         service: service.to_owned(),
         reason,

@@ -1,8 +1,8 @@
-//! Reads the catalog: on a server the replicated state, on a client agent its cached views.
+//! Reads the catalog through one interface, backed by the replicated state on a server and by cached views on a client
+//! agent.
 //!
-//! Owns: one interface for both, the topics that were read, so that the caller can watch them, and the index up to
-//! which reads are complete.
-//! Never: blocks, or treats "not known yet" as "does not exist".
+//! Records the topics that were read so that the caller can watch them, and tracks the index up to which reads are
+//! complete. Reads never block, and distinguish data that is still loading from data that does not exist.
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
@@ -21,15 +21,15 @@ use weft_cluster::{Backend, ReadConsistency};
 
 use crate::chain::cluster_place::ClusterPlace;
 
-/// Longest wait for a server, or for the leader, to confirm that the catalog is current.
+/// Maximum time to wait for a server or the leader to confirm that the catalog is up to date.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What reads depend on.
+/// The topics that a set of reads depends on.
 #[derive(Debug, Default, PartialEq)]
 pub(crate) struct ReadTopics {
-    /// In the local cluster, with what is imported from peers.
+    /// Topics in the local cluster, including data imported from peers.
     local: TopicSet,
-    /// By datacenter.
+    /// Topics in other datacenters, by datacenter name.
     datacenters: BTreeMap<String, TopicSet>,
 }
 
@@ -39,10 +39,11 @@ pub(crate) struct CatalogReader {
     views: Option<CatalogViews>,
     datacenters: Option<RemoteDatacenters>,
     topics: Mutex<ReadTopics>,
-    /// Index below which a server's state counts as unconfirmed: the proxies already run with newer data.
+    /// Server state below this index is treated as unconfirmed, because the proxies are already running with newer
+    /// data.
     confirmed_from_index: AtomicU64,
     read_unconfirmed: AtomicBool,
-    /// Like `read_unconfirmed`, for a whole reconciliation.
+    /// Like `read_unconfirmed`, but accumulated over a whole reconciliation.
     is_incomplete: AtomicBool,
     pending_reads: AtomicU64,
 }
@@ -65,7 +66,7 @@ impl CatalogReader {
         }
     }
 
-    /// How far the catalog is known.
+    /// Returns a handle for checking how up to date the local catalog is.
     pub(crate) fn progress(&self) -> CatalogProgress {
         CatalogProgress {
             backend: self.backend.clone(),
@@ -73,22 +74,23 @@ impl CatalogReader {
         }
     }
 
-    /// State older than this index counts as unconfirmed.
+    /// Treats state older than `index` as unconfirmed.
     pub(crate) fn set_confirmed_from(&self, index: u64) {
         self.confirmed_from_index.store(index, Relaxed);
     }
 
-    /// Whether a read since the last call returned data that no server has confirmed yet.
+    /// Returns `true` if any read since the last call returned data that no server has confirmed yet.
     pub(crate) fn take_unconfirmed(&self) -> bool {
         self.read_unconfirmed.swap(false, Relaxed)
     }
 
-    /// Whether a read since the last call returned no data, or data that no server has confirmed yet.
+    /// Returns `true` if any read since the last call found its data missing or unconfirmed.
     pub(crate) fn take_incomplete(&self) -> bool {
         self.is_incomplete.swap(false, Relaxed)
     }
 
-    /// The result of `read`, and whether it lacks pending data: views that the servers have neither sent nor refused yet.
+    /// Runs `read` and also returns whether it accessed a pending view, meaning a view that the servers have neither
+    /// sent nor denied yet.
     pub(crate) fn with_pending<T>(&self, read: impl FnOnce() -> T) -> (T, bool) {
         let before = self.pending_reads.load(Relaxed);
         (read(), self.pending_reads.load(Relaxed) != before)
@@ -103,7 +105,7 @@ impl CatalogReader {
         self.is_incomplete.store(true, Relaxed);
     }
 
-    /// Resolves when data with one of these topics may have changed, or the list of datacenters.
+    /// Returns a future that completes when the list of datacenters or the data for any of `topics` may have changed.
     pub(crate) fn watch(&self, topics: &ReadTopics) -> impl Future<Output = ()> + use<> {
         let list = self.datacenters.as_ref();
         let list = list.map(RemoteDatacenters::list_changes);
@@ -122,7 +124,7 @@ impl CatalogReader {
         });
         async move {
             let listed = async move {
-                // An error means that the agent stops.
+                // `changed` only fails when the agent is shutting down.
                 if let Some(mut list) = list
                     && list.changed().await.is_ok()
                 {
@@ -144,8 +146,8 @@ impl CatalogReader {
         }
     }
 
-    /// The result of `read`; `None` if the data is not known yet. In both cases the topics are added to
-    /// [`CatalogReader::take_topics`].
+    /// Runs `read` and returns its result, or `None` if the data has not been loaded yet. Either way, the topics are
+    /// recorded for [`CatalogReader::take_topics`].
     pub(crate) fn read<T>(
         &self,
         topic: &ViewTopic,
@@ -180,7 +182,7 @@ impl CatalogReader {
         known.then_some(found)
     }
 
-    /// Like [`Self::read`], for data that no proxy waits for.
+    /// Like [`Self::read`], but missing data does not make any proxy wait.
     pub(crate) fn read_if_known<T>(
         &self,
         topic: &ViewTopic,
@@ -192,20 +194,20 @@ impl CatalogReader {
         found
     }
 
-    /// Whether the data of a topic is known. Its view is opened and kept, but its changes cause no reconciliation.
+    /// Returns `true` if the data for a topic has been loaded. Opens the view and keeps it open, but changes to it do
+    /// not trigger a reconciliation.
     pub(crate) fn has_view(&self, topic: &ViewTopic) -> bool {
         self.views
             .as_ref()
             .is_none_or(|views| views.look(topic).is_some())
     }
 
-    /// Why the servers refuse the view of a topic, if they do.
+    /// Returns the error message if the servers have denied the view for `topic`.
     pub(crate) fn refusal(&self, topic: &ViewTopic) -> Option<String> {
         Some(self.views.as_ref()?.refusal(topic)?.to_string())
     }
 
-    /// Runs reads of data without which proxies can work: whether it is known and confirmed does not matter for their
-    /// progress.
+    /// Runs reads of optional data. Missing or unconfirmed results do not mark the reconciliation as incomplete.
     pub(crate) fn optionally<T>(&self, read: impl FnOnce(&Self) -> T) -> T {
         let flags = [&self.read_unconfirmed, &self.is_incomplete];
         let before = flags.map(|flag| flag.load(Relaxed));
@@ -216,8 +218,8 @@ impl CatalogReader {
         found
     }
 
-    /// Like [`CatalogReader::read`], from the catalog of `place`. If another datacenter cannot be reached, its last known
-    /// data counts.
+    /// Like [`CatalogReader::read`], but reads the catalog of `place`. If another datacenter is unreachable, its last
+    /// known data is used.
     pub(crate) fn read_in<T>(
         &self,
         place: &ClusterPlace,
@@ -246,14 +248,14 @@ impl CatalogReader {
         seen.map(|_| found)
     }
 
-    /// Whether there is a datacenter with this name, besides the local one. Until their list has come, there may be: its
-    /// data is not known yet, and proxies keep what they have.
+    /// Returns `true` if a remote datacenter with this name exists. Also returns `true` until the datacenter list has
+    /// been loaded, so that proxies keep their current configuration in the meantime.
     pub(crate) fn knows_datacenter(&self, datacenter: &str) -> bool {
         let all = self.datacenters.as_ref();
         all.is_some_and(|all| all.views(datacenter).is_some() || !all.is_listed())
     }
 
-    /// Names of the other datacenters.
+    /// Returns the names of the other datacenters.
     pub(crate) fn datacenters(&self) -> Vec<String> {
         self.datacenters
             .as_ref()
@@ -265,13 +267,13 @@ impl CatalogReader {
         self.datacenters.as_ref()?.views(name)
     }
 
-    /// The topics of all reads since the last call.
+    /// Returns and clears the topics of all reads since the last call.
     pub(crate) fn take_topics(&self) -> ReadTopics {
         std::mem::take(&mut self.topics.lock())
     }
 }
 
-/// How far the catalog is known to this agent.
+/// Tracks how up to date this agent's copy of the catalog is.
 #[derive(Clone)]
 pub(crate) struct CatalogProgress {
     backend: Arc<dyn Backend>,
@@ -279,7 +281,7 @@ pub(crate) struct CatalogProgress {
 }
 
 impl CatalogProgress {
-    /// Reads from now on contain every change up to this catalog index.
+    /// Returns the catalog index up to which future reads are guaranteed to include all changes.
     pub(crate) fn complete_index(&self) -> u64 {
         match &self.views {
             Some(views) => views.complete_index(),
@@ -287,19 +289,20 @@ impl CatalogProgress {
         }
     }
 
-    /// How long the last change took from a server to this agent; `None`: what arrived last was no change.
+    /// Returns how long the last change took to propagate from a server to this agent. Returns `None` if the last
+    /// update was not a change.
     pub(crate) fn last_change_age(&self) -> Option<Duration> {
         self.views
             .as_ref()
             .map_or(Some(Duration::ZERO), CatalogViews::last_change_age)
     }
 
-    /// Waits until the catalog is known up to `index`, if a server or the leader answers in time.
+    /// Waits until the local catalog has reached `index`. Gives up if no server or leader responds in time.
     pub(crate) async fn catch_up(&self, index: u64) {
         if self.complete_index() >= index {
             return;
         }
-        // After a failure, the caller sees that the index was not reached.
+        // Errors are ignored, because the caller checks whether the index was reached.
         if let Some(views) = &self.views {
             let _ = views.sync(CATCH_UP_TIMEOUT).await;
         } else {

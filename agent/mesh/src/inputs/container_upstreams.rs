@@ -1,4 +1,4 @@
-//! The upstreams for a virtual address that a container or pod has called.
+//! Builds the upstreams for a virtual address that a container or pod has connected to.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -8,11 +8,12 @@ use weft_config::definition::CONTAINER_META;
 use weft_proto::v1;
 use weft_proxy::numbered_port::CALLED_PORT;
 
-/// The proxy leads it to the service's port, unless it has an upstream of its own.
+/// The proxy maps this port to the service's default port, unless a separate upstream is defined for it.
 const HTTP_PORT: u32 = 80;
 
-/// Containers are reached at every port under its number. Other instances are at their named ports, and any other number means their
-/// default port. An upstream at port 0 stands for all ports without one.
+/// Builds the upstreams for a service's virtual address. Containers are reachable on any port by number. Other
+/// instances are reachable on their named ports, and all other port numbers map to the default port. An upstream on
+/// port 0 handles all ports without a dedicated upstream.
 pub(super) fn upstreams(service: &str, address: IpAddr, instances: &[&v1::Service]) -> Vec<Value> {
     let at = |number: u32, port: &str| {
         let mut upstream = json!({"DestinationName": service, "DestinationPort": port, "LocalBindAddress": address, "LocalBindPort": number});
@@ -74,7 +75,7 @@ mod tests {
     }
 
     #[test]
-    fn ports_keep_their_numbers_only_if_all_instances_are_containers() {
+    fn port_numbers_are_preserved_only_if_all_instances_are_containers() {
         for (instances, expected) in [
             (vec![instance(9092, 9093, true)], "9092= 0=@"),
             (vec![instance(22, 80, true)], "22= 80=@ 0=@"),

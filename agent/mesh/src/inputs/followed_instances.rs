@@ -1,7 +1,7 @@
-//! What is derived from the instances of called services, kept from one reconciliation to the next (ADR 68).
+//! Caches data derived from the instances of upstream services across reconciliations (ADR 68).
 //!
-//! Owns: judging only the instances that have changed, and forgetting what a reconciliation did not ask for.
-//! Never: decides whether an instance gets calls; the caller's function does.
+//! Only changed instances are re-evaluated, and entries not used during a reconciliation are evicted. The caller
+//! supplies the function that decides whether an instance receives traffic.
 
 #[cfg(test)]
 mod tests;
@@ -26,7 +26,7 @@ pub(crate) struct FollowedInstances {
     ports: Mutex<UsedEntries<(String, PortSource), FollowedPorts>>,
 }
 
-/// What the endpoints of a target are for. Each use has one way of judging an instance.
+/// The purpose of a target's endpoints. Each purpose evaluates instances differently.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum EndpointUse {
     Caller,
@@ -39,16 +39,16 @@ pub(crate) enum PortSource {
     Proxies,
 }
 
-/// What the judgement of an instance may depend on, beside the instance and the target.
+/// Additional input that the evaluation of an instance depends on, besides the instance and the target.
 pub(crate) enum JudgedWith<'a> {
-    /// Which proxies run on this node.
+    /// The evaluation depends on which proxies run on the local node, which has this name.
     OwnNode(&'a str),
-    /// Which of these applications are registered on its node.
+    /// The evaluation depends on which of these applications are registered on the instance's node.
     Applications(&'a InstanceSet),
 }
 
 impl FollowedInstances {
-    /// The endpoints of a target, and the index of the answer.
+    /// Returns the catalog index of the read and the endpoints of `target`.
     pub(crate) fn endpoints(
         &self,
         reader: &StateReader<'_>,
@@ -62,7 +62,8 @@ impl FollowedInstances {
         let followed = targets.entry((target.clone(), purpose));
         followed.update(instances.rows, context, judge);
         let endpoints = if followed.accepting_count == 0 {
-            // Only a service without sidecars is called through its terminating gateways, which are few.
+            // Terminating gateways are only used for a service without sidecars. There are few of them, so they are not
+            // cached.
             let rows = reader.connect_instances(&target.service).rows;
             rows.iter()
                 .filter_map(judge)
@@ -76,7 +77,7 @@ impl FollowedInstances {
         (instances.index.get(), endpoints)
     }
 
-    /// One registration for each combination of ports among the instances of a service.
+    /// Returns one representative registration for each distinct port layout among a service's instances.
     pub(crate) fn distinct_ports(
         &self,
         reader: &StateReader<'_>,
@@ -97,14 +98,14 @@ impl FollowedInstances {
             .collect()
     }
 
-    /// Forgets what was not asked for since the last call.
+    /// Evicts the entries that have not been used since the last call.
     pub(crate) fn end_round(&self) {
         self.targets.lock().end_round();
         self.ports.lock().end_round();
     }
 }
 
-/// The id of the application on a node, for a sidecar that names none.
+/// Returns the ID of the application instance on `node`. Used for sidecars without a destination ID.
 pub(crate) fn application_id(applications: &InstanceSet, node: &str) -> Option<String> {
     let (_, found) = applications
         .on_node(node)
@@ -142,16 +143,16 @@ impl<K: Ord, V: Default> UsedEntries<K, V> {
 struct TargetInstances {
     instances: InstanceSet,
     applications: InstanceSet,
-    /// Number of instances that accept calls, whatever their health.
+    /// Number of instances that accept inbound traffic, regardless of health.
     accepting_count: usize,
     slots: BTreeMap<InstanceId, EndpointSlot>,
-    /// Sorted by id. The first one of each slot is the endpoint.
+    /// Candidates per slot, sorted by instance ID. The first candidate in each slot is used as the endpoint.
     candidates: BTreeMap<EndpointSlot, Vec<(InstanceId, LocatedEndpoint)>>,
     preferred: LocatedEndpoints,
     last_resort: LocatedEndpoints,
 }
 
-/// Instances that agree in this are one endpoint.
+/// Deduplication key for endpoints. Instances with the same key are merged into one endpoint.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct EndpointSlot {
     is_last_resort: bool,
@@ -246,13 +247,13 @@ struct FollowedPorts {
     layouts: BTreeMap<PortLayout, CountedRegistration>,
 }
 
-/// What callers need to know about the ports of a registration.
+/// The port information of a registration that is relevant to callers.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct PortLayout {
-    /// Name, number, and whether it is the default.
+    /// Name, port number and default flag of each named port.
     named: Vec<(String, u32, bool)>,
     is_container: bool,
-    /// `None`: it does not matter, and schedulers give each instance another one.
+    /// The service port, or `None` if it is irrelevant to callers. Schedulers assign each instance a different port.
     port: Option<u32>,
     address_tags: Vec<String>,
 }

@@ -1,7 +1,7 @@
-//! Addresses of host names outside the mesh, for the terminating gateways of this node.
+//! Resolves the host names of services outside the mesh for this node's terminating gateways.
 //!
-//! Owns: one background task per name, and the last answer for each, which stays in use when a lookup fails.
-//! Never: sends a DNS query itself; the agent's [`HostnameResolver`] does.
+//! Runs one background task per name. If a lookup fails, the last successful result remains in use. DNS queries are
+//! sent by the agent's [`HostnameResolver`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -18,11 +18,11 @@ use tokio::task::AbortHandle;
 use weft_proto::clock::{Clock, rfc3339};
 use weft_proto::ids::UnixMillis;
 
-/// Shortest and longest time between two lookups of a name, whatever the lifetime of its records is.
+/// Minimum and maximum interval between lookups of a name. Record TTLs are clamped to this range.
 const LIFETIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
-/// Time for one lookup.
+/// Timeout for a single lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of names that are followed.
+/// Maximum number of watched host names.
 const NAMES_MAX: usize = 4_096;
 /// Maximum number of addresses that are used for a name.
 const ADDRESSES_MAX: usize = 64;
@@ -30,33 +30,37 @@ const ADDRESSES_MAX: usize = 64;
 /// The addresses of a host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostnameAddresses {
-    /// IPv4 and IPv6.
+    /// IPv4 and IPv6 addresses.
     pub addresses: Vec<IpAddr>,
-    /// Lifetime of the answer.
+    /// Time to live of the DNS answer.
     pub ttl: Duration,
 }
 
 /// Looks up host names.
 #[async_trait::async_trait]
 pub trait HostnameResolver: Send + Sync {
+    /// Resolves a host name.
+    ///
     /// # Errors
-    /// Why there is no address, for people.
+    ///
+    /// Returns a human-readable message if the name cannot be resolved.
     async fn resolve(&self, hostname: &str) -> Result<HostnameAddresses, String>;
 }
 
-/// What is known about a host name.
+/// The current resolution state of a host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ResolvedHostname {
-    /// Those of the last answer; empty: there was none.
+    /// Addresses from the last successful lookup. Empty if no lookup has succeeded yet.
     pub(crate) addresses: Vec<IpAddr>,
-    /// When the last answer arrived, if the lookups after it have failed.
+    /// Time of the last successful lookup. Set only if later lookups have failed.
     stale_since: Option<UnixMillis>,
-    /// Why the last lookup has failed; empty: it has not.
+    /// Error message of the last lookup. Empty if the lookup succeeded.
     failure: String,
 }
 
 impl ResolvedHostname {
-    /// The failure of the last lookup with the age of the addresses, for people; `None`: it has succeeded.
+    /// Returns a human-readable description of the last lookup failure, including when the addresses in use were
+    /// resolved. Returns `None` if the last lookup succeeded.
     pub(crate) fn problem(&self, hostname: &str) -> Option<String> {
         let failure = &self.failure;
         match self.stale_since {
@@ -94,15 +98,15 @@ impl HostnameMetrics {
     }
 }
 
-/// Follows the addresses of host names.
+/// Resolves host names periodically and caches their addresses.
 pub(crate) struct HostnameFollower {
     lookup: HostnameLookupTask,
     tasks: Mutex<BTreeMap<String, AbortHandle>>,
-    /// Requested since the last [`HostnameFollower::stop_unused`].
+    /// Host names requested since the last call to [`HostnameFollower::stop_unused`].
     used: Mutex<BTreeSet<String>>,
 }
 
-/// What the task of a name needs.
+/// Shared state for the background task that resolves a host name.
 #[derive(Clone)]
 struct HostnameLookupTask {
     resolver: Arc<dyn HostnameResolver>,
@@ -113,7 +117,7 @@ struct HostnameLookupTask {
 }
 
 impl HostnameFollower {
-    /// `changed` is notified of every change.
+    /// Creates a follower that notifies `changed` whenever a lookup result changes.
     pub(crate) fn new(
         resolver: Arc<dyn HostnameResolver>,
         clock: Arc<dyn Clock>,
@@ -133,7 +137,8 @@ impl HostnameFollower {
         }
     }
 
-    /// What is known about a name, which is followed from now on; `None`: the first lookup has not ended yet.
+    /// Returns the cached result for `hostname`, and starts watching the name if necessary. Returns `None` until the
+    /// first lookup completes.
     pub(crate) fn find(&self, hostname: &str) -> Option<ResolvedHostname> {
         let hostname = hostname.to_ascii_lowercase();
         self.used.lock().insert(hostname.clone());
@@ -153,7 +158,7 @@ impl HostnameFollower {
         self.lookup.known.lock().get(&hostname).cloned()
     }
 
-    /// Stops following names that were not requested since the last call.
+    /// Stops watching names that have not been requested since the last call.
     pub(crate) fn stop_unused(&self) {
         let used = std::mem::take(&mut *self.used.lock());
         self.tasks.lock().retain(|hostname, task| {
@@ -212,7 +217,7 @@ impl HostnameLookupTask {
         let before = known.get(hostname);
         let now = match found {
             Ok(found) => {
-                // Servers change the order in each answer.
+                // Sort the addresses, because DNS servers vary their order between answers.
                 let addresses: BTreeSet<IpAddr> = found.addresses.into_iter().collect();
                 ResolvedHostname {
                     addresses: addresses.into_iter().take(ADDRESSES_MAX).collect(),
@@ -246,7 +251,7 @@ mod tests {
 
     use super::*;
 
-    /// Answers by the number of the lookup.
+    /// A resolver that returns predefined results in order.
     struct ScriptedResolver(Mutex<Vec<Result<HostnameAddresses, String>>>);
 
     #[async_trait::async_trait]
@@ -262,7 +267,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_last_addresses_stay_in_use_when_a_lookup_fails() {
+    async fn last_addresses_remain_in_use_when_lookup_fails() {
         let answer = |addresses: &[&str], seconds| {
             let addresses = addresses.iter().map(|text| text.parse().unwrap());
             Ok(HostnameAddresses {
@@ -272,7 +277,7 @@ mod tests {
         };
         let answers = vec![
             answer(&["192.0.2.2", "2001:db8::1", "192.0.2.1"], 0),
-            // The same in another order is no change.
+            // The same addresses in a different order do not count as a change.
             answer(&["192.0.2.1", "192.0.2.2", "2001:db8::1"], 86_400),
             answer(&["192.0.2.3"], 60),
             answer(&[], 60),

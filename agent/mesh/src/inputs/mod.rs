@@ -1,4 +1,4 @@
-//! What the plans of proxies depend on, and how it is read.
+//! Reads the inputs that proxy plans depend on.
 
 pub(crate) mod catalog_reader;
 mod container_upstreams;

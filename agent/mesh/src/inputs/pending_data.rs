@@ -1,21 +1,19 @@
-//! Data of proxies that no server has sent yet.
-//!
-//! Owns: how long a proxy waits for it. Never: reads the catalog.
+//! Tracks the data that proxies have not yet received from the servers, and limits how long a proxy waits for it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Longest time that a proxy keeps its previous plan because of one piece of missing data. A route to a service that
-/// the agent may not read must not stop all later changes.
+/// Maximum time that a proxy keeps its previous plan while waiting for one missing item. Without this limit, a route to
+/// a service that the agent cannot read would block all later changes.
 pub const PENDING_DATA_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Missing data by proxy and name, with the time since when it is missing.
+/// The time at which each item was first found missing, by proxy ID and item name.
 #[derive(Debug, Default)]
 pub(crate) struct PendingData(BTreeMap<(String, String), Duration>);
 
 impl PendingData {
-    /// Notes what a proxy misses `now`, on the monotonic clock. Returns what it no longer waits for, and whether it
-    /// still waits for anything else.
+    /// Records the items that a proxy is missing at the monotonic time `now`. Returns the overdue items, and whether
+    /// the proxy is still waiting for any other item.
     pub(crate) fn update(
         &mut self,
         proxy: &str,
@@ -35,12 +33,12 @@ impl PendingData {
         (overdue, is_waiting)
     }
 
-    /// Keeps only the data of these proxies.
+    /// Removes the entries of proxies that are no longer registered.
     pub(crate) fn retain(&mut self, is_registered: impl Fn(&str) -> bool) {
         self.0.retain(|(id, _), _| is_registered(id));
     }
 
-    /// When the next wait ends, on the monotonic clock.
+    /// Returns the next monotonic time at which a wait times out.
     pub(crate) fn next_deadline(&self, now: Duration) -> Option<Duration> {
         let deadlines = self.0.values().map(|since| *since + PENDING_DATA_TIMEOUT);
         deadlines.filter(|deadline| *deadline > now).min()
@@ -52,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_piece_of_data_is_waited_for_once() {
+    fn each_missing_item_has_separate_timeout() {
         let mut pending = PendingData::default();
         let names = |names: &[&str]| names.iter().map(|name| (*name).to_owned()).collect();
         let at = Duration::from_secs;
@@ -60,7 +58,7 @@ mod tests {
             ("edge", &["web", "db"][..], 0, &[][..], true),
             ("other", &["web"], 9, &[], true),
             ("edge", &["web"], 10, &["web"], false),
-            // New data is waited for again, although older data is still missing.
+            // A newly missing item starts a new wait, even though an older item is already overdue.
             ("edge", &["db", "web"], 11, &["web"], true),
             ("edge", &["db"], 20, &[], true),
             ("edge", &["db"], 21, &["db"], false),

@@ -1,7 +1,7 @@
-//! What the addresses of a Kubernetes cluster stand for when a pod calls them, and which pods kube-proxy would choose (ADR 66).
+//! Maps the Kubernetes addresses that pods connect to onto pods and Services, and selects the pods that kube-proxy
+//! would choose (ADR 66).
 //!
-//! Never: reads the catalog.
-//! Source: Kubernetes docs, "Virtual IPs and Service Proxies".
+//! Does not read the catalog. See the Kubernetes docs, "Virtual IPs and Service Proxies".
 
 #[cfg(test)]
 mod tests;
@@ -21,10 +21,10 @@ use weft_proxy::egress::{EgressPlan, MeshPorts};
 use weft_proxy::numbered_port::CALLED_PORT;
 use weft_proxy::plan::EndpointPlan;
 
-/// Setting of an upstream whose local address has an [`AddressRoute`].
+/// `Config` key that marks an upstream as having an [`AddressRoute`] for its local address.
 pub(crate) const ROUTED_SETTING: &str = "weft_kubernetes_address";
 
-/// Where the application of a proxy runs.
+/// The environment in which a proxy's application runs.
 #[derive(Clone, Copy)]
 pub(crate) enum CallerPlace {
     Host,
@@ -32,19 +32,19 @@ pub(crate) enum CallerPlace {
     Pod,
 }
 
-/// The controller's records, indexed by what pods call.
+/// The Kubernetes controller's records, indexed by destination address.
 #[derive(Default)]
 pub(crate) struct PodRoutes {
     addresses: Arc<ClusterAddresses>,
     routing: Arc<ClusterRouting>,
-    /// Port 0 stands for the other ports of an address.
+    /// Routes by destination address. Port 0 matches all ports that have no separate route.
     routes: BTreeMap<SocketAddr, AddressRoute>,
     node_ports: BTreeMap<u16, AddressRoute>,
     mesh_ports: MeshPorts,
 }
 
 pub(crate) enum AddressRoute {
-    /// `name`: the key of the name with which the pod proves its identity.
+    /// A route to a single pod. `name` is the service key that the pod uses as its identity.
     Pod {
         name: String,
         to: SocketAddr,
@@ -55,24 +55,24 @@ pub(crate) enum AddressRoute {
 pub(crate) struct ServiceRoute {
     pub(crate) service: Arc<IndexedService>,
     pub(crate) port: RoutedPort,
-    /// Whether only the pods of the caller's node are called.
+    /// True if only pods on the caller's node are used.
     pub(crate) is_node_local: bool,
 }
 
 pub(crate) struct IndexedService {
-    /// `NAMESPACE/NAME`.
+    /// The Service's identifier, in the form `NAMESPACE/NAME`.
     pub(crate) path: String,
     pub(crate) has_affinity: bool,
     distribution: TrafficDistribution,
-    /// Indexes in [`ClusterRouting::pods`].
+    /// Indexes into [`ClusterRouting::pods`].
     pods: Vec<usize>,
 }
 
-/// What the choice of a Service's pods depends on.
+/// The caller properties that determine which of a Service's pods are selected.
 pub(crate) struct ServiceCaller<'a> {
     pub(crate) node: &'a str,
     pub(crate) uses_ipv4: bool,
-    /// Whether it may call pods outside the mesh.
+    /// True if the caller may connect to pods outside the mesh.
     pub(crate) may_leave_mesh: bool,
 }
 
@@ -174,7 +174,8 @@ impl PodRoutes {
                     route(service.is_node_local),
                 );
             }
-            // Neither traffic policy applies to a pod that calls these. They must not take over the address of another Service or a pod.
+            // Traffic policies do not apply when a pod connects to an external address. Skip external addresses that
+            // already belong to another Service or a pod.
             for address in service
                 .external_addresses
                 .iter()
@@ -202,7 +203,7 @@ impl PodRoutes {
         self.routes.get(&called).or_else(at_node)
     }
 
-    /// An upstream for each port of an address. `None`: it does not lead into the mesh.
+    /// Returns one upstream per port of `address`, or `None` if the address does not belong to the mesh.
     pub(crate) fn upstreams(&self, address: IpAddr) -> Option<Vec<Value>> {
         let at = |port| SocketAddr::new(address, port);
         let own = self
@@ -226,7 +227,7 @@ impl PodRoutes {
         Some(routed)
     }
 
-    /// The pods in this state to which a Service leads the caller.
+    /// Returns the Service's pods with readiness `wanted` that the caller would be routed to.
     pub(crate) fn endpoints(
         &self,
         route: &ServiceRoute,
@@ -273,14 +274,14 @@ impl PodRoutes {
             .collect()
     }
 
-    /// Whether an instance in the catalog is a pod in the Kubernetes namespace of a Service.
+    /// Returns `true` if a catalog instance is a pod in the same Kubernetes namespace as the Service.
     pub(crate) fn is_of_namespace(&self, instance: &v1::Service, route: &ServiceRoute) -> bool {
         let namespace = route.service.path.split('/').next();
         instance.meta.get(CLUSTER_META) == Some(&self.routing.cluster)
             && instance.meta.get(NAMESPACE_META).map(String::as_str) == namespace
     }
 
-    /// How far apart two nodes are, as far as the Service cares.
+    /// Ranks the distance between two nodes according to the Service's traffic distribution. Lower is closer.
     fn distance(&self, distribution: TrafficDistribution, own: &str, other: &str) -> u8 {
         let zone = |node| {
             self.routing
@@ -297,7 +298,7 @@ impl PodRoutes {
         }
     }
 
-    /// Adds the addresses and ports that pods must not call past the mesh.
+    /// Adds the addresses and ports for which pods must not bypass the mesh to the egress plan.
     pub(crate) fn with_mesh_addresses(&self, plan: Arc<EgressPlan>) -> Arc<EgressPlan> {
         if plan.mesh_addresses.iter().eq(self.addresses.keys())
             && plan.mesh_ports == self.mesh_ports
@@ -315,7 +316,7 @@ impl PodRoutes {
 impl AddressRoute {
     fn upstream(&self, called: SocketAddr) -> Value {
         let (name, port, config) = match self {
-            // The called proxy chooses the name that guards the port, and with it the protocol.
+            // The destination proxy determines which service protects the port, and therefore also the protocol.
             Self::Pod { name, .. } => (
                 name,
                 CALLED_PORT,
@@ -331,7 +332,8 @@ impl AddressRoute {
     }
 }
 
-/// For as long as the controller writes no routing, during an upgrade.
+/// Builds an upstream that is resolved through the catalog. Used during an upgrade, until the controller writes routing
+/// records.
 fn upstream_by_catalog(address: IpAddr, port: &AddressPort) -> Value {
     let config = if port.is_instance {
         json!({"instance": address})

@@ -1,6 +1,8 @@
-//! The names that stand for a further port of a Kubernetes Service, and inherit its intentions (ADR 66).
+//! Handles the service names that represent additional ports of a Kubernetes Service and inherit its intentions (ADR
+//! 66).
 //!
-//! Only the controller's records of pods declare such a name. A registration cannot choose the intentions that apply to it.
+//! Only the controller's pod records can declare such a name, so that a registration cannot choose which intentions
+//! apply to it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,10 +12,10 @@ use weft_local::LocalService;
 use weft_pod_records::PodService;
 use weft_proxy::plan::ServicePlan;
 
-/// Registrations, including those of pods, by id.
+/// Local service and pod registrations, by ID.
 type Registrations = BTreeMap<String, Arc<LocalService>>;
 
-/// The key of its Service for each such name on this node.
+/// Maps the service name of each additional port on this node to the key of its Kubernetes Service.
 #[derive(Default)]
 pub(crate) struct PortNames(BTreeMap<String, String>);
 
@@ -29,8 +31,9 @@ impl PortNames {
     }
 }
 
-/// Closes a port at the address of its pod until the port's name has a certificate. The proxy does not run a name before that, so
-/// the pod's other names would decide alone, and their wildcards would admit callers that the Service denies.
+/// Closes a pod's port until the service that represents the port has a certificate. The proxy does not serve that
+/// service before then. If the port stayed open, the wildcard intentions of the pod's other services could admit
+/// callers that the Kubernetes Service denies.
 pub(crate) fn close_waiting_ports(plans: &mut [Arc<ServicePlan>], services: &Registrations) {
     for (network, waiting) in port_names(services) {
         let is_of_pod = |plan: &ServicePlan| {
@@ -61,9 +64,9 @@ fn remove_ports(name: &mut PodService, other: &PodService) {
     }
 }
 
-/// The names of ports, each with the network of its pod.
+/// Returns the services that represent additional ports, each with the network of its pod.
 fn port_names(services: &Registrations) -> impl Iterator<Item = (&ContainerNetwork, &PodService)> {
-    // The proxy of a name has the same origin as its application.
+    // Skip proxy registrations, because a proxy has the same container origin as its application.
     let applications = services
         .values()
         .filter(|local| local.service.kind.is_empty());
@@ -137,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_has_the_intentions_of_its_service_until_it_has_its_own() {
+    fn port_inherits_service_intentions_unless_overridden() {
         let [allow, deny] = ["allow", "deny"].map(|action| json!({"Action": action}));
         let permissions =
             json!({"Permissions": [{"Action": "allow", "HTTP": {"PathPrefix": "/"}}]});
@@ -178,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn a_port_has_the_authorizers_of_its_service_together_with_the_intentions() {
+    fn port_inherits_service_authorizers_only_with_intentions() {
         let config = json!({"GrpcService": {"Target": {"URI": "127.0.0.1:9000"}}});
         let extensions = json!([{"Name": "builtin/ext-authz", "Arguments": {"Config": config}}]);
         let defaults =
@@ -216,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn no_other_name_opens_a_port_whose_name_waits_for_its_certificate() {
+    fn port_stays_closed_until_port_service_has_certificate() {
         let name = |name: Value| serde_json::from_value::<PodService>(name).unwrap();
         let account = || name(json!({"Name": "account", "AllPortsExcept": []}));
         let second = || name(json!({"Name": "second", "Ports": [{"Port": 7000}]}));

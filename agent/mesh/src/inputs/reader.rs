@@ -1,7 +1,7 @@
-//! What the plans of this node's proxies depend on: registrations merged with config entries, discovery chains,
-//! endpoints, intentions and CA roots.
+//! Reads the inputs for this node's proxy plans: registrations merged with config entries, discovery chains, endpoints,
+//! intentions and CA roots.
 //!
-//! Owns: which catalog data is read for a proxy, and what counts as unconfirmed by a server. Never: compiles a plan.
+//! Also tracks which inputs have not been confirmed by a server. Plans are compiled elsewhere.
 
 mod pods;
 mod remote;
@@ -51,9 +51,9 @@ use crate::compile::{path_normalization, proxy, settings};
 use crate::config::MeshConfig;
 use crate::problem::ProxyProblem;
 
-/// Name of the `mesh` config entry; there is only one.
+/// Name of the singleton `mesh` config entry.
 const MESH_ENTRY: &str = "mesh";
-/// Settings of a terminating gateway's registration that apply to each of its services, as a sidecar's do to its own.
+/// Settings in a terminating gateway's registration that are inherited by each linked service.
 const LINKED_SERVICE_SETTINGS: [&str; 15] = [
     "access_log_percent",
     "handshake_timeout_ms",
@@ -79,17 +79,17 @@ pub(crate) struct CatalogInputs {
     pub(crate) index: u64,
     pub(crate) chains: DiscoveryChains,
     pub(crate) endpoints: TargetEndpoints,
-    /// Settings without effect that concern all proxies.
+    /// Problems with ineffective settings that apply to all proxies.
     pub(crate) problems: Vec<ProxyProblem>,
-    /// Upstreams whose endpoints no server has confirmed since this agent started.
+    /// Upstreams with endpoints that no server has confirmed since this agent started.
     pub(crate) unconfirmed_upstreams: BTreeSet<String>,
-    /// Upstreams whose calls depend on data that the servers have neither sent nor refused yet.
+    /// Upstreams that depend on data that the servers have neither sent nor denied yet.
     pub(crate) pending_upstreams: BTreeSet<ChainKey>,
-    /// Such data is among the settings for all proxies.
+    /// True if any settings shared by all proxies are still pending.
     pub(crate) are_settings_pending: bool,
-    /// The CA roots come from state that a server has not confirmed since this agent started.
+    /// True if no server has confirmed the CA roots since this agent started.
     pub(crate) is_trust_unconfirmed: bool,
-    /// Policy for calls to hosts outside the mesh; `None`: no proxy needs it, or it is not known yet.
+    /// Policy for traffic to hosts outside the mesh. `None` if no proxy needs it or it has not been loaded yet.
     pub(crate) egress: Option<Arc<EgressPlan>>,
 }
 
@@ -103,9 +103,12 @@ pub(crate) struct CatalogInputReader {
 }
 
 impl CatalogInputReader {
-    /// The registration merged with config entries. A transparent proxy also gets an upstream for each virtual address
-    /// that its application has called. An external proxy cannot report these, and gets all (`wanted` is `None`).
-    /// In containers and pods, a call keeps its port, and an address stays the service's.
+    /// Returns the registration merged with config entries.
+    ///
+    /// A transparent proxy also gets an upstream for each virtual address that its application has connected to.
+    /// External proxies cannot report those addresses (`wanted` is `None`), so they get upstreams for all virtual
+    /// addresses. For containers and pods, the destination port is preserved and an address remains mapped to its
+    /// service.
     pub(crate) fn with_requested_upstreams(
         &self,
         service: &v1::Service,
@@ -145,9 +148,11 @@ impl CatalogInputReader {
                 None => self.catalog.read(&ViewTopic::Address(address), |reader| {
                     reader.virtual_service(address).rows.map(str::to_owned)
                 }),
-                // Before cluster version 6, a service gets another address when its last instance is replaced, and programs keep the one that they have looked up.
+                // Keep the existing mapping. Before cluster version 6, a service gets a new address when its last
+                // instance is replaced, but applications keep using the address that they resolved earlier.
                 Some(name) if is_container => Some(Some(name.clone())),
-                // The name is known from an earlier round: read only that service's view, not the one of all addresses.
+                // The name was resolved in an earlier reconciliation, so read only that service's view instead of the
+                // view of all addresses.
                 Some(name) => self.catalog.read(&ViewTopic::connect(name), |reader| {
                     let is_its = reader.virtual_address(name).rows.map(IpAddr::from);
                     (is_its == Some(address)).then(|| name.clone())
@@ -181,7 +186,7 @@ impl CatalogInputReader {
         known.unwrap_or_else(|| container_upstreams::upstreams(service, address, &[]))
     }
 
-    /// An upstream for each service with a virtual address.
+    /// Returns an upstream for each service that has a virtual address.
     fn all_virtual_upstreams(&self) -> Vec<Value> {
         let names = self.catalog.read(&ViewTopic::Services, |reader| {
             [reader.mesh_services().rows, reader.outside_services().rows].concat()
@@ -206,7 +211,7 @@ impl CatalogInputReader {
             .collect()
     }
 
-    /// The services that must allow the requests to `service`; `None`: not known yet.
+    /// Returns the external authorizers for requests to `service`, or `None` if they have not been loaded yet.
     pub(crate) fn authorizers(
         &self,
         service: &str,
@@ -214,7 +219,8 @@ impl CatalogInputReader {
     ) -> Option<Vec<ExtAuthz>> {
         let mut fetch = |kind: Kind, name: &str| Some(self.entry(kind, name)?.1);
         let mut found = authorizers::of_service(service, SIDECARS, &mut fetch, problems)?;
-        // A port keeps the authorizers of its Service together with the intentions, which alone might allow too much.
+        // A port that inherits its Service's intentions also inherits its authorizers, because the intentions alone
+        // might be too permissive.
         if let Some(owner) = self.port_names.service_of(service) {
             let inherited = authorizers::of_service(owner, SIDECARS, &mut fetch, &mut Vec::new());
             if fetch(Kind::ServiceIntentions, service)?.is_none() {
@@ -226,7 +232,8 @@ impl CatalogInputReader {
         Some(found)
     }
 
-    /// The registration that a sidecar would have in order to call `services` for a mesh gateway.
+    /// Builds a synthetic sidecar registration with upstreams to `services`, which a mesh gateway uses to route
+    /// requests.
     pub(crate) fn routing_gateway(
         &self,
         gateway: &v1::Service,
@@ -242,7 +249,7 @@ impl CatalogInputReader {
         self.merged(&service)
     }
 
-    /// The registration merged with config entries, with upstreams for the services that authorize its requests.
+    /// Returns the registration merged with config entries, with added upstreams for its authorization services.
     fn with_central(&self, service: &v1::Service) -> v1::Service {
         let name = weft_catalog::mesh::destination(service).unwrap_or_default();
         let deciding =
@@ -262,7 +269,8 @@ impl CatalogInputReader {
         self.with_peer_protocols(merged.unwrap_or_else(|| service.into_owned()))
     }
 
-    /// A gateway's registration merged with config entries, as that of the sidecar of a service with its name.
+    /// Returns a gateway's registration merged with config entries, treating the gateway as the sidecar of a service
+    /// with the same name.
     pub(crate) fn merged_gateway(&self, gateway: &v1::Service) -> v1::Service {
         let proxy = serde_json::from_str(&gateway.proxy_json);
         let mut proxy: Map<String, Value> = proxy.unwrap_or_default();
@@ -280,7 +288,8 @@ impl CatalogInputReader {
             proxy_json: Value::Object(proxy).to_string(),
             ..gateway.clone()
         });
-        // Not the mode of proxy-defaults: that of each called service has precedence over it.
+        // Discard the mode merged in from `proxy-defaults`, because each destination service's mode takes precedence
+        // over it.
         let mut proxy: Map<String, Value> =
             serde_json::from_str(&merged.proxy_json).unwrap_or_default();
         proxy.insert(
@@ -294,7 +303,7 @@ impl CatalogInputReader {
         }
     }
 
-    /// The registration that the sidecar of a service would have at the place of a terminating gateway, merged with config
+    /// Builds a synthetic sidecar registration for a service linked to a terminating gateway, and merges it with config
     /// entries.
     pub(crate) fn linked_service(&self, gateway: &v1::Service, service: &str) -> v1::Service {
         let registered: Value = serde_json::from_str(&gateway.proxy_json).unwrap_or_default();
@@ -310,11 +319,12 @@ impl CatalogInputReader {
         let proxy = json!({
             "Config": config,
             "DestinationServiceName": service,
-            // The service has instances in place of an application; any port will do.
+            // The port is a placeholder, because a linked service has external instances instead of a local
+            // application.
             "LocalServicePort": 1,
             "Mode": "direct", });
         self.with_central(&v1::Service {
-            // A further slash is that of a subset.
+            // Replace slashes in the service key, because a second slash in the ID denotes a subset.
             id: format!("{}/{}", gateway.id, service.replace('/', ":")),
             name: gateway.name.clone(),
             namespace: ServiceName::parse(service).namespace().to_owned(),
@@ -326,7 +336,7 @@ impl CatalogInputReader {
         })
     }
 
-    /// Reads what the proxies `read` depend on. `proxies`: all proxies that this agent runs, by id.
+    /// Reads the catalog data for the proxies in `read`. `proxies` contains all proxies that this agent runs, by ID.
     pub(crate) fn read_catalog(
         &self,
         read: &[(v1::Service, ProxyRegistration)],
@@ -366,7 +376,7 @@ impl CatalogInputReader {
                 continue;
             }
             let (chain, is_pending) = self.catalog.with_pending(|| {
-                // The protocol in the key comes from this entry.
+                // Read `service-defaults` to track it as a dependency, because it determines the protocol in `key`.
                 self.entry(Kind::ServiceDefaults, &key.service);
                 self.chain(&upstream.name, &key, &mut index)
             });
@@ -383,7 +393,7 @@ impl CatalogInputReader {
             .collect();
         let mut endpoints = TargetEndpoints::new();
         for (key, chain) in &mut chains {
-            // Targets of other chains are read again, to learn whether this one is unconfirmed too.
+            // Re-read targets shared with other chains, to determine whether this chain is also unconfirmed.
             let mut own = TargetEndpoints::new();
             let mut read = |target: &DiscoveryTarget| {
                 let found = self.endpoints(target, proxies);
@@ -414,7 +424,7 @@ impl CatalogInputReader {
             index = index.max(at);
             plan
         });
-        // It says nothing about the proxies' own data.
+        // Clear the flag, because an unconfirmed egress policy does not affect the proxies' own data.
         self.catalog.take_unconfirmed();
         CatalogInputs {
             node: NodeContext {
@@ -452,7 +462,7 @@ impl CatalogInputReader {
             });
         }
         if !key.instance.is_empty() {
-            // Routes, subsets and failover would lead to other instances.
+            // Skip routes, subsets and failover, because they could select a different instance.
             let mut chain = resolver::direct_chain(service);
             chain.branches[0].targets[0]
                 .instance
@@ -460,7 +470,7 @@ impl CatalogInputReader {
             return chain;
         }
         if !key.port.is_empty() {
-            // Until the named ports are known, route nothing: taking a named port for the default one would send
+            // Route nothing until the named ports are loaded. Mistaking a named port for the default port would send
             // requests to the wrong port.
             let Some(ports) = self.named_ports(service) else {
                 return DiscoveryChain::default();
@@ -492,7 +502,7 @@ impl CatalogInputReader {
         }
     }
 
-    /// The named ports of a service's instances; `None` if not known yet.
+    /// Returns the named ports of a service's instances, or `None` if they have not been loaded yet.
     fn named_ports(&self, service: &str) -> Option<NamedPorts> {
         let topic = ViewTopic::connect(&service.to_ascii_lowercase());
         self.catalog.read(&topic, |reader| {
@@ -503,7 +513,7 @@ impl CatalogInputReader {
         })
     }
 
-    /// Endpoints of a target, with the index of the answer; `None` if not known yet.
+    /// Returns the catalog index and the endpoints of a target, or `None` if they have not been loaded yet.
     pub(crate) fn endpoints(
         &self,
         target: &DiscoveryTarget,
@@ -537,7 +547,8 @@ impl CatalogInputReader {
         })
     }
 
-    /// A config entry, if it exists, with the index of the answer; `None` if not known yet.
+    /// Returns the catalog index and the config entry, if the entry exists. Returns `None` if the data has not been
+    /// loaded yet.
     pub(crate) fn entry(
         &self,
         kind: Kind,
@@ -550,13 +561,14 @@ impl CatalogInputReader {
         })
     }
 
-    /// The intentions that apply to `destination`. The name of a port has those of its Service until it has its own.
+    /// Returns the intentions for `destination`. A service that represents a port inherits the intentions of its
+    /// Kubernetes Service, unless it has its own entry.
     pub(crate) fn intentions(&self, destination: &str) -> DestinationIntentions {
         let own = self.written_intentions(destination);
         let Some(service) = self.port_names.service_of(destination) else {
             return own;
         };
-        // They are read in any case, so that they are known at the moment when the port loses its own.
+        // Always read the inherited intentions, so that they are already loaded if the port's own entry is deleted.
         let inherited = self.written_intentions(service);
         if own.entries[0].is_some() {
             return own;
@@ -569,7 +581,7 @@ impl CatalogInputReader {
 
     fn written_intentions(&self, destination: &str) -> DestinationIntentions {
         let found = entry_names(destination).map(|name| self.entry(Kind::ServiceIntentions, &name));
-        // Unknown until all entries are known.
+        // The index is `None` until all entries have been loaded.
         let index = found
             .iter()
             .try_fold(0, |index, entry| Some(entry.as_ref()?.0.max(index)));
@@ -583,8 +595,9 @@ impl CatalogInputReader {
         }
     }
 
-    /// The intentions to enforce for the stored entry about all namespaces. The placeholder from a migration denies every
-    /// caller, because the default policy can change after it was stored.
+    /// Returns the intentions to enforce for the stored wildcard entry that covers all namespaces. A migration
+    /// placeholder is replaced using the current default policy. The stored placeholder denies every caller, because
+    /// the default policy may change after it is written.
     fn without_placeholder(&self, entry: Arc<ParsedConfigEntry>) -> Option<Arc<ParsedConfigEntry>> {
         if !is_migration_placeholder(&entry) {
             return Some(entry);
@@ -595,7 +608,7 @@ impl CatalogInputReader {
             .map_or(Some(entry), |found| found.map(Arc::new))
     }
 
-    /// The data of a proxy that the servers refuse to send, so that it is unknown.
+    /// Returns a problem for each view that a proxy needs but that the servers have denied.
     pub(crate) fn refused_views(&self, proxy: &ProxyRegistration) -> Vec<ProxyProblem> {
         let intentions = entry_names(&proxy.destination_name).into_iter();
         let mut intentions =
@@ -623,7 +636,7 @@ impl CatalogInputReader {
         refused.collect()
     }
 
-    /// Whether the `mesh` entry turns on audit mode. While the entry is not known, intentions are enforced.
+    /// Returns `true` if the `mesh` entry enables audit mode. Intentions are enforced until the entry has been loaded.
     fn audits_all(&self) -> bool {
         let mesh = self.entry(Kind::Mesh, MESH_ENTRY);
         let mesh = mesh.and_then(|(_, entry)| entry);
@@ -643,7 +656,7 @@ fn with_upstreams(service: &v1::Service, more: Vec<Value>) -> v1::Service {
     }
 }
 
-/// Upstreams that only the proxy itself calls.
+/// Builds upstreams without listeners, for use by the proxy itself.
 fn own_upstreams(services: &BTreeSet<String>) -> Vec<Value> {
     services
         .iter()
@@ -651,7 +664,7 @@ fn own_upstreams(services: &BTreeSet<String>) -> Vec<Value> {
         .collect()
 }
 
-/// Runs `resolve`, and adds the problems of the config entries that it has read to the chain.
+/// Runs `resolve`, and adds the problems of every config entry that it reads to the resulting chain.
 pub(crate) fn with_entry_problems(
     fetch: &mut ChainEntryReader<'_>,
     resolve: impl FnOnce(&mut ChainEntryReader<'_>) -> DiscoveryChain,
@@ -671,8 +684,8 @@ pub(crate) fn with_entry_problems(
     chain
 }
 
-/// The registration without settings that only config entries may set: the files the agent writes logs to, and whether
-/// callers need a certificate.
+/// Removes the settings that only config entries may set from a registration: the access log destination and the mutual
+/// TLS mode.
 pub(crate) fn without_operator_settings(service: &v1::Service) -> Cow<'_, v1::Service> {
     let proxy = serde_json::from_str(&service.proxy_json);
     let Ok(Value::Object(mut proxy)) = proxy else {
@@ -688,7 +701,8 @@ pub(crate) fn without_operator_settings(service: &v1::Service) -> Cow<'_, v1::Se
     })
 }
 
-/// Whether calls would reach one of `targets`. They reach no failover target behind one that has endpoints.
+/// Returns `true` if traffic would reach any of `targets`. A failover target is not reached if an earlier target has
+/// endpoints.
 fn calls_any(
     chain: &DiscoveryChain,
     targets: &BTreeSet<DiscoveryTarget>,
@@ -703,7 +717,7 @@ fn calls_any(
     })
 }
 
-/// The trust bundle of a CA row; `None` if it cannot be parsed.
+/// Builds the trust bundle from a CA row. Returns `None` if the row cannot be parsed.
 fn trust_bundle(row: &v1::MeshCa) -> Option<Arc<MeshTrust>> {
     let domain = TrustDomain::parse(&row.trust_domain).ok()?;
     Some(Arc::new(MeshTrust {
@@ -717,7 +731,7 @@ fn trust_bundle(row: &v1::MeshCa) -> Option<Arc<MeshTrust>> {
     }))
 }
 
-/// Identities whose certificates are refused if they were issued before a time.
+/// Parses certificate cut-offs. Certificates for an identity are rejected if they were issued before its cut-off time.
 fn cut_offs(rows: &[v1::MeshCutOff]) -> Vec<(SpiffeId, UnixMillis)> {
     let valid = rows.iter().filter_map(|cut| {
         let id = SpiffeId::parse(&cut.spiffe_id).ok()?;

@@ -1,8 +1,7 @@
-//! Server names that callers have sent to the mesh gateways of this node.
+//! Tracks the server names that clients have sent to this node's mesh gateways, and expires unused names.
 //!
-//! Owns: which gateway needs which names, and when it no longer does. A gateway has routes for these only, however many
-//! services the mesh has.
-//! Never: looks up where a name leads.
+//! A gateway only has routes for these names, regardless of how many services the mesh contains. The names are resolved
+//! elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,16 +13,16 @@ use weft_proxy::plan::ProxySnapshot;
 
 /// Maximum number of names for one gateway.
 const NAMES_MAX: usize = 16_384;
-/// Maximum number of these that are not known to lead somewhere.
+/// Maximum number of names per gateway that are not confirmed to have endpoints.
 const UNCONFIRMED_MAX: usize = 1_024;
-/// Maximum number of names that lead nowhere and make room for new ones in one reconciliation. Anyone can send names to a
-/// gateway, and each new one is looked up on the servers.
+/// Maximum number of unroutable names evicted in favor of new names per reconciliation. This throttles lookups, because
+/// anyone can send names to a gateway and each new name is looked up on the servers.
 const REPLACED_MAX: usize = 16;
 /// Maximum length of a server name (RFC 1035).
 const NAME_BYTES_MAX: usize = 253;
-/// Time without a connection after which a name is forgotten. Gateways report names in use every 30 s.
+/// Idle time after which a name expires. Gateways report the names in use every 30 s.
 const IDLE_TIME: Duration = Duration::from_mins(10);
-/// Like `IDLE_TIME`, for a name that leads nowhere.
+/// Like `IDLE_TIME`, but for a name without endpoints.
 const UNKNOWN_IDLE_TIME: Duration = Duration::from_mins(2);
 
 /// Requested server names, by gateway.
@@ -33,21 +32,21 @@ pub(crate) struct RequestedServerNames(Mutex<BTreeMap<String, NamesOfGateway>>);
 #[derive(Default)]
 struct NamesOfGateway {
     known: BTreeMap<String, RequestedName>,
-    /// Number of names that lead somewhere.
+    /// Number of names that are confirmed to have endpoints.
     confirmed: usize,
-    /// Number of names that have made room since the last [`RequestedServerNames::names`].
+    /// Number of names evicted since the last call to [`RequestedServerNames::names`].
     replaced: usize,
-    /// Whether it was logged that there is no room.
+    /// True if the warning about reaching the limit has been logged.
     is_full_logged: bool,
 }
 
 #[derive(Default)]
 struct RequestedName {
-    /// Whether it was reported since the last [`RequestedServerNames::names`].
+    /// True if the proxy has reported the name since the last call to [`RequestedServerNames::names`].
     is_reported: bool,
-    /// On the monotonic clock.
+    /// Monotonic time of the last use.
     last_use: Duration,
-    /// `None`: it was not looked up yet.
+    /// True if the name has no endpoints. `None` if it has not been looked up yet.
     leads_nowhere: Option<bool>,
 }
 
@@ -58,7 +57,7 @@ impl RequestedName {
 }
 
 impl RequestedServerNames {
-    /// Adds names that a proxy reports, one per line; addresses are skipped. Returns whether one of them is new.
+    /// Adds the names reported by a proxy, one per line. IP addresses are skipped. Returns `true` if any name is new.
     pub(crate) fn add_lines(&self, gateway: &str, lines: &[u8]) -> bool {
         let text = String::from_utf8_lossy(lines);
         let is_name = |line: &&str| {
@@ -90,7 +89,7 @@ impl RequestedServerNames {
         true
     }
 
-    /// The names that a gateway needs `now`, on the monotonic clock.
+    /// Expires idle names and returns the names that a gateway still needs. `now` is the current monotonic time.
     pub(crate) fn names(&self, gateway: &str, now: Duration) -> BTreeSet<String> {
         let mut all = self.0.lock();
         let Some(names) = all.get_mut(gateway) else {
@@ -113,7 +112,7 @@ impl RequestedServerNames {
         names.known.keys().cloned().collect()
     }
 
-    /// Records whether a name leads to an endpoint.
+    /// Records whether a name resolved to any endpoints.
     pub(crate) fn set_result(&self, gateway: &str, name: &str, leads_nowhere: bool) {
         let mut all = self.0.lock();
         if let Some(names) = all.get_mut(gateway)
@@ -125,7 +124,7 @@ impl RequestedServerNames {
         }
     }
 
-    /// The use of the gateway with the most names.
+    /// Returns the limit usage of the gateway with the most names.
     pub(crate) fn limit_usage(&self) -> Option<LimitUsage> {
         let all = self.0.lock();
         let (gateway, names) = all.iter().max_by_key(|(_, names)| names.known.len())?;
@@ -136,7 +135,7 @@ impl RequestedServerNames {
         )
     }
 
-    /// Adds the names for which the gateways of an earlier agent have routes.
+    /// Adds the names from the gateway routes in a previous agent's snapshot.
     pub(crate) fn inherit(&self, snapshot: &ProxySnapshot) {
         for service in &snapshot.services {
             for route in service.passthrough.iter().flat_map(|plan| &plan.routes) {
@@ -157,7 +156,8 @@ impl NamesOfGateway {
         self.known.len() >= NAMES_MAX || self.known.len() - self.confirmed >= UNCONFIRMED_MAX
     }
 
-    /// Forgets a name that leads nowhere. Returns `false` if there is none, or if there were too many.
+    /// Evicts one name that has no endpoints. Returns `false` if there is no such name or the eviction limit has been
+    /// reached.
     fn make_room(&mut self, gateway: &str) -> bool {
         if self.replaced >= REPLACED_MAX {
             return false;
@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousands_of_services_have_room() {
+    fn gateway_accepts_routable_names_up_to_limit() {
         let requested = RequestedServerNames::default();
         for name in (0..20_000)
             .map(|n| format!("{n}.example"))
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_forgotten_when_they_are_not_used() {
+    fn unused_names_expire() {
         let requested = RequestedServerNames::default();
         let at = Duration::from_mins;
         let names = |now| {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn names_that_lead_nowhere_make_room() {
+    fn unroutable_names_are_evicted_when_limit_is_reached() {
         let requested = RequestedServerNames::default();
         for n in 0..UNCONFIRMED_MAX {
             assert!(requested.add("gateway", &format!("{n}.example")));

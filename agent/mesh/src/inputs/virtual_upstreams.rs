@@ -1,8 +1,7 @@
-//! Virtual addresses that applications have called without having declared an upstream.
+//! Tracks the virtual addresses that applications have connected to without declaring an upstream.
 //!
-//! Owns: which proxy needs which addresses. A proxy gets configuration for these only, however many services the mesh
-//! has.
-//! Never: looks up which service an address belongs to.
+//! A proxy is only configured for the addresses that it has requested, regardless of how many services the mesh
+//! contains. Addresses are mapped to services elsewhere.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -16,10 +15,11 @@ use weft_proxy::plan::ProxySnapshot;
 
 /// Maximum number of addresses for one proxy.
 pub(super) const ADDRESSES_MAX: usize = 16_384;
-/// Maximum number of these that wait for a lookup. Each needs a view, and a scan of the range calls many addresses.
+/// Maximum number of addresses per proxy that are waiting for a lookup. Each lookup needs a view, and a scan of the
+/// address range would request many addresses.
 const UNRESOLVED_MAX: usize = 1_024;
 
-/// Virtual addresses with the names of their services; `None`: still to be looked up.
+/// Maps virtual addresses to service names. The name is `None` if it has not been looked up yet.
 type AddressServices = BTreeMap<IpAddr, Option<String>>;
 
 /// Requested virtual addresses, by proxy id.
@@ -27,7 +27,7 @@ type AddressServices = BTreeMap<IpAddr, Option<String>>;
 pub(crate) struct RequestedVirtualAddresses(Mutex<BTreeMap<String, AddressServices>>);
 
 impl RequestedVirtualAddresses {
-    /// Adds addresses that a proxy reports, one per line. Returns whether one of them is new.
+    /// Adds the addresses reported by a proxy, one per line. Returns `true` if any address is new.
     pub(crate) fn add_lines(&self, proxy: &str, lines: &[u8]) -> bool {
         let text = String::from_utf8_lossy(lines);
         let addresses = text.lines().filter_map(|line| line.parse().ok());
@@ -53,7 +53,8 @@ impl RequestedVirtualAddresses {
         known.len() > before
     }
 
-    /// Adds the addresses for which the proxies of an earlier agent have upstreams, so that no call waits for them again.
+    /// Adds the upstream addresses from a previous agent's snapshot, so that connections do not have to wait for them
+    /// again.
     pub(crate) fn inherit(&self, snapshot: &ProxySnapshot) {
         let mut all = self.0.lock();
         for service in snapshot
@@ -83,13 +84,13 @@ impl RequestedVirtualAddresses {
         }
     }
 
-    /// The addresses that a proxy needs.
+    /// Returns the addresses that a proxy has requested.
     pub(crate) fn addresses(&self, proxy: &str) -> AddressServices {
         self.0.lock().get(proxy).cloned().unwrap_or_default()
     }
 
-    /// Records which service an address belongs to. With `None` it belongs to no service and is dropped until it is
-    /// called again.
+    /// Records which service an address belongs to. If `service` is `None`, the address is removed until it is
+    /// requested again.
     pub(crate) fn set_service(&self, proxy: &str, address: IpAddr, service: Option<&str>) {
         let mut all = self.0.lock();
         let Some(known) = all.get_mut(proxy) else {
@@ -101,7 +102,7 @@ impl RequestedVirtualAddresses {
         }
     }
 
-    /// The use of the proxy with the most addresses.
+    /// Returns the limit usage of the proxy with the most addresses.
     pub(crate) fn limit_usage(&self) -> Option<LimitUsage> {
         let all = self.0.lock();
         let (proxy, known) = all.iter().max_by_key(|(_, known)| known.len())?;
@@ -123,7 +124,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requested_addresses_are_limited_and_removed_with_their_proxy() {
+    fn requested_addresses_are_capped_and_removed_with_proxy() {
         let wanted = RequestedVirtualAddresses::default();
         assert!(wanted.add_lines("web", b"240.0.0.1\nnonsense\n240.0.0.2\n"));
         assert!(!wanted.add_lines("web", b"240.0.0.2\n"));

@@ -1,13 +1,14 @@
-//! The permission for a leaf certificate, on servers, where the CA is called directly.
+//! Authorizes leaf certificate requests on servers, where the CA is called directly instead of through the HTTP API.
 //!
-//! Owns: the required permission, which is that of `/v1/agent/connect/ca/leaf`. Never: resolves a token.
+//! Requires the same permission as `/v1/agent/connect/ca/leaf`.
 
 use weft_acl::{AccessControl, TokenError};
 use weft_catalog::acl::{AclAccess, AclResource};
 
 use super::leaf::LeafError;
 
-/// Requires write access to the service. `token`: the secret of an ACL token; empty: anonymous.
+/// Checks that a token has write access to `service`. `token` is the secret of an ACL token, or empty for anonymous
+/// access.
 pub(super) async fn check_service_write(
     access: &AccessControl,
     service: &str,
@@ -51,7 +52,7 @@ mod tests {
 
     use super::*;
 
-    /// Has the token `of-web`, with the service identity `web`.
+    /// A token directory that contains only the token `of-web`, with the service identity `web`.
     struct OneToken;
 
     #[async_trait::async_trait]
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_requires_write_access_to_its_service() {
+    async fn leaf_certificate_requires_service_write_permission() {
         let settings = AccessSettings {
             enabled: true,
             defaults: AclDefaults {

@@ -1,7 +1,7 @@
-//! Stores leaf certificates and keys on disk, each in an encrypted file (0600). The encryption key is this agent's own
-//! (0600). It is stored beside them, and encrypted itself if there is a sealing key.
+//! Stores leaf certificates and keys on disk, with one encrypted file (0600) per certificate.
 //!
-//! Owns: the file format. A file that cannot be decrypted is ignored, and the certificate is requested again.
+//! The agent's encryption key (0600) is stored in the same directory, and is itself encrypted if a sealing key is
+//! configured. A file that cannot be decrypted is ignored, and the certificate is requested again.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use weft_identity::{SealingKey, Secret, SecretFile, ca};
 
 use super::leaf::{LEAVES_MAX, LeafWithKey};
 
-/// Content of a file.
+/// On-disk format of a leaf certificate file.
 #[derive(Clone, PartialEq, Message)]
 struct StoredLeaf {
     #[prost(string, tag = "1")]
@@ -48,7 +48,7 @@ struct StoredGatewayKey {
     key: String,
 }
 
-/// Context string of the encryption: a file with another purpose cannot be decrypted as a leaf certificate.
+/// Encryption context. Prevents a file encrypted for another purpose from being decrypted as a leaf certificate.
 const SEAL_CONTEXT: &[u8] = b"weft leaf 1";
 
 pub(super) struct LeafStore {

@@ -1,6 +1,6 @@
-//! Private keys of the certificates that the servers get from public certificate authorities, for gateways.
+//! Fetches the private keys of gateway certificates that the servers obtain from public CAs.
 //!
-//! Owns: that a key crosses the network only sealed for the agent that requested it. Never: stores one.
+//! In transit, a key is always encrypted for the requesting agent. Keys are not stored here.
 
 use async_trait::async_trait;
 use weft_identity::server_request::KEY_PURPOSE;
@@ -9,10 +9,10 @@ use weft_identity::{Secret, ServerKey};
 use super::LeafCertificates;
 use super::leaf::LeafError;
 
-/// Finds the certificates of gateways.
+/// A source of gateway certificates and their private keys.
 #[async_trait]
 pub(crate) trait GatewayKeySource: Send + Sync {
-    /// The current chain of an `acme-certificate` that the gateway serves, and its private key; both PEM.
+    /// Returns the current chain and private key, both in PEM format, of an `acme-certificate` that the gateway serves.
     async fn certificate(
         &self,
         gateway: &str,

@@ -1,6 +1,4 @@
-//! A leaf certificate with its key, and why there may be none.
-//!
-//! Owns: [`LeafWithKey`], [`LeafError`] and the limits that apply to all of them. Never: requests or stores one.
+//! Types and limits for leaf certificates, including [`LeafWithKey`] and [`LeafError`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -9,36 +7,36 @@ use weft_identity::Secret;
 
 /// Maximum number of services for which an agent keeps leaf certificates.
 pub const LEAVES_MAX: usize = 1_024;
-/// Longest backoff after a failed renewal.
+/// Maximum backoff after a failed renewal.
 pub(super) const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// The CA sets `not_before` this long before the time of signing, to tolerate clocks that are slow.
+/// Number of seconds by which the CA backdates `not_before`, to tolerate slow clocks.
 pub(super) const BACKDATED_SECONDS: i64 = 300;
 
-/// Why there is no leaf certificate.
+/// An error from obtaining a leaf certificate.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeafError {
     /// The CA refused to sign.
     #[error("{text}")]
     Refused {
-        /// HTTP status of the refusal.
+        /// HTTP status code of the CA's response.
         status: u16,
         reason: String,
-        /// Explanation by the CA.
+        /// Error message from the CA.
         text: String,
     },
-    /// No server could be reached, and no earlier certificate is valid.
+    /// No server could be reached, and there is no valid cached certificate.
     #[error("no server can be reached to sign a leaf certificate: {0}")]
     Unreachable(String),
     /// Generating the private key failed.
     #[error("cannot generate a private key: the system's random number generator failed")]
     Key,
-    /// The agent already keeps [`LEAVES_MAX`] certificates.
+    /// The agent already holds [`LEAVES_MAX`] certificates.
     #[error("this agent already keeps leaf certificates of {LEAVES_MAX} services, the maximum")]
     TooMany,
 }
 
 impl LeafError {
-    /// The stable reason id.
+    /// Returns the stable reason ID.
     #[must_use]
     pub fn reason(&self) -> &str {
         match self {
@@ -49,7 +47,7 @@ impl LeafError {
         }
     }
 
-    /// Whether the ACL token of the request lacked a permission.
+    /// Returns `true` if the request's ACL token lacked the required permission.
     pub(super) fn is_denied(&self) -> bool {
         matches!(self, Self::Refused { status: 403, .. })
     }
@@ -64,42 +62,43 @@ pub struct LeafWithKey {
     pub chain: String,
     /// Serial number in the format `aa:bb:…`.
     pub serial: String,
-    /// SPIFFE id of the service.
+    /// SPIFFE ID of the service.
     pub uri: String,
-    /// First second in which it is valid, Unix time.
+    /// Start of the validity period, in Unix seconds.
     pub not_before: i64,
-    /// Last second in which it is valid, Unix time.
+    /// End of the validity period (inclusive), in Unix seconds.
     pub not_after: i64,
-    /// Increases with every new leaf certificate of the service.
+    /// Index that increases with every new leaf certificate for the service.
     pub index: u64,
-    /// Id of the CA root that it chains up to.
+    /// ID of the CA root that the certificate chains up to.
     pub root_id: String,
-    /// For gateways: the private keys of the `inline-certificate` entries that they serve.
+    /// Private keys of the `inline-certificate` entries that the service serves. Only set for gateways.
     pub gateway_keys: GatewayKeys,
 }
 
-/// Private keys by the name of their config entry in lowercase, or why there is none.
+/// Maps the lowercase name of a config entry to its private key, or to an error message if the key is unavailable.
 pub type GatewayKeys = BTreeMap<String, Result<Secret<String>, String>>;
 
 impl LeafWithKey {
-    /// Time between signing and expiry.
+    /// Returns the number of seconds between signing and expiry.
     pub(super) fn lifetime_seconds(&self) -> i64 {
         self.not_after.saturating_sub(self.issued()).max(1)
     }
 
-    /// When it was signed, in Unix time.
+    /// Returns the signing time in Unix seconds.
     pub(super) fn issued(&self) -> i64 {
         self.not_before.saturating_add(BACKDATED_SECONDS)
     }
 
-    /// When it was signed, in Unix milliseconds.
+    /// Returns the signing time in Unix milliseconds.
     pub(super) fn issued_millis(&self) -> u64 {
         let seconds = u64::try_from(self.issued()).unwrap_or_default();
         seconds.saturating_mul(1_000)
     }
 }
 
-/// The time of the cut-off that makes the certificate invalid, in Unix milliseconds; `None`: it is valid.
+/// Returns the time, in Unix milliseconds, of the revocation cut-off that invalidates `leaf`. Returns `None` if no
+/// cut-off applies.
 pub(super) fn cut_off_millis(leaf: &LeafWithKey, ca: &weft_proto::v1::MeshCa) -> Option<u64> {
     let cut_offs = ca.cut_offs.iter().filter(|cut| cut.spiffe_id == leaf.uri);
     let latest = cut_offs.map(|cut| cut.not_issued_before_millis).max();

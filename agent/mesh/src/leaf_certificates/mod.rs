@@ -1,15 +1,18 @@
-//! Leaf certificates of this agent's services: requested on first use, renewed in time, shared by all callers.
+//! Manages the leaf certificates of this agent's services. Certificates are requested on first use, renewed before they
+//! expire, and shared by all callers.
 //!
-//! Renewal is due after between a third and a half of the lifetime, at random; soon after a change of the active root;
-//! and at once if a cut-off makes the certificate invalid. If no renewal succeeds before the certificate expires, the
-//! service's proxy keeps using it, also after a restart: open TCP connections to other nodes continue, but the proxies of
-//! the called services refuse every new connection and HTTP request. Calls within the node do not depend on it.
+//! A certificate is renewed at a random point between one third and one half of its lifetime. It is also renewed soon
+//! after the active root changes, and immediately if a revocation cut-off invalidates it.
 //!
-//! Owns: the private keys (generated here; they leave only through [`LeafCertificates::get`]), the time of renewal, the
-//! ACL token of each request, and the encrypted files from which keys and certificates are restored after a restart, even
-//! without servers.
-//! Never: decides which service may have a certificate, signs one, or opens a socket.
-//! Source: Consul docs, "Connect certificate management".
+//! If a certificate expires without a successful renewal, the service's proxy keeps using it, even after a restart.
+//! Open TCP connections to other nodes continue to work, but destination proxies reject new connections and HTTP
+//! requests. Traffic within the node is not affected.
+//!
+//! Private keys are generated here and are only exposed through [`LeafCertificates::get`]. Keys and certificates are
+//! stored in encrypted files, so that they can be restored after a restart even if no server is reachable. This module
+//! chooses the ACL token for each request, and the servers authorize and sign it.
+//!
+//! See the Consul docs, "Connect certificate management".
 
 mod authorization;
 mod disk;
@@ -58,17 +61,19 @@ use signer::{CaAccess, LeafSigner};
 use weft_client::views::CatalogViews;
 use weft_cluster::{Backend, ClusterOperator, RequestRelay};
 
-/// Interval at which certificates are checked for renewal, while one is due soon and otherwise.
+/// Interval between renewal checks while a renewal is due soon. `IDLE_CHECK_INTERVAL` applies at all other times.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// A leaf certificate that was not requested for this long is no longer renewed.
 const IDLE_LIMIT: Duration = Duration::from_secs(3 * 24 * 3_600);
-/// A leaf certificate that was requested within this time is in use: proxies request theirs every 10 minutes.
+/// A leaf certificate is considered in use if it was requested within this period. Proxies request their certificates
+/// every 10 minutes.
 const IN_USE: Duration = Duration::from_mins(15);
-/// New CA roots make all leaf certificates due. The renewals are spread over this time for each node of the cluster:
-/// the CA signs 50 a second by default, and a node has a few services.
+/// Time per cluster node over which renewals are spread after a CA root change. By default the CA signs 50 certificates
+/// per second, and a node typically has a few services.
 const SPREAD_PER_NODE: Duration = Duration::from_millis(100);
-/// Longest such spread while the old root is still trusted, and once it is not. The CA refuses what exceeds its rate.
+/// Maximum period over which renewals are spread while the old root is still trusted. `UNTRUSTED_SPREAD_MAX` applies
+/// once it is no longer trusted. The CA rejects requests above its rate limit.
 const SPREAD_MAX: Duration = Duration::from_secs(300);
 const UNTRUSTED_SPREAD_MAX: Duration = Duration::from_secs(10);
 
@@ -83,20 +88,20 @@ struct LeafEntry {
 /// Schedule of the next renewal.
 #[derive(Debug)]
 struct LeafRenewal {
-    /// Unix time in seconds when the renewal is due; `None` if not planned yet.
+    /// Unix time in seconds at which the renewal is due. `None` if it has not been scheduled yet.
     due: Option<f64>,
     /// Earliest time of the next attempt, on the monotonic clock.
     retry_at: Duration,
     failures: u32,
     /// When the certificate was last requested, on the monotonic clock.
     last_requested: Duration,
-    /// False while it has only been loaded from disk.
+    /// False if the certificate was loaded from disk and has not been requested since.
     was_requested: bool,
     is_renewing: bool,
     is_cut_off: bool,
-    /// Active root and its index when an early renewal was last planned.
+    /// ID and index of the active root at the time an early renewal was last scheduled.
     planned_for: Option<(String, u64)>,
-    /// ACL token of the last caller that had one; empty: none, or it was denied.
+    /// The most recent ACL token supplied by a caller. Empty if no token was supplied or the token was denied.
     caller_token: Secret<String>,
 }
 
@@ -109,7 +114,7 @@ pub struct LeafCertificates {
 struct LeafCertificatesInner {
     entry_added: tokio::sync::Notify,
     entries: Mutex<BTreeMap<String, Arc<LeafEntry>>>,
-    /// Certificates that had expired when this agent started, until they are requested.
+    /// Certificates that were already expired when the agent started. Each is kept here until it is first requested.
     expired: Mutex<BTreeMap<String, Arc<LeafWithKey>>>,
     refusals: LeafRefusals,
     signer: LeafSigner,
@@ -137,30 +142,31 @@ struct ResultLabel {
 
 /// Dependencies of [`LeafCertificates`].
 pub struct LeafDeps {
-    /// Reaches the CA, on a server.
+    /// Direct access to the CA. Used on servers.
     pub operator: Arc<dyn ClusterOperator>,
     /// Forwards requests to a server's CA; set on client agents only.
     pub relay: Option<Arc<dyn RequestRelay>>,
-    /// The catalog with the CA roots, on a server.
+    /// The catalog that contains the CA roots. Used on servers.
     pub backend: Arc<dyn Backend>,
     /// Cached views with the CA roots; set on client agents only.
     pub views: Option<CatalogViews>,
     /// The services of this node, with the ACL tokens of their registrations.
     pub local: LocalState,
-    /// Checks the permission for a certificate, on a server.
+    /// Authorizes certificate requests. Used on servers.
     pub access: AccessControl,
     /// Name of this node, for the CA's log.
     pub node_name: String,
-    /// Domains of the cluster's DNS, for the host names in the certificates of gateways.
+    /// The cluster's DNS domains, used for the host names in gateway certificates.
     pub dns_domains: Vec<String>,
-    /// Directory that keeps certificates over a restart, and the key for its secrets; `None` to keep them in memory only.
+    /// Directory in which certificates are persisted, and the key that encrypts them. If `None`, certificates are only
+    /// kept in memory.
     pub dir: Option<(PathBuf, SealingKey)>,
     /// Seed of the random number generator for renewal times.
     pub seed: u64,
 }
 
 impl LeafCertificates {
-    /// Loads the certificates that an earlier run has stored.
+    /// Creates the certificate cache and loads the certificates stored by a previous run.
     #[must_use]
     pub fn open(deps: LeafDeps, clock: Arc<dyn Clock>) -> Self {
         let disk = deps.dir.and_then(|(dir, sealing)| match LeafStore::open(&dir, &sealing) {
@@ -214,7 +220,8 @@ impl LeafCertificates {
         }
     }
 
-    /// Has the certificate of this client agent's own ports signed (`auto_encrypt`). `token`: the agent token.
+    /// Requests a signed certificate for this client agent's own listeners (`auto_encrypt`). `token` is the agent
+    /// token.
     pub async fn sign_agent(
         &self,
         names: &[String],
@@ -224,7 +231,7 @@ impl LeafCertificates {
         self.inner.signer.sign_agent(names, token, csr).await
     }
 
-    /// Registers the metrics. Call it once.
+    /// Registers the metrics. Must be called only once.
     pub fn register_metrics(&self, registry: &mut Registry) {
         let metrics = &self.inner.metrics;
         registry.register(
@@ -249,12 +256,15 @@ impl LeafCertificates {
         );
     }
 
-    /// The leaf certificate of `service`, and whether it was already cached. If its index is not higher than `after`,
-    /// waits up to `wait` for a newer one and then returns the current one. A valid certificate is returned even if no
-    /// server can be reached. New certificates are requested with the ACL token of the service's registration.
+    /// Returns the leaf certificate of `service`, and whether it was served from the cache.
+    ///
+    /// If the certificate's index is not greater than `after`, waits up to `wait` for a newer certificate before
+    /// returning. A valid cached certificate is returned even if no server is reachable. New certificates are requested
+    /// with the ACL token of the service's registration.
     ///
     /// # Errors
-    /// [`LeafError`] if there is no valid certificate and none can be obtained.
+    ///
+    /// Returns a [`LeafError`] if no valid certificate is cached and a new certificate cannot be obtained.
     pub async fn get(
         &self,
         service: &str,
@@ -264,11 +274,12 @@ impl LeafCertificates {
         self.get_with_token(service, "", after, wait).await
     }
 
-    /// As [`LeafCertificates::get`]. New certificates are requested with the ACL token of another service's registration:
-    /// that of a gateway that represents the service.
+    /// Like [`LeafCertificates::get`], but requests new certificates with the ACL token of the gateway that represents
+    /// the service.
     ///
     /// # Errors
-    /// As [`LeafCertificates::get`].
+    ///
+    /// See [`LeafCertificates::get`].
     pub(crate) async fn get_for_gateway(
         &self,
         (service, gateway): (&str, &str),
@@ -279,11 +290,12 @@ impl LeafCertificates {
         self.get_with_token(service, &token, after, wait).await
     }
 
-    /// As [`LeafCertificates::get`], for a caller that may write to the service by an ACL token of its own. New
-    /// certificates are requested with that token, until it is denied.
+    /// Like [`LeafCertificates::get`], but for a caller that has its own ACL token with write access to the service.
+    /// New certificates are requested with that token until it is denied.
     ///
     /// # Errors
-    /// As [`LeafCertificates::get`].
+    ///
+    /// See [`LeafCertificates::get`].
     pub async fn get_with_token(
         &self,
         service: &str,
@@ -311,20 +323,20 @@ impl LeafCertificates {
             return Ok((leaf, true));
         }
         let newer = seen.wait_for(|leaf| leaf.as_ref().is_some_and(|leaf| leaf.index > after));
-        // If the time runs out, return the current certificate.
+        // On timeout, return the current certificate.
         let _ = tokio::time::timeout(wait, newer).await;
         let now = entry.leaf.borrow().clone();
         now.map(|leaf| (leaf, true)).ok_or(LeafError::Key)
     }
 
-    /// The last leaf certificate of `service`, even if it has expired.
+    /// Returns the most recent leaf certificate of `service`, even if it has expired.
     pub(super) fn last(&self, service: &str) -> Option<Arc<LeafWithKey>> {
         let entry = self.inner.entries.lock().get(service).cloned()?;
         entry.leaf.borrow().clone()
     }
 
-    /// Renews the leaf certificate of `service` now if it was signed before this catalog index: the CA then adds the host
-    /// names that a gateway has got since.
+    /// Schedules an immediate renewal if the leaf certificate of `service` was signed before the catalog index `index`.
+    /// The new certificate includes any host names added to a gateway since then.
     pub(super) fn renew_if_older(&self, service: &str, index: u64) {
         let entry = self.inner.entries.lock().get(service).cloned();
         let Some(entry) = entry else { return };
@@ -334,8 +346,8 @@ impl LeafCertificates {
         }
     }
 
-    /// Renews the leaf certificate of `service` now if it was issued at least `age` ago: the CA then sends the keys of a
-    /// gateway again.
+    /// Schedules an immediate renewal if the leaf certificate of `service` was issued at least `age` ago. The CA
+    /// resends a gateway's private keys with the new certificate.
     pub(super) fn renew_if_aged(&self, service: &str, age: Duration) {
         let entry = self.inner.entries.lock().get(service).cloned();
         let Some(entry) = entry else { return };
@@ -374,7 +386,7 @@ impl LeafCertificates {
         Ok(entry)
     }
 
-    /// Renews certificates that are due, until `stop`.
+    /// Renews certificates as they become due, until `stop` is cancelled.
     pub fn run(self, stop: CancellationToken) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut ca_changed = self.inner.watch_ca();
@@ -427,7 +439,8 @@ impl LeafCertificates {
         let cut_off = ca.and_then(|ca| cut_off_millis(&leaf, ca));
         plan.is_cut_off = cut_off.is_some();
         if plan.is_cut_off || leaf.not_before > now as i64 {
-            // Other proxies refuse the certificate already, unless it is this clock that is wrong: then the CA refuses.
+            // Renew immediately, because other proxies already reject this certificate. If the local clock is wrong
+            // instead, the CA rejects the renewal.
             plan.due = Some(planned.min(now));
         } else if let Some(ca) = ca
             && let Some(sooner) = early_renewal_at(
@@ -438,7 +451,7 @@ impl LeafCertificates {
                 inner.rng.lock().random(),
             )
         {
-            // Choose the time only once for each root: each round would draw another random one.
+            // Schedule the early renewal only once per root. Otherwise, every check would pick a new random time.
             let root = ca
                 .roots
                 .iter()
@@ -451,7 +464,8 @@ impl LeafCertificates {
             }
         }
         if plan.due.is_some_and(|due| due > now) {
-            // The clock was ahead and has been corrected, so no renewal is outstanding.
+            // No renewal is due, so reset the failure count. Failures can be left over from a fast clock that has since
+            // been corrected.
             plan.failures = 0;
             return;
         }
@@ -472,7 +486,8 @@ impl LeafCertificates {
             }
             let mut plan = entry.plan.lock();
             plan.is_renewing = false;
-            // The CA's clock may show the second of the cut-off, or an earlier one after a change of leader.
+            // The new certificate may also be cut off, if the CA's clock is still in the same second as the cut-off or
+            // is behind after a leader change.
             let is_cut_off = |new: &Arc<LeafWithKey>| cut_off >= Some(new.issued_millis());
             let problem = match &made {
                 Ok(new) if !is_cut_off(new) => return,
@@ -482,7 +497,8 @@ impl LeafCertificates {
             plan.failures = earlier_failures.saturating_add(1);
             let pause = backoff(leaf.lifetime_seconds()).pause_after(plan.failures);
             let pause = jittered(pause, 0.5..=1.0, &mut *inner.rng.lock());
-            // The wall clock may be the cause of the failure and may be corrected, so measure with the monotonic clock.
+            // Use the monotonic clock for the retry, because a wrong wall clock may have caused the failure and may be
+            // corrected.
             plan.retry_at = inner.clock.monotonic() + pause;
             match problem {
                 Some(why) => {
@@ -515,7 +531,8 @@ impl LeafEntry {
         }
     }
 
-    /// Returns whether the certificate is cut off and the token is new: the earlier one may have been revoked with it.
+    /// Records a request for the certificate. Returns `true` if the certificate is cut off and `token` is new, because
+    /// the previous token may have been revoked together with the certificate.
     fn requested(&self, token: &str, now: Duration) -> bool {
         let mut plan = self.plan.lock();
         plan.last_requested = now;
@@ -527,7 +544,8 @@ impl LeafEntry {
         is_new && plan.is_cut_off
     }
 
-    /// Whether the last renewal has failed. The certificate of a removed service does not count.
+    /// Returns `true` if the last renewal failed and the certificate is still in use. This excludes certificates of
+    /// removed services.
     fn is_not_renewed(&self, now: Duration) -> bool {
         let plan = self.plan.lock();
         plan.failures > 0 && now.saturating_sub(plan.last_requested) < IN_USE
@@ -535,7 +553,8 @@ impl LeafEntry {
 }
 
 impl LeafCertificatesInner {
-    /// Requests the first certificate, or one that replaces an expired one. Concurrent callers share the result.
+    /// Returns the cached certificate, or requests a new certificate if it is missing or expired. Concurrent callers
+    /// share the result.
     async fn get_or_request(
         &self,
         service: &str,
@@ -551,7 +570,8 @@ impl LeafCertificatesInner {
         {
             return Ok(leaf);
         }
-        // Many callers may retry often: repeat a recent refusal without asking the CA.
+        // Return a recent rejection from the cache instead of contacting the CA, because many callers may retry
+        // frequently.
         if let Some(why) = self.refusals.recent(service, &*self.clock) {
             return Err(why);
         }
@@ -586,7 +606,7 @@ impl LeafCertificatesInner {
             Err(_) => Err(LeafError::Key),
         };
         if made.as_ref().is_err_and(LeafError::is_denied) {
-            // The next attempt uses the token of the registration.
+            // Discard the caller's token, so that the next attempt uses the registration's token.
             entry.plan.lock().caller_token = Secret::new(String::new());
         }
         let result = if made.is_ok() { "made" } else { "failed" };
@@ -622,8 +642,8 @@ impl LeafCertificatesInner {
             plan.failures = 0;
             plan.planned_for = None;
             plan.is_cut_off = false;
-            // If this machine's clock is fast, the certificate may already be due for renewal, and so would be the next
-            // one.
+            // If the local clock is fast, every new certificate is immediately due for renewal. Back off to avoid a
+            // renewal loop.
             if due <= seconds_now(&*self.clock) {
                 plan.retry_at = self.clock.monotonic() + backoff(leaf.lifetime_seconds()).max();
             }
@@ -634,7 +654,7 @@ impl LeafCertificatesInner {
         Ok(leaf)
     }
 
-    /// The secret of the ACL token to request a certificate with. Empty: none.
+    /// Returns the ACL token secret used to request a certificate, or an empty string if there is no token.
     fn token(&self, service: &str, entry: &LeafEntry) -> Arc<str> {
         let plan = entry.plan.lock();
         match plan.caller_token.reveal().as_str() {
@@ -645,7 +665,7 @@ impl LeafCertificatesInner {
 
     fn measure(&self) {
         let now = seconds_now(&*self.clock) as i64;
-        // Copied, because a renewal may lock the table while it holds the lock of a plan.
+        // Copy the entries to avoid a deadlock, because a renewal may lock `entries` while holding a `plan` lock.
         let entries: Vec<_> = self.entries.lock().values().cloned().collect();
         let left = entries
             .iter()
@@ -659,8 +679,8 @@ impl LeafCertificatesInner {
         self.metrics.not_renewed.set(count(not_renewed.count()));
     }
 
-    /// Rejects a certificate that is not valid by this machine's clock: the next one would be no better. Servers
-    /// refuse to sign for such a clock, but earlier versions do not.
+    /// Rejects a certificate that is not valid according to the local clock, because a new certificate would be invalid
+    /// too. Current servers refuse to sign for an agent with a wrong clock, but older servers do not check.
     fn check_clock(&self, signed: &v1::CaLeaf) -> Result<(), LeafError> {
         let now = self.clock.wall();
         if (signed.not_before..signed.not_after).contains(&(seconds_now(&*self.clock) as i64)) {
@@ -677,7 +697,7 @@ impl LeafCertificatesInner {
         })
     }
 
-    /// Whether the service is not registered here, and nothing uses its certificate.
+    /// Returns `true` if the service is not registered locally and its certificate is not in use.
     fn is_gone(&self, service: &str, entry: &LeafEntry) -> bool {
         let is_registered = self
             .local
@@ -710,7 +730,7 @@ impl LeafCertificatesInner {
         })
     }
 
-    /// A new root or a revocation can make a renewal due at once.
+    /// Watches the CA state, because a new root or a revocation can make a renewal due immediately.
     fn watch_ca(&self) -> TopicWatch {
         let mut topics = TopicSet::default();
         topics.add(WatchTopic::Table(TableTopic::MeshCa));
@@ -720,7 +740,7 @@ impl LeafCertificatesInner {
             .watch(&topics)
     }
 
-    /// The CA's state, as far as this agent knows it.
+    /// Returns the agent's latest known CA state.
     async fn ca(&self) -> Option<Arc<v1::MeshCa>> {
         let of = |state: &CatalogState| state.read(&ReadTrace::off()).mesh_ca().rows.cloned();
         let Some(views) = &self.views else {
@@ -728,7 +748,7 @@ impl LeafCertificatesInner {
         };
         match views.look(&ViewTopic::MeshCa) {
             Some(seen) => of(&seen.state),
-            // The wait subscribes to the view; a later round will find it.
+            // Waiting subscribes to the view, so a later check will find it even if this wait times out.
             None => views
                 .wait(&ViewTopic::MeshCa, CHECK_INTERVAL)
                 .await
@@ -738,7 +758,7 @@ impl LeafCertificatesInner {
     }
 }
 
-/// Opens the keys that the CA has sealed for a request.
+/// Decrypts the gateway keys that the CA has encrypted for `request`.
 fn opened_keys(request: &KeyAndRequest, keys: Vec<v1::CaGatewayKey>) -> GatewayKeys {
     let opened = keys.into_iter().map(|key| {
         let name = key.certificate.to_ascii_lowercase();
@@ -757,12 +777,13 @@ fn opened_keys(request: &KeyAndRequest, keys: Vec<v1::CaGatewayKey>) -> GatewayK
     opened.collect()
 }
 
-/// Renewal time, between a third and a half of the lifetime. `share`: random, from 0 to 1.
+/// Returns the renewal time, between one third and one half of the certificate's lifetime. `share` is a random value
+/// from 0 to 1.
 fn renewal_at(leaf: &LeafWithKey, share: f64) -> f64 {
     leaf.issued() as f64 + leaf.lifetime_seconds() as f64 * (1.0 / 3.0 + share / 6.0)
 }
 
-/// The time of an early renewal, if one is needed because the certificate's root is no longer the active one.
+/// Returns the time for an early renewal, or `None` if the certificate's root is still the active root.
 fn early_renewal_at(
     leaf: &LeafWithKey,
     ca: &v1::MeshCa,
@@ -786,7 +807,7 @@ fn early_renewal_at(
     (!active).then_some(now + spread * share)
 }
 
-/// The pauses after failed renewals: at most a twentieth of the lifetime.
+/// Returns the backoff for failed renewals. Delays are capped at one twentieth of the certificate's lifetime.
 fn backoff(lifetime_seconds: i64) -> Backoff {
     let first = Duration::from_millis(500);
     let share_of_lifetime = Duration::from_secs(lifetime_seconds.max(0).unsigned_abs()) / 20;

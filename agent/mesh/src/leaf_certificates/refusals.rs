@@ -1,7 +1,7 @@
-//! Remembers recent refusals by the CA and repeats them to callers that retry, without asking the CA again.
+//! Caches recent CA rejections, so that callers that retry do not reach the CA again.
 //!
-//! Owns: how long a refusal is repeated. Never: remembers a temporary failure, such as unreachable servers or a CA that
-//! is still starting, or a missing permission, because the next caller may have another token.
+//! Temporary failures, such as unreachable servers or a CA that is still starting, are not cached. Permission errors
+//! are not cached either, because the next caller may use a different token.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +12,14 @@ use weft_proto::clock::Clock;
 
 use super::leaf::{BACKOFF_MAX, LEAVES_MAX, LeafError};
 
-/// Reason id of a refusal because of this machine's wrong clock.
+/// Reason ID for a rejection caused by a wrong local clock.
 pub(super) const CLOCK_REASON: &str = "ca.csr.clock";
-/// How long the first refusal is repeated; doubled for each further one.
+/// How long the first rejection is cached. The duration doubles with each further rejection.
 const FIRST: Duration = Duration::from_millis(500);
-/// Longest time that a refusal is repeated. One because of the clock may last longer, since a change of the clock ends
-/// it.
+/// Maximum time that a rejection is cached. Clock errors may be cached longer, because adjusting the clock invalidates
+/// them.
 const LONGEST: Duration = Duration::from_secs(5);
-/// If the wall clock moves by more than this relative to the monotonic clock, it was set.
+/// Drift between the wall clock and the monotonic clock above which the wall clock is assumed to have been adjusted.
 const SET_MILLIS: u64 = 1_000;
 
 #[derive(Default)]
@@ -27,15 +27,15 @@ pub(super) struct LeafRefusals(Mutex<BTreeMap<String, LeafRefusal>>);
 
 struct LeafRefusal {
     times: u32,
-    /// When it ends, on the monotonic clock.
+    /// Monotonic time at which the cached rejection expires.
     until: Duration,
-    /// Difference between wall clock and monotonic clock when the CA refused.
+    /// Offset between the wall clock and the monotonic clock at the time of the rejection.
     offset_millis: u64,
     why: LeafError,
 }
 
 impl LeafRefusals {
-    /// The refusal to repeat, if there is one.
+    /// Returns the cached rejection for `service`, if it is still valid.
     pub(super) fn recent(&self, service: &str, clock: &dyn Clock) -> Option<LeafError> {
         let refusals = self.0.lock();
         let refusal = refusals.get(service)?;
@@ -43,7 +43,7 @@ impl LeafRefusals {
         (clock.monotonic() < refusal.until && !was_set).then(|| refusal.why.clone())
     }
 
-    /// Remembers why no certificate could be obtained, if a retry would fail as well.
+    /// Caches the error if a retry would fail in the same way.
     pub(super) fn remember(&self, service: &str, why: &LeafError, clock: &dyn Clock) {
         let longest = match why {
             LeafError::Refused { reason, .. } if reason == CLOCK_REASON => BACKOFF_MAX,
@@ -68,7 +68,7 @@ impl LeafRefusals {
         }
     }
 
-    /// Forgets a service's refusal.
+    /// Removes the cached rejection for `service`.
     pub(super) fn forget(&self, service: &str) {
         self.0.lock().remove(service);
     }

@@ -1,4 +1,4 @@
-//! Sends certificate requests to the CA: on a server directly, on a client agent through the HTTP API of a server.
+//! Sends certificate requests to the CA. Servers call the CA directly, and client agents use a server's HTTP API.
 
 use std::sync::Arc;
 
@@ -23,14 +23,15 @@ pub const CLOCK_HEADER: HeaderName = HeaderName::from_static("x-weft-clock");
 /// HTTP header with the secret of an ACL token.
 const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-consul-token");
 
-/// Maximum size of a response: a chain of a few certificates, and for gateways the keys of a thousand others.
+/// Maximum response size. A response contains a short certificate chain and, for gateways, up to a thousand private
+/// keys.
 const ANSWER_BYTES_MAX: usize = 4 << 20;
 
-/// How the CA is reached.
+/// The method used to reach the CA.
 pub(super) enum CaAccess {
-    /// Through this agent's own server role.
+    /// Call the CA directly. Used if this agent is a server.
     Local(Arc<dyn ClusterOperator>),
-    /// Through the HTTP API of another server.
+    /// Call the CA through the HTTP API of a server.
     Relay(Arc<dyn RequestRelay>),
 }
 
@@ -38,13 +39,14 @@ pub(super) struct LeafSigner {
     pub(super) ca_access: CaAccess,
     pub(super) access: AccessControl,
     pub(super) node_name: String,
-    /// Domains of the cluster's DNS.
+    /// The cluster's DNS domains.
     pub(super) dns_domains: Vec<String>,
     pub(super) clock: Arc<dyn Clock>,
 }
 
 impl LeafSigner {
-    /// `token`: secret of the ACL token that must have write access to the service; empty: none.
+    /// Sends `csr` to the CA for signing. `token` is the secret of an ACL token with write access to the service, or
+    /// empty for anonymous access.
     pub(super) async fn sign(
         &self,
         service: &str,
@@ -54,14 +56,14 @@ impl LeafSigner {
         match &self.ca_access {
             CaAccess::Relay(relay) => self.sign_remotely(&**relay, service, token, csr).await,
             CaAccess::Local(operator) => {
-                // Through the relay, the HTTP API of the other server checks this.
+                // Check the permission here. For relayed requests, the server's HTTP API performs this check.
                 check_service_write(&self.access, service, token).await?;
                 self.sign_locally(&**operator, service, csr).await
             }
         }
     }
 
-    /// Signs the certificate of this client agent's own ports. `token` must have write access to the node.
+    /// Requests a signed certificate for this client agent's own listeners. `token` must have write access to the node.
     pub(super) async fn sign_agent(
         &self,
         names: &[String],
@@ -94,8 +96,8 @@ impl LeafSigner {
         v1::CaLeaf::decode(answer).map_err(|why| LeafError::Unreachable(why.to_string()))
     }
 
-    /// The private key of an `acme-certificate`, sealed for `public_key`. `token`: as for [`Self::sign`], with the gateway
-    /// as the service.
+    /// Fetches the private key of an `acme-certificate`, encrypted for `public_key`. As in [`Self::sign`], `token`
+    /// needs write access to the gateway's service.
     pub(super) async fn certificate_key(
         &self,
         gateway: &str,
@@ -177,7 +179,7 @@ impl LeafSigner {
     }
 }
 
-/// Calls the CA through this agent's own server role.
+/// Calls the CA directly. Only available if this agent is a server.
 async fn call(
     operator: &dyn ClusterOperator,
     op: v1::ca_request::Op,

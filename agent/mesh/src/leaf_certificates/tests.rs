@@ -22,7 +22,7 @@ fn leaf(not_before: i64, not_after: i64) -> LeafWithKey {
 }
 
 #[test]
-fn a_leaf_is_renewed_between_a_third_and_a_half_of_its_lifetime() {
+fn leaf_is_renewed_between_one_third_and_half_of_lifetime() {
     let leaf = leaf(1_000 - BACKDATED_SECONDS, 1_600);
     assert_eq!(renewal_at(&leaf, 0.0), 1_200.0);
     assert_eq!(renewal_at(&leaf, 1.0), 1_300.0);
@@ -32,7 +32,7 @@ fn a_leaf_is_renewed_between_a_third_and_a_half_of_its_lifetime() {
     );
 }
 
-/// A CA whose active root is `root`, and which has cut off the identity `spiffe_id`.
+/// Builds a CA state with the active root `root` and a revocation cut-off for `spiffe_id`.
 fn ca(root: &str, spiffe_id: &str, not_issued_before_millis: u64) -> weft_proto::v1::MeshCa {
     weft_proto::v1::MeshCa {
         roots: vec![weft_proto::v1::MeshRoot {
@@ -49,7 +49,7 @@ fn ca(root: &str, spiffe_id: &str, not_issued_before_millis: u64) -> weft_proto:
 }
 
 #[test]
-fn a_new_root_makes_it_due_soon_and_a_cut_off_makes_it_invalid() {
+fn new_root_triggers_early_renewal_and_cut_off_invalidates_leaf() {
     let leaf = leaf(1_000 - BACKDATED_SECONDS, 1_600);
     let same = ca("r1", &leaf.uri, 0);
     let replaced = ca("r2", &leaf.uri, 0);
@@ -77,7 +77,7 @@ fn a_new_root_makes_it_due_soon_and_a_cut_off_makes_it_invalid() {
 }
 
 #[test]
-fn files_are_sealed_private_and_useless_elsewhere() {
+fn leaf_files_are_encrypted_and_unreadable_by_other_agents() {
     use std::os::unix::fs::PermissionsExt as _;
     let root = tempfile::tempdir().unwrap();
     let open = |dir: &std::path::Path| LeafStore::open(dir, &SealingKey::none()).unwrap();
@@ -112,7 +112,7 @@ fn files_are_sealed_private_and_useless_elsewhere() {
 }
 
 #[test]
-fn with_a_sealing_key_a_copy_of_the_files_reveals_nothing() {
+fn sealing_key_prevents_reading_copied_leaf_files() {
     let root = tempfile::tempdir().unwrap();
     let data_dir = root.path().join("data");
     let key_file = root.path().join("key");
@@ -123,7 +123,7 @@ fn with_a_sealing_key_a_copy_of_the_files_reveals_nothing() {
         .unwrap();
     weft_identity::files::write(&key_file, "k".repeat(32).as_bytes(), 0o600).unwrap();
     let sealing = SealingKey::load(&key_file, &data_dir).unwrap();
-    // Certificates that were stored without it stay valid.
+    // Certificates stored before the sealing key was configured can still be loaded.
     let disk = LeafStore::open(&dir, &sealing).unwrap();
     assert_eq!(disk.load().len(), 1);
     assert!(LeafStore::open(&dir, &SealingKey::none()).is_err());
@@ -135,7 +135,7 @@ fn with_a_sealing_key_a_copy_of_the_files_reveals_nothing() {
     }
 }
 
-/// A clock that the test advances. Its wall clock may be wrong.
+/// A manually advanced clock. The wall clock can be skewed in either direction.
 struct TestClock {
     monotonic: AtomicU64,
     wall_ahead: AtomicU64,
@@ -168,8 +168,8 @@ impl Clock for TestClock {
     }
 }
 
-/// A server that signs for three days, whatever the agent's clock shows, as earlier versions do. Counts the requests and
-/// records their tokens; the token `denied` lacks the permission.
+/// A mock server that, like older versions, signs three-day certificates regardless of the agent's clock. Counts
+/// requests and records their tokens. The token `denied` is rejected.
 #[derive(Default)]
 struct SigningServer(AtomicU64, Mutex<Vec<String>>);
 
@@ -199,7 +199,7 @@ impl RequestRelay for SigningServer {
     }
 }
 
-/// A backend that must not be used: the leaf certificates have a relay.
+/// A backend that must never be called, because the tests use a relay.
 struct UnusedBackend(weft_catalog::WatchHub);
 
 #[async_trait::async_trait]
@@ -266,7 +266,7 @@ fn leaves(server: &Arc<SigningServer>, clock: &Arc<TestClock>) -> LeafCertificat
 }
 
 #[tokio::test]
-async fn a_clock_that_is_days_ahead_does_not_use_up_the_ca() {
+async fn fast_clock_does_not_flood_ca_with_requests() {
     let server = Arc::new(SigningServer::default());
     let clock = TestClock::ahead(TEN_DAYS);
     let leaves = LeafCertificates {
@@ -295,7 +295,7 @@ async fn a_clock_that_is_days_ahead_does_not_use_up_the_ca() {
 }
 
 #[tokio::test]
-async fn a_leaf_that_is_not_yet_valid_is_not_taken() {
+async fn leaf_that_is_not_yet_valid_is_rejected() {
     let server = Arc::new(SigningServer::default());
     let clock = TestClock::ahead(0);
     clock.wall_behind.store(TEN_DAYS, Ordering::Relaxed);
@@ -308,8 +308,8 @@ async fn a_leaf_that_is_not_yet_valid_is_not_taken() {
 }
 
 #[tokio::test]
-async fn a_leaf_that_is_due_when_it_is_made_is_not_renewed_at_once() {
-    // The clock is two days fast, and the certificate is valid for three.
+async fn renewal_backs_off_when_new_leaf_is_already_due() {
+    // The clock is two days fast, and the certificate is valid for three days.
     let server = Arc::new(SigningServer::default());
     let clock = TestClock::ahead(2 * 86_400_000);
     let leaves = LeafCertificates {
@@ -332,7 +332,7 @@ async fn a_leaf_that_is_due_when_it_is_made_is_not_renewed_at_once() {
 }
 
 #[tokio::test]
-async fn a_cut_off_replaces_a_leaf_at_once_although_a_new_root_has_planned_it_for_later() {
+async fn cut_off_renews_leaf_immediately_despite_scheduled_renewal() {
     let server = Arc::new(SigningServer::default());
     let clock = TestClock::ahead(0);
     let leaves = LeafCertificates {
@@ -348,12 +348,12 @@ async fn a_cut_off_replaces_a_leaf_at_once_although_a_new_root_has_planned_it_fo
         }
         server.0.load(Ordering::Relaxed)
     };
-    // The server's certificates name neither a root nor an identity.
+    // The mock server's certificates have an empty root ID and an empty SPIFFE ID.
     let rotated = ca("r2", "", 0);
     assert_eq!(requested_after(250, &rotated).await, 1, "planned for later");
     let cut_off = ca("r2", "", NOW + 250);
     assert_eq!(requested_after(250, &cut_off).await, 2);
-    // The server's clock stands still, so that each new certificate is cut off, too.
+    // The mock server's clock is frozen, so every new certificate is also cut off.
     let mut request_count = 0;
     for _ in 0..2_400 {
         request_count = requested_after(250, &cut_off).await;
@@ -365,7 +365,7 @@ async fn a_cut_off_replaces_a_leaf_at_once_although_a_new_root_has_planned_it_fo
 }
 
 #[tokio::test]
-async fn a_certificate_that_is_not_renewed_counts_while_it_is_in_use() {
+async fn not_renewed_metric_counts_only_certificates_in_use() {
     let server = Arc::new(SigningServer::default());
     let clock = TestClock::ahead(0);
     let leaves = LeafCertificates {
@@ -390,7 +390,7 @@ async fn a_certificate_that_is_not_renewed_counts_while_it_is_in_use() {
 }
 
 #[tokio::test]
-async fn a_certificate_that_expired_before_the_start_is_kept_until_there_is_a_new_one() {
+async fn certificate_expired_at_startup_is_kept_until_replaced() {
     let server = Arc::new(SigningServer::default());
     let clock = TestClock::ahead(0);
     let inner = leaves(&server, &clock);
@@ -409,7 +409,7 @@ async fn a_certificate_that_expired_before_the_start_is_kept_until_there_is_a_ne
 }
 
 #[tokio::test]
-async fn a_callers_token_is_used_until_it_is_denied() {
+async fn caller_token_is_used_until_denied() {
     let server = Arc::new(SigningServer::default());
     let clock = TestClock::ahead(0);
     let leaves = LeafCertificates {
@@ -420,7 +420,7 @@ async fn a_callers_token_is_used_until_it_is_denied() {
         got.await.map(drop)
     };
     assert!(get("web", "denied").await.is_err_and(|why| why.is_denied()));
-    // Another caller is not refused because of the first one.
+    // The first caller's denial does not affect a caller with a different token.
     assert_eq!(get("web", "own").await, Ok(()));
     let entry = leaves.entry("web").unwrap();
     leaves.inner.renew("web", &entry).await.unwrap();
@@ -431,7 +431,7 @@ async fn a_callers_token_is_used_until_it_is_denied() {
 }
 
 #[tokio::test]
-async fn a_stored_certificate_that_nothing_uses_is_dropped_when_its_renewal_is_denied() {
+async fn unused_stored_certificate_is_dropped_when_renewal_is_denied() {
     let server = Arc::new(SigningServer::default());
     let clock = TestClock::ahead(0);
     let leaves = LeafCertificates {
@@ -448,7 +448,7 @@ async fn a_stored_certificate_that_nothing_uses_is_dropped_when_its_renewal_is_d
 }
 
 #[tokio::test]
-async fn caller_with_a_new_token_gets_no_certificate_that_is_cut_off() {
+async fn new_token_triggers_renewal_of_cut_off_certificate() {
     let server = Arc::new(SigningServer::default());
     let clock = TestClock::ahead(0);
     let leaves = LeafCertificates {
@@ -460,7 +460,7 @@ async fn caller_with_a_new_token_gets_no_certificate_that_is_cut_off() {
     };
     assert!(!is_cached("revoked").await);
     assert!(is_cached("other").await);
-    // Renewals with the earlier token have failed, and the next attempt is far away.
+    // Simulate failed renewals with the previous token, with the next retry far in the future.
     let entry = leaves.entry("web").unwrap();
     entry.plan.lock().retry_at = Duration::MAX;
     leaves.renew_if_due("web", &entry, Some(&ca("", "", NOW + 250)));

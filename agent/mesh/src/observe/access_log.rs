@@ -1,7 +1,8 @@
 //! Writes the access logs of this node's proxies.
 //!
-//! Owns: the access log settings of a proxy ([`plan`]), and the log files. Never: formats a line; the proxies do.
-//! Source: Consul docs, "Proxy defaults", `AccessLogs`.
+//! This module reads a proxy's access log settings ([`plan`]) and manages the log files. The proxies format the lines.
+//!
+//! See the Consul docs, "Proxy defaults", `AccessLogs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -29,13 +30,13 @@ use crate::observe::traces::{QueuedSpans, TraceCollector};
 use crate::problem::ProxyProblem;
 use crate::token_keys::keys::ProviderKeys;
 
-/// Maximum number of open log files; usually there is one.
+/// Maximum number of open log files. Typically only one file is open.
 const FILES_MAX: usize = 16;
-/// File mode: not readable by other users, because the log contains client addresses.
+/// Mode of log files. Other users cannot read them, because they contain client addresses.
 const MODE: u32 = 0o640;
 
-/// The access log settings of a proxy, from its registration merged with `proxy-defaults`; `None` if it has no access
-/// log.
+/// Returns a proxy's access log settings from its registration merged with `proxy-defaults`, or `None` if access
+/// logging is disabled.
 pub(crate) fn plan(
     service: &v1::Service,
     problems: &mut Vec<ProxyProblem>,
@@ -59,7 +60,7 @@ pub(crate) fn plan(
         );
         problems.push(ProxyProblem::new("proxy.access_log", what));
     }
-    // Consul's entry has no field for sampling, but leaves `Config` to the proxy's implementation.
+    // Consul's `AccessLogs` has no sampling field, so read the rate from the implementation-specific `Config`.
     let share = sampled_share(&proxy["Config"], "access_log_percent", problems);
     Some(AccessLogPlan {
         sink: match text("Type").as_str() {
@@ -72,8 +73,8 @@ pub(crate) fn plan(
     })
 }
 
-/// Log files named by the configuration, now and before its last change. The proxy process sends a path with its lines,
-/// but it is less trusted than the agent, so only paths on this list are written to.
+/// The log file paths in the current and the previous configuration. The proxy process sends a path with its log lines,
+/// but it is less trusted than the agent, so only these paths are written to.
 #[derive(Default)]
 pub(crate) struct AllowedLogPaths(Mutex<[BTreeSet<String>; 2]>);
 
@@ -133,12 +134,12 @@ pub(crate) struct ProxyRecordReceivers {
     pub(crate) server_names: Arc<RequestedServerNames>,
     pub(crate) observed: Arc<ObservedRequests>,
     pub(crate) token_keys: Arc<ProviderKeys>,
-    /// Notified when a virtual address or a server name was requested for the first time.
+    /// Notified when a virtual address or server name is requested for the first time.
     pub(crate) changed: Arc<Notify>,
 }
 
-/// Processes records from `outbox` until `stop`, then writes the remaining ones. Trace spans, requested virtual
-/// addresses and keys, and observed requests go to their own receivers.
+/// Processes records from `outbox` until `stop` is cancelled, then flushes the remaining records. Trace spans, observed
+/// requests, and requests for virtual addresses or keys are dispatched to their own receivers.
 pub(crate) async fn process_records(
     outbox: Arc<LineQueue>,
     takers: ProxyRecordReceivers,
@@ -233,7 +234,7 @@ fn count(lines: &[u8]) -> u64 {
 #[derive(Default)]
 struct AccessLogFiles {
     open: BTreeMap<String, File>,
-    /// The last error of each path, to log it only once.
+    /// The last error for each path, used to avoid logging the same error repeatedly.
     logged_errors: BTreeMap<String, String>,
 }
 
@@ -247,7 +248,7 @@ impl AccessLogFiles {
                 LineDestination::Stdout => io::stdout().lock().write_all(lines),
                 LineDestination::Stderr => io::stderr().lock().write_all(lines),
                 LineDestination::File(path) => self.append(path, lines),
-                // Already sent to their receivers.
+                // These records have already been dispatched to their receivers.
                 LineDestination::Traces { .. }
                 | LineDestination::RequestedAddresses { .. }
                 | LineDestination::Observed
@@ -281,7 +282,7 @@ impl AccessLogFiles {
         done
     }
 
-    /// The open log file. If log rotation has moved the file away, a new one is created at `path`.
+    /// Returns the open log file for `path`. Creates a new file if log rotation has moved the previous file.
     fn file(&mut self, path: &str) -> io::Result<&File> {
         let is_same = |file: &File| {
             let there = std::fs::metadata(path)?;
@@ -328,7 +329,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_has_the_log_that_is_configured() {
+    fn access_log_plan_reflects_configuration() {
         assert_eq!(planned(json!({})), (None, vec![]));
         assert_eq!(
             planned(json!({"AccessLogs": {"Type": "file", "Path": "/x"}})),
@@ -363,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_configuration_chooses_the_log_file() {
+    fn log_file_path_can_only_be_set_by_config_entries() {
         let service = v1::Service {
             proxy_json: json!({"AccessLogs": {"Enabled": true}, "Mode": "direct", "MutualTLSMode": "permissive"}).to_string(),
             ..v1::Service::default()
@@ -378,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_file_that_was_moved_away_is_created_again() {
+    fn log_file_is_recreated_after_rotation() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("access.log");
         let batch = |line: &str| LineBatch {

@@ -1,7 +1,7 @@
-//! Recent traffic between services: connections, requests, errors and latencies of the last 15 minutes.
+//! Stores the last 15 minutes of traffic between services: connections, requests, errors and latencies.
 //!
-//! Owns: the figures of each 5-second interval, and their limit. Never: fetches telemetry from the proxies, or adds up
-//! those of several instances.
+//! Metrics are kept in 5-second intervals, up to a size limit. The caller fetches telemetry from the proxies. Instances
+//! are not aggregated here.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, VecDeque};
@@ -12,15 +12,15 @@ use weft_proxy::observe::telemetry::{PairMetrics, ProxyMetrics, ServicePair};
 
 /// Length of an interval.
 pub(crate) const INTERVAL_LENGTH: Duration = Duration::from_secs(5);
-/// Older intervals are dropped.
+/// Retention period. Older intervals are dropped.
 pub(crate) const KEPT: Duration = Duration::from_mins(15);
-/// Maximum number of rows in all intervals together; beyond it the oldest intervals are dropped early.
+/// Maximum total number of rows across all intervals. Above this limit, the oldest intervals are dropped early.
 const ROWS_MAX: usize = 10_000;
 
-/// Traffic figures by interval.
+/// Traffic metrics by time interval.
 #[derive(Default)]
 pub(crate) struct TrafficHistory {
-    /// Totals since the proxies started, as of the last mark.
+    /// End time of the last interval, and the cumulative counters at that time.
     sum: Option<(Duration, BTreeMap<ServicePair, PairMetrics>)>,
     marks: VecDeque<TrafficInterval>,
     rows: usize,
@@ -32,7 +32,7 @@ struct TrafficInterval {
     pairs: Vec<(ServicePair, PairMetrics)>,
 }
 
-/// Traffic between two times of the monotonic clock.
+/// Traffic between two monotonic timestamps.
 pub(crate) struct CountedInterval<'a> {
     pub(crate) from: Duration,
     pub(crate) until: Duration,
@@ -40,14 +40,15 @@ pub(crate) struct CountedInterval<'a> {
 }
 
 impl TrafficHistory {
-    /// Whether there is no mark yet. Earlier traffic cannot be assigned to a time.
+    /// Returns `true` if no baseline has been recorded yet. Traffic before the baseline cannot be assigned to an
+    /// interval.
     pub(crate) fn is_new(&self) -> bool {
         self.sum.is_none()
     }
 
-    /// Ends an interval: records what was counted since the previous mark.
+    /// Ends the current interval and records the traffic counted since the previous interval ended.
     pub(crate) fn end_interval(&mut self, now: Duration, telemetry: &ProxyMetrics) {
-        // Called paths are not part of the history, and larger than the rest.
+        // Omit the per-path counters, which are not part of the history and are larger than the other counters.
         let sum = since(&BTreeMap::new(), telemetry).collect();
         let Some((from, before)) = self.sum.replace((now, sum)) else {
             return;
@@ -68,25 +69,26 @@ impl TrafficHistory {
         }
     }
 
-    /// Leaves counts out of the current interval that are older than it.
+    /// Adds `earlier` to the baseline, so that counts from before the current interval are not attributed to it.
     pub(crate) fn skip(&mut self, earlier: &ProxyMetrics) {
         if let Some((_, sum)) = &mut self.sum {
             sum.extend(earlier.pairs().clone());
         }
     }
 
-    /// When the last interval ended; `None`: there is no mark yet.
+    /// Returns the end time of the last interval, or `None` if no baseline has been recorded yet.
     pub(crate) fn last_mark(&self) -> Option<Duration> {
         self.sum.as_ref().map(|(at, _)| *at)
     }
 
-    /// The beginning of the first interval; `None`: there is no mark yet.
+    /// Returns the start time of the first interval, or `None` if no baseline has been recorded yet.
     pub(crate) fn begins_at(&self) -> Option<Duration> {
         let first = self.marks.front().map(|mark| mark.from);
         first.or_else(|| self.last_mark())
     }
 
-    /// All intervals, oldest first, and then what was counted since the last one. `telemetry`: as of `now`.
+    /// Returns all intervals, oldest first, followed by the current open interval. `telemetry` holds the counters as of
+    /// `now`.
     pub(crate) fn intervals<'a>(
         &'a self,
         now: Duration,
@@ -105,7 +107,8 @@ impl TrafficHistory {
         marks.chain(latest)
     }
 
-    /// Traffic in about the last `window`, and the time that the figures really cover. `telemetry`: as of `now`.
+    /// Returns the period actually covered and the traffic during approximately the last `window`. `telemetry` holds
+    /// the counters as of `now`.
     pub(crate) fn traffic_within(
         &self,
         window: Duration,
@@ -119,7 +122,7 @@ impl TrafficHistory {
         let mut sums: BTreeMap<ServicePair, PairMetrics> = since(before, telemetry).collect();
         let since = now.saturating_sub(window);
         for mark in self.marks.iter().rev() {
-            // An interval counts if at least half of it lies in the window.
+            // Include an interval if at least half of it lies within the window.
             if (mark.from + mark.until) / 2 < since {
                 break;
             }
@@ -133,7 +136,8 @@ impl TrafficHistory {
     }
 }
 
-/// The increase of each pair's counters, without pairs that had no traffic. Failed handshakes have the source [`CLIENTS`].
+/// Returns the counter increase for each pair that had traffic. Failed handshakes are attributed to the source
+/// [`CLIENTS`].
 fn since<'a>(
     before: &'a BTreeMap<ServicePair, PairMetrics>,
     now: &'a ProxyMetrics,
@@ -175,11 +179,11 @@ mod tests {
     }
 
     #[test]
-    fn a_window_has_what_was_counted_in_it() {
+    fn window_includes_only_traffic_within_window() {
         let mut telemetry = ProxyMetrics::default();
         let mut history = TrafficHistory::default();
         let at = Duration::from_secs;
-        // Traffic from before this agent started.
+        // Simulate traffic from before this agent started.
         telemetry.answered(&pair(), 500, None, Duration::ZERO, (0, 0));
         assert!(history.is_new());
         history.end_interval(at(100), &telemetry);
@@ -203,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn counters_of_a_restarted_proxy_count_from_zero() {
+    fn counters_restart_from_zero_after_proxy_restart() {
         let mut telemetry = ProxyMetrics::default();
         telemetry.answered(&pair(), 200, None, Duration::ZERO, (0, 0));
         telemetry.answered(&pair(), 200, None, Duration::ZERO, (0, 0));
@@ -216,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_failed_handshake_counts_only_in_its_interval() {
+    fn failed_handshake_is_counted_in_one_interval_only() {
         let mut history = TrafficHistory::default();
         let mut telemetry = ProxyMetrics::default();
         history.end_interval(Duration::ZERO, &telemetry);
@@ -231,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn many_pairs_shorten_it() {
+    fn oldest_intervals_are_dropped_when_row_limit_is_exceeded() {
         let mut history = TrafficHistory::default();
         let mut telemetry = ProxyMetrics::default();
         for moment in 0..10 {

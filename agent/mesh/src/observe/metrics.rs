@@ -1,7 +1,7 @@
-//! What is counted while the proxies are configured, and about the process that runs them.
+//! Metrics for configuring the proxies ([`SnapshotApplyMetrics`]) and for the process that runs them
+//! ([`ProxyProcessMetrics`]).
 //!
-//! Owns: [`SnapshotApplyMetrics`] and [`ProxyProcessMetrics`]. Never: reads the proxies' telemetry; `metrics_collector`
-//! does.
+//! Traffic metrics from the proxies' telemetry are in `metrics_collector`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -79,7 +79,7 @@ pub(crate) struct ProxyProcessMetrics {
     not_replaced: Counter,
     index: Gauge,
     retiring: Gauge,
-    /// `None`: the process has not reported it.
+    /// Resource usage of the process, or `None` if it has not been reported.
     pub(crate) usage: Arc<Mutex<Option<ResourceUsage>>>,
 }
 

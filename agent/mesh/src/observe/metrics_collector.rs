@@ -1,7 +1,6 @@
-//! Metrics of the traffic between services, read from the last telemetry at each scrape.
+//! Exports the `weft_proxy_*` traffic metrics by source and destination.
 //!
-//! Owns: the `weft_proxy_*` metrics by source and destination. Never: counts connections; the proxy's worker threads
-//! do.
+//! Each scrape reads the latest telemetry, which is counted by the proxy's worker threads.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -29,7 +28,7 @@ pub(crate) fn register(registry: &mut Registry, state: Arc<NodeMeshState>) {
     registry.register_collector(Box::new(MeshCollector(state)));
 }
 
-/// How much of their limits the proxies use.
+/// Returns the proxies' current usage of their capacity limits.
 pub(crate) fn limit_usage(state: &NodeMeshState) -> Vec<LimitUsage> {
     let status = state.observed.status.load();
     let gateways = status.iter().filter(|proxy| proxy.is_passthrough);
@@ -144,7 +143,7 @@ impl Collector for MeshCollector {
     }
 }
 
-/// The metrics of a proxy outside an agent.
+/// Collects the metrics of a proxy that runs outside an agent.
 #[derive(Debug)]
 pub struct TrafficCollector(pub Arc<Mutex<ProxyMetrics>>);
 
@@ -156,13 +155,14 @@ impl Collector for TrafficCollector {
     }
 }
 
-/// The proxies' counts for one scrape.
+/// A snapshot of the proxies' counters for one scrape.
 struct ScrapedTraffic {
-    /// By source and destination. Instances on the same node are added up: the metrics have no label for them.
+    /// Counters by source and destination. Instances on the same node are summed, because the metrics have no instance
+    /// label.
     pairs: BTreeMap<ServicePair, PairMetrics>,
-    /// Refused handshakes, by called service and reason id.
+    /// Failed handshakes by destination service and reason ID.
     handshakes: BTreeMap<(Arc<str>, &'static str), u64>,
-    /// By called service.
+    /// Outlier ejections by destination service.
     ejections: BTreeMap<Arc<str>, u64>,
 }
 
@@ -192,7 +192,7 @@ impl ScrapedTraffic {
             };
             pairs.entry(pair).or_default().add(counts);
         }
-        // A rate needs the zero before the first ejection.
+        // Export a zero before the first ejection, so that rate queries can detect the first increase.
         let called = pairs
             .keys()
             .filter(|pair| pair.direction == TrafficDirection::Outbound);
@@ -231,7 +231,7 @@ fn durations(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> f
     Ok(())
 }
 
-/// Labels by the first digit of the status; index 0: no response.
+/// Status class labels, indexed by the first digit of the status code. Index 0 is for requests without a response.
 const CLASSES: [&str; 6] = ["none", "1xx", "2xx", "3xx", "4xx", "5xx"];
 
 fn requests(traffic: &ScrapedTraffic, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
@@ -394,7 +394,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn instances_of_a_node_share_a_series() {
+    fn instances_on_same_node_share_metric_series() {
         let mut telemetry = ProxyMetrics::default();
         let pair = |instance: &str| ServicePair {
             direction: TrafficDirection::Inbound,

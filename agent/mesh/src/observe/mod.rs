@@ -1,4 +1,4 @@
-//! What the proxies report: status, metrics, traffic, access logs and traces.
+//! Observability for the proxies: status, metrics, traffic, access logs and traces.
 
 pub(crate) mod access_log;
 pub(crate) mod history;

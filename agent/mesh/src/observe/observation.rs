@@ -1,7 +1,6 @@
-//! What this node reports to its server while the cluster is being observed (ADR 33).
+//! Builds the reports that this node sends to its server while the cluster is being observed (ADR 33).
 //!
-//! Owns: the content of a report, and what is left out because the server has it.
-//! Never: decides when to report, or sends anything.
+//! Data that the server already has is omitted. The caller decides when to report and sends the report.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,44 +23,47 @@ use crate::NodeMesh;
 use crate::problem::ProxyProblem;
 use crate::state::ReconciledIndex;
 
-/// A later time is from before the machine's clock was set back, in milliseconds from now.
+/// Maximum number of milliseconds that a timestamp may lie in the future. Later timestamps were recorded before the
+/// clock was set back.
 const FUTURE_MILLIS_MAX: u64 = 10_000;
-/// Longest wait for a reconciliation.
+/// Maximum time to wait for a reconciliation.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longest wait for a probe by a sidecar task.
+/// Timeout for a probe run by a sidecar task.
 const TASK_PROBE_TIMEOUT: Duration = Duration::from_secs(8);
-/// Maximum number of pairs of services in the list of calls; the most frequent ones are kept.
+/// Maximum number of service pairs in the reported call list. The pairs with the most calls are kept.
 const CALLS_MAX: usize = 1_000;
 
-/// How much of this node's observations a server has. The default: nothing.
+/// Tracks which of this node's observations a server has already received. The default value means that it has received
+/// nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReportPosition {
-    /// Number of the first traffic step that may have changed since.
+    /// Number of the first traffic step that may have changed since the last report.
     first_step: u64,
-    /// Highest number of a tapped request.
+    /// Highest sequence number among the reported tapped requests.
     last_tapped: u64,
-    /// Highest number of a failed request.
+    /// Highest sequence number among the reported failed requests.
     last_failed: u64,
-    /// How far the proxies follow the catalog.
+    /// The catalog indexes that the proxies had applied at the last report.
     settled: ReconciledIndex,
 }
 
 impl ReportPosition {
-    /// Whether the server knows that all proxies of this node have applied everything up to `index`.
+    /// Returns `true` if the server has been informed that all proxies on this node have applied all changes up to
+    /// `index`.
     #[must_use]
     pub fn has_settled(&self, index: u64) -> bool {
         self.settled.settled >= index
     }
 }
 
-/// The software that runs the proxies.
+/// Version and uptime of the program that runs the proxies.
 struct ProxyRuntimeInfo {
     version: String,
     uptime: Duration,
 }
 
 impl NodeMesh {
-    /// Makes the proxies record the requests that one of `taps` selects. An empty list ends it.
+    /// Makes the proxies record requests that match any of `taps`. An empty list stops recording.
     pub fn set_taps(&self, taps: &[v1::RequestTap]) {
         let requests = &self.state.requests;
         {
@@ -77,28 +79,28 @@ impl NodeMesh {
         requests.changed.notify_one();
     }
 
-    /// Whether a tap has selected requests that a server with this position does not have.
+    /// Returns `true` if there are tapped requests newer than `position`.
     #[must_use]
     pub fn has_tapped_requests(&self, position: &ReportPosition) -> bool {
         self.state.records.observed.has_tapped(position.last_tapped)
     }
 
-    /// Whether there are failed requests that the server does not have.
+    /// Returns `true` if there are failed requests newer than `position`.
     #[must_use]
     pub fn has_new_failures(&self, position: &ReportPosition) -> bool {
         let requests = &self.state.records.observed;
         requests.has_failed_since(position.last_failed)
     }
 
-    /// Whether more proxies have applied everything up to `index` than a server with this position knows.
+    /// Returns `true` if more proxies have applied all changes up to `index` since `position` was reported.
     #[must_use]
     pub fn has_settled_since(&self, position: &ReportPosition, index: u64) -> bool {
         let now = self.state.requests.rounds.borrow();
         now.has_advanced(&position.settled, index)
     }
 
-    /// Brings the catalog on this node up to `index`, and the proxies up to the catalog. They stay behind if data is
-    /// missing or if it takes too long; and so does a proxy with a fault.
+    /// Waits for the local catalog to reach `index` and for the proxies to apply it. The proxies may still lag behind
+    /// if data is missing, if a proxy has a fault, or if the wait times out.
     pub async fn settle(&self, index: u64) {
         let Some(catalog) = self.state.control.catalog.get() else {
             return;
@@ -114,8 +116,8 @@ impl NodeMesh {
         }
     }
 
-    /// The observations of this node that a server with this position does not have, and its position with them. Name
-    /// and version of the agent and its diagnostics are left to the caller.
+    /// Returns a report with the observations newer than `position`, together with the updated position. The caller
+    /// fills in the agent's name, version and diagnostics.
     pub async fn observe(
         &self,
         clock: &dyn Clock,
@@ -133,7 +135,7 @@ impl NodeMesh {
         let (mut steps, first_step, known_since, (calls, outside_calls)) = {
             let telemetry = observed.telemetry.lock();
             let history = observed.history.lock();
-            // Before the first interval there was no proxy.
+            // No proxy was running before the first interval.
             let begins_at = history.begins_at().or(mesh_started).unwrap_or(now);
             let known_since = begins_at.max(now.saturating_sub(KEPT));
             let first = traffic_steps::step_number(server, known_since);
@@ -216,7 +218,7 @@ impl NodeMesh {
         (report, next)
     }
 
-    /// Tries how far calls of `source` to `destination` get. Without a proxy of `source` here, there are no attempts.
+    /// Probes connectivity from `source` to `destination`. The result is empty if `source` has no proxy on this node.
     pub async fn probe(&self, source: &str, destination: &str) -> v1::ProbeResult {
         let observed = &self.state.observed;
         let plan = observed
@@ -242,7 +244,7 @@ impl NodeMesh {
                 ..v1::ProbeRequest::default()
             };
             let (sender, result) = oneshot::channel();
-            // If the task cannot take it, there is no result.
+            // If the task cannot accept the request, the sender is dropped and the result is empty.
             let _ = task.try_send((request, sender));
             let result = tokio::time::timeout(TASK_PROBE_TIMEOUT, result).await;
             return result.ok().and_then(Result::ok).unwrap_or_default();
@@ -251,12 +253,13 @@ impl NodeMesh {
         let destination = destination.to_owned();
         let probing =
             tokio::task::spawn_blocking(move || probe_upstream(&roots, &plan, &destination));
-        // The probe does not pass through this node's proxy process, which must answer, too.
+        // The probe bypasses this node's proxy process, so also check that the process responds.
         let (result, ()) = tokio::join!(probing, self.refresh_telemetry());
         result.unwrap_or_default()
     }
 
-    /// The Envoy of a Nomad job has a network of its own, about which a probe by this agent says nothing.
+    /// Returns `true` if a probe reflects the connectivity of the proxy `id`. The Envoy of a Nomad job runs in its own
+    /// network, which this agent cannot probe.
     fn can_probe_from(&self, id: &str) -> bool {
         !is_of_nomad(id)
             || self.state.sidecar_tasks.connected(id, |_| ()).is_some()
@@ -283,7 +286,8 @@ impl NodeMesh {
     }
 }
 
-/// `runtime`: `None` for a program that does not report. `settled`: the proxy has applied everything up to this index.
+/// Builds the report entry for a proxy. `runtime` is `None` for an external program that does not report its state.
+/// `settled` is the index up to which the proxy has applied all changes.
 fn observed_proxy(
     row: &ProxyStatus,
     runtime: Option<&ProxyRuntimeInfo>,
@@ -306,7 +310,7 @@ fn observed_proxy(
         listen: row.listen.clone(),
         wanted_index: row.index,
         applied_index: row.applied_index,
-        // A proxy without a listener has no callers.
+        // A proxy without an inbound listener does not need intentions.
         has_intentions: row.listen.is_empty() || row.intentions_index.is_some(),
         leaf_serial: row.leaf_serial.clone(),
         leaf_not_after: row.leaf_not_after,
@@ -323,23 +327,23 @@ fn observed_proxy(
     }
 }
 
-/// Calls of one service to another.
+/// Aggregated calls from one service to another.
 #[derive(Default)]
 struct CalledService<'a> {
     requests: u64,
-    /// By method and prefix.
+    /// Request counts by HTTP method and path prefix.
     paths: BTreeMap<(&'a str, &'a str), u64>,
     has_more_paths: bool,
 }
 
-/// Calls to the services of this node since the proxies `started`, the most frequent ones first.
+/// Returns the inbound calls to this node's services since the proxies started, most frequent first.
 fn observed_calls(
     pairs: &BTreeMap<ServicePair, PairMetrics>,
     started: u64,
 ) -> Vec<v1::ObservedCalls> {
     let mut sums: BTreeMap<(&str, &str), CalledService<'_>> = BTreeMap::new();
     for (pair, counts) in pairs {
-        // Pairs beyond the proxies' limit share a row without names.
+        // Skip the unnamed overflow row, which aggregates all pairs beyond the proxies' limit.
         if pair.direction != TrafficDirection::Inbound || pair.source.is_empty() {
             continue;
         }
@@ -372,7 +376,7 @@ fn observed_calls(
     calls
 }
 
-/// Calls to hosts outside the mesh since the proxies `started`.
+/// Returns the calls to hosts outside the mesh since the proxies started.
 fn observed_outside_calls(calls: &OutsideCalls, started: u64) -> Vec<v1::ObservedOutsideCall> {
     let calls = calls
         .iter()
@@ -402,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn instances_are_called_as_one_service() {
+    fn observed_calls_are_aggregated_across_instances() {
         let mut telemetry = ProxyMetrics::default();
         let pair = |source: &str, instance: &str| ServicePair {
             direction: TrafficDirection::Inbound,
@@ -424,7 +428,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_node_without_proxies_reports_too() {
+    async fn node_without_proxies_produces_report() {
         let mesh = NodeMesh::new();
         let clock = SystemClock::new();
         let server = ServerClock::new(1_500_000, clock.monotonic());
@@ -441,7 +445,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_other_taps_wake_the_reconciler() {
+    async fn reconciler_is_woken_only_when_taps_change() {
         let mesh = NodeMesh::new();
         let is_woken = async || {
             let changed = mesh.state.requests.changed.notified();

@@ -1,6 +1,7 @@
-//! Requests and connections that the proxies have recorded: the latest failures, and those that a tap has selected.
+//! Bounded, ordered buffers for the requests and connections recorded by the proxies: recent failures and tapped
+//! requests.
 //!
-//! Owns: their order and their bounds. Never: decides what is recorded; the proxies do.
+//! The proxies decide what is recorded.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
@@ -9,13 +10,13 @@ use parking_lot::Mutex;
 use weft_proto::v1;
 use weft_proxy::observe::writer;
 
-/// Failures that are kept.
+/// Maximum number of failures to keep.
 const FAILURES_MAX: usize = 256;
-/// Age up to which a rare failure is kept in preference to newer, frequent ones.
+/// Maximum age at which a rare failure is kept in preference to newer, more frequent failures.
 const PREFERRED_MILLIS: u64 = 5 * 60_000;
-/// Tapped requests that wait for a report.
+/// Maximum number of tapped requests waiting to be reported.
 const TAPPED_MAX: usize = 1_024;
-/// Maximum length of a line; longer ones are dropped. The proxy process is less trusted than the agent.
+/// Maximum line length. Longer lines are dropped, because the proxy process is less trusted than the agent.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
 /// The recorded requests of this node.
@@ -25,12 +26,12 @@ pub(crate) struct ObservedRequests(Mutex<RecordedRequests>);
 #[derive(Default)]
 struct RecordedRequests {
     last_number: u64,
-    /// Oldest first; their times are of this machine's clock.
+    /// Recent failures, oldest first. Timestamps use the local clock.
     failures: VecDeque<v1::ObservedRequest>,
     tapped: VecDeque<v1::ObservedRequest>,
 }
 
-/// Converts times of this machine's clock to the server's; both are Unix time in milliseconds.
+/// Converts timestamps from the local clock to the server's clock. Both use Unix milliseconds.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WallClockShift {
     pub(crate) machine_now: u64,
@@ -53,12 +54,12 @@ impl WallClockShift {
 }
 
 impl ObservedRequests {
-    /// Adds requests in the form in which proxies send them, one per line.
+    /// Parses and adds requests in the proxies' wire format, one per line.
     pub(crate) fn add_lines(&self, lines: &[u8]) {
         self.add_lines_if(lines, |_| true);
     }
 
-    /// Like `add_lines`, for a proxy that may report only some requests.
+    /// Like `add_lines`, but drops the requests that `is_allowed` rejects.
     pub(crate) fn add_lines_if(
         &self,
         lines: &[u8],
@@ -83,7 +84,7 @@ impl ObservedRequests {
 
     fn add(&self, mut request: v1::ObservedRequest) {
         let mut recorded = self.0.lock();
-        // Numbers follow the time, so that they also increase over a restart of the agent.
+        // Derive sequence numbers from timestamps, so that they keep increasing across agent restarts.
         recorded.last_number = request
             .began_millis
             .max(recorded.last_number.saturating_add(1));
@@ -107,21 +108,22 @@ impl ObservedRequests {
         }
     }
 
-    /// The latest failures, oldest first.
+    /// Returns the recent failures, oldest first.
     pub(crate) fn failures(&self, shift: WallClockShift) -> Vec<v1::ObservedRequest> {
         let recorded = self.0.lock();
         let failures = recorded.failures.iter();
         failures.map(|request| shift.apply(request)).collect()
     }
 
-    /// Whether a request has failed since the one with the number `after`.
+    /// Returns `true` if a failed request has a sequence number greater than `after`.
     pub(crate) fn has_failed_since(&self, after: u64) -> bool {
         let recorded = self.0.lock();
         let latest = recorded.failures.back();
         latest.is_some_and(|request| request.number > after)
     }
 
-    /// Tapped requests with a higher number than `after`, oldest first. Those before are dropped.
+    /// Returns the tapped requests with a sequence number greater than `after`, oldest first. Older requests are
+    /// dropped.
     pub(crate) fn take_tapped(
         &self,
         after: u64,
@@ -133,7 +135,7 @@ impl ObservedRequests {
         tapped.map(|request| shift.apply(request)).collect()
     }
 
-    /// Whether a tapped request has a higher number than `after`.
+    /// Returns `true` if a tapped request has a sequence number greater than `after`.
     pub(crate) fn has_tapped(&self, after: u64) -> bool {
         let recorded = self.0.lock();
         let newest = recorded.tapped.back();
@@ -146,12 +148,13 @@ impl ObservedRequests {
     }
 }
 
-/// Position of the failure that makes room for a new one: the oldest of the two services with the most failures. So a
-/// service that fails all the time does not displace the recent failures of others.
+/// Returns the index of the failure to evict, which is the oldest failure of the service pair with the most failures.
+/// This prevents a constantly failing service from displacing the recent failures of other services.
 fn failure_to_drop(failures: &VecDeque<v1::ObservedRequest>, now_millis: u64) -> usize {
     let mut pairs = BTreeMap::new();
     for (position, failure) in failures.iter().enumerate() {
-        // Unlike the time at which a long connection began, its number follows the order of arrival.
+        // Measure age by sequence number, which follows arrival order. The start time of a long-lived connection does
+        // not.
         if now_millis.saturating_sub(failure.number) > PREFERRED_MILLIS {
             return position;
         }
@@ -193,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tapped_failure_is_both() {
+    fn tapped_failure_is_recorded_as_failure_and_as_tapped() {
         let observed = ObservedRequests::default();
         observed.add(request(1_000, "", "proxy.connect"));
         observed.add(request(2_000, "a-tap", ""));
@@ -202,7 +205,7 @@ mod tests {
         let tapped = observed.take_tapped(0, SHIFT);
         assert_eq!(times(&tapped), [5_000, 5_000]);
         assert_eq!([tapped[0].number, tapped[1].number], [2_000, 2_001]);
-        // Until a report has arrived, its requests are part of the next one too.
+        // Tapped requests are included in later reports until a report containing them has been delivered.
         assert_eq!(observed.take_tapped(2_000, SHIFT).len(), 1);
         assert!(observed.has_tapped(2_000));
         assert!(!observed.has_tapped(2_001));
@@ -211,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_are_kept_and_the_rest_is_counted() {
+    fn overflow_keeps_newest_requests_and_counts_skipped() {
         let observed = ObservedRequests::default();
         for _ in 0..2_000 {
             observed.add(request(1, "a-tap", "proxy.connect"));
@@ -225,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rare_failure_outlasts_frequent_ones_for_some_minutes() {
+    fn rare_failure_is_retained_over_frequent_failures_until_expiry() {
         let observed = ObservedRequests::default();
         observed.add(v1::ObservedRequest {
             destination: "rare".to_owned(),

@@ -1,15 +1,15 @@
-//! Reads the settings that say which share of the requests is logged or traced.
+//! Reads the sampling rates for access logs and traces.
 
 use serde_json::Value;
 use weft_proxy::observe::access_log::ALL;
 
 use crate::problem::ProxyProblem;
 
-/// The percentage `name` in the `config` of a proxy, as a part of [`ALL`].
+/// Reads the percentage setting `name` from a proxy's `config`, scaled so that 100% equals [`ALL`].
 pub(super) fn sampled_share(config: &Value, name: &str, problems: &mut Vec<ProxyProblem>) -> u32 {
     let percent = match &config[name] {
         Value::Null => return ALL,
-        // Labels and annotations have only texts.
+        // Accept strings too, because labels and annotations can only hold strings.
         Value::String(text) => text.trim_end_matches('%').parse().ok(),
         other => other.as_f64(),
     };
@@ -31,7 +31,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_percentage_may_be_a_text_and_a_wrong_one_is_reported() {
+    fn percentage_accepts_strings_and_reports_invalid_values() {
         for (value, expected) in [
             (json!(0.5), (50, 0)),
             (json!("0"), (0, 0)),

@@ -1,23 +1,24 @@
-//! The clock of the server that receives this node's reports.
+//! Converts this agent's monotonic timestamps to the clock of the server that receives its reports.
 //!
-//! Owns: the conversion of this agent's times. Never: reads a clock.
+//! Does not read any clock. The caller passes in the time.
 
 use std::time::Duration;
 
 use weft_base::saturating_millis;
 
-/// Difference from which a clock is corrected. Traffic that was reported by the old one has to be reported again.
+/// Minimum clock difference that triggers a correction. After a correction, traffic has to be reported again.
 const CORRECTION_MIN_MILLIS: u64 = 2_000;
 
-/// A server's clock, in relation to this agent's monotonic clock.
+/// A server's wall clock, expressed relative to this agent's monotonic clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ServerClock {
-    /// Unix time in milliseconds, by the server, when the agent's monotonic clock was at zero.
+    /// The server's Unix time in milliseconds at the moment when the agent's monotonic clock was zero.
     origin_millis: u64,
 }
 
 impl ServerClock {
-    /// A clock that shows `server_time_millis` (Unix time) at `now`. It is slow by the age of the message with that time.
+    /// Creates a clock that reads `server_time_millis` (Unix time) at `now`. The clock lags by the latency of the
+    /// message that carried the timestamp.
     #[must_use]
     pub fn new(server_time_millis: u64, now: Duration) -> Self {
         Self {
@@ -25,14 +26,14 @@ impl ServerClock {
         }
     }
 
-    /// Unix time in milliseconds at `time` of the agent's monotonic clock.
+    /// Converts the agent's monotonic `time` to the server's Unix time in milliseconds.
     #[must_use]
     pub fn at(self, time: Duration) -> u64 {
         self.origin_millis.saturating_add(saturating_millis(time))
     }
 
-    /// Whether this clock is slow by seconds, as `other` shows. A clock that is ahead of `other` may be right: the other
-    /// message may have been late.
+    /// Returns `true` if this clock is at least `CORRECTION_MIN_MILLIS` behind `other`. Being ahead is not treated as
+    /// an error, because the message that `other` is based on may have been delayed.
     #[must_use]
     pub const fn is_behind(self, other: Self) -> bool {
         other.origin_millis.saturating_sub(self.origin_millis) >= CORRECTION_MIN_MILLIS
@@ -44,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_message_does_not_set_the_clock() {
+    fn delayed_message_does_not_trigger_clock_correction() {
         let at = Duration::from_millis;
         let clock = ServerClock::new(1_000_000, at(400));
         assert_eq!(clock.at(at(1_400)), 1_001_000);

@@ -1,6 +1,6 @@
-//! Status of this node's proxies for the API and the command line.
+//! Builds the [`ProxyStatus`] of this node's proxies for the API and the CLI.
 //!
-//! Owns: [`ProxyStatus`]. Never: formats it; `/v1/agent/connect/proxies` does.
+//! The status is formatted by `/v1/agent/connect/proxies`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,32 +19,34 @@ use crate::runtime::envoy::ENVOY_REJECTED;
 pub struct ProxyStatus {
     /// Service id of the proxy's registration.
     pub id: String,
-    /// The service that it represents.
+    /// Name of the proxied service.
     pub service: String,
-    /// The external program that runs it; empty if this agent does.
+    /// The external program that runs the proxy. Empty if this agent runs it.
     pub run_by: String,
-    /// Address of its inbound listener, or of a gateway's first port; empty if it has only upstreams.
+    /// Address of the inbound listener, or of a gateway's first port. Empty if the proxy only has upstreams.
     pub listen: String,
     /// All addresses at which a gateway accepts connections; empty for other proxies.
     pub gateway_addresses: Vec<String>,
-    /// Highest catalog index contained in its configuration.
+    /// Highest catalog index contained in the proxy's configuration.
     pub index: u64,
-    /// Highest catalog index contained in the last configuration that it has applied as a whole; 0: none yet.
+    /// Highest catalog index in the last configuration that the proxy fully applied. Zero if it has not applied any
+    /// yet.
     pub applied_index: u64,
-    /// Catalog index of the intentions it enforces; `None` if they are not known yet, and all callers are denied.
+    /// Catalog index of the enforced intentions. `None` if they have not been loaded yet, in which case all callers are
+    /// denied.
     pub intentions_index: Option<u64>,
-    /// Serial number of its leaf certificate; empty if it has none yet.
+    /// Serial number of the leaf certificate. Empty if there is no certificate yet.
     pub leaf_serial: String,
-    /// Last second in which its leaf certificate is valid, Unix time; 0 if it has none yet.
+    /// Expiry time of the leaf certificate in Unix seconds (inclusive). Zero if there is no certificate yet.
     pub leaf_not_after: i64,
-    /// It forwards connections without opening them, and needs no certificate.
+    /// True if the proxy forwards connections without terminating TLS, and therefore needs no certificate.
     pub is_passthrough: bool,
-    /// It is a gateway for clients outside the mesh.
+    /// True if the proxy is a gateway for clients outside the mesh.
     pub serves_clients: bool,
     pub upstreams: Vec<UpstreamStatus>,
-    /// Certificates of a gateway for clients outside the mesh.
+    /// Certificates that a gateway uses for connections outside the mesh.
     pub certificates: Vec<v1::ServedCertificate>,
-    /// Settings and conditions that keep it from doing all that is configured.
+    /// Settings and conditions that prevent the proxy from working as configured.
     pub problems: Vec<ProxyProblem>,
 }
 
@@ -54,7 +56,7 @@ pub struct UpstreamStatus {
     pub name: String,
     /// Local address at which the application reaches the upstream.
     pub bind: String,
-    /// In order of preference. They are listed only on request, because there may be thousands.
+    /// Endpoint groups in order of preference. Addresses are only formatted on demand, because there may be thousands.
     endpoints: Vec<EndpointSet>,
 }
 
@@ -64,11 +66,11 @@ impl UpstreamStatus {
         self.endpoints.iter().any(|group| !group.is_empty())
     }
 
-    /// Addresses of the instances that may be called, without duplicates, in order of preference.
+    /// Returns the deduplicated addresses of the usable instances, in order of preference.
     #[must_use]
     pub fn endpoint_addresses(&self) -> Vec<String> {
         let mut seen = BTreeSet::new();
-        // An instance behind mesh gateways has an endpoint for each of them.
+        // Deduplicate by instance, because an instance behind mesh gateways has one endpoint per gateway.
         let once = self.endpoints.iter().flatten().filter(|endpoint| {
             let address = endpoint.instance.is_none().then_some(endpoint.address);
             seen.insert((address, endpoint.instance.clone()))
@@ -77,7 +79,7 @@ impl UpstreamStatus {
     }
 }
 
-/// `before`: the previous result.
+/// Builds the status of every proxy. `before` is the result of the previous call.
 pub(crate) fn proxy_statuses(
     made: &CompiledMesh,
     faults: &[SnapshotFault],
@@ -117,7 +119,7 @@ pub(crate) fn proxy_statuses(
                 index: made.snapshot.index,
                 applied_index: 0,
                 intentions_index: if is_gateway {
-                    // It enforces none: its clients are outside the mesh.
+                    // Gateways do not enforce intentions, because their clients are outside the mesh.
                     Some(made.snapshot.index)
                 } else {
                     inbound.and_then(|inbound| inbound.intentions.index)
@@ -155,7 +157,7 @@ pub(crate) fn proxy_statuses(
             run_by: other.describe(),
             ..ProxyStatus::default()
         };
-        // An Envoy that this agent configures has a plan.
+        // An Envoy configured by this agent already has a row built from its plan.
         rows.entry(id.clone()).or_insert(row);
     }
     for (id, problems) in &made.problems {
@@ -166,7 +168,7 @@ pub(crate) fn proxy_statuses(
         row.problems.extend(problems.iter().cloned());
     }
     for row in rows.values_mut() {
-        // A fault without a service id concerns all proxies that this agent runs.
+        // A fault without a service ID applies to all proxies that this agent runs.
         let is_ours = row.run_by.is_empty();
         let theirs: Vec<&SnapshotFault> = faults
             .iter()
@@ -180,7 +182,8 @@ pub(crate) fn proxy_statuses(
             was.map_or(0, |was| was.applied_index)
         };
         let mut all = std::mem::take(&mut row.problems);
-        // If the compiler has reported the same reason, its message is the more precise one.
+        // Skip faults with a reason that the compiler has already reported, because the compiler's message is more
+        // precise.
         let theirs = theirs.into_iter();
         let new_fault =
             theirs.filter(|fault| !all.iter().any(|known| known.reason == fault.reason));
@@ -199,8 +202,8 @@ pub(crate) fn proxy_statuses(
     rows.into_values().collect()
 }
 
-/// The status of a terminating gateway, which has the certificates and intentions of all its services. The one that expires
-/// first is shown.
+/// Builds the status of a terminating gateway from the plans of its linked services. Shows the leaf certificate that
+/// expires first.
 fn terminating_gateway(
     made: &CompiledMesh,
     id: &str,
@@ -249,7 +252,8 @@ fn terminating_gateway(
     }
 }
 
-/// Whether an upstream only repeats the first one of its service, for the other ports of its containers.
+/// Returns `true` if the upstream is a duplicate of a service's first upstream that covers the additional ports of its
+/// containers.
 fn is_for_further_ports(upstream: &weft_proxy::plan::UpstreamPlan) -> bool {
     let mut targets = upstream.branches.iter().flat_map(|branch| &branch.targets);
     upstream.name != upstream.service()
@@ -257,7 +261,8 @@ fn is_for_further_ports(upstream: &weft_proxy::plan::UpstreamPlan) -> bool {
             .any(|target| target.port.as_deref() == Some(weft_proxy::numbered_port::CALLED_PORT))
 }
 
-/// The certificates of a gateway, and the CAs with which it verifies others. Of a list of CAs, the last to expire counts.
+/// Returns the validity periods of a gateway's certificates and trusted CAs. For a CA bundle, the certificate that
+/// expires last is used.
 fn served_certificates(plan: &weft_proxy::plan::ServicePlan) -> Vec<v1::ServedCertificate> {
     let mut by_source = BTreeMap::new();
     let listeners = plan.gateway_ports.iter().flat_map(|port| &port.listeners);
@@ -309,7 +314,8 @@ fn served_certificates(plan: &weft_proxy::plan::ServicePlan) -> Vec<v1::ServedCe
     served.collect()
 }
 
-/// Where a mesh gateway leads. Names without endpoints are left out: anyone can send them.
+/// Returns the routes of a mesh gateway. Server names without endpoints are omitted, because any client can send
+/// arbitrary names.
 fn routes(listener: &PassthroughPlan) -> Vec<UpstreamStatus> {
     let routes = listener.routes.iter();
     let routes = routes.filter(|route| !route.endpoints.is_empty());
@@ -321,7 +327,8 @@ fn routes(listener: &PassthroughPlan) -> Vec<UpstreamStatus> {
     rows.collect()
 }
 
-/// The services that a gateway calls. Its upstreams stand for hosts, which may have several services.
+/// Returns the backend services of a gateway. A gateway's upstreams represent hosts, and each host may route to several
+/// services.
 fn called_services(upstreams: &[UpstreamPlan]) -> Vec<UpstreamStatus> {
     let mut branches: BTreeMap<&str, Vec<BranchPlan>> = BTreeMap::new();
     for branch in upstreams.iter().flat_map(|upstream| &upstream.branches) {
@@ -365,7 +372,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_proxy_with_a_fault_keeps_its_applied_index() {
+    fn applied_index_does_not_advance_while_proxy_has_fault() {
         let mut made = CompiledMesh::default();
         made.snapshot.services.push(Arc::new(ServicePlan {
             exposed: Default::default(),

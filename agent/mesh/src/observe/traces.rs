@@ -1,7 +1,8 @@
 //! Sends the proxies' trace spans to collectors.
 //!
 //! This module reads the tracing settings of a proxy ([`plan`]). `collector` queues spans and retries requests,
-//! `protocol` builds the requests and interprets the responses, and `otlp`, `grpc` and `zipkin` have the encodings.
+//! `protocol` builds the requests and interprets the responses, and `otlp`, `grpc` and `zipkin` implement the
+//! encodings.
 
 mod collector;
 mod grpc;
@@ -24,7 +25,8 @@ use crate::problem::ProxyProblem;
 
 const ZIPKIN_PATH: &str = "/api/v2/spans";
 
-/// The tracing settings of a proxy, from `proxy-defaults` and its registration; `None` if it has no collector.
+/// Returns a proxy's tracing settings from `proxy-defaults` and its registration, or `None` if no collector is
+/// configured.
 pub(crate) fn plan(service: &v1::Service, problems: &mut Vec<ProxyProblem>) -> Option<TracePlan> {
     let proxy: Value = serde_json::from_str(&service.proxy_json).unwrap_or_default();
     let config = &proxy["Config"];
@@ -99,7 +101,7 @@ fn export(endpoint: &str, config: &Value) -> Result<SpanExport, String> {
 }
 
 fn headers(written: &Value) -> Result<BTreeMap<String, String>, String> {
-    // Consul's tools turn a block of HCL into a list with one object.
+    // Consul's tools convert an HCL block into a list containing a single object.
     let object = written
         .get(0)
         .filter(|_| written.get(1).is_none())
@@ -120,7 +122,7 @@ fn headers(written: &Value) -> Result<BTreeMap<String, String>, String> {
     Ok(headers)
 }
 
-/// The endpoint with the usual port and path of its protocol, where it has none.
+/// Parses the collector URL, filling in the protocol's default port and path if they are missing.
 fn collector_url(endpoint: &str, encoding: SpanEncoding) -> Result<Uri, &'static str> {
     let uri: Uri = endpoint.parse().map_err(|_| "not a URL")?;
     let (usual_port, usual_path) = match encoding {
@@ -172,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_collector_is_found_by_its_url() {
+    fn collector_url_is_parsed_with_protocol_defaults() {
         for (endpoint, encoding, expected) in [
             (
                 "http://[::1]:80/spans?a=1",
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn grpc_endpoint_has_a_scheme_and_no_path() {
+    fn grpc_endpoint_requires_scheme_and_rejects_path() {
         for (endpoint, origin) in [
             ("http://collector", "http://collector:4317"),
             ("http://user:password@[::1]:9000/", "http://[::1]:9000"),
@@ -225,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn grpc_is_selected_by_the_protocol_and_not_by_the_port() {
+    fn grpc_is_selected_by_protocol_setting_not_by_port() {
         let encoding =
             |config| export("http://collector:4317", &config).map(|export| export.encoding());
         assert_eq!(encoding(json!({})), Ok(SpanEncoding::OtlpJson));
@@ -239,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn setting_of_the_wrong_type_is_reported() {
+    fn setting_with_wrong_type_is_reported() {
         let config = json!({"tracing_endpoint": "http://collector", "tracing_protocol": ["grpc"]});
         let service = v1::Service {
             proxy_json: json!({"Config": config}).to_string(),
@@ -256,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unusable_setting_is_named_without_its_secret() {
+    fn invalid_setting_error_does_not_leak_secret() {
         for (name, value) in [
             ("tracing_protocol", json!("thrift")),
             ("tracing_ca", json!("ca.pem")),

@@ -1,7 +1,8 @@
-//! Traffic between services in steps of 15 seconds of the server's clock, in which the reports of all nodes fit together.
+//! Aggregates traffic into 15-second steps aligned to the server's clock, so that reports from all nodes can be
+//! combined.
 //!
-//! Owns: which step an interval of the [history](super::history) belongs to, and what counts as a failure or a refusal.
-//! Never: counts; the proxies do.
+//! Assigns each interval of the [history](super::history) to a step, and classifies outcomes as failures or denials.
+//! The counters come from the proxies.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,19 +15,19 @@ use super::history::{INTERVAL_LENGTH, TrafficHistory};
 use super::server_clock::ServerClock;
 use super::status::ProxyStatus;
 
-/// Length of a step.
+/// Length of a traffic step in milliseconds.
 const STEP_MILLIS: u64 = 15_000;
-/// Longest time for which one interval counts. It began earlier if there were no proxies for a while.
+/// Maximum effective length of an interval. An interval can be longer if no proxies were running for a while.
 const INTERVAL_MAX: Duration = INTERVAL_LENGTH.saturating_mul(2);
-/// Prefix of the reason ids of connections and requests that an intention denies.
+/// Prefix of the reason IDs for connections and requests denied by an intention.
 const INTENTION: &str = "intention.";
-/// Reason id of what an intention denies, but only records.
+/// Reason ID for traffic that an intention would deny, but that is only recorded in audit mode.
 const AUDITED: &str = "intention.audited";
-/// Reason ids of connections that ended early without a fault of a proxy or a service.
+/// Reason IDs for connections that closed early through no fault of a proxy or service.
 const USUAL_ENDS: [&str; 3] = ["proxy.reset", "proxy.idle", "proxy.drained"];
 
-/// The steps from number `first` up to now. Each one has all of its traffic, and replaces an earlier report of it.
-/// `telemetry`: as of `now`.
+/// Returns the steps from number `first` up to the current step. Each step contains all of its traffic and replaces any
+/// previously reported version. `telemetry` holds the counters as of `now`.
 pub(crate) fn traffic_steps(
     history: &TrafficHistory,
     telemetry: &ProxyMetrics,
@@ -48,7 +49,7 @@ pub(crate) fn traffic_steps(
         }
     }
     let counts = |(pair, counts): (ServicePair, PairMetrics)| {
-        // Proxies that were restarted have counted nothing for some pairs yet.
+        // After a proxy restart, the totals may not contain this pair yet.
         let totals = telemetry.pairs().get(&pair).unwrap_or(&counts);
         let uses_http = totals.requests.count() + counts.requests.count() > 0;
         call_counts(&pair, counts, uses_http)
@@ -60,7 +61,8 @@ pub(crate) fn traffic_steps(
     steps.collect()
 }
 
-/// Removes failed handshakes at other proxies than gateways: their callers are proxies, which count the failure themselves.
+/// Removes failed handshakes unless they occurred at a gateway. Other proxies are called by proxies, which count the
+/// failure themselves.
 pub(crate) fn keep_clients_of_gateways(steps: &mut [v1::TrafficStep], proxies: &[ProxyStatus]) {
     let is_gateway = |name: &str| {
         proxies
@@ -73,12 +75,13 @@ pub(crate) fn keep_clients_of_gateways(steps: &mut [v1::TrafficStep], proxies: &
     }
 }
 
-/// Number of the step at `time` of the monotonic clock.
+/// Returns the number of the step that contains the monotonic `time`.
 pub(crate) fn step_number(clock: ServerClock, time: Duration) -> u64 {
     clock.at(time) / STEP_MILLIS
 }
 
-/// Whether a report has all traffic that is known on its node, not only what is new since an earlier report.
+/// Returns `true` if a report contains all traffic known to its node, rather than only the changes since an earlier
+/// report.
 #[must_use]
 pub fn has_all_traffic(report: &v1::NodeReport) -> bool {
     let known_since = report.traffic_since_millis / STEP_MILLIS;
@@ -86,9 +89,9 @@ pub fn has_all_traffic(report: &v1::NodeReport) -> bool {
     first.is_some_and(|step| step.number <= known_since)
 }
 
-/// Number of the first step whose traffic may still change after `now`.
+/// Returns the number of the first step that may still receive traffic after `now`.
 pub(crate) fn first_open_step(history: &TrafficHistory, now: Duration, clock: ServerClock) -> u64 {
-    // The middle of an interval that has not ended yet is not before its beginning.
+    // Intervals are assigned to steps by their midpoint, so the open interval cannot affect a step before its start.
     let began = history.last_mark().unwrap_or(now);
     step_number(clock, began.max(now.saturating_sub(INTERVAL_MAX)))
 }
@@ -117,7 +120,7 @@ fn call_counts(pair: &ServicePair, counts: PairMetrics, uses_http: bool) -> v1::
     }
 }
 
-/// Requests, or connections to a service that does not use HTTP.
+/// Totals of requests, failures and denials. For a non-HTTP service, connections are counted instead of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct CallTotals {
     pub(crate) requests: u64,
@@ -143,7 +146,7 @@ impl CallTotals {
         let failures =
             with(|reason| !reason.starts_with(INTENTION) && !USUAL_ENDS.contains(&reason));
         Self {
-            // A connection that could not be established was not opened, but it was attempted.
+            // Failed connection attempts are not included in `opened`, but still count as requests.
             requests: counts.opened.max(failures + refusals),
             failures,
             refusals,
@@ -168,7 +171,7 @@ mod tests {
         Duration::from_secs(seconds)
     }
 
-    /// Requests by step.
+    /// Returns the request count of each step.
     fn requests(steps: &[v1::TrafficStep]) -> Vec<(u64, u64)> {
         let steps = steps.iter();
         let sum = |step: &v1::TrafficStep| step.calls.iter().map(|call| call.requests).sum::<u64>();
@@ -176,11 +179,11 @@ mod tests {
     }
 
     #[test]
-    fn steps_are_of_the_servers_clock_and_open_ones_are_sent_again() {
+    fn steps_align_to_server_clock_and_open_steps_are_resent() {
         let mut telemetry = ProxyMetrics::default();
         let mut history = TrafficHistory::default();
         history.end_interval(at(1_000), &telemetry);
-        // A request a second, from 1,000 s on. For the server, that is 1,503 s.
+        // Send one request per second, starting at 1,000 s local time, which is 1,503 s on the server's clock.
         let clock = ServerClock::new(1_503_000, at(1_000));
         for second in 1_001..=1_031 {
             telemetry.answered(&pair("a"), 200, None, Duration::ZERO, (1, 2));
@@ -190,7 +193,7 @@ mod tests {
         }
         let first = step_number(clock, at(1_000));
         let steps = traffic_steps(&history, &telemetry, at(1_031), clock, first);
-        // The intervals from 1,503 to 1,513 s, then to 1,528 s, then the rest.
+        // The steps cover 1,503 s to 1,513 s, 1,513 s to 1,528 s, and the remainder.
         assert_eq!(requests(&steps), [(100, 10), (101, 15), (102, 6)]);
         let call = &steps[2].calls[0];
         assert_eq!(
@@ -204,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn traffic_after_a_pause_is_not_of_the_pause() {
+    fn traffic_after_idle_period_is_assigned_to_latest_step() {
         let mut telemetry = ProxyMetrics::default();
         let mut history = TrafficHistory::default();
         history.end_interval(at(100), &telemetry);
@@ -216,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_protocol_decides_which_counts_are_failures() {
+    fn failures_are_classified_according_to_protocol() {
         let mut telemetry = ProxyMetrics::default();
         let pair = pair("a");
         telemetry.answered(&pair, 503, Some("proxy.limit"), Duration::ZERO, (0, 0));

@@ -1,7 +1,7 @@
-//! The gateways of this node in a reconciliation.
+//! Reconciles this node's gateways.
 //!
-//! Owns: the server names for which mesh gateways have routes, and how the plan of a gateway replaces the previous one.
-//! Never: finds out where a gateway leads ([`crate::gateway`] does).
+//! Manages the server names for which mesh gateways have routes, and how a new gateway plan replaces the previous plan.
+//! Gateway routes are compiled by [`crate::gateway`].
 
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
@@ -62,12 +62,12 @@ impl MeshReconciler {
             self.add_gateway(registered, before, plan, seen, made);
         }
         if self.routing_gateway != was_routing {
-            // The next reconciliation requests its certificate.
+            // Trigger another reconciliation to request the routing gateway's certificate.
             requests.changed.notify_one();
         }
     }
 
-    /// Gives a mesh gateway a certificate and upstreams, if it routes the requests of peers.
+    /// Adds a certificate and upstreams to the plan of a mesh gateway that routes requests from peers.
     fn add_routed_exports(
         &mut self,
         gateway: &v1::Service,
@@ -123,7 +123,8 @@ impl MeshReconciler {
         );
         plan.log = sidecar.log;
         plan.tracing = sidecar.tracing;
-        // Only proxies of this datacenter believe what the gateway says about the caller.
+        // Keep only targets in this datacenter, because only their proxies trust the caller identity that the gateway
+        // forwards.
         let is_here = |name: &str| {
             MeshServerName::parse(name)
                 .is_some_and(|name| !name.is_external && name.place == seen.node.datacenter)
@@ -147,18 +148,19 @@ impl MeshReconciler {
                 plan.upstreams.push(upstream);
                 return true;
             }
-            // Without a route, callers wait for what is missing.
+            // Omit the route while the certificate or upstream is pending, so that callers wait. Keep it if the
+            // certificate request failed.
             refusal.is_some()
         });
     }
 
-    /// The plan of the proxy `id` in the last snapshot.
+    /// Returns the plan of the proxy `id` from the last applied snapshot.
     pub(super) fn plan_in_force(&self, id: &str) -> Option<Arc<ServicePlan>> {
         let (was, _) = self.applied.as_ref()?;
         was.plans().find(|plan| plan.id == id).cloned()
     }
 
-    /// Adds the plan of a gateway to the snapshot, with the problems found. `before`: the plan in force.
+    /// Adds a gateway's plan and problems to the snapshot. `before` is the currently active plan.
     pub(super) fn add_gateway(
         &mut self,
         registered: &v1::Service,

@@ -1,6 +1,7 @@
-//! What the plans of this node's proxies need of other clusters.
+//! Adds data about other clusters to this node's proxy plans.
 //!
-//! Owns: whose roots the proxies trust, and what stays in force while another cluster has not answered yet.
+//! Selects the peer roots that the proxies trust, and keeps previous values while another cluster has not responded
+//! yet.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,8 +15,8 @@ use crate::problem::ProxyProblem;
 use crate::runtime::external_proxy::ExternalProxy;
 
 impl MeshReconciler {
-    /// Adds the peers that may call a service. While they or the endpoints in another datacenter are not known, those in
-    /// force stay.
+    /// Adds the peers that may call a service to its plan. The previous peers and the previous endpoints in other
+    /// datacenters are kept until current data has been loaded.
     pub(super) fn add_other_clusters(&self, plan: &mut ServicePlan, seen: &CatalogInputs) {
         let applied = self.applied.as_ref();
         let before = applied.and_then(|(was, _)| was.plans().find(|was| was.id == plan.id));
@@ -48,7 +49,7 @@ impl MeshReconciler {
         }
     }
 
-    /// Adds the roots of the peers that the compiled plans name.
+    /// Adds the CA roots of the peers referenced by the compiled plans.
     pub(super) fn trust_peers(&self, seen: &CatalogInputs, made: &mut CompiledMesh) {
         let known = self.inputs.peer_trusts();
         let is_known = known.is_some();
@@ -97,7 +98,7 @@ impl MeshReconciler {
     }
 }
 
-/// Those of the `known` peers that may call one of the plans, or that one of them calls.
+/// Returns the peers in `known` that `plans` reference, either as callers or as destinations.
 fn named_peers(
     known: &[Arc<PeerTrustPlan>],
     plans: &[Arc<ServicePlan>],

@@ -1,4 +1,4 @@
-//! The parts of a pod's upstreams that depend on the pod itself, or on its plan in force. Pure functions.
+//! Pure functions for the parts of a pod's upstreams that depend on the pod itself or on its active plan.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -9,7 +9,8 @@ use weft_proxy::plan::{EndpointPlan, PodPlan, ServicePlan, TargetPlan, UpstreamP
 
 use crate::inputs::pod_addresses::{AddressRoute, PodRoutes};
 
-/// Completes the upstreams for the Kubernetes addresses that a pod has called. `before`: its upstreams in force.
+/// Completes the upstreams for the Kubernetes addresses that a pod has connected to. `before` contains the pod's
+/// currently active upstreams.
 pub(crate) fn complete(plan: &mut ServicePlan, before: &[UpstreamPlan], routes: &PodRoutes) {
     let Some(pod) = plan
         .container
@@ -31,14 +32,14 @@ pub(crate) fn complete(plan: &mut ServicePlan, before: &[UpstreamPlan], routes: 
                 Some(AddressRoute::Pod { .. }) => {
                     target.server_name =
                         format!("{}.instance.{}", PodPlan::ADDRESS_LABEL, target.server_name);
-                    // A pod may call its own ports, also through a host port.
+                    // Use plaintext when a pod connects to its own ports, including through a host port.
                     let endpoints = target.endpoints.iter().map(|endpoint| EndpointPlan {
                         is_plaintext: pod.has_address(endpoint.address.ip()),
                         ..endpoint.clone()
                     });
                     target.endpoints = endpoints.collect();
                 }
-                // A config entry has chosen the policy.
+                // Keep a load balancing policy that was set by a config entry.
                 _ if target.policy != BalancingPolicy::default() => {}
                 Some(AddressRoute::Service(route)) if route.service.has_affinity => {
                     let of_service = |was: &&UpstreamPlan| match was.bind {
@@ -49,7 +50,8 @@ pub(crate) fn complete(plan: &mut ServicePlan, before: &[UpstreamPlan], routes: 
                     };
                     keep_one_endpoint(target, pod, before.iter().filter(of_service));
                 }
-                // As kube-proxy does. By load, one slow handshake or one open connection would keep all calls from a pod.
+                // Balance randomly, like kube-proxy. With load-based balancing, one slow handshake or open connection
+                // would divert all traffic away from a pod.
                 Some(AddressRoute::Service(_)) => target.policy = BalancingPolicy::Random,
                 None => {}
             }
@@ -57,7 +59,8 @@ pub(crate) fn complete(plan: &mut ServicePlan, before: &[UpstreamPlan], routes: 
     }
 }
 
-/// Session affinity: the caller stays with its endpoint for as long as that is one, whatever others are added.
+/// Implements session affinity by reducing `target` to a single endpoint. The caller keeps its current endpoint for as
+/// long as it is available, even if other endpoints are added.
 fn keep_one_endpoint<'a>(
     target: &mut TargetPlan,
     caller: &PodPlan,
@@ -78,8 +81,8 @@ fn keep_one_endpoint<'a>(
     target.endpoints = chosen.into_iter().cloned().collect();
 }
 
-/// Gives each upstream the name that it had. An open HTTP connection finds its upstream by name, and the numbers in the names would
-/// shift whenever the application calls a further address of the same service.
+/// Preserves each upstream's previous name. Open HTTP connections look up their upstream by name, and the numeric
+/// suffixes would otherwise shift whenever the application connects to another address of the same service.
 pub(crate) fn keep_names(upstreams: &mut [UpstreamPlan], before: &[UpstreamPlan]) {
     let mut taken: BTreeSet<_> = before.iter().map(|was| was.name.clone()).collect();
     let mut names: BTreeMap<_, _> = before

@@ -1,6 +1,4 @@
-//! The log of what keeps proxies from doing all that is configured.
-//!
-//! Owns: that each fault and problem is logged once.
+//! Logs proxy faults and problems, each only once.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,11 +9,13 @@ use super::MeshReconciler;
 use crate::problem::ProxyProblem;
 
 const UNKNOWN: &str = "proxy.endpoints_unknown";
-/// At the first call to a service, a client agent needs a moment to fetch its instances.
+/// Grace period before unknown endpoints are logged. A client agent needs a moment to fetch a service's instances on
+/// first use.
 const UNKNOWN_GRACE: Duration = Duration::from_secs(2);
 
 impl MeshReconciler {
-    /// Logs the endpoints that have been unknown for too long. Returns when the next ones will have been.
+    /// Logs endpoints that have been unknown for longer than the grace period. Returns the time at which the next grace
+    /// period ends.
     pub(super) fn log_unknown_endpoints(&mut self, now: Duration) -> Option<Duration> {
         let before = std::mem::take(&mut self.unknown_endpoints);
         for (id, found) in &self.applied.as_ref()?.0.problems {
@@ -31,7 +31,7 @@ impl MeshReconciler {
         self.unknown_endpoints.values().flatten().min().copied()
     }
 
-    /// Logs faults and problems that are new since the last round.
+    /// Logs faults and problems that are new since the last reconciliation.
     pub(super) fn log_new_problems(
         &self,
         faults: &[SnapshotFault],
@@ -40,7 +40,7 @@ impl MeshReconciler {
         let before = self.applied.as_ref();
         for fault in faults {
             let is_known = before.is_some_and(|(_, faults)| faults.contains(fault));
-            // At startup the certificate and the roots take a moment to arrive: not worth a warning.
+            // Do not warn about a missing certificate or roots, because they take a moment to arrive at startup.
             let is_early = matches!(fault.reason, "proxy.leaf_unknown" | "proxy.roots_unknown");
             if !is_known && !is_early {
                 tracing::warn!(proxy.id = %fault.service, reason = fault.reason, detail = %fault.detail, "proxy could not apply its configuration");

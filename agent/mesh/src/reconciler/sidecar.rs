@@ -1,6 +1,6 @@
-//! The plan of a sidecar in a reconciliation.
+//! Compiles the plan of a sidecar during a reconciliation.
 //!
-//! Owns: which catalog data goes into it, and the ports of this machine to which config entries must not lead a proxy.
+//! Gathers the catalog data for the plan, and determines the local ports that config entries must not point a proxy at.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -24,7 +24,7 @@ use crate::inputs::reader::CatalogInputs;
 use crate::problem::ProxyProblem;
 use crate::runtime::external_proxy::ExternalProxy;
 
-/// Settings of Envoy's bootstrap configuration that weft's proxy applies as a sidecar task.
+/// Envoy bootstrap settings that weft's proxy also honors when it runs as a sidecar task.
 const SIDECAR_TASK_SETTINGS: [&str; 3] = [
     "envoy_prometheus_bind_addr",
     "envoy_ready_bind_addr",
@@ -32,7 +32,7 @@ const SIDECAR_TASK_SETTINGS: [&str; 3] = [
 ];
 
 impl MeshReconciler {
-    /// The plan that a proxy runs with from now on.
+    /// Returns the new plan for a proxy, holding back any parts that are still waiting for data.
     pub(super) fn plan(
         &mut self,
         known: (&v1::Service, &ProxyRegistration, &[v1::NamedPort]),
@@ -75,7 +75,7 @@ impl MeshReconciler {
         (same.unwrap_or_else(|| Arc::new(plan)), problems)
     }
 
-    /// Compiles the plan of a proxy from the data that is known. `ports`: the named ports of its application.
+    /// Compiles the plan of a proxy from the currently available data. `ports` are the named ports of its application.
     pub(super) fn compile_sidecar(
         &self,
         (service, registration, ports): (&v1::Service, &ProxyRegistration, &[v1::NamedPort]),
@@ -114,7 +114,8 @@ impl MeshReconciler {
         self.add_other_clusters(&mut plan, seen);
         self.apply_local_rules(&mut plan, &mut problems);
         self.add_container(&mut plan, &mut problems);
-        // The pod has ended during this round. Its proxy must not listen in the node's network instead.
+        // The pod terminated during this reconciliation. Clear the plan, so that its proxy does not listen on the
+        // node's network instead.
         if plan.container.is_none()
             && service.meta.contains_key(weft_pod_records::POD_META)
             && self.local.registration(&plan.id).is_none()
@@ -140,14 +141,15 @@ impl MeshReconciler {
         (plan, problems)
     }
 
-    /// Moves the proxy of a container into its network.
+    /// Configures the proxy of a container to run in the container's network namespace.
     pub(super) fn add_container(&self, plan: &mut ServicePlan, problems: &mut Vec<ProxyProblem>) {
         let registered = self.local.registration_or_pod(&plan.id);
         let http = plan
             .inbound
             .as_mut()
             .and_then(|inbound| inbound.http.as_mut());
-        // Its protocol comes from a label or from `appProtocol`, which must not end requests that worked without weft.
+        // Disable the default request timeout for containers. Their protocol comes from a label or `appProtocol`, which
+        // must not cause requests to time out that worked without weft.
         if let Some(http) = http.filter(|http| http.is_timeout_default)
             && registered
                 .as_ref()
@@ -214,18 +216,19 @@ impl MeshReconciler {
         {
             inbound.plaintext = weft_proxy::config::PlaintextPolicy::Accept;
         }
-        // A pod without a port only makes calls.
+        // A pod without a port only makes outbound connections, so a missing port is not a problem.
         problems.retain(|problem| problem.reason != "proxy.local_service_port");
     }
 
-    /// Adds the services that authorize callers, and leaves out what config entries must not make a proxy connect to.
+    /// Adds the external authorizers, and blocks authorizers and exposed paths that config entries point at reserved
+    /// local ports.
     fn apply_local_rules(&self, plan: &mut ServicePlan, problems: &mut Vec<ProxyProblem>) {
         let Some(inbound) = &mut plan.inbound else {
             return;
         };
         match self.inputs.authorizers(&plan.name, problems) {
             Some(found) => inbound.authorizers = found,
-            // The intentions alone might allow too much.
+            // Deny all callers until the authorizers are loaded, because the intentions alone might be too permissive.
             None => inbound.intentions.index = None,
         }
         if inbound.authorizers.is_empty() && plan.exposed.is_empty() {
@@ -246,7 +249,7 @@ impl MeshReconciler {
                 problems.push(authorizers::protocol_problem(&name));
             }
         }
-        // The paths of a registration were checked against its token.
+        // Only check paths from config entries. Paths in a registration were already authorized against its token.
         let own = self.local.service(&plan.id).and_then(|(local, _)| {
             serde_json::from_str::<serde_json::Value>(&local.service.proxy_json).ok()
         });
@@ -265,7 +268,8 @@ impl MeshReconciler {
         }
     }
 
-    /// The ports of the agent, and of the applications with a sidecar here other than `service`, as its proxy `id` sees them.
+    /// Returns the local ports that config entries must not point the proxy `id` at: the agent's ports, and the ports
+    /// of local applications with a sidecar other than `service`. Empty if the proxy runs in a pod or Nomad job.
     pub(super) fn reserved_ports(&self, id: &str, service: &str) -> BTreeSet<u16> {
         let registered = self.local.services();
         if self.local.pods().services.contains_key(id)
@@ -293,7 +297,8 @@ impl MeshReconciler {
             .collect()
     }
 
-    /// Adds what Envoys and sidecar tasks have reported, and removes the warnings about settings that only they apply.
+    /// Adds the problems reported by Envoys and sidecar tasks, and removes the warnings about settings that these
+    /// programs do support.
     pub(super) fn add_envoy_problems(&self, made: &mut CompiledMesh) {
         for (id, (_, program)) in &made.external_proxies {
             let is_applied = |problem: &ProxyProblem| match program {
@@ -312,7 +317,7 @@ impl MeshReconciler {
         made.problems.retain(|_, problems| !problems.is_empty());
     }
 
-    /// The proxies that a connected sidecar task runs, and whether it has applied its newest plan.
+    /// Returns the ID of each proxy run by a connected sidecar task, and whether the task has applied the latest plan.
     pub(super) fn connected_tasks<'m>(&self, made: &'m CompiledMesh) -> Vec<(&'m str, bool)> {
         let tasks = made.external_plans.iter().filter_map(|(id, plan)| {
             self.state.sidecar_tasks.connected(id, |task| {

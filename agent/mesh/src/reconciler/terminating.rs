@@ -1,8 +1,7 @@
-//! The terminating gateways of this node in a reconciliation.
+//! Reconciles this node's terminating gateways.
 //!
-//! Owns: the plan of each linked service, which is that of a sidecar with instances outside the mesh in place of an
-//! application. The gateway itself has none.
-//! Never: finds the instances ([`crate::gateway`] does).
+//! Each linked service gets a sidecar plan that forwards to instances outside the mesh instead of a local application.
+//! The gateway itself has no plan. The instances are resolved by [`crate::gateway`].
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -29,11 +28,11 @@ use crate::inputs::reader::CatalogInputs;
 use crate::problem::{ProblemSeverity, ProxyProblem};
 use crate::state::ProxyRequests;
 
-/// In place of an application: connections to it fail.
+/// Placeholder application address. Connections to it always fail.
 const NO_APPLICATION: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
 
 impl MeshReconciler {
-    /// The terminating gateways that this agent runs, with the services that they are linked to.
+    /// Returns the terminating gateways that this agent runs, with their linked services.
     pub(super) fn terminating_gateways(
         &self,
         services: &BTreeMap<String, Arc<LocalService>>,
@@ -58,8 +57,8 @@ impl MeshReconciler {
         gateways.collect()
     }
 
-    /// Compiles the plans of a gateway's services and adds them to the snapshot. `registered`: the gateway's registration
-    /// without the settings of config entries.
+    /// Compiles the plans of a gateway's linked services and adds them to the snapshot. `registered` is the gateway's
+    /// registration before merging config entries.
     pub(super) fn compile_terminating(
         &mut self,
         registered: &v1::Service,
@@ -126,8 +125,8 @@ impl MeshReconciler {
         made.add_plans(id, plans, !is_doubtful);
     }
 
-    /// The plans of a linked service: one for all its instances, and one for each subset. There is none if the gateway cannot
-    /// serve it now. `in_force`: the gateway's plans so far.
+    /// Returns the plans of a linked service: one plan for all instances, and one per subset. Returns no plans if the
+    /// gateway currently cannot serve the service. `in_force` contains the gateway's active plans.
     fn linked_plans(
         &self,
         (registered, gateway, link, in_force): (
@@ -190,7 +189,8 @@ impl MeshReconciler {
         plans.collect()
     }
 
-    /// The plan that a sidecar of a linked service would have, without its application. `was`: one in force.
+    /// Compiles a sidecar plan for a linked service, without a local application. `was` is one of the service's active
+    /// plans.
     fn sidecar_plan(
         &self,
         registered: &v1::Service,
@@ -208,7 +208,7 @@ impl MeshReconciler {
                 problems.push(ProxyProblem::new("proxy.registration", what));
             })
             .ok()?;
-        // Its only upstreams are the services that authorize its callers.
+        // The only upstreams of a linked service are its authorization services.
         let own = (!registration.upstreams.is_empty()).then(|| {
             self.inputs
                 .read_catalog(&[(service.clone(), registration.clone())], &BTreeMap::new())
@@ -219,16 +219,17 @@ impl MeshReconciler {
             index,
         );
         problems.extend(found);
-        // After a restart of the agent, the certificate in use is valid until the agent has one again.
+        // After an agent restart, keep using the previous certificate until the agent has obtained a new certificate.
         let leaf = plan.leaf.take();
         let leaf = leaf.or_else(|| was.and_then(|was| was.leaf.clone()));
-        // A plan without one would be a fault, for which others wait.
+        // Omit the plan if there is no certificate. It would be reported as a fault and block anything waiting for the
+        // proxies to converge.
         plan.leaf = Some(leaf?);
         let inbound = plan.inbound.as_mut()?;
         inbound.application = TcpOrUnixAddress::Tcp(NO_APPLICATION);
         inbound.plaintext = PlaintextPolicy::NotCaptured;
         if let Some(http) = &mut inbound.http {
-            // The identity of the caller stays in the mesh.
+            // Do not leak the caller's identity outside the mesh.
             http.hides_caller = true;
         }
         plan.captured = None;
@@ -241,7 +242,7 @@ fn external(plan: &ServicePlan) -> Option<&ExternalServicePlan> {
     plan.inbound.as_ref()?.external.as_ref()
 }
 
-/// How a gateway chooses among the instances of a service.
+/// Returns the load balancing policy and hash policies that a gateway uses for a linked service.
 fn gateway_policy(
     service: &str,
     resolver: Option<&ServiceResolver>,
@@ -252,7 +253,7 @@ fn gateway_policy(
     };
     let mut hash: Vec<_> = balancer.hash_policies.iter().map(hashed).collect();
     for on in &mut hash {
-        // The caller's proxy generates the cookie, and a second one would replace it.
+        // The caller's proxy already generates the cookie, and a second cookie from the gateway would overwrite it.
         if let HashedPart::Cookie { name, made } = &mut on.part
             && made.take().is_some()
         {

@@ -1,7 +1,8 @@
-//! Warming, as Envoy calls it: a sidecar uses no configuration whose data is still on its way from the servers.
+//! Implements warming, as in Envoy: a sidecar does not use configuration until all of its data has arrived from the
+//! servers.
 //!
-//! Owns: what stays in force meanwhile. A new proxy does not listen, and a running one keeps the upstream as it was.
-//! Never: reads the catalog, or delays the intentions or the certificate of a running proxy.
+//! While warming, a new proxy does not listen, and a running proxy keeps the previous version of the affected
+//! upstreams. Intention and certificate updates for a running proxy are never delayed.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -13,21 +14,21 @@ use crate::compile::compiled_mesh::CompiledMesh;
 use crate::inputs::pending_data::PendingData;
 use crate::problem::{ProblemSeverity, ProxyProblem};
 
-/// Reason id: a proxy waits for data.
+/// Reason ID reported while a proxy is waiting for data.
 pub(super) const WARMING: &str = "proxy.warming";
-/// Stands for a proxy's own data among the names of its upstreams.
+/// Label for a proxy's own settings in the list of pending items, which otherwise contains upstream names.
 const SETTINGS: &str = "its own settings";
 
-/// The parts of a plan that were compiled without all of their data.
+/// The parts of a plan that were compiled from incomplete data.
 pub(super) struct PendingParts {
-    /// Config entries and intentions.
+    /// True if the proxy's config entries or intentions are pending.
     pub(super) has_settings: bool,
-    /// By [`UpstreamPlan::service`].
+    /// Pending upstreams, identified by [`UpstreamPlan::service`].
     pub(super) upstreams: BTreeSet<String>,
 }
 
-/// Takes the pending parts out of `plan`, unless their time in `waits` is over. `before`: the plan in force. Returns what the
-/// proxy waits for.
+/// Removes the pending parts from `plan`, unless their wait in `waits` has timed out. `before` is the currently active
+/// plan. Returns a problem that describes what the proxy is waiting for.
 pub(super) fn hold_back(
     plan: &mut ServicePlan,
     before: Option<&ServicePlan>,
@@ -39,7 +40,7 @@ pub(super) fn hold_back(
     if parts.has_settings && running.is_none() {
         pending.insert(SETTINGS.to_owned());
     }
-    // The time counts from the certificate's arrival. Before that, the servers may not be up.
+    // Start the timeout only once the certificate has arrived, because the servers may not be up before then.
     if plan.leaf.is_none() {
         pending.clear();
     }
@@ -52,7 +53,7 @@ pub(super) fn hold_back(
         keep_upstreams(plan, running, &pending);
         "a change applies"
     } else {
-        // Every program that runs plans, Envoy too, neither listens nor reports readiness without a certificate.
+        // Withhold the certificate. Without it, no proxy (including Envoy) listens or reports readiness.
         plan.leaf = None;
         "the proxy gets its certificate and listens"
     };
@@ -64,7 +65,7 @@ pub(super) fn hold_back(
     })
 }
 
-/// Ids of the sidecars and gateways that wait for data.
+/// Returns the IDs of the sidecars and gateways that are waiting for data.
 pub(super) fn proxies(made: &CompiledMesh) -> impl Iterator<Item = &str> {
     let sidecars = made.problems.iter().filter_map(|(id, problems)| {
         let is_warming = problems.iter().any(|problem| problem.reason == WARMING);
@@ -73,12 +74,12 @@ pub(super) fn proxies(made: &CompiledMesh) -> impl Iterator<Item = &str> {
     sidecars.chain(made.waiting_gateways.iter().map(String::as_str))
 }
 
-/// Replaces the upstreams to `services` by those of `before`.
+/// Replaces the upstreams for `services` with their previous versions from `before`.
 fn keep_upstreams(plan: &mut ServicePlan, before: &ServicePlan, services: &BTreeSet<String>) {
     let is_pending = |upstream: &UpstreamPlan| services.contains(&*upstream.service());
     plan.upstreams.retain(|upstream| !is_pending(upstream));
     for kept in before.upstreams.iter().filter(|kept| is_pending(kept)) {
-        // The registration may have given the port to another service.
+        // The registration may have reassigned the port to another service.
         let listens = !matches!(kept.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0);
         if !listens || plan.upstreams.iter().all(|other| other.bind != kept.bind) {
             plan.upstreams.push(kept.clone());
@@ -93,7 +94,7 @@ mod tests {
 
     use super::*;
 
-    /// A plan with a certificate. `upstreams`: names and local ports.
+    /// Builds a plan with a certificate. `upstreams` lists the name and local port of each upstream.
     fn plan(upstreams: &[(&str, u16)]) -> ServicePlan {
         let upstreams = upstreams.iter().map(|(name, port)| UpstreamPlan {
             name: (*name).into(),
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_proxy_waits_at_most_ten_seconds_from_its_certificate() {
+    fn new_proxy_waits_at_most_ten_seconds_after_certificate_arrives() {
         for (has_settings, upstreams) in [(true, &[][..]), (false, &["db"])] {
             let mut waits = PendingData::default();
             let mut before = None;
@@ -154,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn a_running_proxy_keeps_only_the_pending_upstreams_as_they_were() {
+    fn running_proxy_keeps_previous_version_of_pending_upstreams() {
         let before = plan(&[("api", 1), ("db", 2), ("db#2", 3)]);
         for (compiled, pending, expected) in [
             (

@@ -1,7 +1,6 @@
-//! Proxies of this node that an Envoy or `weft connect proxy` runs, with this agent as its control plane.
+//! Tracks the local proxies that are run by Envoy or `weft connect proxy` with this agent as their control plane.
 //!
-//! Owns: the plans of these proxies, and the problems that Envoy has with them.
-//! Never: speaks Envoy's protocol; `weft_xds` does.
+//! Stores their plans and the problems that they report. The xDS protocol is implemented in `weft_xds`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,9 +11,9 @@ use weft_proxy::plan::ProxySnapshot;
 
 use crate::problem::ProxyProblem;
 
-/// Versions of Envoy with which this is tested.
+/// Envoy versions that weft is tested with.
 pub const SUPPORTED_ENVOYS: &[&str] = &["1.40.0"];
-/// Reason id: Envoy has refused a part of its configuration.
+/// Reason ID reported when Envoy rejects part of its configuration.
 pub const ENVOY_REJECTED: &str = "envoy.rejected";
 
 /// Plans by proxy id.
@@ -23,14 +22,15 @@ pub type ExternalPlans = BTreeMap<String, ExternalPlan>;
 /// The plan of a proxy that another program runs.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ExternalPlan {
-    /// Only what this proxy needs. A terminating gateway has a plan for each of its services, all others have one.
+    /// A snapshot with only the data that this proxy needs. It contains one service plan, or one per linked service for
+    /// a terminating gateway.
     pub snapshot: ProxySnapshot,
-    /// Whether a server has confirmed the data since this agent started. Otherwise a program that was connected before may
+    /// True if a server has confirmed the data since this agent started. If false, a previously connected program may
     /// have a newer configuration.
     pub is_confirmed: bool,
 }
 
-/// The plans for external Envoys, and what these have reported.
+/// The plans for external Envoys, and the problems that they have reported.
 #[derive(Debug)]
 pub(crate) struct EnvoyProxies {
     pub(crate) plans: watch::Sender<Arc<ExternalPlans>>,
@@ -56,7 +56,7 @@ impl EnvoyProxies {
         });
     }
 
-    /// Replaces the problems of a proxy. Returns whether they have changed.
+    /// Replaces the problems of a proxy. Returns `true` if they changed.
     pub(crate) fn report(&self, id: &str, problems: BTreeSet<ProxyProblem>) -> bool {
         let mut known = self.problems.lock();
         let is_new = known
@@ -68,7 +68,7 @@ impl EnvoyProxies {
         is_new
     }
 
-    /// Forgets the problems of a proxy.
+    /// Removes the reported problems of a proxy.
     pub(crate) fn forget(&self, id: &str) {
         self.problems.lock().remove(id);
     }

@@ -1,6 +1,6 @@
-//! The claim of an external Envoy on its proxy.
+//! Defines [`EnvoyConnection`], a guard that holds an external Envoy's claim on its proxy.
 //!
-//! Owns: [`EnvoyConnection`], for as long as which the claim lasts. Never: sends Envoy anything.
+//! Does not communicate with Envoy.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,20 +11,20 @@ use super::envoy::ExternalPlans;
 use crate::problem::ProxyProblem;
 use crate::state::NodeMeshState;
 
-/// Lets an external Envoy run a proxy of this node, until it is dropped.
+/// A guard that lets an external Envoy run one of this node's proxies until the guard is dropped.
 pub struct EnvoyConnection {
     state: Arc<NodeMeshState>,
     id: String,
 }
 
 impl EnvoyConnection {
-    /// The claim on the proxy `id` must have been made for this connection.
+    /// Creates the guard. The caller must already have claimed the proxy `id` for this connection.
     pub(crate) const fn new(state: Arc<NodeMeshState>, id: String) -> Self {
         Self { state, id }
     }
 
-    /// The plans of all external Envoys, to wait for changes. The proxy has none if it is not registered any more, or if
-    /// another program runs it now.
+    /// Subscribes to the plans of all external Envoys. This connection's proxy has no plan once it is deregistered or
+    /// run by another program.
     #[must_use]
     pub fn plans(&self) -> watch::Receiver<Arc<ExternalPlans>> {
         self.state.envoys.plans.subscribe()

@@ -1,10 +1,11 @@
-//! Which proxies are run by external programs rather than by this agent.
+//! Tracks which proxies are run by external programs rather than by this agent.
 //!
-//! Owns: the settings that decide it, and the claims that external programs make for as long as they run.
-//! Never: starts or stops a proxy; the next reconciliation does.
+//! This is determined by settings, and by claims that external programs hold while they run. Changes take effect in the
+//! next reconciliation.
 //!
-//! Two programs must never listen at one port: the kernel would distribute connections between them. So the agent
-//! releases a proxy's ports before it confirms a claim, and runs the proxy again when the claim is released or expires.
+//! Two programs must never listen on the same port, because the kernel would distribute connections between them. The
+//! agent therefore releases a proxy's ports before it confirms a claim, and runs the proxy again when the claim is
+//! released or expires.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,38 +15,39 @@ use serde_json::{Map, Value};
 use weft_catalog::mesh::{is_of_nomad, runs_in_nomad_job};
 use weft_proto::v1;
 
-/// Name of the setting; `false`: an external program runs the proxy. In `Proxy.Config` for one proxy, in the agent's
-/// `connect` block for all.
+/// Name of the setting that, if `false`, leaves a proxy to an external program. It can be set per proxy in
+/// `Proxy.Config`, or for all proxies in the agent's `connect` block.
 pub(crate) const BUILTIN_PROXY: &str = "builtin_proxy";
-/// Shortest and longest time that a claim is valid without being renewed.
+/// Minimum and maximum TTL of a claim.
 pub(crate) const TTL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(10));
-/// Time in which an Envoy can connect again before this agent runs its proxy. If Envoy still runs then, it has the ports,
-/// and this agent releases the proxy when Envoy is connected again.
+/// Grace period for a disconnected Envoy to reconnect before this agent takes over its proxy. If Envoy is still running
+/// after that, it keeps the ports, and the agent hands the proxy back when Envoy reconnects.
 const ENVOY_ABSENCE_MAX: Duration = Duration::from_secs(3);
-/// Validity of the claim of a connected Envoy: its connection ends it.
+/// Effectively infinite TTL for the claim of a connected Envoy. The claim ends when the connection closes.
 const WHILE_CONNECTED: Duration = Duration::from_secs(1 << 32);
-/// Maximum length of a holder's name in characters; longer ones are cut.
+/// Maximum length of a holder's name in characters. Longer names are truncated.
 const HOLDER_MAX: usize = 128;
 
 /// The external program that runs a proxy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ExternalProxy {
-    /// The settings require an external program; its name is not known.
+    /// The settings require an external program, but no program has made a claim.
     Settings,
-    /// The program has made a claim, with this name.
+    /// The named program has claimed the proxy and configures it without this agent.
     Holder(String),
-    /// The program has made a claim, with this name, and gets its plan from this agent.
+    /// The named program has claimed the proxy and receives its plan from this agent.
     Follower(String),
-    /// An Envoy, with this name, which this agent configures.
+    /// The named Envoy runs the proxy and is configured by this agent.
     Envoy(String),
-    /// weft's proxy as a sidecar task, with this name, which this agent configures.
+    /// The named weft sidecar task runs the proxy and is configured by this agent.
     SidecarTask(String),
-    /// A task of a Nomad job that is not connected. In the agent's network, any program could use the job's identity.
+    /// A Nomad task that has not connected yet. The agent does not run this proxy, because any program on the agent's
+    /// network could then use the job's identity.
     NomadTask,
 }
 
 impl ExternalProxy {
-    /// Description for the user.
+    /// Returns a human-readable description.
     pub(crate) fn describe(&self) -> String {
         match self {
             Self::Settings => format!("another program ({BUILTIN_PROXY} = false)"),
@@ -57,25 +59,27 @@ impl ExternalProxy {
         }
     }
 
-    /// Whether this agent compiles the proxy's plan. That of a Nomad job is ready before its task starts.
+    /// Returns `true` if this agent compiles the proxy's plan. For a Nomad job, the plan is compiled before the task
+    /// starts.
     pub(crate) const fn needs_plan(&self) -> bool {
         !matches!(self, Self::Settings | Self::Holder(_))
     }
 }
 
-/// A claim of an external program to run a proxy.
+/// An external program's claim to run a proxy.
 struct ProxyClaim {
     holder: String,
     ttl: Duration,
-    /// When the claim expires, on the monotonic clock; `None` until a reconciliation has seen the new or renewed claim.
+    /// Monotonic time at which the claim expires. `None` until a reconciliation has processed the new or renewed claim.
     expires_at: Option<Duration>,
     /// Whether this agent has released the proxy's ports.
     ports_released: bool,
-    /// Number of connected Envoys. During a restart, the old and the new one are connected. `None`: another program.
+    /// Number of connected Envoys, or `None` if the holder is another kind of program. During a restart, the old and
+    /// new Envoy are both connected.
     envoys: Option<u32>,
-    /// Whether the program has asked for its plan.
+    /// True if the program has requested its plan.
     needs_plan: bool,
-    /// Whether weft's proxy stands in the place of Envoy.
+    /// True if the connected program is weft's sidecar task rather than Envoy.
     is_sidecar_task: bool,
 }
 
@@ -84,9 +88,11 @@ struct ProxyClaim {
 pub(crate) struct ProxyClaims(Mutex<BTreeMap<String, ProxyClaim>>);
 
 impl ProxyClaims {
-    /// Lets `holder` run the proxy `id` for `ttl` from the next reconciliation on. A new claim replaces an existing
-    /// one; a call that only `renews` fails with the current holder's name if that is another one. Reconciliations drop
-    /// claims on proxies that are not registered, which limits their number.
+    /// Lets `holder` run the proxy `id` for `ttl`, starting with the next reconciliation.
+    ///
+    /// A new claim replaces any existing claim. If `renews` is true and another program holds the claim, fails with
+    /// that program's name. The number of claims is bounded, because reconciliations drop claims on unregistered
+    /// proxies.
     pub(crate) fn claim(
         &self,
         id: &str,
@@ -113,7 +119,7 @@ impl ProxyClaims {
         Ok(())
     }
 
-    /// Notes that the holder of a claim wants the plan. Returns whether that is new.
+    /// Records that the claim's holder has requested the plan. Returns `true` on the first request.
     pub(crate) fn request_plan(&self, id: &str) -> bool {
         self.0
             .lock()
@@ -121,12 +127,12 @@ impl ProxyClaims {
             .is_some_and(|hold| !std::mem::replace(&mut hold.needs_plan, true))
     }
 
-    /// Whether an external program gets the plan of the proxy from this agent.
+    /// Returns `true` if an external program receives the proxy's plan from this agent.
     pub(crate) fn needs_plan(&self, id: &str) -> bool {
         self.0.lock().get(id).is_some_and(|hold| hold.needs_plan)
     }
 
-    /// Whether the program gets its plan from this agent, and cannot ask for the virtual addresses that it needs.
+    /// Returns `true` if the program receives its plan from this agent but cannot request virtual addresses on demand.
     pub(crate) fn needs_all_addresses(&self, id: &str) -> bool {
         self.0
             .lock()
@@ -134,7 +140,8 @@ impl ProxyClaims {
             .is_some_and(|hold| hold.needs_plan && !hold.is_sidecar_task)
     }
 
-    /// Lets an Envoy or a sidecar task run the proxy `id` while it is connected. Fails with the name of another program that has a claim.
+    /// Lets an Envoy or sidecar task run the proxy `id` while it is connected. If another kind of program holds the
+    /// claim, fails with that program's name.
     pub(crate) fn begin_envoy(
         &self,
         id: &str,
@@ -161,7 +168,8 @@ impl ProxyClaims {
         Ok(())
     }
 
-    /// Ends the connection of an Envoy. After the last one, the claim expires soon. Returns whether it was the last one.
+    /// Records that an Envoy has disconnected. Returns `true` if no connections remain, in which case the claim expires
+    /// after a grace period.
     pub(crate) fn end_envoy(&self, id: &str) -> bool {
         let mut holds = self.0.lock();
         let Some(hold) = holds.get_mut(id) else {
@@ -179,15 +187,16 @@ impl ProxyClaims {
         true
     }
 
-    /// Releases the claim (of `holder`, if given). Returns whether there was one.
+    /// Releases the claim on `id`. If `holder` is given, only that holder's claim is released. Returns `true` if a
+    /// claim was released.
     pub(crate) fn release(&self, id: &str, holder: Option<&str>) -> bool {
         let mut holds = self.0.lock();
         let is_theirs = |hold: &ProxyClaim| holder.is_none_or(|holder| hold.holder == holder);
         holds.get(id).is_some_and(is_theirs) && holds.remove(id).is_some()
     }
 
-    /// Begins a reconciliation: drops claims that have expired or whose proxy is gone. Returns when the next claim
-    /// expires.
+    /// Drops expired claims and claims on deregistered proxies at the start of a reconciliation. Returns the time at
+    /// which the next claim expires.
     pub(crate) fn begin_round(
         &self,
         now: Duration,
@@ -204,14 +213,14 @@ impl ProxyClaims {
         holds.values().filter_map(|hold| hold.expires_at).min()
     }
 
-    /// Ends a reconciliation: the claims that it saw are now in effect.
+    /// Marks the claims processed by the current reconciliation as effective. Called at the end of each reconciliation.
     pub(crate) fn end_round(&self) {
         for hold in self.0.lock().values_mut() {
             hold.ports_released |= hold.expires_at.is_some();
         }
     }
 
-    /// Whether the agent still has to release the proxy's ports.
+    /// Returns `true` if the agent has not released the proxy's ports yet.
     pub(crate) fn is_pending(&self, id: &str) -> bool {
         self.0
             .lock()
@@ -219,7 +228,8 @@ impl ProxyClaims {
             .is_some_and(|hold| !hold.ports_released)
     }
 
-    /// The external program that runs a proxy; `None`: this agent runs it. `config`: with the settings of config entries.
+    /// Returns the external program that runs a proxy, or `None` if this agent runs it. `config` is the proxy's
+    /// `Config` merged with config entries.
     pub(crate) fn external_proxy(
         &self,
         registered: &v1::Service,
@@ -276,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn the_most_specific_setting_decides_who_runs_a_proxy() {
+    fn most_specific_setting_selects_builtin_or_external_proxy() {
         let held = Some(ExternalProxy::Holder("it".to_owned()));
         let set = Some(ExternalProxy::Settings);
         for (own, default, held_at, expected) in [
@@ -286,7 +296,7 @@ mod tests {
             (json!({"builtin_proxy": true}), false, None, None),
             (json!({"builtin_proxy": "no"}), true, None, None),
             (json!({"builtin_proxy": true}), true, Some(NOW), held),
-            // Expired.
+            // The claim has expired.
             (json!({}), true, Some(NOW - TTL), None),
         ] {
             let found = check(own.clone(), default, held_at);
@@ -295,11 +305,11 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_is_pending_until_a_round_that_saw_it_is_over() {
+    fn claim_is_pending_until_next_full_reconciliation_ends() {
         let holds = ProxyClaims::default();
         holds.begin_round(NOW, |_| true);
         holds.claim("a", "it", TTL, false).unwrap();
-        // That reconciliation began before the claim was made.
+        // The current reconciliation began before the claim was made.
         holds.end_round();
         assert!(holds.is_pending("a"));
         holds.begin_round(NOW, |_| true);
@@ -312,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hold_goes_with_its_proxy() {
+    fn claim_is_dropped_when_proxy_is_deregistered() {
         let holds = ProxyClaims::default();
         holds.claim("a", "it", TTL, false).unwrap();
         holds.claim("b", "it", TTL * 2, false).unwrap();
@@ -322,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn an_envoy_has_its_proxy_for_as_long_as_one_is_connected() {
+    fn envoy_claim_lasts_while_any_envoy_is_connected() {
         let holds = ProxyClaims::default();
         let round = |now| {
             holds.begin_round(now, |_| true);
@@ -337,7 +347,7 @@ mod tests {
         assert!(holds.end_envoy("a"));
         assert_eq!(round(NOW), envoy("new"));
         assert_eq!(round(NOW + ENVOY_ABSENCE_MAX), None);
-        // Another program keeps its claim, and an Envoy does not end it.
+        // An Envoy can neither take over nor end another program's claim.
         holds.claim("a", "it", TTL, false).unwrap();
         assert_eq!(holds.begin_envoy("a", "new", false), Err("it".to_owned()));
         assert!(holds.end_envoy("a"));
@@ -345,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_holder_wins() {
+    fn new_claim_replaces_previous_holder() {
         let holds = ProxyClaims::default();
         holds.claim("a", "old", TTL, false).unwrap();
         holds.claim("a", "new", TTL, false).unwrap();
@@ -355,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn a_proxy_of_nomad_stays_in_its_job_unless_the_job_says_otherwise() {
+    fn nomad_proxy_is_external_unless_job_sets_builtin_proxy() {
         let ours = json!({"builtin_proxy": true});
         let check = |own: &Value| {
             let proxy = registered("_nomad-task-1-web-sidecar-proxy", own);

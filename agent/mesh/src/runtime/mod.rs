@@ -1,4 +1,5 @@
-//! What runs a proxy: the agent's threads, its proxy process, Envoy, a sidecar task or another program.
+//! The runtimes that can run a proxy: the agent's threads, its proxy process, Envoy, a sidecar task, or another
+//! program.
 
 pub(crate) mod envoy;
 pub(crate) mod envoy_connection;

@@ -1,9 +1,8 @@
-//! Runs the proxies in a separate process: starts it, connects to it, sends it snapshots, and replaces it after an
-//! upgrade.
+//! Manages the separate proxy process: starts it, connects to it, sends it snapshots, restarts it with backoff, and
+//! replaces it after an upgrade.
 //!
-//! Owns: the process's directory below the data directory, with its control socket and crash log; the backoff between
-//! restarts.
-//! Never: stops the process because the agent stops: service traffic goes on without the agent (ADR 22).
+//! The process has a subdirectory of the data directory, which holds its control socket and crash log. The process
+//! keeps running when the agent stops, so that service traffic is not interrupted (ADR 22).
 
 use std::fs::File;
 use std::io;
@@ -30,18 +29,18 @@ use crate::observe::metrics::ProxyProcessMetrics;
 
 /// Name of the control socket in the process's directory.
 const SOCKET: &str = "control.sock";
-/// Name of the crash log, which receives the process's last output. The file exists while there is a process, also
-/// while no agent runs.
+/// Name of the crash log, which receives the process's final output. The file exists for as long as the process does,
+/// even while no agent is running.
 const CRASH_LOG: &str = "last-words";
-/// How long open connections may go on after the last service is gone.
+/// Drain timeout for open connections after the last service has been removed.
 const DRAIN: Duration = Duration::from_secs(30);
-/// Pauses before a failed process is started again.
+/// Backoff before restarting a failed process.
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
-/// A process that ran for this long counts as healthy: the next restart begins with the shortest backoff.
+/// Uptime after which a process is considered healthy and the restart backoff is reset.
 const HEALTHY_AFTER: Duration = Duration::from_secs(60);
-/// Interval of the attempts to reach a process that runs on its own.
+/// Interval between attempts to connect to an externally managed process.
 const EXTERNAL_RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Longest path of a unix socket that Linux accepts, without the final zero byte.
+/// Maximum length of a Unix socket path on Linux, excluding the terminating NUL byte.
 const PATH_BYTES_MAX: usize = 107;
 
 /// Settings of the separate proxy process.
@@ -49,13 +48,14 @@ const PATH_BYTES_MAX: usize = 107;
 pub struct ProcessConfig {
     /// Path of the weft executable.
     pub program: PathBuf,
-    /// The process's own directory, below the data directory.
+    /// The process's subdirectory of the data directory.
     pub dir: PathBuf,
-    /// Socket at which a service manager (systemd) listens and starts the process on demand.
+    /// Socket on which a service manager (systemd) listens in order to start the process on demand.
     pub manager_socket: Option<PathBuf>,
-    /// Whether the process at `manager_socket` runs on its own, and is waited for.
+    /// True if the process at `manager_socket` is managed externally. The agent then waits for it instead of starting
+    /// it.
     pub is_external: bool,
-    /// User and group id of the process; `None` for the agent's.
+    /// User and group ID of the process. If `None`, the process runs as the agent's user.
     pub user: Option<(u32, u32)>,
     /// Log level, as in the agent's configuration.
     pub log_level: String,
@@ -63,36 +63,38 @@ pub struct ProcessConfig {
 
 /// Metadata that a separate proxy process stores with its snapshot.
 pub(crate) struct SnapshotMetadata {
-    /// Data for the next agent; see `registration_fingerprint`.
+    /// Registration fingerprints for the next agent. See `registration_fingerprint`.
     pub(crate) registration_fingerprints: Bytes,
     /// Unix time in seconds at which the last leaf certificate expires.
     pub(crate) leaves_expire_at: i64,
 }
 
-/// The separate proxy process, for status output.
+/// Status information about the separate proxy process.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProxyProcess {
     pub pid: u32,
-    /// The weft version that it runs.
+    /// The weft version of the process.
     pub version: String,
-    /// When it started, in milliseconds on the agent's monotonic clock; negative if before the clock's origin.
+    /// Start time in milliseconds on the agent's monotonic clock. Negative if the process started before the clock's
+    /// origin.
     pub began_millis: i64,
-    /// Catalog index of the snapshot that it reports as applied.
+    /// Catalog index of the snapshot that the process has applied.
     pub index: u64,
 }
 
 pub(crate) struct ProxyProcessManager {
     config: ProcessConfig,
     clock: Arc<dyn Clock>,
-    /// Wakes the reconciliation loop when the process is lost, and when it may be started again.
+    /// Wakes the reconciliation loop when the connection to the process is lost, and when the restart backoff has
+    /// elapsed.
     wake_reconciler: Arc<Notify>,
     metrics: ProxyProcessMetrics,
     /// Receives the process's access log lines.
     outbox: Arc<LineQueue>,
     link: Option<ProxyProcessConnection>,
-    /// The process, if this agent started it.
+    /// Handle to the child process, if this agent started it.
     child: Option<Child>,
-    /// Earlier processes that have not ended yet; they are waited for, so that none becomes a zombie.
+    /// Previous processes that have not exited yet. They are reaped later to avoid zombies.
     ending: Vec<Child>,
     /// When the process was last started.
     started: Option<Duration>,
@@ -100,10 +102,10 @@ pub(crate) struct ProxyProcessManager {
     not_before: Duration,
     /// Whether there are proxies to run.
     has_proxies: bool,
-    /// Id of the process last seen. Cleared once its end has been logged.
+    /// PID of the last known process. Cleared once its exit has been logged.
     last_pid: Option<u32>,
-    /// The process runs another weft version and could not decode its snapshot. It is replaced after it has received a
-    /// new one.
+    /// True if the process runs another weft version and could not decode its snapshot. The process is then replaced
+    /// after it has received a new snapshot.
     replace_after_snapshot: bool,
 }
 
@@ -138,7 +140,7 @@ impl ProxyProcessManager {
         }
     }
 
-    /// Connects to the process that an earlier agent left running, if there is one.
+    /// Connects to the process left running by a previous agent, if any.
     pub(crate) async fn reconnect(&mut self) -> Option<InheritedState> {
         if !self.path(CRASH_LOG).exists() {
             return None;
@@ -147,7 +149,7 @@ impl ProxyProcessManager {
             Ok(held) => {
                 self.metrics.taken_over();
                 self.has_proxies = true;
-                // A process without a snapshot counts as running with an empty one, so that it gets one in any case.
+                // Treat a missing snapshot as an empty snapshot, so that the process always receives a new snapshot.
                 Some(held.unwrap_or_default())
             }
             Err(error) => {
@@ -162,7 +164,7 @@ impl ProxyProcessManager {
         self.has_proxies && !self.link.as_ref().is_some_and(is_there)
     }
 
-    /// Collects the exit status of ended child processes, so that none stays a zombie.
+    /// Reaps child processes that have exited, to avoid zombies.
     pub(crate) fn reap(&mut self) {
         self.ending
             .retain_mut(|child| matches!(child.try_wait(), Ok(None)));
@@ -201,7 +203,7 @@ impl ProxyProcessManager {
         }
     }
 
-    /// Telemetry from the process; `None` if it cannot be fetched now.
+    /// Fetches telemetry from the process. Returns `None` if it is currently unavailable.
     pub(crate) async fn telemetry(&mut self) -> Option<ProxyMetrics> {
         let Some(link) = &mut self.link else {
             return (!self.has_proxies).then(ProxyMetrics::default);
@@ -214,21 +216,21 @@ impl ProxyProcessManager {
             }
             Err(error) => {
                 tracing::debug!(%error, "cannot fetch telemetry from the proxy process");
-                // The reconciliation loop reconnects or restarts it.
+                // Wake the reconciliation loop, which reconnects to the process or restarts it.
                 self.wake_reconciler.notify_one();
                 None
             }
         }
     }
 
-    /// Lets the process end once its connections have. Called when no service is left, or when the agent leaves for
-    /// good.
+    /// Makes the process drain its connections and exit. Called when no services remain or when the agent leaves
+    /// permanently.
     pub(crate) async fn end(&mut self) {
         self.has_proxies = false;
         self.last_pid = None;
         if self.link.is_none()
             && self.path(CRASH_LOG).exists()
-            // A process that does not respond counts as ended.
+            // A process that does not respond is assumed to have exited.
             && let Ok((link, ..)) = self.connect().await
         {
             self.link = Some(link);
@@ -238,9 +240,9 @@ impl ProxyProcessManager {
         {
             tracing::warn!(reason = "proxy.process", %error, "could not ask the proxy process to stop");
         }
-        // Nothing to remove if the process never started; it stops in any case.
+        // Ignore errors, because the file does not exist if the process never started.
         let _ = std::fs::remove_file(self.path(CRASH_LOG));
-        // This was no failure: the next start needs no backoff.
+        // Reset the backoff, because this was a clean shutdown.
         self.backoff = RESTART_BACKOFF;
         self.not_before = Duration::ZERO;
     }
@@ -282,7 +284,7 @@ impl ProxyProcessManager {
     async fn connect_or_start(&mut self) -> io::Result<()> {
         let mut greeted = self.connect_and_upgrade().await;
         if self.config.manager_socket.is_some() && greeted.as_ref().is_err_and(is_not_listening) {
-            // The old process was just stopping; the service manager starts a new one on the second attempt.
+            // The old process was shutting down. Retry once, so that the service manager starts a new process.
             greeted = self.connect_and_upgrade().await;
         }
         match greeted {
@@ -365,7 +367,7 @@ impl ProxyProcessManager {
         Ok(())
     }
 
-    /// Logs how the last process ended.
+    /// Logs the exit status and crash log of the last process.
     fn log_exit(&mut self) {
         if self.last_pid.take().is_none() {
             return;
@@ -382,12 +384,12 @@ impl ProxyProcessManager {
         tracing::error!(reason = "proxy.process", %status, text, "the proxy process has ended; restarting it");
     }
 
-    /// Connects to the process. One that runs another weft version is replaced first.
+    /// Connects to the process, replacing it first if it runs a different weft version.
     async fn connect_and_upgrade(&mut self) -> io::Result<Option<InheritedState>> {
         let (link, running, held) = self.connect().await?;
         let ours = process::build(&self.config.program);
         if self.last_pid.is_some_and(|pid| pid != running.pid) {
-            // The service manager has already restarted it.
+            // The PID has changed, so the service manager has already restarted the process.
             self.log_exit();
         }
         self.last_pid = Some(running.pid);
@@ -396,8 +398,8 @@ impl ProxyProcessManager {
             return Ok(held);
         }
         if held == Some(InheritedState::default()) {
-            // That version could not decode its predecessor's snapshot. Replacing it now would lose the configuration
-            // again.
+            // The running version could not decode its predecessor's snapshot. Replacing the process now would lose the
+            // configuration again.
             self.replace_after_snapshot = true;
             self.link = Some(link);
             return Ok(held);
@@ -426,7 +428,7 @@ impl ProxyProcessManager {
     )> {
         let connect = |path: &Path| with_short_path(path, |path| StdStream::connect(path));
         let managed = self.config.manager_socket.as_deref().map(connect);
-        // Without the service manager's socket, the process is a child of the agent.
+        // If the service manager's socket is unavailable, use the control socket of the agent's own child process.
         let stream = match managed {
             Some(Ok(stream)) => stream,
             Some(Err(error)) if self.config.is_external => return Err(error),
@@ -454,7 +456,7 @@ impl ProxyProcessManager {
     }
 }
 
-/// Whether the error means that no process listens at the socket.
+/// Returns `true` if the error indicates that no process is listening on the socket.
 fn is_not_listening(error: &io::Error) -> bool {
     use io::ErrorKind::{ConnectionRefused, ConnectionReset, NotFound, UnexpectedEof};
     matches!(
@@ -463,7 +465,8 @@ fn is_not_listening(error: &io::Error) -> bool {
     )
 }
 
-/// Calls `with` with a path that is short enough for a unix socket: a long path goes through its open directory.
+/// Calls `with` with an equivalent path that is short enough for a Unix socket. A long path is shortened by going
+/// through a file descriptor for its directory.
 fn with_short_path<T>(path: &Path, with: impl FnOnce(&Path) -> io::Result<T>) -> io::Result<T> {
     if path.as_os_str().len() <= PATH_BYTES_MAX {
         return with(path);

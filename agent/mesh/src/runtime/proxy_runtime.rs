@@ -1,6 +1,4 @@
-//! Where the proxies run: on threads of the agent, or in a separate process.
-//!
-//! Owns: the common interface to both. Never: compiles snapshots.
+//! A common interface for running the proxies, either on the agent's threads or in a separate process.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +16,7 @@ use crate::config::MeshConfig;
 use crate::observe::metrics::ProxyProcessMetrics;
 use crate::runtime::proxy_process::ProcessConfig;
 
-/// How long open connections may go on when proxies inside the agent stop.
+/// Drain timeout for open connections when in-process proxies stop.
 const DRAIN_HERE: Duration = Duration::from_secs(5);
 
 /// The runtime of this node's proxies.
@@ -28,7 +26,7 @@ pub(crate) enum ProxyRuntime {
 }
 
 impl ProxyRuntime {
-    /// The snapshot that a process left by an earlier agent still runs with.
+    /// Reconnects to a process left running by a previous agent, and returns the snapshot that it is running.
     pub(crate) async fn reconnect(&mut self) -> Option<InheritedState> {
         match self {
             Self::InProcess(_) => None,
@@ -48,7 +46,7 @@ impl ProxyRuntime {
         }
     }
 
-    /// Whether the process is gone and needs the whole snapshot again.
+    /// Returns `true` if the connection to the process was lost, so that the full snapshot must be sent again.
     pub(crate) fn is_lost(&mut self) -> bool {
         match self {
             Self::InProcess(_) => false,
@@ -59,7 +57,7 @@ impl ProxyRuntime {
         }
     }
 
-    /// Telemetry since the proxies started; `None` if it cannot be fetched now.
+    /// Returns the cumulative telemetry since the proxies started, or `None` if it is currently unavailable.
     pub(crate) async fn telemetry(&mut self) -> Option<ProxyMetrics> {
         match self {
             Self::InProcess(plane) => Some(plane.counted().await),
@@ -74,7 +72,7 @@ impl ProxyRuntime {
         }
     }
 
-    /// Stops in-process proxies. A separate process keeps running unless `for_good`.
+    /// Stops in-process proxies. A separate process is only stopped if `for_good` is true.
     pub(crate) async fn stop(self, for_good: bool) {
         match self {
             Self::InProcess(plane) => plane.drain(DRAIN_HERE).await,
@@ -84,7 +82,7 @@ impl ProxyRuntime {
     }
 }
 
-/// Prepares the runtime of the proxies: a separate process, or threads of this agent.
+/// Creates the proxy runtime, which uses either a separate process or threads of this agent.
 pub(crate) async fn start_runtime(
     metrics: &ProxyProcessMetrics,
     records: &Arc<LineQueue>,
@@ -105,7 +103,7 @@ pub(crate) async fn start_runtime(
         return ProxyRuntime::SeparateProcess(Box::new(manager(process)));
     }
     if let Some(process) = &config.previous_process {
-        // That process would still occupy the ports.
+        // Stop the previous process, because it would still occupy the ports.
         manager(process).end().await;
     }
     let plane = DataPlane::new(clock.clone(), config.seed);

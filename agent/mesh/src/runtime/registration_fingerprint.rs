@@ -1,8 +1,8 @@
-//! Fingerprints of registrations, stored by the proxy process. The next agent sees from them whether a proxy's plan
+//! Fingerprints of registrations, stored by the proxy process. The next agent uses them to check whether a proxy's plan
 //! still matches its registration.
 //!
-//! Owns: their format, which newer and older versions read too. Never: reveals more than whether two registrations are
-//! equal.
+//! The format must remain readable by older and newer versions. A fingerprint only reveals whether two registrations
+//! are equal.
 
 use std::collections::BTreeMap;
 
@@ -10,28 +10,28 @@ use bytes::Bytes;
 use prost::Message as _;
 use weft_proto::v1;
 
-/// A fingerprint of the registration's content, without its catalog indexes.
+/// Returns a fingerprint of the registration's content, ignoring its catalog indexes.
 pub(crate) fn fingerprint(service: &v1::Service) -> u64 {
     let plain = v1::Service {
         create_index: 0,
         modify_index: 0,
         ..service.clone()
     };
-    // FNV-1a: the result is the same in every build.
+    // Use FNV-1a, because its result is stable across builds.
     let bytes = plain.encode_to_vec();
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
     })
 }
 
-/// Encodes fingerprints as a JSON object: proxy ids with hexadecimal text.
+/// Encodes fingerprints as a JSON object that maps proxy IDs to hex strings.
 pub(crate) fn encode(marks: impl Iterator<Item = (String, u64)>) -> Bytes {
     let marks: BTreeMap<String, String> =
         marks.map(|(id, mark)| (id, format!("{mark:x}"))).collect();
     serde_json::to_vec(&marks).unwrap_or_default().into()
 }
 
-/// Decodes fingerprints; skips what is invalid.
+/// Decodes fingerprints, skipping invalid entries.
 pub(crate) fn decode(memo: &[u8]) -> BTreeMap<String, u64> {
     let marks: BTreeMap<String, String> = serde_json::from_slice(memo).unwrap_or_default();
     let marks = marks.into_iter();
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_mark_is_of_the_registration_and_comes_back() {
+    fn fingerprint_ignores_indexes_and_round_trips() {
         let db = v1::Service {
             id: "db".to_owned(),
             port: 1,

@@ -1,8 +1,7 @@
-//! The connection of weft's proxy as a sidecar task (ADR 53).
+//! The agent's side of a connection from weft's proxy running as a sidecar task (ADR 53).
 //!
-//! Owns: what this agent believes of its reports. The owner of a job controls the process, so it speaks only for its own
-//! proxy and service.
-//! Never: sends it anything.
+//! Filters the task's reports. The job owner controls the process, so it is only trusted to report on its own proxy and
+//! service. This module does not send anything to the task.
 
 use std::sync::Arc;
 
@@ -21,14 +20,14 @@ use crate::gateway;
 use crate::problem::ProxyProblem;
 use crate::state::NodeMeshState;
 
-/// Probes that wait to be sent.
+/// Maximum number of probes waiting to be sent.
 const PROBES_WAITING_MAX: usize = 8;
-/// Faults of one plan that are shown.
+/// Maximum number of faults reported per plan.
 const FAULTS_MAX: usize = 64;
 
-/// Lets a sidecar task run a proxy of this node, until it is dropped.
+/// A guard that lets a sidecar task run one of this node's proxies until the guard is dropped.
 pub struct SidecarConnection {
-    /// For the task to run.
+    /// Probes that the task should run.
     pub probes: mpsc::Receiver<RequestedProbe>,
     claim: EnvoyConnection,
     state: Arc<NodeMeshState>,
@@ -36,10 +35,10 @@ pub struct SidecarConnection {
     scope: SidecarScope,
 }
 
-/// What a sidecar task may report about.
+/// The proxy and service that a sidecar task may report on.
 struct SidecarScope {
     proxy_id: String,
-    /// `None`: it is a gateway, which carries the calls of many services.
+    /// The proxied service. `None` for a gateway, which carries traffic for many services.
     service: Option<String>,
 }
 
@@ -56,7 +55,7 @@ impl SidecarScope {
     }
 
     fn own_part(&self, mut metrics: ProxyMetrics) -> ProxyMetrics {
-        // Only `weft run` uses these counts, and its proxies are never tasks.
+        // Only `weft run` uses these counts, and its proxies never run as sidecar tasks.
         metrics.open_inbound.clear();
         metrics.retain_pairs(|pair| {
             self.has_call(
@@ -83,7 +82,8 @@ impl SidecarScope {
 }
 
 impl SidecarConnection {
-    /// The claim on the proxy must have been made for this connection. `service`: `None` for a gateway.
+    /// Creates the connection. The caller must already have claimed the proxy for it. `service` is `None` for a
+    /// gateway.
     pub(crate) fn new(
         state: Arc<NodeMeshState>,
         hello: v1::SidecarHello,
@@ -109,13 +109,13 @@ impl SidecarConnection {
         connection
     }
 
-    /// The plans of all external proxies, to wait for changes.
+    /// Subscribes to the plans of all external proxies.
     #[must_use]
     pub fn plans(&self) -> watch::Receiver<Arc<ExternalPlans>> {
         self.claim.plans()
     }
 
-    /// Takes the counts, records and requests of a report.
+    /// Processes the metrics, records and requests in a report.
     pub fn receive(&self, report: SidecarReport) {
         let metrics = report.metrics.map(|metrics| self.scope.own_part(metrics));
         self.state.sidecar_tasks.update(&self.hello, |task| {
@@ -129,7 +129,7 @@ impl SidecarConnection {
 
     fn receive_lines(&self, batch: LineBatch) {
         let requests = &self.state.requests;
-        // The order of all records of this node follows their times.
+        // Reject future timestamps, because all records on this node are ordered by timestamp.
         let now = self
             .state
             .control
@@ -158,13 +158,14 @@ impl SidecarConnection {
                     }
                 }
                 LineDestination::TokenKeys => requests.token_keys.request_newest(&lines),
-                // The task writes its access log and sends its spans itself.
+                // The task writes its own access log and exports its own spans.
                 _ => {}
             }
         }
     }
 
-    /// Notes that the task uses `plan`, except for `faults` and for what its token may not have.
+    /// Records that the task has applied `plan`. `faults` lists the parts that failed, and `hidden` lists the parts
+    /// that its token may not read.
     pub fn confirm(
         &self,
         plan: &ExternalPlan,
@@ -191,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sidecar_reports_only_the_calls_of_its_own_proxy_and_service() {
+    fn sidecar_report_is_limited_to_own_proxy_and_service() {
         let mut metrics = ProxyMetrics::default();
         for (direction, source, destination, instance) in [
             (TrafficDirection::Inbound, "shop", "web", "web-proxy"),

@@ -1,7 +1,7 @@
-//! What the sidecar tasks of this node have reported (ADR 53).
+//! Stores the data reported by this node's sidecar tasks (ADR 53).
 //!
-//! Owns: their counts, also after they have ended, and the plan that each uses. Never: checks a report;
-//! [`super::sidecar_connection`] does.
+//! Tracks each task's counters, which are retained after it exits, and its applied plan. Reports are validated by
+//! [`super::sidecar_connection`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,20 +14,21 @@ use weft_proxy::observe::telemetry::ProxyMetrics;
 use super::envoy::ExternalPlan;
 use crate::observe::history::TrafficHistory;
 
-/// A probe for a sidecar task to run, and the receiver of its result.
+/// A probe for a sidecar task to run, and the channel for its result.
 pub type RequestedProbe = (v1::ProbeRequest, oneshot::Sender<v1::ProbeResult>);
 
-/// The last process that has connected for a proxy.
+/// The most recent process that connected for a proxy.
 pub(crate) struct SidecarTask {
     run_id: String,
     pub(crate) version: String,
     pub(crate) uptime: Duration,
     pub(crate) metrics: ProxyMetrics,
-    /// `metrics` is from before this agent knew the process, and cannot be assigned to a time.
+    /// True if `metrics` includes counts from before the process connected to this agent, which cannot be assigned to
+    /// an interval.
     has_earlier_counts: bool,
-    /// The plan that it has applied without a fault.
+    /// The plan that the task has applied, if it was applied without faults.
     pub(crate) applied: Option<ExternalPlan>,
-    /// Closed with its connection.
+    /// Sends probes to the task. The channel closes when the task disconnects.
     pub(crate) probes: mpsc::Sender<RequestedProbe>,
 }
 
@@ -37,7 +38,7 @@ pub(crate) struct SidecarTasks(Mutex<KnownSidecarTasks>);
 #[derive(Default)]
 struct KnownSidecarTasks {
     by_proxy_id: BTreeMap<String, SidecarTask>,
-    /// The sum of all that have ended, so that the counters of this node do not fall.
+    /// The summed counters of all exited tasks, so that this node's counters never decrease.
     ended: ProxyMetrics,
     has_ended_changed: bool,
 }
@@ -50,7 +51,8 @@ impl KnownSidecarTasks {
 }
 
 impl SidecarTasks {
-    /// Notes a new connection, with the counts of its process so far. It replaces any other for the proxy.
+    /// Registers a new connection with the current counters of its process. Replaces any previous connection for the
+    /// same proxy.
     pub(crate) fn begin(
         &self,
         hello: &v1::SidecarHello,
@@ -77,7 +79,7 @@ impl SidecarTasks {
         known.by_proxy_id.insert(hello.proxy_id.clone(), task);
     }
 
-    /// Changes what is known of a process, unless another one has replaced it.
+    /// Updates the state of a task. Does nothing if another process has replaced it.
     pub(crate) fn update(&self, hello: &v1::SidecarHello, change: impl FnOnce(&mut SidecarTask)) {
         let mut known = self.0.lock();
         if let Some(task) = known
@@ -89,7 +91,7 @@ impl SidecarTasks {
         }
     }
 
-    /// Reads of the task that is connected for a proxy.
+    /// Calls `read` on the task for the proxy `id`. Returns `None` if no task is connected.
     pub(crate) fn connected<T>(&self, id: &str, read: impl FnOnce(&SidecarTask) -> T) -> Option<T> {
         self.0
             .lock()
@@ -99,7 +101,7 @@ impl SidecarTasks {
             .map(read)
     }
 
-    /// Adds the counts of all tasks to `sum`, and keeps those out of `history` that are not new.
+    /// Adds the counters of all tasks to `sum`. Counts that predate the current interval are excluded from `history`.
     pub(crate) fn add_counts(&self, sum: &mut ProxyMetrics, history: &mut TrafficHistory) {
         let mut known = self.0.lock();
         for task in known.by_proxy_id.values_mut() {
@@ -114,7 +116,7 @@ impl SidecarTasks {
         sum.add(&known.ended);
     }
 
-    /// Ends the tasks whose proxies are no longer registered.
+    /// Removes the tasks of proxies that are no longer registered, retaining their counters.
     pub(crate) fn keep(&self, is_registered: impl Fn(&str) -> bool) {
         let mut known = self.0.lock();
         let gone: Vec<_> = known
@@ -148,11 +150,11 @@ mod tests {
     }
 
     #[test]
-    fn each_request_is_counted_once_and_totals_never_fall() {
+    fn requests_are_counted_once_and_totals_never_decrease() {
         let tasks = SidecarTasks::default();
         let mut history = TrafficHistory::default();
         history.end_interval(Duration::ZERO, &ProxyMetrics::default());
-        // All requests, and those that have a time.
+        // Returns the total request count and the count recorded in the history.
         let mut look = || {
             let mut sum = ProxyMetrics::default();
             tasks.add_counts(&mut sum, &mut history);

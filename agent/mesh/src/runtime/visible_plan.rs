@@ -1,9 +1,8 @@
-//! The part of a plan that the token of an external proxy may have.
+//! Filters a plan down to the parts that an external proxy's token may read.
 //!
-//! The agent compiles plans from what all its tokens may read, and the operator of that proxy sees its configuration.
-//!
-//! Owns: which upstreams, routes of a mesh gateway, taps and keys are left out.
-//! Never: changes an upstream that stays.
+//! The agent compiles plans using all of its tokens, but the operator of an external proxy can see that proxy's
+//! configuration. Unauthorized upstreams, mesh gateway routes, taps and keys are therefore removed. The remaining
+//! upstreams are not modified.
 
 use std::sync::Arc;
 
@@ -13,14 +12,14 @@ use weft_proxy::plan::{ProxySnapshot, ServicePlan, UpstreamPlan};
 
 use crate::problem::ProxyProblem;
 
-/// What a token may do with a service.
+/// The service permissions of a token.
 pub struct ProxyRights<'a> {
     pub may_read: &'a dyn Fn(&str) -> bool,
-    /// Needed for its private key.
+    /// Checks write permission, which is required to receive a service's private key.
     pub may_write: &'a dyn Fn(&str) -> bool,
 }
 
-/// The snapshot without what `rights` do not allow, and a problem for each part that is missing.
+/// Returns the snapshot without the parts that `rights` does not permit, and a problem for each removed part.
 #[must_use]
 pub fn visible_plan(
     snapshot: &ProxySnapshot,
@@ -68,7 +67,8 @@ fn visible_service(
     }
     visible.upstreams.retain(|upstream| {
         let is_visible = may_read(upstream, plan.is_gateway(), rights);
-        // A transparent proxy is offered all services, whose names the token may not learn either.
+        // Do not report implicit upstreams. A transparent proxy gets an upstream for every service, and the report
+        // would leak their names.
         let is_offered = matches!(&upstream.bind, TcpOrUnixAddress::Tcp(at) if at.port() == 0 && !at.ip().is_unspecified());
         if !is_visible && !is_offered {
             report(format!(
@@ -79,7 +79,7 @@ fn visible_service(
         is_visible
     });
     if let Some(gateway) = &mut visible.passthrough {
-        // Other routes lead to gateways or servers.
+        // Routes without instance endpoints point to gateways or servers, and need no service permission.
         gateway.routes.retain(|route| {
             route.endpoints.iter().all(|one| one.instance.is_none())
                 || (rights.may_read)(&route.destination)
@@ -88,9 +88,10 @@ fn visible_service(
     visible
 }
 
-/// `is_of_gateway`: the upstream has the name of a host, not of a service.
+/// Returns `true` if the token may read an upstream and its targets. `is_of_gateway` is true if the upstream is named
+/// after a gateway host rather than a service.
 fn may_read(upstream: &UpstreamPlan, is_of_gateway: bool, rights: &ProxyRights<'_>) -> bool {
-    // Every token of a service may read what is imported from peers.
+    // Any service token may read services imported from peers.
     let (imported, own): (Vec<_>, Vec<_>) = upstream
         .branches
         .iter()

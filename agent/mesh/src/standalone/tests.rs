@@ -33,7 +33,7 @@ fn intention(source: &str, destination: &str, action: &str) -> Value {
 }
 
 #[test]
-fn the_agents_responses_become_the_plan() {
+fn plan_is_built_from_agent_responses() {
     let mut proxy = known();
     let row = |port: u16, status: &str| {
         json!({"Node": {"Node": "n", "Address": "10.0.0.1"}, "Service": {"ID": "db", "Address": "", "Port": port},
@@ -58,7 +58,7 @@ fn the_agents_responses_become_the_plan() {
 }
 
 #[test]
-fn the_named_ports_of_the_application_are_served() {
+fn named_application_ports_are_served() {
     let mut proxy = known();
     let ports = |proxy: &StandaloneProxy| {
         let (snapshot, _) = proxy.snapshot();
@@ -77,7 +77,7 @@ fn the_named_ports_of_the_application_are_served() {
     ]);
     assert_eq!(ports(&proxy), expected);
 
-    // Another instance of the service has ports of its own.
+    // Switching to another instance of the service discards the previous instance's ports.
     let other = json!({"Kind": "connect-proxy", "ID": "x", "Port": 1,
         "Proxy": {"DestinationServiceName": "web", "DestinationServiceID": "web2", "LocalServicePort": 1}});
     proxy.registration(&other).unwrap();
@@ -86,7 +86,7 @@ fn the_named_ports_of_the_application_are_served() {
 }
 
 #[test]
-fn services_outside_the_mesh_are_called_through_their_gateways() {
+fn external_services_are_reached_through_terminating_gateways() {
     let mut proxy = known();
     let row = |kind: &str, port: u16| {
         json!({"Node": {"Node": "n", "Address": "10.0.0.1"}, "Checks": [],
@@ -111,7 +111,7 @@ fn services_outside_the_mesh_are_called_through_their_gateways() {
 }
 
 #[test]
-fn an_upstream_is_called_by_the_port_that_it_names() {
+fn upstream_connects_to_named_destination_port() {
     let instances = json!([{"Node": {"Node": "n", "Address": "10.0.0.1"}, "Checks": [],
         "Service": {"ID": "db", "Port": 5432, "Ports": [
             {"Name": "admin", "Port": 5433, "Default": false}, {"Name": "sql", "Port": 5432, "Default": true}]}}]);
@@ -119,7 +119,7 @@ fn an_upstream_is_called_by_the_port_that_it_names() {
     for (port, instances, expected) in [
         ("", None, "[None] []"),
         ("admin", Some(&instances), r#"[Some("admin")] []"#),
-        // Its proxies need not know the name of the default port.
+        // The name of the default port is not sent, because the destination's proxies may not recognize it.
         ("sql", Some(&instances), "[None] []"),
         (
             "debug",
@@ -152,7 +152,7 @@ fn an_upstream_is_called_by_the_port_that_it_names() {
 }
 
 #[test]
-fn near_instances_come_first_if_the_chain_prioritizes_locality() {
+fn nearby_instances_are_preferred_when_chain_prioritizes_locality() {
     let place = |zone: &str| json!({"Region": "eu", "Zone": zone});
     let row = |port: u16, node: Value, service: Value| {
         json!({"Node": {"Node": "n", "Address": "10.0.0.1", "Locality": node}, "Checks": [],
@@ -161,7 +161,7 @@ fn near_instances_come_first_if_the_chain_prioritizes_locality() {
     let rows = json!([
         row(1, place("b"), Value::Null),
         row(2, place("a"), Value::Null),
-        // The instance is elsewhere than its node.
+        // This instance has a different locality than its node.
         row(3, place("b"), place("a")),
     ]);
     let chain = |target: &str, mode: &str| {
@@ -205,7 +205,7 @@ fn near_instances_come_first_if_the_chain_prioritizes_locality() {
 }
 
 #[test]
-fn missing_responses_are_a_problem_and_deny_callers() {
+fn missing_responses_are_reported_and_callers_are_denied() {
     let (snapshot, problems) = proxy().snapshot();
     let reasons: Vec<&str> = problems.iter().map(|(reason, _)| *reason).collect();
     assert_eq!(reasons, ["proxy.roots_unknown"]);
@@ -214,7 +214,7 @@ fn missing_responses_are_a_problem_and_deny_callers() {
 }
 
 #[test]
-fn intentions_decide_as_the_agent_would() {
+fn intention_decisions_match_agent_behavior() {
     let rules = |rows: Value| json!({ "web": rows });
     let none = rules(Value::Null);
     let own = rules(json!([
@@ -251,20 +251,20 @@ fn intentions_decide_as_the_agent_would() {
 }
 
 #[test]
-fn the_default_policy_is_probed_with_a_name_that_no_intention_has() {
+fn default_policy_probe_uses_caller_matching_no_intention() {
     let named = |answer: Value| known().unmatched_caller(&answer);
     let id = |name: &str| Some(format!("spiffe://{DOMAIN}/ns/default/dc/dc1/svc/{name}"));
     assert_eq!(named(json!({ "web": null })), id("weft-nobody-0"));
     let taken = intention("weft-nobody-0", "web", "allow");
     assert_eq!(named(json!({ "web": [taken] })), id("weft-nobody-1"));
-    // The intention matches every caller.
+    // A wildcard intention matches every caller, so there is no name to probe with.
     let any = intention("*", "web", "allow");
     assert_eq!(named(json!({ "web": [any] })), None);
     assert_eq!(proxy().unmatched_caller(&json!({ "web": null })), None);
 }
 
 #[test]
-fn another_service_begins_with_nothing() {
+fn changing_service_discards_certificate_and_intentions() {
     let mut proxy = known();
     proxy
         .intentions(&json!({ "web": null }), DefaultPolicy::Allow)
@@ -276,7 +276,7 @@ fn another_service_begins_with_nothing() {
     assert_eq!(snapshot.services[0].leaf, None);
     let inbound = snapshot.services[0].inbound.as_ref().unwrap();
     assert_eq!(inbound.intentions.index, None);
-    // A response to a request sent before the change is about the previous service.
+    // A late response to a request sent before the change refers to the previous service.
     let late = proxy.intentions(&json!({ "web": null }), DefaultPolicy::Allow);
     assert!(late.unwrap_err().to_string().contains("api"));
     let (snapshot, _) = proxy.snapshot();
@@ -287,7 +287,7 @@ fn another_service_begins_with_nothing() {
 }
 
 #[test]
-fn a_proxy_in_a_namespace_tells_namesakes_apart() {
+fn namespaced_proxy_distinguishes_services_with_same_name() {
     let mut proxy = known();
     let registration = json!({"Kind": "connect-proxy", "ID": "x", "Namespace": "shop", "Port": 1,
         "Proxy": {"DestinationServiceName": "db", "LocalServicePort": 1,

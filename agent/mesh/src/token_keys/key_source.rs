@@ -1,7 +1,8 @@
-//! Where the keys of a `jwt-provider` are, and how they are read.
+//! Fetches the keys of a `jwt-provider` from their configured source.
 //!
-//! Owns: one fetch, with its time limit. Never: repeats it, or keeps a key.
-//! Source: Consul docs, "JWT provider", `JSONWebKeySet`.
+//! Performs a single fetch with a timeout. Retries and caching are left to the caller.
+//!
+//! See the Consul docs, "JWT provider", `JSONWebKeySet`.
 
 use std::fs::OpenOptions;
 use std::io::Read as _;
@@ -18,23 +19,24 @@ use weft_outbound::ProviderClient;
 use weft_proto::duration;
 use weft_proto::json::decode;
 
-/// Time for a response, if `RequestTimeoutMs` is not set, and the largest value of it.
+/// Default for `RequestTimeoutMs`. Configured values are capped at `REQUEST_TIMEOUT_MAX`.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT_MAX: Duration = Duration::from_secs(60);
-/// How long keys are used before they are fetched again, if `CacheDuration` is not set: Envoy's default.
+/// Default for `CacheDuration`, the time after which keys are fetched again. Matches Envoy's default.
 const CACHE_DURATION: Duration = Duration::from_secs(5 * 60);
-/// How often a file is read.
+/// Interval at which a local key file is re-read.
 const FILE_INTERVAL: Duration = Duration::from_secs(10);
-/// Pause after the first failed fetch, and the longest one, if `RetryPolicyBackOff` does not set them.
+/// Default initial backoff after a failed fetch, growing up to `RETRY_AFTER_MAX`. `RetryPolicyBackOff` overrides both
+/// values.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MAX: Duration = Duration::from_secs(30);
-/// Maximum size of a key set, and of a file with CA certificates.
+/// Maximum size of a key set file or CA certificate file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// The source of a provider's keys.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum ProviderKeySource {
-    /// A key set in the config entry, ready for the proxies.
+    /// A key set embedded in the config entry, already in the form that the proxies use.
     Entry(String),
     /// A file on this machine.
     File(String),
@@ -42,7 +44,7 @@ pub(crate) enum ProviderKeySource {
 }
 
 impl ProviderKeySource {
-    /// Errors: why the keys in the config entry cannot be used.
+    /// Returns the key source of a provider, or an error message if the key set in the config entry is unusable.
     pub(crate) fn of(provider: &JwtProvider) -> Result<Self, String> {
         let keys = provider.key_set.as_ref().ok_or("it has no key set")?;
         if let Some(remote) = &keys.remote {
@@ -59,7 +61,7 @@ impl ProviderKeySource {
             .map_err(|why| format!("JSONWebKeySet.Local.JWKS: {why}"))
     }
 
-    /// The source for people: a URL or a path.
+    /// Returns the URL or file path of the source, for display.
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Entry(_) => "",
@@ -68,7 +70,7 @@ impl ProviderKeySource {
         }
     }
 
-    /// How long keys are used before they are fetched again.
+    /// Returns how long keys are cached before they are fetched again.
     pub(crate) fn cache_duration(&self) -> Duration {
         match self {
             Self::Entry(_) | Self::File(_) => FILE_INTERVAL,
@@ -76,7 +78,7 @@ impl ProviderKeySource {
         }
     }
 
-    /// Pause after this number of failed fetches.
+    /// Returns the backoff delay after `failures` consecutive failed fetches.
     pub(crate) fn back_off(&self, failures: u32) -> Duration {
         let configured = match self {
             Self::Remote(remote) => remote.retry_policy.as_ref(),
@@ -90,7 +92,7 @@ impl ProviderKeySource {
             .pause_after(failures.saturating_sub(1))
     }
 
-    /// Reads the keys. Errors: why there are none.
+    /// Fetches the key set. Returns a human-readable message on failure.
     pub(crate) async fn fetch(&self, client: &dyn ProviderClient) -> Result<String, String> {
         let json: Bytes = match self {
             Self::Entry(keys) => return Ok(keys.clone()),
@@ -134,7 +136,7 @@ async fn request(remote: &RemoteJwtKeys, client: &dyn ProviderClient) -> Result<
     })
 }
 
-/// The CA certificates in PEM format that verify the host; empty: those of the operating system.
+/// Returns the PEM-encoded CA certificates for verifying the host. An empty string selects the system's trust store.
 async fn ca_certificates(remote: &RemoteJwtKeys) -> Result<String, String> {
     let tls = remote.cluster.as_ref();
     let tls = tls.and_then(|cluster| cluster.tls_certificates.as_ref());
@@ -188,7 +190,7 @@ async fn read_file(path: &str) -> Result<Vec<u8>, String> {
         .map_err(|why| format!("cannot read {path}: {why}"))
 }
 
-/// A duration that is set.
+/// Converts a Go duration. Returns `None` if it is zero or negative.
 fn positive(time: GoDuration) -> Option<Duration> {
     let nanos = u64::try_from(time.nanos).ok().filter(|nanos| *nanos > 0);
     nanos.map(Duration::from_nanos)

@@ -1,7 +1,7 @@
-//! The keys that verify the tokens of requests. They are obtained once for all proxies of this node.
+//! Caches the keys used to verify JWTs. Keys are fetched once and shared by all proxies on this node.
 //!
-//! Owns: when keys are fetched, and how long known ones stay in use while they cannot be fetched.
-//! Never: verifies a token; the proxies do.
+//! Decides when keys are refreshed, and how long stale keys remain in use while fetches fail. Tokens are verified by
+//! the proxies.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,11 +18,12 @@ use weft_proxy::plan::ProxySnapshot;
 
 use super::key_source::ProviderKeySource;
 
-/// Least time between two fetches, however many tokens have an unknown key.
+/// Minimum interval between fetches, regardless of how many tokens reference an unknown key.
 const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(10);
-/// How long known keys stay in use while they cannot be fetched.
+/// Maximum time that cached keys remain in use while fetches fail.
 const STALE_MAX_MILLIS: u64 = 24 * 3_600 * 1_000;
-/// The proxies learn that unchanged keys are still current when this time has passed, or when they ask.
+/// Interval at which the proxies are informed that unchanged keys are still current. They are informed sooner if they
+/// request a refresh.
 const CONFIRM_MILLIS: u64 = 3_600 * 1_000;
 
 /// The keys of all providers that the proxies of this node need.
@@ -30,11 +31,11 @@ pub(crate) struct ProviderKeys {
     followed: Mutex<BTreeMap<String, FollowedKeys>>,
     /// Keys that the proxies already had when this agent started.
     inherited: Mutex<BTreeMap<String, ProviderKeysPlan>>,
-    /// Notified when the proxies need other keys.
+    /// Notified when the proxies need to be updated with new keys.
     changed: Arc<Notify>,
 }
 
-/// What fetching keys needs.
+/// Dependencies for fetching keys.
 #[derive(Clone)]
 pub(crate) struct KeyFetcher {
     pub(crate) client: Arc<dyn ProviderClient>,
@@ -45,7 +46,7 @@ pub(crate) struct KeyFetcher {
 struct FollowedKeys {
     source: ProviderKeySource,
     known: Arc<Mutex<KnownKeys>>,
-    /// Notified when a token has an unknown key.
+    /// Notified when a token references an unknown key.
     wanted: Arc<Notify>,
     task: JoinHandle<()>,
     is_used: bool,
@@ -66,7 +67,7 @@ impl ProviderKeys {
         }
     }
 
-    /// Takes over the keys that the proxies already have.
+    /// Adopts the keys that the running proxies already have.
     pub(crate) fn inherit(&self, snapshot: &ProxySnapshot) {
         let providers = snapshot.services.iter().flat_map(|plan| {
             let inbound = plan.inbound.iter().flat_map(|one| &one.jwt_providers);
@@ -77,8 +78,8 @@ impl ProviderKeys {
         *self.inherited.lock() = keys.collect();
     }
 
-    /// The known keys of a provider, and why newer ones cannot be fetched. They are fetched from now on, until a
-    /// [round](Self::end_round) does not use them.
+    /// Returns the cached keys of a provider and the last fetch error, if any. The keys are refreshed in the background
+    /// until a [round](Self::end_round) ends without using them.
     pub(crate) fn current(
         &self,
         provider: &str,
@@ -115,13 +116,14 @@ impl ProviderKeys {
         (plan, known.failure.clone())
     }
 
-    /// Stops fetching the keys that were not used since the last call.
+    /// Stops refreshing keys that have not been used since the last call.
     pub(crate) fn end_round(&self) {
         let mut followed = self.followed.lock();
         followed.retain(|_, keys| std::mem::take(&mut keys.is_used));
     }
 
-    /// Proxies have seen tokens with unknown keys. `lines`: names of the providers.
+    /// Requests a key refresh after proxies have seen tokens with unknown keys. `lines` contains one provider name per
+    /// line.
     pub(crate) fn request_newest(&self, lines: &[u8]) {
         let lines = String::from_utf8_lossy(lines);
         let mut names: Vec<&str> = lines.lines().collect();
@@ -163,7 +165,7 @@ impl ProviderKeys {
     }
 }
 
-/// Fetches the keys of a provider again and again.
+/// Periodically refreshes the keys of a provider.
 async fn keep_current(
     provider: String,
     source: ProviderKeySource,
@@ -201,21 +203,22 @@ async fn keep_current(
         }
         tokio::time::sleep(FETCH_INTERVAL_MIN).await;
         let rest = source.cache_duration().saturating_sub(FETCH_INTERVAL_MIN);
-        // If a token had an unknown key during the pause, `wanted` is notified already.
+        // If a token referenced an unknown key during the sleep, `wanted` is already notified and this returns
+        // immediately.
         let _ = tokio::time::timeout(rest, wanted.notified()).await;
     }
 }
 
-/// What is known of a provider's keys.
+/// The cached state of a provider's keys.
 #[derive(Debug, Default)]
 struct KnownKeys {
-    /// The key set, and when its last fetch began.
+    /// The key set, and the start time of the last successful fetch.
     fetched: Option<(Arc<str>, UnixMillis)>,
-    /// Why the last fetch has failed.
+    /// Error message of the last fetch, if it failed.
     failure: Option<String>,
-    /// The time of a fetch that the proxies know of.
+    /// Start time of the most recent fetch that was published to the proxies.
     as_of: UnixMillis,
-    /// Whether a proxy waits for the result of the next fetch.
+    /// True if a proxy is waiting for the result of the next fetch.
     is_wanted: bool,
 }
 
@@ -228,8 +231,8 @@ impl KnownKeys {
         }
     }
 
-    /// Stores the result of a fetch that `began` at this time. Returns whether the proxies, or people who look at them,
-    /// need to know of it. After a failure the known keys stay.
+    /// Stores the result of a fetch that started at `began`. Returns `true` if the proxies or their status need to be
+    /// updated. On failure, the cached keys are kept.
     fn store(&mut self, result: Result<String, String>, began: UnixMillis) -> bool {
         let keys = match result {
             Ok(keys) => keys,
@@ -252,7 +255,8 @@ impl KnownKeys {
         is_confirmed || had_failed
     }
 
-    /// A token has an unknown key. Returns whether the proxies do not know yet that the last fetch has not found it.
+    /// Records that a token referenced an unknown key. Returns `true` if the proxies have not yet been informed of the
+    /// latest fetch.
     fn request_newest(&mut self) -> bool {
         self.is_wanted = true;
         match &self.fetched {

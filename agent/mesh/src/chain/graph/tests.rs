@@ -1,4 +1,4 @@
-//! The graph and the plans of weft's proxies agree.
+//! Tests that the discovery chain graph is consistent with the plans of weft's proxies.
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -6,12 +6,12 @@ use serde_json::{Value, json};
 use super::*;
 use crate::chain::resolver;
 
-/// Shares of a route by their targets in failover order.
+/// Split weights of a route, keyed by the split's targets in failover order.
 type Shares = BTreeMap<Vec<String>, u32>;
 
 const SERVICES: [&str; 4] = ["a", "b", "c", "d"];
 
-/// Valid config entries, chosen by these bytes. A service refers to itself and to those after it only.
+/// Generates valid config entries from the bytes in `choices`. A service only references itself and later services.
 fn entries(choices: &[u8]) -> Vec<Value> {
     let mut choices = choices.iter().copied();
     let mut choose = |count: usize| usize::from(choices.next().unwrap_or_default()) % count;
@@ -54,7 +54,7 @@ fn entries(choices: &[u8]) -> Vec<Value> {
     entries
 }
 
-/// The routes of `a` as weft's proxies apply them.
+/// Returns the routes of service `a` as resolved for weft's proxies.
 fn planned(fetch: &mut ChainEntryReader<'_>) -> Vec<Shares> {
     let chain = resolver::resolve("a", "http", "dc1", fetch);
     assert_eq!(chain.problems, []);
@@ -78,7 +78,7 @@ fn planned(fetch: &mut ChainEntryReader<'_>) -> Vec<Shares> {
     }
 }
 
-/// The same routes, read from the graph.
+/// Returns the routes described by the graph, in the same form as `planned`.
 fn drawn(graph: &ChainGraph) -> Vec<Shares> {
     let targets = |node: &str| {
         let ChainNode::Resolver(resolver) = &graph.nodes[node] else {
@@ -107,7 +107,7 @@ fn drawn(graph: &ChainGraph) -> Vec<Shares> {
 
 proptest! {
     #[test]
-    fn other_proxies_get_the_same_routes(choices in prop::collection::vec(any::<u8>(), 32)) {
+    fn graph_has_same_routes_as_proxy_plan(choices in prop::collection::vec(any::<u8>(), 32)) {
         let entries = entries(&choices);
         let parsed: Vec<_> = entries
             .iter()

@@ -1,4 +1,4 @@
-//! The filters of routes: redirects, mirrors, and what proxies get as it is written.
+//! Resolves route filters: redirects, mirrors, and filters that are passed to the proxies unchanged.
 
 use weft_catalog::config_entry::filters::{RedirectFilter, RouteFilters};
 use weft_catalog::config_entry::routing::{RouteDestination, RouteMirror};
@@ -21,7 +21,8 @@ impl ChainResolver<'_, '_> {
         filters
     }
 
-    /// The shares of a route that the proxy answers itself. The split only holds the changes of headers.
+    /// Returns the splits for a route that the proxy responds to directly. The single split only carries header
+    /// changes.
     pub(super) fn no_destination(&self) -> TrafficShares {
         TrafficShares {
             splits: vec![SplitPlan {
@@ -32,7 +33,7 @@ impl ChainResolver<'_, '_> {
         }
     }
 
-    /// Where a route's requests are copied to. `own`: its destination.
+    /// Resolves the mirror that receives copies of a route's requests. `own` is the route's destination service.
     pub(super) fn mirror(
         &mut self,
         place: &str,

@@ -1,4 +1,4 @@
-//! The discovery chains of gateways: for the rules of an API gateway, and for a service of an ingress gateway.
+//! Resolves the discovery chains for API gateway rules and ingress gateway services.
 
 use weft_catalog::config_entry::routing::{HeaderModifiers, RouteDestination};
 use weft_catalog::gateway::BoundRule;
@@ -10,11 +10,11 @@ use super::{ChainResolver, DiscoveryBranch, DiscoveryChain, TrafficShares, merge
 use crate::chain::budget::too_large;
 use crate::chain::entries::{ALL_REQUESTS, ChainEntryReader, SHARES_MAX};
 
-/// Resolves the rules of a gateway's host. The chain has one route for each rule, in the same order.
+/// Resolves the rules for one gateway host. The chain has one route per rule, in rule order.
 ///
-/// Splitters and resolvers of the rules' services apply, but not their routers, as for the destinations of a
-/// `service-router`. Requests to a service with an entry that is not known yet lead nowhere; other rules are not
-/// affected.
+/// As with the destinations of a `service-router`, the splitters and resolvers of each service apply, but its router
+/// does not. If a service's config entries have not been loaded yet, its requests are routed to an empty branch. Other
+/// rules are not affected.
 pub(crate) fn resolve_rules(
     rules: &[BoundRule],
     datacenter: &str,
@@ -25,7 +25,8 @@ pub(crate) fn resolve_rules(
         let branches = walk.chain.branches.len();
         let problems = walk.chain.problems.len();
         let mut route = walk.gateway_route(rule);
-        // Each rule has its own budget, so that the entries of one service cannot break the rules of others.
+        // Each rule has its own size budget, so that one service's config entries cannot break the rules for other
+        // services.
         if std::mem::take(&mut walk.budget).is_exceeded() {
             walk.known.clear();
             walk.known_branches.clear();
@@ -42,7 +43,8 @@ pub(crate) fn resolve_rules(
     walk.chain
 }
 
-/// Resolves the HTTP service of an ingress gateway's host. It has the routes of a sidecar, with the gateway's header changes.
+/// Resolves the HTTP service for an ingress gateway host. The routes match a sidecar's routes, plus the gateway's
+/// header changes.
 pub(crate) fn resolve_ingress(
     rule: &BoundRule,
     datacenter: &str,
@@ -65,7 +67,7 @@ pub(crate) fn resolve_ingress(
 }
 
 impl ChainResolver<'_, '_> {
-    /// The route for a rule of a gateway.
+    /// Builds the route for a gateway rule.
     fn gateway_route(&mut self, rule: &BoundRule) -> RoutePlan {
         let place = rule.source.as_str();
         let request = self.all_changes(place, &rule.request_headers);
@@ -78,7 +80,7 @@ impl ChainResolver<'_, '_> {
         let mut splits = Vec::new();
         let mut hash = Vec::new();
         for service in rule.services.iter().filter(|service| service.weight > 0) {
-            // For the same header, the changes of a service override those of its rule.
+            // If both change the same header, the service's change overrides the rule's change.
             let of_service = self.all_changes(place, &service.request_headers);
             let request = request.then(&of_service);
             let of_service = self.all_changes(place, &service.response_headers);
@@ -86,7 +88,8 @@ impl ChainResolver<'_, '_> {
             self.is_unknown = false;
             let mut shares = self.shares(&service.name, "", &mut Vec::new());
             if self.is_unknown {
-                // Without its splitter, all requests would go to one of several services.
+                // Route nothing yet. If the missing entry is a splitter, all requests would be sent to just one of its
+                // services.
                 self.known.clear();
                 shares.splits = vec![self.nowhere()];
             }
@@ -102,7 +105,7 @@ impl ChainResolver<'_, '_> {
                 let product = u64::from(service.weight) * u64::from(share.weight);
                 let part = u32::try_from(product / sum).unwrap_or(ALL_REQUESTS);
                 splits.push(SplitPlan {
-                    // Rounding down must not turn a small share into none.
+                    // A small non-zero weight must not be rounded down to zero.
                     weight: part.max(u32::from(product > 0)),
                     branch: share.branch,
                     request: share.request.then(&request),
@@ -152,7 +155,7 @@ impl ChainResolver<'_, '_> {
         };
         let shares = TrafficShares { splits, hash };
         let mut route = self.route_plan(place, rule.matching.clone(), &destination, shares);
-        // A match of whole segments has adapted it.
+        // Use the rule's rewrite, which has already been adjusted for prefix matches on whole path segments.
         route.prefix_rewrite.clone_from(&rule.prefix_rewrite);
         RoutePlan {
             tokens: rule.tokens.clone(),
@@ -167,7 +170,7 @@ impl ChainResolver<'_, '_> {
         }
     }
 
-    /// All requests, to a branch without targets.
+    /// Returns a split that sends all requests to a branch without targets.
     fn nowhere(&mut self) -> SplitPlan {
         SplitPlan {
             weight: ALL_REQUESTS,
@@ -176,7 +179,8 @@ impl ChainResolver<'_, '_> {
         }
     }
 
-    /// Several changes that apply together: first all removals, then the new values, then the additional ones.
+    /// Combines a list of header modifiers. The result applies all removals first, then sets headers, then appends
+    /// headers.
     fn all_changes(&mut self, place: &str, list: &[HeaderModifiers]) -> HeaderChanges {
         let mut all = HeaderChanges::default();
         for headers in list {

@@ -1,4 +1,4 @@
-//! Where mesh gateways lead, by server name.
+//! Tests for mesh gateway routing by server name.
 
 use weft_catalog::peering::instance_label;
 use weft_proto::v1::peering_command::Change;
@@ -9,7 +9,7 @@ use crate::inputs::hostnames::{
     HostnameAddresses, HostnameFollower, HostnameMetrics, HostnameResolver,
 };
 
-/// Knows no name.
+/// A resolver that fails every lookup.
 struct NoHosts;
 
 #[async_trait::async_trait]
@@ -20,7 +20,7 @@ impl HostnameResolver for NoHosts {
 }
 
 #[tokio::test]
-async fn a_server_name_leads_to_instances_or_to_another_cluster() {
+async fn server_name_routes_to_local_instances_or_remote_cluster() {
     let mut cluster = TestCluster::new();
     let subsets = json!({"all": {}, "none": {"Filter": "Service.Meta.version == v2"}});
     cluster.write(json!({"Kind": "service-resolver", "Name": "db", "Subsets": subsets}));
@@ -52,7 +52,7 @@ async fn a_server_name_leads_to_instances_or_to_another_cluster() {
         ("all.db.default.dc1.internal.1.consul", db),
         ("none.db.default.dc1.internal.1.consul", ""),
         ("missing.default.dc1.internal.1.consul", ""),
-        // There is no such datacenter.
+        // Datacenter `dc2` does not exist.
         ("db.default.dc2.internal.1.consul", ""),
         ("db.default.default.west.external.1.consul", db),
         ("db.default.default.east.external.1.consul", ""),
@@ -65,7 +65,7 @@ async fn a_server_name_leads_to_instances_or_to_another_cluster() {
         ("server.dc1.peering.2.consul", "192.0.2.2:8503 "),
         ("web.default.dc1.internal.3.consul", ""),
     ];
-    // What is exported has a route before the first call.
+    // Do not request the exported name, because its route must exist before the first connection.
     let is_called = |name: &&str| *name != "db.default.default.west.external.1.consul";
     let names = expected.iter().map(|(name, _)| *name);
     let names = names.filter(is_called).map(str::to_owned);

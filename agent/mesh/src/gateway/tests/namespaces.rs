@@ -1,4 +1,4 @@
-//! Gateways, chains and exports with the same names in several namespaces.
+//! Tests for gateways, discovery chains and exports that use the same names in several namespaces.
 
 use proptest::prelude::*;
 use weft_catalog::ReadTrace;
@@ -13,7 +13,7 @@ use crate::{ChainGraph, ChainOverrides, ChainRequest, compile_chain};
 const SERVICES: [&str; 4] = ["orders", "cart", "db", "bank"];
 
 impl TestCluster {
-    /// Also has the namespaces `shop` and `staging`, and `shop/orders` with HTTP.
+    /// Like `new`, but adds the namespaces `shop` and `staging` and the HTTP service `shop/orders`.
     fn with_namespaces() -> Self {
         let mut cluster = Self::new();
         cluster.apply(Command::ClusterVersion(v1::ClusterVersion { version: 6 }));
@@ -70,7 +70,7 @@ impl TestCluster {
         links.unwrap().into_iter().map(|link| link.name).collect()
     }
 
-    /// Where calls to the services and gateways of a namespace lead.
+    /// Returns a textual dump of the routing for all services and gateways in a namespace.
     fn routing(&mut self, namespace: &str) -> Vec<String> {
         let key = |name| key_in(namespace, name);
         let mut all = self.links(&key("out"));
@@ -104,7 +104,7 @@ impl TestCluster {
     }
 }
 
-/// Gateways with wildcards, and a route, as each namespace may have them.
+/// Returns config entries for wildcard gateways and an HTTP route in `namespace`.
 fn gateway_entries(namespace: &str) -> [Value; 4] {
     let every = json!([{"Name": "*"}]);
     [
@@ -119,7 +119,7 @@ fn gateway_entries(namespace: &str) -> [Value; 4] {
     })
 }
 
-/// An entry of `staging` about `name` that leads to `other`.
+/// Builds a config entry for the service `name` in the `staging` namespace. Routing entries point to `other`.
 fn staging_entry(kind: usize, name: &str, other: &str) -> Value {
     let mut entry = match kind {
         0 => json!({"Kind": "service-defaults", "Protocol": "http"}),
@@ -142,7 +142,7 @@ fn staging_entry(kind: usize, name: &str, other: &str) -> Value {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(48))]
     #[test]
-    fn a_namespace_changes_no_route_in_another(steps in prop::collection::vec((0..12_usize, 0..4_usize, 0..4_usize), 1..24)) {
+    fn changes_in_one_namespace_do_not_affect_routing_in_others(steps in prop::collection::vec((0..12_usize, 0..4_usize, 0..4_usize), 1..24)) {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let _entered = runtime.enter();
         let mut cluster = TestCluster::with_namespaces();
@@ -160,7 +160,7 @@ proptest! {
             if kind >= 10 {
                 cluster.register_in("staging", SERVICES[name], kind == 10);
             } else if let Ok(entry) = ParsedConfigEntry::parse(&staging_entry(kind, SERVICES[name], SERVICES[other])) {
-                // It may be refused for its protocol or for a cycle.
+                // The entry may be rejected because of a protocol mismatch or a cycle.
                 cluster.catalog.apply_next(0, Command::ConfigEntry(v1::ConfigEntryCommand {
                     verb: v1::ConfigEntryVerb::Set.into(),
                     entry: Some(entry.row()),
@@ -172,7 +172,7 @@ proptest! {
 }
 
 #[tokio::test]
-async fn a_chain_leads_to_the_own_namespace_unless_it_names_another() {
+async fn chain_targets_default_to_namespace_of_service() {
     let mut cluster = TestCluster::with_namespaces();
     let targets = json!([{"ServiceSubset": "v2"}, {"Service": "spare"}, {"Namespace": "default"}, {"Peer": "west"}]);
     cluster.write(
@@ -196,14 +196,14 @@ async fn a_chain_leads_to_the_own_namespace_unless_it_names_another() {
 }
 
 #[tokio::test]
-async fn an_ingress_gateway_has_hosts_for_the_namespaces_that_it_names() {
+async fn ingress_gateway_creates_hosts_for_listed_namespaces() {
     let mut cluster = TestCluster::with_namespaces();
     let services = json!([{"Name": "*"}, {"Name": "*", "Namespace": "shop"}]);
     cluster.write(json!({"Kind": "ingress-gateway", "Name": "edge",
         "Listeners": [{"Port": 80, "Protocol": "http", "Services": services}]}));
     cluster.compile("ingress-gateway");
     let expected = [
-        // Without it, these requests would reach `cart` in `default`.
+        // Without this 404 host, these requests would reach `cart` in the `default` namespace.
         "10.0.0.9:80 cart.ingress.shop.ns.*: 404",
         "10.0.0.9:80 orders.ingress.shop.*:  100=shop/orders, 404",
         "10.0.0.9:80 orders.ingress.*:  100=orders, 404",
@@ -213,7 +213,7 @@ async fn an_ingress_gateway_has_hosts_for_the_namespaces_that_it_names() {
 }
 
 #[tokio::test]
-async fn a_route_is_bound_to_a_gateway_in_another_namespace() {
+async fn route_binds_to_gateway_in_another_namespace() {
     let mut cluster = TestCluster::with_namespaces();
     let [.., gateway, _] = gateway_entries("");
     let [.., mut route] = gateway_entries("shop");
@@ -241,7 +241,7 @@ async fn a_route_is_bound_to_a_gateway_in_another_namespace() {
 }
 
 #[tokio::test]
-async fn a_wildcard_links_and_exports_only_its_namespace() {
+async fn wildcard_links_and_exports_are_scoped_to_namespace() {
     let mut cluster = TestCluster::with_namespaces();
     for (namespace, name) in [("", "bank"), ("", "team/api"), ("shop", "bank")] {
         cluster.register_in(namespace, name, false);

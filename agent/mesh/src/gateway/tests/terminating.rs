@@ -1,4 +1,4 @@
-//! Where terminating gateways lead, from config entries and instances.
+//! Tests for terminating gateway routing, based on config entries and instances.
 
 use super::*;
 use crate::gateway::{LinkInputs, TerminatingGateway, TerminatingGatewayCompiler};
@@ -6,7 +6,7 @@ use crate::inputs::hostnames::{
     HostnameAddresses, HostnameFollower, HostnameMetrics, HostnameResolver,
 };
 
-/// Knows the addresses of `bank.example`.
+/// A resolver that only resolves `bank.example`.
 struct OneHost;
 
 #[async_trait::async_trait]
@@ -25,7 +25,7 @@ impl HostnameResolver for OneHost {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_gateway_leads_to_the_services_outside_the_mesh_that_it_is_linked_to() {
+async fn terminating_gateway_routes_to_linked_external_services() {
     let mut cluster = TestCluster::new();
     for (service, address) in [
         ("bank", "bank.example"),
@@ -92,7 +92,7 @@ async fn a_gateway_leads_to_the_services_outside_the_mesh_that_it_is_linked_to()
         lines.collect::<Vec<_>>()
     };
     compile();
-    // The names are resolved and the file is read in the meantime.
+    // Wait for the background tasks to resolve the host names and read the CA file.
     while !compile()
         .iter()
         .any(|line| line.contains("gateway.certificate"))
@@ -110,7 +110,7 @@ async fn a_gateway_leads_to_the_services_outside_the_mesh_that_it_is_linked_to()
 }
 
 #[tokio::test]
-async fn linked_services_get_the_timeouts_of_the_gateways_registration() {
+async fn linked_services_inherit_timeouts_from_gateway_registration() {
     let mut cluster = TestCluster::new();
     let config = json!({"local_idle_timeout_ms": 3_000, "protocol": "tcp", "bind_port": 1});
     let gateway = v1::Service {

@@ -15,7 +15,7 @@ struct TestSidecar {
     port: u32,
     weight: u32,
     is_container: bool,
-    /// `None`: its node is removed.
+    /// Health status. `None` deregisters the sidecar's node.
     status: Option<&'static str>,
 }
 
@@ -77,7 +77,7 @@ fn web() -> DiscoveryTarget {
     }
 }
 
-/// Compares the followed results with those from scratch. Returns how many instances were judged.
+/// Asserts that the cached results match a full recomputation. Returns the number of instances that were evaluated.
 fn check_round(followed: &FollowedInstances, catalog: &Catalog, runs_here: bool) -> usize {
     let trace = ReadTrace::off();
     let target = web();
@@ -110,7 +110,7 @@ fn check_round(followed: &FollowedInstances, catalog: &Catalog, runs_here: bool)
 }
 
 #[test]
-fn only_the_instance_that_has_changed_is_judged() {
+fn only_changed_instances_are_reevaluated() {
     let followed = FollowedInstances::default();
     let mut catalog = Catalog::new();
     let sidecar = |node, status| TestSidecar {
@@ -152,7 +152,7 @@ fn any_sidecar() -> impl Strategy<Value = TestSidecar> {
 
 proptest! {
     #[test]
-    fn the_result_does_not_depend_on_earlier_rounds(
+    fn incremental_result_matches_full_recomputation(
         rounds in prop::collection::vec((prop::collection::vec(any_sidecar(), 0..4), any::<bool>()), 1..16)
     ) {
         let (followed, mut catalog) = (FollowedInstances::default(), Catalog::new());

@@ -1,4 +1,5 @@
-//! The upstreams of a pod on the node `n1`, from the controller's records. `n1` and `n2` are in one zone.
+//! Tests for the upstreams of a pod on node `n1`, built from the controller's records. `n1` and `n2` are in the same
+//! zone.
 
 use weft_catalog::Catalog;
 use weft_catalog::mesh::CONNECT_PROXY;
@@ -23,7 +24,7 @@ struct CallingPod {
 }
 
 impl CallingPod {
-    /// The Service `db` has the pod `10.0.0.N` on each node `nN`.
+    /// Creates a cluster in which the Service `db` has a pod `10.0.0.N` on each node `nN`.
     fn new() -> Self {
         let pods = [1, 2, 3].map(|n| json!({"Addresses": [format!("10.0.0.{n}"), format!("fd00::{n}")], "Node": format!("n{n}"), "Name": "account",
             "Services": {"shop/db": {"Ports": {"80": 8080, "81": 7000 + n}}}}));
@@ -43,7 +44,7 @@ impl CallingPod {
         self.routing.services.get_mut("shop/db").unwrap()
     }
 
-    /// `None`: the call passes outside the mesh.
+    /// Returns the upstream for the address `called`, or `None` if the connection bypasses the mesh.
     fn upstream(&mut self, called: &str) -> Option<UpstreamPlan> {
         let address: SocketAddr = called.parse().unwrap();
         let of_pod = json!([{"Port": 8080, "Service": "db", "IsInstance": true}]);
@@ -124,7 +125,7 @@ impl CallingPod {
 }
 
 #[test]
-fn each_address_of_a_service_leads_to_the_target_port_of_each_pod() {
+fn service_addresses_route_to_target_port_of_each_pod() {
     let mut caller = CallingPod::new();
     let all = "10.0.0.1:8080 10.0.0.2:8080 10.0.0.3:8080";
     for (called, expected) in [
@@ -143,7 +144,7 @@ fn each_address_of_a_service_leads_to_the_target_port_of_each_pod() {
 }
 
 #[test]
-fn a_port_without_a_proxy_is_called_without_tls_unless_the_mesh_is_closed() {
+fn pods_without_proxy_use_plaintext_unless_egress_is_restricted() {
     let mut caller = CallingPod::new();
     caller.routing.pods[1].open_ports = vec![8080];
     caller.routing.pods[2].name = None;
@@ -162,7 +163,7 @@ fn a_port_without_a_proxy_is_called_without_tls_unless_the_mesh_is_closed() {
 }
 
 #[test]
-fn the_nearest_ready_pods_are_called_and_terminating_ones_last() {
+fn nearest_ready_pods_are_preferred_over_terminating_pods() {
     let mut caller = CallingPod::new();
     caller.service().distribution = TrafficDistribution::PreferSameZone;
     assert_eq!(caller.reaches(SERVICE), "10.0.0.1:8080 10.0.0.2:8080");
@@ -182,7 +183,7 @@ fn the_nearest_ready_pods_are_called_and_terminating_ones_last() {
 }
 
 #[test]
-fn a_local_policy_applies_to_the_cluster_address_alone() {
+fn node_local_policy_applies_only_to_cluster_address() {
     let mut caller = CallingPod::new();
     caller.service().is_node_local = true;
     assert_eq!(caller.reaches(SERVICE), "10.0.0.1:8080");
@@ -195,7 +196,7 @@ fn a_local_policy_applies_to_the_cluster_address_alone() {
 }
 
 #[test]
-fn with_affinity_a_caller_keeps_its_pod_when_others_are_added() {
+fn session_affinity_keeps_pod_when_more_pods_are_added() {
     for first in 0..3 {
         let mut caller = CallingPod::new();
         caller.service().has_affinity = true;
@@ -218,7 +219,7 @@ fn with_affinity_a_caller_keeps_its_pod_when_others_are_added() {
 }
 
 #[test]
-fn the_address_and_host_port_of_a_pod_lead_to_it_in_any_state() {
+fn pod_address_and_host_port_route_to_pod_even_if_not_ready() {
     let mut caller = CallingPod::new();
     for pod in &mut caller.routing.pods {
         pod.readiness = PodReadiness::NotReady;
@@ -236,7 +237,7 @@ fn the_address_and_host_port_of_a_pod_lead_to_it_in_any_state() {
 }
 
 #[test]
-fn config_entries_apply_to_the_first_port_of_a_service_alone() {
+fn config_entries_apply_only_to_first_service_port() {
     let mut caller = CallingPod::new();
     caller.catalog.write_config_entry(
         &json!({"Kind": "proxy-defaults", "Name": "global", "Config": {"protocol": "http"}}),
@@ -262,14 +263,14 @@ fn config_entries_apply_to_the_first_port_of_a_service_alone() {
 }
 
 #[test]
-fn latency_does_not_decide_among_the_pods_of_a_service() {
+fn service_pods_are_balanced_randomly() {
     let upstream = CallingPod::new().upstream(SERVICE).unwrap();
     let policy = upstream.branches[0].targets[0].policy;
     assert_eq!(policy, weft_proxy::balance::BalancingPolicy::Random);
 }
 
 #[test]
-fn an_upstream_keeps_its_name_when_another_address_is_called() {
+fn upstream_name_is_stable_when_another_address_is_requested() {
     let mut caller = CallingPod::new();
     let name = caller.upstream(SERVICE).unwrap().name;
     assert_ne!(caller.upstream("10.0.0.2:8080").unwrap().name, name);
@@ -277,7 +278,7 @@ fn an_upstream_keeps_its_name_when_another_address_is_called() {
 }
 
 #[test]
-fn without_routing_the_catalog_has_the_instances() {
+fn upstreams_fall_back_to_catalog_without_routing_records() {
     let mut caller = CallingPod::default();
     assert_eq!(&*caller.upstream(SERVICE).unwrap().service(), "db");
     assert_eq!(

@@ -1,6 +1,6 @@
-//! The discovery chains and endpoints for the Kubernetes addresses that pods call.
+//! Builds the discovery chains and endpoints for the Kubernetes addresses that pods connect to.
 //!
-//! Owns: what an agent keeps at hand, so that a first call needs no server.
+//! Also prefetches catalog data, so that a pod's first connection does not have to wait for a server.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -19,17 +19,18 @@ use crate::compile::proxy;
 use crate::inputs::followed_instances::PortSource;
 use crate::inputs::pod_addresses::{AddressRoute, ServiceCaller, ServiceRoute, endpoint};
 
-/// The kinds of config entries that decide where a call goes.
+/// The config entry kinds that affect routing.
 const ROUTING_KINDS: [Kind; 3] = [
     Kind::ServiceRouter,
     Kind::ServiceSplitter,
     Kind::ServiceResolver,
 ];
-/// Maximum number of services with such entries whose targets are followed before a pod calls them.
+/// Maximum number of services with routing entries for which targets are prefetched.
 const PREPARED_MAX: usize = 128;
 
 impl CatalogInputReader {
-    /// Opens the views that a first call would have to wait for. The pods of Services are known without any.
+    /// Opens the views that a pod's first connection would otherwise wait for. The pods of Kubernetes Services need no
+    /// view.
     pub(super) fn prepare_first_calls(&self) {
         if self.pods.is_empty() {
             return;
@@ -66,7 +67,8 @@ impl CatalogInputReader {
         }
     }
 
-    /// The view from which to read a config entry: its own, or until that has arrived the prepared one of its kind.
+    /// Returns the topic from which to read a config entry. Falls back to the prefetched view of the entry's kind until
+    /// the entry's own view has loaded.
     pub(super) fn entry_topic(&self, kind: Kind, name: &str) -> ViewTopic {
         let own = ViewTopic::config_entry(kind, name);
         let is_prepared = !self.pods.is_empty()
@@ -80,7 +82,8 @@ impl CatalogInputReader {
         own
     }
 
-    /// The chain for an address that a pod has called. `of_default_port` resolves that of the service's config entries.
+    /// Returns the chain for an address that a pod connected to. `of_default_port` resolves the chain from the
+    /// service's config entries.
     pub(super) fn routed_chain(
         &self,
         service: &str,
@@ -112,7 +115,7 @@ impl CatalogInputReader {
         chain
     }
 
-    /// The protocol that the catalog has for a named port of pods.
+    /// Returns the protocol recorded in the catalog for a named port of a service's pods.
     pub(super) fn port_protocol(&self, service: &str, port: &str) -> PortProtocol {
         let tag = PortProtocol::Tcp.address_tag(port);
         let is_tcp = self.catalog.read(&ViewTopic::connect(service), |reader| {
@@ -130,7 +133,7 @@ impl CatalogInputReader {
         }
     }
 
-    /// `None`: not known yet.
+    /// Returns the endpoints for the address `called`, or `None` if they are not available yet.
     pub(super) fn routed_endpoints(
         &self,
         target: &DiscoveryTarget,
@@ -149,7 +152,8 @@ impl CatalogInputReader {
         })
     }
 
-    /// The Service's own pods, and the machines and the pods of others that share its name.
+    /// Returns the Kubernetes Service's pods, plus any other catalog instances (machines or pods) with the same service
+    /// name.
     fn service_endpoints(
         &self,
         target: &DiscoveryTarget,

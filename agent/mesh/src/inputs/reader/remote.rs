@@ -1,8 +1,8 @@
-//! Reads what proxies need of other clusters: the services of peers and other datacenters, and the mesh gateways before
-//! them.
+//! Reads the data that proxies need about other clusters: the services of peers and other datacenters, and their mesh
+//! gateways.
 //!
-//! Owns: which peers may call a service, and whose roots are trusted. Never: decides how a target is called;
-//! [`crate::chain::remote_cluster`] does.
+//! Also determines which peers may call a service and which peer roots are trusted. [`crate::chain::remote_cluster`]
+//! decides how to connect to a target.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -36,19 +36,19 @@ use crate::compile::proxy::ChainKey;
 use crate::inputs::followed_instances::{EndpointUse, JudgedWith, application_id};
 use crate::problem::ProxyProblem;
 
-/// Kind of the gateways between clusters.
+/// Service kind of mesh gateways.
 const MESH_GATEWAY: &str = "mesh-gateway";
-/// The service of the servers, which is never exported.
+/// Service name under which the servers are registered. This service is never exported.
 const SERVERS: &str = "consul";
 /// The field that names the peer of an upstream.
 const DESTINATION_PEER: &str = "DestinationPeer";
 /// Name of the tagged address for callers in other clusters.
 const WAN: &str = "wan";
-/// Address of an instance that is only called through gateways, and port of one without any.
+/// Placeholder address and port for an instance that is only reachable through mesh gateways.
 const BEHIND_GATEWAY: (&str, u32) = ("0.0.0.0", 1);
 
 impl CatalogInputReader {
-    /// All peerings that are in use; `None`: not known yet.
+    /// Returns all peerings that are not deleted or terminated, or `None` if they have not been loaded yet.
     pub(super) fn peerings(&self) -> Option<Vec<Arc<v1::Peering>>> {
         let read = |reader: StateReader<'_>| {
             let rows = reader.peerings().rows.into_iter().cloned();
@@ -65,8 +65,8 @@ impl CatalogInputReader {
             .optionally(|catalog| catalog.read(&topic, read))
     }
 
-    /// An upstream for each imported service, by its virtual address; `None`: not known yet. Services that share an address get
-    /// none, so that no call reaches the wrong one.
+    /// Returns an upstream for each imported service, by virtual address, or `None` if the data has not been loaded
+    /// yet. Services with colliding addresses are omitted, so that traffic never reaches the wrong service.
     pub(super) fn imported_upstreams(&self) -> Option<BTreeMap<IpAddr, Value>> {
         let mut upstreams = BTreeMap::new();
         let mut shared = Vec::new();
@@ -74,7 +74,7 @@ impl CatalogInputReader {
             let names = self.catalog.read(
                 &ViewTopic::of_peer(&peering.name, ViewTopic::Services),
                 |reader| {
-                    // Only the proxies of a service may be imported.
+                    // Strip the sidecar suffix, because the import may contain only a service's proxies.
                     let names = reader.services().rows.into_keys();
                     names
                         .map(|name| name.trim_end_matches("-sidecar-proxy").to_ascii_lowercase())
@@ -91,16 +91,17 @@ impl CatalogInputReader {
         Some(upstreams)
     }
 
-    /// A peering; inner `None`: there is none. Outer `None`: not known yet.
+    /// Looks up a peering. Returns `None` if the peerings have not been loaded yet, and `Some(None)` if it does not
+    /// exist.
     fn peering(&self, name: &str) -> Option<Option<Arc<v1::Peering>>> {
         let mut peerings = self.peerings()?.into_iter();
         Some(peerings.find(|row| row.name.eq_ignore_ascii_case(name)))
     }
 
-    /// The trusted roots of all peers; `None`: not known yet.
+    /// Returns the trusted roots of all peers, or `None` if the peerings have not been loaded yet.
     pub(crate) fn peer_trusts(&self) -> Option<Vec<Arc<PeerTrustPlan>>> {
         let mut peerings = self.peerings()?;
-        // If two peers claim the same trust domain, it belongs to the first one.
+        // If two peers claim the same trust domain, the older peering wins.
         peerings.sort_by_key(|row| row.create_index);
         let trusts = peerings.into_iter().filter_map(|row| {
             let domain = TrustDomain::parse(&row.trust_domain).ok()?;
@@ -119,7 +120,8 @@ impl CatalogInputReader {
         Some(trusts.collect())
     }
 
-    /// Names of the peers to which a service is exported, sorted; `None`: not known yet.
+    /// Returns the sorted names of the peers to which `service` is exported, or `None` if the data has not been loaded
+    /// yet.
     pub(crate) fn exported_to(&self, service: &str) -> Option<Vec<Arc<str>>> {
         let peerings = self.peerings()?;
         if peerings.is_empty() || service.eq_ignore_ascii_case(SERVERS) {
@@ -144,7 +146,8 @@ impl CatalogInputReader {
         Some(names.map(Arc::from).collect())
     }
 
-    /// The TCP services whose redirects or failover lead to `service`, in lower case. Their peers follow these themselves.
+    /// Returns the lowercase names of the TCP services that redirect or fail over to `service`. Peers follow these
+    /// redirects and failovers themselves.
     fn services_leading_to(&self, service: &str) -> BTreeSet<String> {
         let read = |reader: StateReader<'_>| {
             let entry = &mut |kind, name: &str| reader.config_entry(kind, name).rows.cloned();
@@ -174,7 +177,8 @@ impl CatalogInputReader {
         }
     }
 
-    /// The services that are exported by name, each with a peer that may call it, in lower case; `None`: not known yet.
+    /// Returns lowercase `(service, peer)` pairs for all exports that do not use a wildcard, or `None` if they have not
+    /// been loaded yet.
     pub(crate) fn named_exports(&self) -> Option<BTreeSet<(String, String)>> {
         let topic = ViewTopic::config_kind(Kind::ExportedServices);
         let read = |reader: StateReader<'_>| {
@@ -194,7 +198,7 @@ impl CatalogInputReader {
             .optionally(|catalog| catalog.read(&topic, read))
     }
 
-    /// The chain of an upstream in another cluster.
+    /// Resolves the chain of an upstream in another cluster.
     pub(super) fn remote_chain(
         &self,
         service: &str,
@@ -249,7 +253,7 @@ impl CatalogInputReader {
         }
     }
 
-    /// The chain of a peer's service, by the peer's own entries; `None`: the peering is not known.
+    /// Resolves the chain of a peer's service from the peer's config entries. Returns `None` if the peering is unknown.
     fn chain_in_peer(
         &self,
         peer: &str,
@@ -271,7 +275,7 @@ impl CatalogInputReader {
         Some(resolve_in_peer(service, protocol, at, &mut fetch))
     }
 
-    /// A local chain in which the services of peers are those to which the peers lead their callers.
+    /// Expands the peered targets in a local chain according to each peer's own redirects and failover.
     pub(crate) fn with_peer_targets(
         &self,
         mut chain: DiscoveryChain,
@@ -283,7 +287,7 @@ impl CatalogInputReader {
         chain
     }
 
-    /// The protocol of a peer's service, which the peer decides; `None`: not known yet.
+    /// Returns the protocol that a peer has configured for its service, or `None` if it is unknown.
     pub(super) fn protocol_in_peer(&self, peer: &str, service: &str) -> Option<String> {
         let place = ClusterPlace::Peer(peer.to_ascii_lowercase());
         let topic = ViewTopic::config_entry(Kind::ServiceDefaults, service);
@@ -297,7 +301,8 @@ impl CatalogInputReader {
         read.filter(|protocol| !protocol.is_empty())
     }
 
-    /// A registration whose upstreams to peers have the protocols that the peers set, unless it sets others.
+    /// Sets the protocol of each peered upstream to the protocol configured by the peer, unless the registration
+    /// specifies a protocol.
     pub(super) fn with_peer_protocols(&self, mut service: v1::Service) -> v1::Service {
         if !service.proxy_json.contains(DESTINATION_PEER) {
             return service;
@@ -320,7 +325,8 @@ impl CatalogInputReader {
         service
     }
 
-    /// Endpoints of a target in another cluster, with the index of the answer; `None`: not known yet.
+    /// Returns the catalog index and the endpoints of a target in another cluster, or `None` if they have not been
+    /// loaded yet.
     pub(super) fn remote_endpoints(
         &self,
         target: &DiscoveryTarget,
@@ -357,7 +363,7 @@ impl CatalogInputReader {
             ..KnownEndpoints::default()
         };
         let Some(row) = peer else {
-            // The other datacenter has a log of its own, whose indexes mean nothing here.
+            // Return index 0, because the other datacenter has its own Raft log and its indexes are not comparable.
             return Some((0, known));
         };
         let name = row.name.as_str();
@@ -372,7 +378,7 @@ impl CatalogInputReader {
             .and_then(|entry| is_routed_service_available(&entry, !known.endpoints.is_empty()))
         {
             known.is_routed = true;
-            // The gateways take the place of this instance without a label.
+            // Use a single unlabeled placeholder endpoint, which is later replaced by the gateways.
             let plan = EndpointPlan {
                 address: (Ipv4Addr::UNSPECIFIED, 0).into(),
                 weight: 1,
@@ -411,7 +417,7 @@ impl CatalogInputReader {
                 .faults
                 .push(ProxyProblem::new("proxy.no_mesh_gateway", what));
         }
-        // Its gateways know this cluster by a name that the peer sends with the first connection.
+        // The peer's gateways identify this cluster by a name that the peer only sends when it first connects.
         let has_connected = !row.name_there.is_empty();
         known.peer = TrustDomain::parse(&row.trust_domain)
             .ok()
@@ -424,8 +430,9 @@ impl CatalogInputReader {
         Some((index, known))
     }
 
-    /// Adds the mesh gateways that calls to `target` need, besides those of peers. `modes`: those of all upstreams. Returns
-    /// `false` if those of another datacenter are not known yet: without them, its instances cannot be called.
+    /// Adds the local and remote-datacenter mesh gateways needed to reach `target`. Peer gateways are added elsewhere.
+    /// `modes` lists the gateway modes of all upstreams. Returns `false` if the remote datacenter's gateways have not
+    /// been loaded yet, in which case its instances are unreachable.
     pub(crate) fn add_gateways(
         &self,
         known: &mut KnownEndpoints,
@@ -439,7 +446,7 @@ impl CatalogInputReader {
             default_mode,
         } = &mut known.gateways;
         if *place != ClusterPlace::Local && modes.contains(&None) {
-            // The entries of this cluster say nothing about the service of a peer.
+            // Local `service-defaults` do not apply to a service in a peered cluster.
             let called = match place {
                 ClusterPlace::Datacenter(_) => {
                     self.gateway_mode(Kind::ServiceDefaults, &target.service)
@@ -474,7 +481,8 @@ impl CatalogInputReader {
         is_known
     }
 
-    /// `MeshGateway.Mode` of a config entry; empty: it has none; `None`: the entry is not known yet.
+    /// Returns the `MeshGateway.Mode` of a config entry, or an empty string if it is unset. Returns `None` if the entry
+    /// has not been loaded yet.
     pub(super) fn gateway_mode(&self, kind: Kind, name: &str) -> Option<String> {
         let (_, entry) = self.entry(kind, name)?;
         Some(match entry.as_deref().map(|entry| &entry.body) {
@@ -484,7 +492,8 @@ impl CatalogInputReader {
         })
     }
 
-    /// Addresses of the healthy mesh gateways of a cluster, as callers in the local one reach them; `None`: not known yet.
+    /// Returns the addresses at which local callers reach the healthy mesh gateways of a cluster, or `None` if they
+    /// have not been loaded yet.
     fn mesh_gateways(&self, place: &ClusterPlace) -> Option<Vec<SocketAddr>> {
         let topic = ViewTopic::Services;
         let names = self.catalog.read_in(place, topic, |reader| {
@@ -516,7 +525,8 @@ impl CatalogInputReader {
     }
 }
 
-/// An instance in another cluster with its label; `None`: it gets no calls.
+/// Builds the labeled endpoint for an instance in another cluster. Returns `None` if the instance must not receive
+/// traffic.
 fn remote_instance(
     target: &DiscoveryTarget,
     row: &InstanceHealth<'_>,
@@ -524,11 +534,11 @@ fn remote_instance(
 ) -> Option<LocatedEndpoint> {
     let (mut address, mut port) = wan_address(row);
     if matches!(target.place, ClusterPlace::Peer(_)) {
-        // Server names for peers have no subset, so a terminating gateway there could not select one.
+        // Server names for peered services contain no subset, so the peer's terminating gateway cannot select a subset.
         if proxy::is_gateway(row) && !target.subset.is_empty() {
             return None;
         }
-        // Only gateways reach it, so its own address need not be valid here.
+        // A peered instance is only reached through gateways, so its real address does not need to be valid here.
         address = BEHIND_GATEWAY.0.to_owned();
         port = BEHIND_GATEWAY.1;
     }
@@ -547,7 +557,7 @@ fn remote_instance(
     let application = ProxyRegistration::from_service(&service).ok();
     let id = match application {
         None => service.id.clone(),
-        // The id is optional: the application on the same node is meant then.
+        // The destination ID is optional and defaults to the application instance on the same node.
         Some(proxy) if proxy.destination_id.is_empty() => {
             application_id(applications, &row.node.name).unwrap_or(proxy.destination_name)
         }
@@ -565,7 +575,8 @@ fn own_address(row: &InstanceHealth<'_>) -> (String, u32) {
     (address.clone(), row.service.port)
 }
 
-/// The address for callers in other clusters: the tagged one, else the instance's own, else that of its node.
+/// Returns the address for callers in other clusters. Prefers the tagged WAN address, then the instance's address, then
+/// the node's address.
 fn wan_address(row: &InstanceHealth<'_>) -> (String, u32) {
     let node = row.node;
     let service = row.service;

@@ -1,4 +1,5 @@
-//! Plans for calls to a peer, from the catalogs of both clusters: east exports `db`, and west has a service `db` too.
+//! Tests for plans with peered upstreams. Cluster east exports `db`, and cluster west also has a local service named
+//! `db`.
 
 use weft_catalog::Catalog;
 use weft_catalog::peering::exported_service;
@@ -71,7 +72,7 @@ impl PeeredCluster {
     }
 }
 
-/// `name_there`: what east calls this cluster.
+/// Builds the peering record for east. `name_there` is the name that east uses for the local cluster.
 fn peering_with_east(name_there: &str) -> v1::Peering {
     v1::Peering {
         name: "east".to_owned(),
@@ -90,7 +91,7 @@ fn peering_with_east(name_there: &str) -> v1::Peering {
     }
 }
 
-/// West, which is peered with east and has imported its `db`.
+/// Builds cluster west, which is peered with east and has imported east's `db`.
 fn west() -> PeeredCluster {
     let mut east = PeeredCluster::default();
     east.register("db", "passing");
@@ -107,7 +108,7 @@ fn west() -> PeeredCluster {
     west
 }
 
-/// Compiles an upstream of `web`, as text: its name and HTTP or not, the targets, and the reasons of problems.
+/// Compiles an upstream of `web` and formats the result: its name and protocol, its targets, and any problem reasons.
 fn compiled(cluster: &mut PeeredCluster, upstream: &Value) -> Vec<String> {
     let inputs = input_reader(&mut cluster.catalog, "n2");
     let proxy =
@@ -172,7 +173,7 @@ const LOCAL: &str =
     "db.default.dc1.internal.west.consul spiffe://west.consul/ns/default/dc/dc1/svc/db -";
 
 #[test]
-fn the_service_of_a_peer_is_never_the_local_one_of_its_name() {
+fn peered_service_is_distinct_from_local_service_with_same_name() {
     let of_peer = |name: &str, peer: &str| json!({"DestinationName": name, "DestinationPeer": peer, "LocalBindPort": 1});
     let mut west = west();
     west.register("db", "passing");
@@ -203,7 +204,7 @@ fn the_service_of_a_peer_is_never_the_local_one_of_its_name() {
 
 /// A target with an invalid server name would stop the whole proxy.
 #[test]
-fn a_service_without_a_server_name_has_no_targets() {
+fn upstream_without_valid_server_name_has_no_targets() {
     let mut west = west();
     let upstream = json!({"DestinationName": "db-", "LocalBindPort": 1});
     let expected = ["db- tcp", "proxy.upstream_name", "proxy.endpoints_unknown"];
@@ -216,7 +217,7 @@ fn a_service_without_a_server_name_has_no_targets() {
 }
 
 #[test]
-fn a_peer_replaces_a_local_service_without_instances() {
+fn resolver_can_fail_over_or_redirect_to_peer() {
     let mut west = west();
     let upstream = json!({"DestinationName": "db", "LocalBindPort": 1});
     west.write(&json!({"Kind": "service-resolver", "Name": "db",
@@ -232,7 +233,7 @@ fn a_peer_replaces_a_local_service_without_instances() {
 }
 
 #[test]
-fn a_peer_may_call_what_is_exported_to_it() {
+fn peer_may_only_call_exported_services() {
     let mut west = west();
     west.write(&json!({"Kind": "exported-services", "Name": "default", "Services": [
         {"Name": "web", "Consumers": [{"Peer": "east"}]}, {"Name": "api", "Consumers": [{"Peer": "north"}]}]}));
@@ -256,7 +257,7 @@ fn a_peer_may_call_what_is_exported_to_it() {
 }
 
 #[test]
-fn an_upstream_with_too_many_endpoints_is_refused() {
+fn upstream_with_too_many_endpoints_is_rejected() {
     let mut west = west();
     for port in 21_000..21_100 {
         west.apply(Command::Register(v1::Register {
@@ -297,7 +298,7 @@ fn an_upstream_with_too_many_endpoints_is_refused() {
 }
 
 #[test]
-fn the_called_service_sets_the_mode_of_mesh_gateways_in_datacenters_but_not_in_peers() {
+fn service_gateway_mode_applies_to_datacenters_but_not_peers() {
     let mut west = west();
     west.write(
         &json!({"Kind": "service-defaults", "Name": "db", "MeshGateway": {"Mode": "local"}}),
@@ -330,7 +331,7 @@ fn the_called_service_sets_the_mode_of_mesh_gateways_in_datacenters_but_not_in_p
 }
 
 #[test]
-fn a_pending_failover_target_matters_only_when_calls_would_reach_it() {
+fn pending_failover_target_is_ignored_unless_traffic_would_reach_it() {
     let target = |name| resolver::direct_chain(name).branches[0].targets[0].clone();
     // Only `db` has instances.
     for (order, expected) in [

@@ -1,7 +1,8 @@
-//! The queues of spans for collectors, and the requests that empty them.
+//! Queues trace spans and exports them to collectors.
 //!
-//! Each collector has a bounded queue, so a slow collector delays no other. A batch has the spans of many services.
-//! When a collector requests a pause, no request is sent to it until the pause ends. Lost spans are counted and logged.
+//! Each collector has its own bounded queue, so a slow collector does not delay the other collectors. A batch may
+//! contain spans from many services. When a collector requests a pause, no requests are sent to it until the pause
+//! ends. Lost spans are counted and logged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -21,25 +22,26 @@ use weft_proto::clock::{Clock, SystemClock};
 use super::otlp::{QueuedSpans, RejectedSpans};
 use super::protocol::{CollectorTarget, ExportError};
 
-/// Maximum number of open requests to one collector.
+/// Maximum number of in-flight requests per collector.
 const SENDING_MAX: usize = 4;
-/// Maximum size of the spans that wait for one collector, and for all.
+/// Maximum size of the queued spans per collector. `ALL_BYTES_MAX` is the limit across all collectors.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 const ALL_BYTES_MAX: usize = 4 * QUEUE_BYTES_MAX;
-/// Size at which a batch is full. Many servers accept 1 MiB.
+/// Target size of a batch. Many servers limit requests to 1 MiB.
 const BATCH_BYTES: usize = 768 << 10;
-/// Time for a batch with all its attempts. It begins again after a pause that the collector has requested.
+/// Timeout for sending a batch, including retries. The timeout restarts after a pause requested by the collector.
 const SEND_TIMEOUT: Duration = Duration::from_secs(10);
-/// A batch that fails this long after its first attempt is dropped, even if the collector requests another pause.
+/// Maximum retry period for a batch. After this period, a failed batch is dropped even if the collector requests
+/// another pause.
 const RETRY_PERIOD_MAX: Duration = Duration::from_mins(5);
-/// Longer pauses are shortened, so that one wrong response does not stop the export until the agent restarts.
+/// Upper bound for pauses, so that a single bad response cannot stop the export until the agent restarts.
 const PAUSE_MAX: Duration = Duration::from_hours(1);
 const BACKOFF: Backoff = Backoff::new(Duration::from_millis(250), Duration::from_secs(2));
-/// Time for the last spans when the agent stops.
+/// Timeout for sending the remaining spans when the agent stops.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_mins(1);
 
-/// Sends spans to collectors and counts them.
+/// Exports spans to collectors, and counts accepted and lost spans.
 #[derive(Clone)]
 pub(crate) struct TraceCollector {
     client: Arc<dyn ProviderClient>,
@@ -47,7 +49,7 @@ pub(crate) struct TraceCollector {
     emptied: Arc<Notify>,
     clock: Arc<dyn Clock>,
     rng: Arc<Mutex<SmallRng>>,
-    /// Limits each kind of log message.
+    /// Rate-limits each kind of log message.
     log_throttle: Arc<Mutex<LogThrottle<&'static str>>>,
     spans: Counter,
     lost: Counter,
@@ -73,7 +75,7 @@ impl Default for TraceCollector {
 
 impl TraceCollector {
     fn new(client: Arc<dyn ProviderClient>, clock: Arc<dyn Clock>) -> Self {
-        // The jitter only has to differ between agents.
+        // The seed only needs to differ between agents, because the RNG is only used for jitter.
         let rng = SmallRng::seed_from_u64(clock.wall().get());
         Self {
             client,
@@ -100,7 +102,7 @@ impl TraceCollector {
         );
     }
 
-    /// Queues spans, which a background task sends.
+    /// Queues spans to be sent by a background task.
     pub(crate) fn send(&self, endpoint: String, spans: QueuedSpans) {
         let export = &spans.export;
         let target = CollectorTarget {
@@ -127,7 +129,7 @@ impl TraceCollector {
         }
     }
 
-    /// Waits a moment for the queued spans to be sent.
+    /// Waits up to `FLUSH_TIMEOUT` for the queued spans to be sent.
     pub(crate) async fn flush(&self) {
         let waiting = async {
             while !self.queues.lock().is_empty() {
@@ -155,13 +157,13 @@ impl TraceCollector {
                     "the trace collector has accepted spans with a warning"
                 );
             }
-            // The last sender removes the queue, and the pause would be forgotten with it.
+            // Wait out any pause first, because the last sender removes the queue, which also stores the pause.
             self.wait_for_pause(&target).await;
         }
         self.emptied.notify_one();
     }
 
-    /// `None`: the queue is empty, and has one sender less.
+    /// Takes the next batch from the queue. If the queue is empty, unregisters the calling sender and returns `None`.
     fn next_batch(&self, target: &CollectorTarget) -> Option<Vec<QueuedSpans>> {
         let mut queues = self.queues.lock();
         let queue = queues.get_mut(target)?;
@@ -175,7 +177,7 @@ impl TraceCollector {
         None
     }
 
-    /// Sends a batch, with retries. Errors: why the last attempt has failed.
+    /// Sends a batch, with retries. On failure, returns the error of the last attempt.
     async fn export(
         &self,
         target: &CollectorTarget,
@@ -232,9 +234,9 @@ impl TraceCollector {
         }
     }
 
-    /// Waits until requests may be sent. Returns when the latest pause has ended, if there was a pause.
+    /// Waits until requests may be sent. Returns the end time of the latest pause, or `None` if there was no pause.
     async fn wait_for_pause(&self, target: &CollectorTarget) -> Option<Instant> {
-        // The response to a request that was already open can extend the pause.
+        // Check again after sleeping, because the response to an in-flight request can extend the pause.
         loop {
             let paused_until = self.queues.lock().get(target)?.paused_until?;
             if paused_until <= Instant::now() {

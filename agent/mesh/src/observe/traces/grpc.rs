@@ -1,7 +1,9 @@
-//! The framing and the status codes of OTLP over gRPC.
+//! Message framing and status code handling for OTLP over gRPC.
 //!
 //! tonic's client is not used, because it panics if a server sends status details that are not valid base64.
-//! Source: gRPC docs, "gRPC over HTTP2"; "OTLP specification"; `status.proto` and `error_details.proto` of `google.rpc`.
+//!
+//! See the gRPC docs, "gRPC over HTTP2", the "OTLP specification", and `status.proto` and `error_details.proto` in
+//! `google.rpc`.
 
 use std::time::Duration;
 
@@ -19,10 +21,10 @@ use super::protocol::{ExportError, excerpt};
 pub(super) const DEFAULT_PORT: u16 = 4317;
 pub(super) const EXPORT_PATH: &str = "/opentelemetry.proto.collector.trace.v1.TraceService/Export";
 
-/// A message is preceded by a compression flag and four bytes with its length.
+/// Length of the gRPC message prefix: a compression flag followed by a four-byte length.
 const PREFIX_BYTES: usize = 5;
 
-/// The failures that OTLP always retries. `RESOURCE_EXHAUSTED` is retried only with a `RetryInfo`.
+/// Status codes that OTLP always retries. `RESOURCE_EXHAUSTED` is only retried if the response contains a `RetryInfo`.
 const RETRYABLE: [&str; 6] = [
     "CANCELLED",
     "DEADLINE_EXCEEDED",
@@ -32,13 +34,13 @@ const RETRYABLE: [&str; 6] = [
     "DATA_LOSS",
 ];
 
-/// Whether a header belongs to gRPC itself, and cannot be sent as metadata.
+/// Returns `true` if the header is reserved by gRPC and cannot be sent as metadata.
 pub(super) fn is_reserved_header(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     name == "content-type" || name.starts_with("grpc-")
 }
 
-/// The body of a request with one uncompressed message.
+/// Builds a request body containing a single uncompressed message.
 pub(super) fn frame(message: &impl Message) -> Vec<u8> {
     let length = message.encoded_len();
     let mut body = Vec::with_capacity(PREFIX_BYTES + length);
@@ -56,7 +58,7 @@ pub(super) fn has_status(response: &Response<Bytes>) -> bool {
     status_fields(response).contains_key(STATUS)
 }
 
-/// The message in the response to a successful call.
+/// Returns the message of a successful response, or an error based on the gRPC status.
 pub(super) fn message(response: &Response<Bytes>) -> Result<&[u8], ExportError> {
     let fields = status_fields(response);
     let Some(status) = fields.get(STATUS) else {
@@ -85,7 +87,7 @@ pub(super) fn message(response: &Response<Bytes>) -> Result<&[u8], ExportError> 
     })
 }
 
-/// The trailers, or the headers of a response that ends without a message.
+/// Returns the fields that carry the gRPC status: the trailers, or the headers of a trailers-only response.
 fn status_fields(response: &Response<Bytes>) -> &HeaderMap {
     match response.extensions().get() {
         Some(ResponseTrailers(trailers)) => trailers,
@@ -93,7 +95,7 @@ fn status_fields(response: &Response<Bytes>) -> &HeaderMap {
     }
 }
 
-/// The delay of the `RetryInfo` among the status details, if there is a `RetryInfo`.
+/// Returns the retry delay from the `RetryInfo` in the status details, if present.
 fn retry_delay(fields: &HeaderMap) -> Option<Duration> {
     let encoded = fields.get("grpc-status-details-bin")?.to_str().ok()?;
     // Padding is optional in binary metadata.
@@ -107,7 +109,7 @@ fn retry_delay(fields: &HeaderMap) -> Option<Duration> {
     Some(seconds + Duration::from_nanos(delay.nanos.try_into().unwrap_or(0)))
 }
 
-/// `google.rpc.Status`, without the code and the message, which the trailers repeat.
+/// `google.rpc.Status` without the code and message fields, which are also available in the trailers.
 #[derive(Clone, PartialEq, Message)]
 struct RpcStatus {
     #[prost(message, repeated, tag = "3")]
@@ -152,7 +154,7 @@ mod tests {
         message(&response.body(Bytes::new()).unwrap()).unwrap_err()
     }
 
-    /// `None`: the call is not retried.
+    /// Returns the pause before the retry, or `None` if the request is not retried.
     fn pause(code: u32, details: &str) -> Option<Duration> {
         match failure(code, details) {
             ExportError::Permanent { .. } => None,
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_codes_of_the_specification_are_retried() {
+    fn only_status_codes_listed_in_otlp_spec_are_retried() {
         let retried =
             |details: &str| Vec::from_iter((1..=17).filter(|code| pause(*code, details).is_some()));
         assert_eq!(retried(""), [1, 4, 10, 11, 14, 15]);
@@ -181,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn retry_info_sets_the_pause() {
+    fn retry_info_sets_pause_duration() {
         let padded = details("RetryInfo", 30, 500_000_000);
         assert!(padded.ends_with('='));
         for encoded in [&padded, padded.trim_end_matches('=')] {
@@ -197,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn other_and_invalid_details_are_ignored() {
+    fn unrelated_or_invalid_status_details_are_ignored() {
         for encoded in [&details("BadRequest", 5, 0), "not base64!", "////"] {
             assert_eq!(pause(14, encoded), Some(Duration::ZERO), "{encoded}");
             assert_eq!(pause(8, encoded), None, "{encoded}");
@@ -205,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn error_names_the_status_and_decodes_the_message() {
+    fn error_contains_status_name_and_decoded_message() {
         let message = "gRPC status RESOURCE_EXHAUSTED: 100% full".to_owned();
         assert_eq!(failure(8, ""), ExportError::Permanent { message });
     }

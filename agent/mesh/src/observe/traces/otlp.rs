@@ -1,7 +1,8 @@
-//! The messages of OTLP that weft uses, in protobuf and in JSON.
+//! The subset of OTLP messages that weft uses, in protobuf and JSON encoding.
 //!
-//! Declared here because OpenTelemetry's crate for them brings its whole SDK.
-//! Source: OpenTelemetry, "OTLP specification"; `trace.proto` and `trace_service.proto`.
+//! The messages are declared here because OpenTelemetry's crate for them pulls in the whole SDK.
+//!
+//! See the OpenTelemetry "OTLP specification", `trace.proto` and `trace_service.proto`.
 
 use std::sync::Arc;
 
@@ -9,7 +10,7 @@ use prost::Message;
 use serde::{Deserialize, Serialize};
 use weft_proxy::observe::trace::SpanExport;
 
-/// Spans of one proxy, as it has written them: each is a line of JSON.
+/// The spans written by one proxy, with one JSON object per line.
 #[derive(Debug)]
 pub(crate) struct QueuedSpans {
     pub(crate) service: String,
@@ -22,18 +23,18 @@ impl QueuedSpans {
         self.lines.iter().filter(|byte| **byte == b'\n').count() as u64
     }
 
-    /// Lines that are no spans are left out.
+    /// Parses the spans, skipping invalid lines.
     pub(super) fn spans(&self) -> impl Iterator<Item = OtlpSpan> {
         self.lines
             .split(|byte| *byte == b'\n')
             .filter_map(|line| serde_json::from_slice(line).ok())
     }
 
-    /// What describes the sender of the spans, which runs on `host`.
+    /// Returns the resource attributes that describe the sender of the spans, which runs on `host`.
     pub(super) fn resource(&self, host: &str) -> Vec<OtlpAttribute> {
         let instance = &self.export.instance;
         let version = &self.export.version;
-        // The id of a service is unique only on its machine.
+        // Prefix the host name, because a service ID is only unique per machine.
         let instance = if instance.is_empty() {
             String::new()
         } else {
@@ -195,7 +196,7 @@ pub(super) struct RejectedSpans {
     pub(super) error_message: String,
 }
 
-/// In JSON, integers of 64 bits are written as texts, and may be read as numbers too.
+/// Serializes 64-bit integers as JSON strings. Deserialization also accepts numbers.
 mod quoted {
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serializer};
@@ -214,7 +215,7 @@ mod quoted {
     }
 }
 
-/// Ids are hexadecimal, unlike other bytes in protobuf's JSON.
+/// Serializes IDs as hex strings, unlike other byte fields in protobuf's JSON mapping.
 mod hex_digits {
     use serde::de::Error as _;
     use serde::{Deserialize as _, Deserializer, Serializer};

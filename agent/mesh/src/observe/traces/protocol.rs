@@ -1,6 +1,6 @@
-//! Builds the request for a batch of spans, and interprets the collector's response. Performs no I/O.
+//! Builds the request for a batch of spans and interprets the collector's response. Performs no I/O.
 //!
-//! Source: OpenTelemetry, "OTLP specification", the sections on failures and throttling.
+//! See the sections on failures and throttling in the OpenTelemetry "OTLP specification".
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -15,10 +15,10 @@ use weft_proxy::observe::trace::SpanEncoding;
 use super::otlp::{OtlpRequest, OtlpResponse, QueuedSpans, RejectedSpans};
 use super::{collector_url, grpc, zipkin};
 
-/// Maximum number of characters of a collector's message in the log.
+/// Maximum number of characters logged from a collector's message.
 const MESSAGE_CHARS_MAX: usize = 200;
 
-/// Where and how spans are sent. Spans with equal targets can share a request.
+/// The endpoint and settings used to export spans. Spans with equal targets can share a request.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct CollectorTarget {
     pub(super) endpoint: String,
@@ -27,12 +27,12 @@ pub(super) struct CollectorTarget {
     pub(super) authorities: String,
 }
 
-/// Why a collector has not accepted a request.
+/// An error from exporting spans to a collector.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum ExportError {
-    /// The request must not be repeated.
+    /// The request must not be retried.
     Permanent { message: String },
-    /// The request may be repeated. `pause` is the time for which the collector wants no requests at all, or zero.
+    /// The request may be retried. If `pause` is non-zero, the collector wants no requests at all for that long.
     Retryable { message: String, pause: Duration },
 }
 
@@ -52,7 +52,8 @@ impl CollectorTarget {
         request.body(body.into()).map_err(|error| error.to_string())
     }
 
-    /// The spans that the collector has rejected in a successful response, or why the whole request has failed.
+    /// Interprets the collector's response. Returns the spans rejected in a successful response, or an error if the
+    /// whole request failed.
     pub(super) fn outcome(
         &self,
         response: Result<Response<Bytes>, String>,
@@ -62,8 +63,8 @@ impl CollectorTarget {
             message: self.with_protocol_hint(error),
             pause: Duration::ZERO,
         })?;
-        // A load balancer in front of a gRPC server can respond with an HTTP status alone. gRPC maps the statuses that
-        // OTLP/HTTP retries to `UNAVAILABLE`, so the same rule applies.
+        // A load balancer in front of a gRPC server may respond with only an HTTP status. gRPC maps the statuses that
+        // OTLP/HTTP retries to `UNAVAILABLE`, so the HTTP retry rules apply here too.
         if self.encoding != SpanEncoding::OtlpGrpc || !grpc::has_status(&response) {
             check_http_status(&response, now)?;
         }
@@ -74,13 +75,13 @@ impl CollectorTarget {
             SpanEncoding::OtlpJson => serde_json::from_slice(body).ok(),
             SpanEncoding::Zipkin => None,
         };
-        // A response without details accepts all spans.
+        // A response without details means that all spans were accepted.
         let mut rejected = details.unwrap_or_default().partial_success;
         rejected.error_message = excerpt(&rejected.error_message);
         Ok(rejected)
     }
 
-    /// The URL without the password and the query, which may contain a key.
+    /// Returns the URL for logging, without the password or the query string, which may contain an API key.
     pub(super) fn url_for_log(&self) -> String {
         let url = collector_url(&self.endpoint, self.encoding)
             .unwrap_or_default()
@@ -88,7 +89,8 @@ impl CollectorTarget {
         url.split('?').next().unwrap_or_default().to_owned()
     }
 
-    /// A gRPC server closes an HTTP/1.1 connection without a response that would explain the mistake.
+    /// Adds a hint to `error` if plain HTTP was sent to the default gRPC port. A gRPC server closes HTTP/1.1
+    /// connections without an explanation.
     fn with_protocol_hint(&self, error: String) -> String {
         let port = collector_url(&self.endpoint, self.encoding)
             .ok()
@@ -101,7 +103,7 @@ impl CollectorTarget {
     }
 }
 
-/// The content type and the body of a request.
+/// Encodes a batch, and returns the content type and the request body.
 fn encode(batch: &[QueuedSpans], encoding: SpanEncoding) -> (&'static str, Vec<u8>) {
     let host = platform::host_name();
     let otlp = || OtlpRequest::new(batch, &host);
@@ -129,7 +131,7 @@ fn check_http_status(response: &Response<Bytes>, now: SystemTime) -> Result<(), 
     })
 }
 
-/// The beginning of a collector's message.
+/// Truncates a collector's message to `MESSAGE_CHARS_MAX` characters.
 pub(super) fn excerpt(message: &str) -> String {
     message.chars().take(MESSAGE_CHARS_MAX).collect()
 }
@@ -157,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn grpc_request_has_a_framed_message_and_the_configured_headers() {
+    fn grpc_request_contains_framed_message_and_configured_headers() {
         let batch = || {
             vec![QueuedSpans {
                 service: "web".to_owned(),
@@ -193,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn http_status_applies_to_a_response_without_a_grpc_status() {
+    fn http_status_is_used_when_grpc_status_is_missing() {
         let outcome = |status: u16| {
             let response = Response::builder().status(status).header("retry-after", 7);
             grpc_outcome(response.body(Bytes::new()))
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn failure_at_the_grpc_port_suggests_the_protocol() {
+    fn connection_error_on_grpc_port_includes_protocol_hint() {
         for (encoding, has_hint) in [
             (SpanEncoding::OtlpJson, true),
             (SpanEncoding::OtlpGrpc, false),

@@ -1,6 +1,6 @@
-//! Spans in the JSON of Zipkin's API v2.
+//! Converts spans to the JSON format of the Zipkin v2 API.
 //!
-//! Source: Zipkin, `zipkin2-api.yaml`; OpenTelemetry, "Transformation to Zipkin".
+//! See Zipkin's `zipkin2-api.yaml` and OpenTelemetry's "Transformation to Zipkin".
 
 use std::collections::BTreeMap;
 
@@ -18,7 +18,7 @@ pub(super) struct ZipkinSpan {
     parent_id: String,
     name: String,
     kind: &'static str,
-    /// In microseconds, like `duration`.
+    /// Start time in microseconds. `duration` is also in microseconds.
     timestamp: u64,
     duration: u64,
     local_endpoint: ZipkinEndpoint,
@@ -65,7 +65,8 @@ fn convert(span: OtlpSpan, resource: Vec<OtlpAttribute>) -> ZipkinSpan {
     }
     let is_client = span.kind == SpanKind::Client as i32;
     let endpoint = |service_name| ZipkinEndpoint { service_name };
-    // OTLP pads a trace id of 64 bits with zeros. Applications report the same trace to Zipkin without them.
+    // Strip the zero padding that OTLP adds to 64-bit trace IDs, because applications report the same trace to Zipkin
+    // without padding.
     let trace_id = span
         .trace_id
         .strip_prefix(&[0; 8])
@@ -77,7 +78,7 @@ fn convert(span: OtlpSpan, resource: Vec<OtlpAttribute>) -> ZipkinSpan {
         name: span.name,
         kind: if is_client { "CLIENT" } else { "SERVER" },
         timestamp: span.start_time_unix_nano / 1_000,
-        // Zero would mean that the span has not ended.
+        // Use at least 1, because a zero duration marks an unfinished span.
         duration: (span
             .end_time_unix_nano
             .saturating_sub(span.start_time_unix_nano)
@@ -98,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn trace_id_of_64_bits_is_not_padded() {
+    fn short_trace_id_is_not_zero_padded() {
         for (id, expected) in [
             (0xab_u128, "00000000000000ab"),
             (0xab << 64, "00000000000000ab0000000000000000"),

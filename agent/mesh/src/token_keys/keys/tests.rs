@@ -14,12 +14,12 @@ use super::*;
 const URL: &str = "https://id.corp.example/keys";
 const HOUR: Duration = Duration::from_secs(3_600);
 
-/// An issuer in memory, and a clock that follows tokio's time.
+/// An in-memory JWT issuer that also acts as a clock based on tokio's time.
 struct TestIssuer {
     began: Instant,
-    /// The ids of its keys; `None`: it does not respond.
+    /// The IDs of the issuer's keys. `None` simulates an unreachable issuer.
     keys: Mutex<Option<Vec<&'static str>>>,
-    /// Seconds at which the keys were requested.
+    /// Times of the key requests, in seconds since the start.
     requests: Mutex<Vec<u64>>,
 }
 
@@ -81,7 +81,7 @@ fn remote() -> ProviderKeySource {
     source(json!({"Remote": {"URI": URL, "CacheDuration": "10m"}})).unwrap()
 }
 
-/// The ids of the known keys.
+/// Returns the IDs of the keys in `plan`.
 fn ids(plan: &ProviderKeysPlan) -> BTreeSet<String> {
     let text = plan.key_set.as_deref().unwrap_or("{}");
     let keys: Value = serde_json::from_str(text).unwrap();
@@ -91,7 +91,7 @@ fn ids(plan: &ProviderKeysPlan) -> BTreeSet<String> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn keys_are_fetched_when_they_are_due_or_a_token_has_an_unknown_one() {
+async fn keys_are_refetched_on_expiry_or_unknown_key() {
     let issuer = TestIssuer::new(&["1"]);
     let changed = Arc::new(Notify::new());
     let keys = ProviderKeys::new(changed.clone());
@@ -110,7 +110,7 @@ async fn keys_are_fetched_when_they_are_due_or_a_token_has_an_unknown_one() {
     sleep(Duration::from_secs(605)).await;
     assert_eq!(*issuer.requests.lock(), [0, 600]);
     assert_eq!(current(), first, "unchanged keys are no news");
-    // Many tokens with an unknown key cause one fetch, 10 s after the last one.
+    // Many tokens with an unknown key trigger only one fetch, 10 s after the previous fetch.
     *issuer.keys.lock() = Some(vec!["1", "2"]);
     for _ in 0..100 {
         keys.request_newest(b"corp\ncorp\nother\n");
@@ -128,7 +128,7 @@ async fn keys_are_fetched_when_they_are_due_or_a_token_has_an_unknown_one() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn known_keys_are_used_for_a_day_while_the_issuer_is_away() {
+async fn cached_keys_remain_usable_for_one_day_while_issuer_is_down() {
     let issuer = TestIssuer::new(&["1"]);
     let keys = ProviderKeys::new(Arc::new(Notify::new()));
     let fetcher = issuer.fetcher();
@@ -152,7 +152,7 @@ async fn known_keys_are_used_for_a_day_while_the_issuer_is_away() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_new_agent_goes_on_with_the_keys_of_the_proxies() {
+async fn restarted_agent_inherits_keys_only_from_same_source() {
     let issuer = TestIssuer::new(&[]);
     let fetcher = issuer.fetcher();
     for (url, expected) in [(URL, 1), ("https://id.other.example/keys", 0)] {
@@ -170,7 +170,7 @@ async fn a_new_agent_goes_on_with_the_keys_of_the_proxies() {
 }
 
 #[test]
-fn keys_in_the_entry_never_change() {
+fn inline_key_set_is_decoded_and_validated() {
     let encoded = |json: Value| STANDARD.encode(json.to_string());
     let local = |jwks: String| source(json!({"Local": {"JWKS": jwks}}));
     let Ok(ProviderKeySource::Entry(keys)) = local(encoded(key_set(&["1"]))) else {
@@ -188,7 +188,7 @@ fn keys_in_the_entry_never_change() {
 }
 
 #[test]
-fn failed_fetches_are_repeated_more_and_more_slowly() {
+fn failed_fetches_are_retried_with_exponential_backoff() {
     let waits = |source: &ProviderKeySource| {
         [1, 2, 3, 9, 99].map(|failures| source.back_off(failures).as_secs())
     };
@@ -199,7 +199,7 @@ fn failed_fetches_are_repeated_more_and_more_slowly() {
 }
 
 #[tokio::test]
-async fn a_file_is_read_if_it_is_one() {
+async fn key_file_must_be_existing_regular_file() {
     let folder = tempfile::tempdir().unwrap();
     let path = folder.path().join("keys.json");
     std::fs::write(&path, key_set(&["1"]).to_string()).unwrap();

@@ -7,15 +7,16 @@ use super::*;
 
 const ENDPOINT: &str = "http://collector";
 
-/// Status and body, where status 0 is a connection error. The text is the value of `Retry-After` for status 429.
+/// A response status and body. Status 0 simulates a connection error. For status 429, the body is also used as
+/// `Retry-After`.
 type ScriptedAnswer = (u16, &'static str);
 
-/// Gives its answers in turn, then accepts everything. Also serves as the clock, on tokio's virtual time from the Unix
-/// epoch on.
+/// A mock collector that returns scripted responses in order and then accepts all requests. Also acts as the clock,
+/// using tokio's virtual time starting at the Unix epoch.
 struct ScriptedCollector {
     answers: Mutex<VecDeque<ScriptedAnswer>>,
     started_at: Instant,
-    /// For each request, the second of its arrival and the number of its spans.
+    /// Arrival time in seconds and span count of each request.
     requests: Mutex<Vec<(u64, usize)>>,
 }
 
@@ -31,7 +32,7 @@ impl ProviderClient for ScriptedCollector {
             .lock()
             .push((self.monotonic().as_secs(), spans));
         let (status, text) = self.answers.lock().pop_front().unwrap_or((200, ""));
-        // Lets other senders begin their requests before this response arrives.
+        // Let other senders start their requests before this response arrives.
         sleep(Duration::from_millis(1)).await;
         let mut response = Response::builder().status(status);
         if status == 429 {
@@ -73,7 +74,7 @@ impl ExportFixture {
         }
     }
 
-    /// Queues spans of 1 KiB for a new service.
+    /// Queues `count` spans of 1 KiB each for a new service.
     fn queue(&mut self, endpoint: &str, count: u64) {
         let spans = QueuedSpans {
             service: self.queued_spans.to_string(),
@@ -86,7 +87,7 @@ impl ExportFixture {
         self.queued_spans += count;
     }
 
-    /// Returns the requests, and the number of lost spans.
+    /// Waits for the export to finish, and returns the received requests and the number of lost spans.
     async fn finish(self) -> (Vec<(u64, usize)>, u64) {
         sleep(2 * PAUSE_MAX).await;
         assert!(self.collector.queues.lock().is_empty());
@@ -96,7 +97,7 @@ impl ExportFixture {
     }
 }
 
-/// Returns the sizes of the requests, and the number of lost spans.
+/// Exports spans, and returns the span count of each request and the number of lost spans.
 async fn export(services: u64, each: u64, answers: &[ScriptedAnswer]) -> (Vec<usize>, u64) {
     let mut fixture = ExportFixture::new(answers);
     for _ in 0..services {
@@ -107,14 +108,14 @@ async fn export(services: u64, each: u64, answers: &[ScriptedAnswer]) -> (Vec<us
 }
 
 #[tokio::test(start_paused = true)]
-async fn spans_of_many_services_share_requests_of_a_bounded_size() {
+async fn spans_from_many_services_are_batched_up_to_size_limit() {
     assert_eq!(export(50, 2, &[]).await, (vec![100], 0));
     assert_eq!(export(1, 1_000, &[]).await, (vec![769, 231], 0));
     assert_eq!(export(10, 1_024, &[]).await.1, 2_048);
 }
 
 #[tokio::test(start_paused = true)]
-async fn spans_are_sent_again_unless_the_collector_rejects_them() {
+async fn export_is_retried_unless_collector_rejects_spans() {
     assert_eq!(export(1, 5, &[(0, ""), (503, "")]).await, (vec![5; 3], 0));
     assert_eq!(export(1, 5, &[(0, ""); 99]).await.1, 5);
     for (answer, lost) in [
@@ -128,7 +129,7 @@ async fn spans_are_sent_again_unless_the_collector_rejects_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn batch_is_kept_during_a_pause() {
+async fn batch_is_retried_after_requested_pause() {
     for (retry_after, resumed_at) in [
         ("30", 30),
         ("Thu, 01 Jan 1970 00:10:00 GMT", 600),
@@ -146,7 +147,7 @@ async fn batch_is_kept_during_a_pause() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pause_applies_to_all_batches_of_one_collector() {
+async fn pause_applies_to_all_batches_for_same_collector() {
     let mut fixture = ExportFixture::new(&[(429, "30")]);
     fixture.queue(ENDPOINT, 5);
     sleep(Duration::from_secs(1)).await;
@@ -162,7 +163,7 @@ async fn pause_applies_to_all_batches_of_one_collector() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn longest_of_concurrent_pauses_applies() {
+async fn longest_concurrent_pause_takes_effect() {
     for answers in [[(429, "20"), (429, "40")], [(429, "40"), (429, "20")]] {
         let mut fixture = ExportFixture::new(&answers);
         fixture.queue(ENDPOINT, 769);
@@ -175,7 +176,7 @@ async fn longest_of_concurrent_pauses_applies() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn pause_outlasts_a_batch_that_is_refused_for_too_long() {
+async fn pause_remains_in_effect_after_batch_is_dropped() {
     let mut fixture = ExportFixture::new(&[(429, "200"); 3]);
     fixture.queue(ENDPOINT, 5);
     sleep(Duration::from_secs(450)).await;
@@ -187,7 +188,7 @@ async fn pause_outlasts_a_batch_that_is_refused_for_too_long() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn queue_stays_bounded_during_a_pause() {
+async fn queue_size_is_bounded_during_pause() {
     let mut fixture = ExportFixture::new(&[(429, "30")]);
     fixture.queue(ENDPOINT, 5);
     sleep(Duration::from_secs(1)).await;
