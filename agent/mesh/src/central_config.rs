@@ -137,12 +137,12 @@ impl CentralConfig {
         let theirs = self.defaults(&name);
         let upstreams = &own["UpstreamConfig"];
         let defaults = &upstreams["Defaults"];
-        let meant = |entry: &&Value| {
+        let is_for_upstream = |entry: &&Value| {
             text(entry, "Name").eq_ignore_ascii_case(&name)
                 && text(entry, "Peer").eq_ignore_ascii_case(&peer)
         };
         let special = list(upstreams, "Overrides")
-            .find(meant)
+            .find(is_for_upstream)
             .unwrap_or(&Value::Null);
         let mut config = Map::new();
         let of_all = in_any_case(&self.proxies["Config"], "protocol");

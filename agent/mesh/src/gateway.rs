@@ -397,7 +397,7 @@ fn refusing_services(known: &GatewayInputs<'_>, reader: &GatewayReader<'_>) -> V
 
 /// Assigns a gateway-specific reason ID to listener faults of gateways, and attributes faults of linked services to
 /// their gateway.
-pub(super) fn name_listen_faults(
+pub(super) fn attribute_gateway_faults(
     faults: Vec<SnapshotFault>,
     snapshot: &ProxySnapshot,
 ) -> Vec<SnapshotFault> {

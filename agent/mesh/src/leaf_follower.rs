@@ -50,12 +50,12 @@ impl LeafFollower {
     pub(super) fn follow_services(&mut self, services: &BTreeMap<String, String>) {
         let known = &self.known;
         self.tasks.retain(|service, (owner, task)| {
-            let stays = services.get(service) == Some(owner);
-            if !stays {
+            let is_wanted = services.get(service) == Some(owner);
+            if !is_wanted {
                 task.abort();
                 known.lock().remove(service);
             }
-            stays
+            is_wanted
         });
         for (service, owner) in services {
             if self.tasks.contains_key(service) {
@@ -150,7 +150,7 @@ async fn follow(
             leaves.get_for_gateway(both, after, WAIT).await
         };
         let got = got.map(|(leaf, _)| leaf);
-        let rest = match &got {
+        let delay = match &got {
             Ok(leaf) => {
                 after = leaf.index;
                 backoff.reset();
@@ -170,6 +170,6 @@ async fn follow(
             }
         }
         changed.notify_one();
-        tokio::time::sleep(rest).await;
+        tokio::time::sleep(delay).await;
     }
 }

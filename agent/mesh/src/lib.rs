@@ -117,7 +117,7 @@ impl NodeMesh {
     #[must_use]
     pub fn status(&self) -> Arc<Vec<ProxyStatus>> {
         let mut rows = self.state.observed.status.load_full();
-        if self.state.observed.is_silent.load(Ordering::Relaxed) {
+        if self.state.observed.is_unresponsive.load(Ordering::Relaxed) {
             for row in Arc::make_mut(&mut rows)
                 .iter_mut()
                 .filter(|row| row.run_by.is_empty())
@@ -188,11 +188,11 @@ impl NodeMesh {
     pub async fn open_inbound(&self, id: &str) -> Option<u64> {
         self.refresh_telemetry().await;
         let observed = &self.state.observed;
-        // Hold the lock while reading `is_silent`, so that a stale count from before the proxy stopped responding is
+        // Hold the lock while reading `is_unresponsive`, so that a stale count from before the proxy stopped responding is
         // not combined with a newer flag value.
         let telemetry = observed.telemetry.lock();
         let open = telemetry.open_inbound.get(id).copied();
-        open.filter(|_| !observed.is_silent.load(Relaxed))
+        open.filter(|_| !observed.is_unresponsive.load(Relaxed))
     }
 
     /// Returns a watch of which containers may exchange datagrams. A new container is added before its proxy starts
@@ -210,7 +210,7 @@ impl NodeMesh {
 
     /// Marks the node as leaving permanently, so that the proxy process also stops when [`NodeMesh::run`] returns.
     pub fn leave(&self) {
-        self.state.control.leaves_for_good.store(true, Relaxed);
+        self.state.control.is_leaving.store(true, Relaxed);
     }
 
     /// Lets the external program `holder` run the proxy `id` for `ttl`, clamped to between 1 s and 10 min. Returns the
@@ -286,10 +286,10 @@ impl NodeMesh {
     async fn ports_released(&self, id: &str, mut rounds: watch::Receiver<ReconciledIndex>) {
         let requests = &self.state.requests;
         requests.changed.notify_one();
-        let letting_go =
+        let released =
             async { while requests.claims.is_pending(id) && rounds.changed().await.is_ok() {} };
         // Ignore a timeout. An agent that is shutting down no longer reconciles, and its ports close when it exits.
-        let _ = tokio::time::timeout(PORT_RELEASE_TIMEOUT, letting_go).await;
+        let _ = tokio::time::timeout(PORT_RELEASE_TIMEOUT, released).await;
     }
 
     /// Returns the default bind address of proxies, or `None` if the mesh is not running yet.
@@ -320,7 +320,7 @@ impl NodeMesh {
             .try_send(answer)
             .is_ok()
         {
-            let silent = &self.state.observed.is_silent;
+            let silent = &self.state.observed.is_unresponsive;
             let limit = if silent.load(Ordering::Relaxed) {
                 TELEMETRY_TIMEOUT / 20
             } else {

@@ -114,7 +114,7 @@ pub(super) async fn run(
         let watch = reconciler.inputs.catalog.watch(&reconciler.topics);
         registrations.borrow_and_update();
         let complete = catalog.complete_index();
-        let lapses = reconciler.reconcile().await;
+        let next_deadline_at = reconciler.reconcile().await;
         let was_incomplete = reconciler.inputs.catalog.take_incomplete();
         reconciler.record_progress(complete, was_incomplete);
         if reconciler.take_topics_changed() {
@@ -122,12 +122,12 @@ pub(super) async fn run(
         }
         let now = reconciler.clock.monotonic();
         let awaits_confirmation = was_incomplete && !reconciler.inherited.is_empty();
-        let rest = if awaits_confirmation || reconciler.has_port_conflict() {
+        let delay = if awaits_confirmation || reconciler.has_port_conflict() {
             RETRY_INTERVAL
         } else {
             RECONCILE_INTERVAL
         };
-        let rest = lapses.map_or(rest, |at| rest.min(at.saturating_sub(now)));
+        let delay = next_deadline_at.map_or(delay, |at| delay.min(at.saturating_sub(now)));
         let waiting = async {
             tokio::select! {
                 () = state.requests.changed.notified() => {}
@@ -135,7 +135,7 @@ pub(super) async fn run(
                 () = woken.notified() => {}
                 // This cannot fail, because the agent holds the sender for as long as it runs.
                 _ = registrations.changed() => {}
-                () = tokio::time::sleep(rest) => {}
+                () = tokio::time::sleep(delay) => {}
             }
             None
         };
@@ -144,8 +144,8 @@ pub(super) async fn run(
             tokio::select! {
                 biased;
                 () = stop.cancelled() => {
-                    let is_for_good = state.control.leaves_for_good.load(Relaxed);
-                    reconciler.runtime.stop(is_for_good).await;
+                    let is_permanent = state.control.is_leaving.load(Relaxed);
+                    reconciler.runtime.stop(is_permanent).await;
                     ended.cancel();
                     // If the task panicked, the panic has already been logged.
                     let _ = writing.await;
@@ -187,7 +187,7 @@ struct MeshReconciler {
     runtime: ProxyRuntime,
     clock: Arc<dyn Clock>,
     topics: ReadTopics,
-    topics_moved: bool,
+    topics_changed: bool,
     /// Arrival time of the catalog change that triggered this reconciliation, and the age of the change on arrival.
     change: Option<(Duration, Duration)>,
     applied: Option<(CompiledMesh, Vec<SnapshotFault>)>,
@@ -237,7 +237,7 @@ impl MeshReconciler {
             local: deps.local,
             clock: deps.clock,
             topics: ReadTopics::default(),
-            topics_moved: false,
+            topics_changed: false,
             change: None,
             warming: PendingData::default(),
             unknown_endpoints: BTreeMap::new(),
@@ -280,7 +280,7 @@ impl MeshReconciler {
             *telemetry = counted;
             self.state
                 .observed
-                .is_silent
+                .is_unresponsive
                 .store(false, Ordering::Relaxed);
         }
     }
@@ -306,7 +306,7 @@ impl MeshReconciler {
         let registered = located(self.local.services_with_pods(), &self.local.node());
         let now = self.clock.monotonic();
         let is_registered = |id: &str| registered.contains_key(id);
-        let lapses = requests.claims.begin_round(now, is_registered);
+        let next_deadline_at = requests.claims.begin_round(now, is_registered);
         requests.virtual_addresses.keep(is_registered);
         requests.server_names.keep(is_registered);
         self.inherited.retain(|id, _| is_registered(id));
@@ -332,13 +332,13 @@ impl MeshReconciler {
             self.mesh_gateways.next_deadline(now),
         ];
         let deadlines = deadlines.into_iter().flatten();
-        lapses.into_iter().chain(deadlines).min()
+        next_deadline_at.into_iter().chain(deadlines).min()
     }
 
     /// Records the catalog index that the proxies have applied. `complete` is the index up to which the local catalog
     /// was complete when the last reconciliation began.
     fn record_progress(&self, complete: u64, was_incomplete: bool) {
-        if self.topics_moved {
+        if self.topics_changed {
             return;
         }
         self.state.requests.rounds.send_modify(|round| {
@@ -383,14 +383,14 @@ impl MeshReconciler {
         let state = Arc::clone(&self.state);
         let observed = &state.observed;
         let began = self.clock.monotonic();
-        let beside = self.snapshot_metadata(&made);
+        let metadata = self.snapshot_metadata(&made);
         state.records.log_paths.update(&made.snapshot);
         observed.store_plans(&made);
-        let faults = self.runtime.apply(&made.snapshot, beside).await;
+        let faults = self.runtime.apply(&made.snapshot, metadata).await;
         // Publish external plans after applying the snapshot, because an Envoy can only listen once this agent has
         // released the ports.
         state.envoys.publish(&made.external_plans);
-        let faults = gateway::name_listen_faults(faults, &made.snapshot);
+        let faults = gateway::attribute_gateway_faults(faults, &made.snapshot);
         observed.process.store(self.runtime.process().map(Arc::new));
         let took = self.clock.monotonic().saturating_sub(began);
         state.apply_metrics.record(took, &faults);
@@ -435,7 +435,7 @@ impl MeshReconciler {
         requests.token_keys.end_round();
         self.inputs.instances.end_round();
         let topics = self.inputs.catalog.take_topics();
-        self.topics_moved = topics != self.topics;
+        self.topics_changed = topics != self.topics;
         self.topics = topics;
         let before = self.applied.as_ref();
         let same = match before {
@@ -456,7 +456,7 @@ impl MeshReconciler {
         made.snapshot.taps = requests.taps.lock().clone();
         self.inputs.pods.follow(&self.local.pods());
         self.inputs.port_names = PortNames::of(services);
-        let (read, doubtful) = self.read_registrations(&mut proxies, requests, &mut made);
+        let (read, unconfirmed) = self.read_registrations(&mut proxies, requests, &mut made);
         let proxies = &proxies;
         let has_entry = |kind: &str| gateway::entry_kind(kind).is_some();
         let gateways = self.merged_gateways(services, requests, &mut made, has_entry);
@@ -516,14 +516,14 @@ impl MeshReconciler {
             let datacenter = &self.inputs.config.datacenter;
             problems.extend(settings::registration_problems(registered, datacenter));
             let upstreams = registration.upstreams.iter();
-            let is_doubtful = self.inputs.catalog.take_unconfirmed()
+            let is_unconfirmed = self.inputs.catalog.take_unconfirmed()
                 || seen.is_trust_unconfirmed
-                || doubtful.contains(&service.id)
+                || unconfirmed.contains(&service.id)
                 || upstreams
                     .map(|upstream| upstream.name.to_ascii_lowercase())
                     .any(|name| seen.unconfirmed_upstreams.contains(&name));
             let was = before.services.iter().find(|was| was.id == service.id);
-            if let Some(was) = was.filter(|_| self.keeps_inherited(registered, is_doubtful)) {
+            if let Some(was) = was.filter(|_| self.keeps_inherited(registered, is_unconfirmed)) {
                 plan = inherited_plan(was, &plan);
                 made.snapshot.index = made.snapshot.index.max(before.index);
                 problems.clear();
@@ -531,7 +531,7 @@ impl MeshReconciler {
             if !problems.is_empty() {
                 made.problems.insert(service.id.clone(), problems);
             }
-            made.add_plans(&service.id, vec![plan], !is_doubtful);
+            made.add_plans(&service.id, vec![plan], !is_unconfirmed);
         }
         self.keep_previous_plans(proxies, &mut made);
         close_waiting_ports(&mut made.snapshot.services, &self.local.pods().services);
@@ -560,7 +560,7 @@ impl MeshReconciler {
         made: &mut CompiledMesh,
     ) -> (Vec<(v1::Service, ProxyRegistration)>, BTreeSet<String>) {
         let mut read = Vec::new();
-        let mut doubtful = BTreeSet::new();
+        let mut unconfirmed = BTreeSet::new();
         let pods = self.local.pods();
         proxies.retain(|id, service| {
             self.inputs.catalog.take_unconfirmed();
@@ -580,7 +580,7 @@ impl MeshReconciler {
                     false => CallerPlace::Host,
                 },
             );
-            let is_doubtful = self.inputs.catalog.take_unconfirmed();
+            let is_unconfirmed = self.inputs.catalog.take_unconfirmed();
             match ProxyRegistration::from_service(&merged) {
                 Ok(registration) => {
                     let default = self.inputs.config.builtin_proxy;
@@ -596,8 +596,8 @@ impl MeshReconciler {
                             return false;
                         }
                     }
-                    if is_doubtful {
-                        doubtful.insert((*id).to_owned());
+                    if is_unconfirmed {
+                        unconfirmed.insert((*id).to_owned());
                     }
                     read.push((merged, registration));
                 }
@@ -608,18 +608,18 @@ impl MeshReconciler {
             }
             true
         });
-        (read, doubtful)
+        (read, unconfirmed)
     }
 
     /// Keeps the previous plan for each proxy that could not be compiled in this reconciliation.
     fn keep_previous_plans(&self, proxies: &BTreeMap<&str, &v1::Service>, made: &mut CompiledMesh) {
         for id in proxies.keys() {
-            let is_there = made.snapshot.services.iter().any(|plan| plan.id == *id);
+            let has_new_plan = made.snapshot.services.iter().any(|plan| plan.id == *id);
             let before = self.applied.as_ref();
             let before =
                 before.and_then(|(was, _)| was.snapshot.services.iter().find(|p| p.id == *id));
             let is_external = made.external_proxies.contains_key(*id);
-            if let (false, false, Some(plan)) = (is_there, is_external, before) {
+            if let (false, false, Some(plan)) = (has_new_plan, is_external, before) {
                 made.snapshot.services.push(plan.clone());
             }
         }
@@ -662,7 +662,7 @@ impl MeshReconciler {
         seen: &CatalogInputs,
         made: &mut CompiledMesh,
     ) {
-        let before = self.plan_in_force(&registered.id);
+        let before = self.active_plan(&registered.id);
         let (leaf, late) = self.leaf_follower.leaf_plan(registered.service_name());
         let signed = self.leaf_follower.latest(&registered.name);
         let signed = signed.and_then(Result::ok);
@@ -701,11 +701,11 @@ impl MeshReconciler {
 
     /// Returns `true` if the plan inherited from a previous agent should remain active. This is the case while the
     /// registration is unchanged and this agent's data may be stale.
-    fn keeps_inherited(&mut self, service: &v1::Service, is_doubtful: bool) -> bool {
+    fn keeps_inherited(&mut self, service: &v1::Service, is_unconfirmed: bool) -> bool {
         let Some(mark) = self.inherited.get(&service.id) else {
             return false;
         };
-        let holds = is_doubtful && *mark == registration_fingerprint::fingerprint(service);
+        let holds = is_unconfirmed && *mark == registration_fingerprint::fingerprint(service);
         if !holds {
             self.inherited.remove(&service.id);
         }
@@ -760,7 +760,7 @@ impl MeshReconciler {
     /// Returns `true` if the last reconciliation read a different set of topics than is being watched. In that case, it
     /// must run again.
     fn take_topics_changed(&mut self) -> bool {
-        std::mem::take(&mut self.topics_moved)
+        std::mem::take(&mut self.topics_changed)
     }
 
     /// Immediately runs the health checks of proxies that have just started listening, instead of waiting for the next
@@ -780,10 +780,10 @@ impl MeshReconciler {
             let namespace = |plan: &ServicePlan| Some(plan.container.as_ref()?.namespace.clone());
             let is_same =
                 |was: &Arc<ServicePlan>| was.id == plan.id && namespace(was) == namespace(plan);
-            let did = before.is_some_and(|(was, faults)| {
+            let was_listening = before.is_some_and(|(was, faults)| {
                 listens(was, faults, &plan.id) && was.snapshot.services.iter().any(is_same)
             });
-            if !did && listens(made, faults, &plan.id) {
+            if !was_listening && listens(made, faults, &plan.id) {
                 self.local.rerun_critical_checks(plan.registration());
             }
         }

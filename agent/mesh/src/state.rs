@@ -67,7 +67,7 @@ pub(super) struct ObservedProxies {
     /// A snapshot that contains only the trusted roots for `plans`.
     pub(super) roots: ArcSwap<ProxySnapshot>,
     /// True if the last telemetry request to the proxies timed out.
-    pub(super) is_silent: AtomicBool,
+    pub(super) is_unresponsive: AtomicBool,
     pub(super) history: Mutex<TrafficHistory>,
     /// The separate process that runs the proxies, if there is one.
     pub(super) process: ArcSwapOption<ProxyProcess>,
@@ -150,7 +150,7 @@ pub(super) struct MeshControl {
     /// Receiver for `telemetry_requests`. The reconciliation loop takes it at startup.
     pub(super) telemetry_request_receiver: Mutex<Option<mpsc::Receiver<oneshot::Sender<()>>>>,
     /// Set when the node leaves permanently, so that the proxy process is stopped too.
-    pub(super) leaves_for_good: AtomicBool,
+    pub(super) is_leaving: AtomicBool,
     /// Default bind address of proxies. Set when the mesh starts.
     pub(super) bind: OnceLock<IpAddr>,
     /// Handle for checking catalog progress. Set when the mesh starts.
@@ -172,7 +172,7 @@ impl NodeMeshState {
                 plans: Mutex::default(),
                 datagram_senders: watch::Sender::default(),
                 roots: ArcSwap::default(),
-                is_silent: AtomicBool::new(false),
+                is_unresponsive: AtomicBool::new(false),
                 history: Mutex::default(),
                 process: ArcSwapOption::empty(),
             },
@@ -197,7 +197,7 @@ impl NodeMeshState {
             control: MeshControl {
                 telemetry_requests,
                 telemetry_request_receiver: Mutex::new(Some(receiver)),
-                leaves_for_good: AtomicBool::new(false),
+                is_leaving: AtomicBool::new(false),
                 bind: OnceLock::new(),
                 catalog: OnceLock::new(),
                 started_at: OnceLock::new(),

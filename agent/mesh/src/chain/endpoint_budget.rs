@@ -45,7 +45,7 @@ pub(crate) fn read_rule_endpoints(
     known: &mut TargetEndpoints,
     read: &mut EndpointReader<'_>,
 ) {
-    let nowhere = chain.branches.len();
+    let empty_branch = chain.branches.len();
     let mut kept = BTreeSet::new();
     let mut has_refused = false;
     for (route, rule) in chain.routes.iter_mut().zip(rules) {
@@ -63,7 +63,7 @@ pub(crate) fn read_rule_endpoints(
         route.split_hash = Vec::new();
         route.splits = vec![SplitPlan {
             weight: ALL_REQUESTS,
-            branch: nowhere,
+            branch: empty_branch,
             ..SplitPlan::default()
         }];
     }

@@ -18,9 +18,9 @@ use weft_proto::v1;
 use weft_proxy::plan::{EndpointPlan, EndpointSet};
 
 /// Maximum number of mesh gateways used to reach one instance. The gateways are chosen separately for each instance.
-const GATEWAYS_OF_AN_INSTANCE_MAX: usize = 3;
+const GATEWAYS_PER_INSTANCE_MAX: usize = 3;
 /// Number of groupings cached per target. The proxies on a node rarely differ in locality or gateways.
-const GROUPINGS_KEPT: usize = 8;
+const CACHED_GROUPINGS_MAX: usize = 8;
 
 /// An endpoint together with its locality.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,7 +133,7 @@ impl LocatedEndpoints {
         grouping.source = self.localities.clone();
         let groups = grouping.by_distance.clone();
         kept.push_front(grouping);
-        kept.truncate(GROUPINGS_KEPT);
+        kept.truncate(CACHED_GROUPINGS_MAX);
         groups
     }
 }
@@ -170,7 +170,7 @@ impl EndpointRoute {
                     BuildHasherDefault::<DefaultHasher>::default()
                         .hash_one((gateway, &instance.instance))
                 });
-                let used = gateways.into_iter().take(GATEWAYS_OF_AN_INSTANCE_MAX);
+                let used = gateways.into_iter().take(GATEWAYS_PER_INSTANCE_MAX);
                 used.map(|address| EndpointPlan {
                     address,
                     ..instance.clone()
@@ -274,7 +274,7 @@ mod tests {
         );
         assert_eq!(
             before[0].difference(&after[0]).count(),
-            GATEWAYS_OF_AN_INSTANCE_MAX
+            GATEWAYS_PER_INSTANCE_MAX
         );
         assert_eq!(after[1].len(), 1, "the others have the same address");
     }

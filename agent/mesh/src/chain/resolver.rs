@@ -146,16 +146,16 @@ pub(crate) fn resolve_at(
     own: &str,
     fetch: &mut ChainEntryReader<'_>,
 ) -> DiscoveryChain {
-    let mut walk = ChainResolver {
+    let mut chain_resolver = ChainResolver {
         start: at,
         ..ChainResolver::new(own, fetch)
     };
     if is_http(protocol) {
-        walk.route(service);
+        chain_resolver.route(service);
     } else {
-        walk.branch(service, "");
+        chain_resolver.branch(service, "");
     }
-    walk.finish(service)
+    chain_resolver.finish(service)
 }
 
 /// Builds a chain that targets all instances of `service`, ignoring its router, splitter and resolver.
@@ -260,10 +260,10 @@ impl<'a, 'f> ChainResolver<'a, 'f> {
     fn route(&mut self, service: &str) {
         let rest = self.routes(service);
         // Without routes, splits, a timeout or header changes, the default route is not needed.
-        let is_straight = self.chain.routes.is_empty()
+        let is_trivial = self.chain.routes.is_empty()
             && rest.timeout.is_zero()
             && matches!(&rest.splits[..], [all] if all.request.is_empty() && all.response.is_empty());
-        if !is_straight {
+        if !is_trivial {
             self.chain.routes.push(rest);
         }
     }

@@ -55,14 +55,14 @@ pub(crate) fn candidates(
     let is_in_subset = LazyCell::new(|| subset_filter(&target.filter, target.only_passing));
     move |row| {
         let is = |status: &str| row.checks.iter().any(|check| check.status == status);
-        let is_meant = if is_gateway(row) {
+        let is_targeted = if is_gateway(row) {
             // Do not filter terminating gateways by subset, because the gateway applies the subset filter itself.
             target.instance.is_empty()
         } else {
             is_in_subset(row) && is_instance(row, &target.instance)
         };
         // If the caller addresses a specific instance by IP, use that instance regardless of its health.
-        if !is_meant || (is("critical") && !has_address(row, &target.instance)) {
+        if !is_targeted || (is("critical") && !has_address(row, &target.instance)) {
             return None;
         }
         Some(EndpointCandidate {

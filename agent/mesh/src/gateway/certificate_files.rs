@@ -87,12 +87,12 @@ impl CertificateFiles {
     pub(super) fn stop_unused(&self) {
         let used = std::mem::take(&mut *self.used.lock());
         self.tasks.lock().retain(|paths, task| {
-            let stays = used.contains(paths);
-            if !stays {
+            let is_used = used.contains(paths);
+            if !is_used {
                 task.abort();
                 self.known.lock().remove(paths);
             }
-            stays
+            is_used
         });
     }
 }

@@ -54,7 +54,7 @@ pub(super) fn complete(
             ..ProxyProblem::new("gateway.setting", what)
         });
     }
-    let mut deciding = BTreeSet::new();
+    let mut authorizer_services = BTreeSet::new();
     for filters in ports
         .upstreams
         .iter_mut()
@@ -62,12 +62,12 @@ pub(super) fn complete(
         .map(|route| &mut route.filters)
     {
         filters.authorizers.splice(..0, general.iter().cloned());
-        deciding.extend(authorizers::services(&filters.authorizers));
+        authorizer_services.extend(authorizers::services(&filters.authorizers));
         if filters.rate_limits.iter().any(|limit| limit.shared) {
             filters.instances = reader.instance_count(&gateway.name);
         }
     }
-    for service in deciding {
+    for service in authorizer_services {
         if !is_http(&reader.protocol(&service)) {
             ports.problems.push(authorizers::protocol_problem(&service));
         }

@@ -84,11 +84,11 @@ impl IssuedCertificates {
     pub(super) fn stop_unused(&self) {
         let used = std::mem::take(&mut *self.used.lock());
         self.known.lock().retain(|id, entry| {
-            let stays = used.contains(id);
-            if !stays {
+            let is_used = used.contains(id);
+            if !is_used {
                 entry.task.abort();
             }
-            stays
+            is_used
         });
     }
 }

@@ -31,7 +31,7 @@ use crate::chain::entries::service_protocol;
 use crate::chain::resolver::DiscoveryTarget;
 use crate::compile::proxy;
 use crate::compile::proxy::{NodeContext, is_gateway};
-use crate::inputs::followed_instances::{EndpointUse, JudgedWith, application_id};
+use crate::inputs::followed_instances::{EndpointUse, EvaluationContext, application_id};
 use crate::inputs::hostnames::HostnameFollower;
 use crate::inputs::pending_data::PendingData;
 use crate::inputs::reader::CatalogInputReader;
@@ -99,14 +99,14 @@ impl MeshGatewayCompiler {
         let before = known.before.and_then(|plan| plan.passthrough.clone());
         let before = before.unwrap_or_default();
         let reader = ServerNameReader::new(self, known, &ports);
-        let in_force = |name: &str| {
+        let previous_route = |name: &str| {
             let mut routes = before.routes.iter();
             routes.find(|route| *route.server_name == *name).cloned()
         };
         let exported = reader.exported_names();
         let all = known.names.map_or_else(|| reader.all_names(), Clone::clone);
         let routes = all.union(&exported);
-        let routes = routes.filter_map(|name| reader.route(name).or_else(|| in_force(name)));
+        let routes = routes.filter_map(|name| reader.route(name).or_else(|| previous_route(name)));
         let passthrough = PassthroughPlan {
             routes: routes.collect(),
             trust_domains: reader.trust_domains(&before),
@@ -478,15 +478,15 @@ impl<'a> ServerNameReader<'a> {
         let topic = ViewTopic::connect(service);
         let found = self.catalog.catalog.read(&topic, |reader| {
             let applications = reader.service_instance_set(service);
-            let context = JudgedWith::Applications(&applications.rows);
-            let judge = proxy::candidates(target, ("", &|_| false));
+            let context = EvaluationContext::Applications(&applications.rows);
+            let evaluate = proxy::candidates(target, ("", &|_| false));
             let (index, endpoints) = self.catalog.instances.endpoints(
                 &reader,
                 target,
                 EndpointUse::MeshGateway,
                 &context,
                 &|row| {
-                    let mut endpoint = judge(row)?.endpoint;
+                    let mut endpoint = evaluate(row)?.endpoint;
                     endpoint.plan.instance = label(row, &applications.rows).map(Arc::from);
                     Some(proxy::EndpointCandidate {
                         endpoint,

@@ -576,6 +576,6 @@ fn port_in_use_is_reported_as_gateway_listen_fault() {
         let detail = "cannot listen on 10.0.0.9:5432: in use";
         let faults = vec![fault(proxy, "proxy.listen", detail)];
         let expected = [fault(proxy, expected, detail)];
-        assert_eq!(name_listen_faults(faults, &snapshot), expected);
+        assert_eq!(attribute_gateway_faults(faults, &snapshot), expected);
     }
 }

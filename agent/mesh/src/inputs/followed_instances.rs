@@ -40,7 +40,7 @@ pub(crate) enum PortSource {
 }
 
 /// Additional input that the evaluation of an instance depends on, besides the instance and the target.
-pub(crate) enum JudgedWith<'a> {
+pub(crate) enum EvaluationContext<'a> {
     /// The evaluation depends on which proxies run on the local node, which has this name.
     OwnNode(&'a str),
     /// The evaluation depends on which of these applications are registered on the instance's node.
@@ -54,19 +54,19 @@ impl FollowedInstances {
         reader: &StateReader<'_>,
         target: &DiscoveryTarget,
         purpose: EndpointUse,
-        context: &JudgedWith<'_>,
-        judge: &dyn Fn(&InstanceHealth<'_>) -> Option<EndpointCandidate>,
+        context: &EvaluationContext<'_>,
+        evaluate: &dyn Fn(&InstanceHealth<'_>) -> Option<EndpointCandidate>,
     ) -> (u64, LocatedEndpoints) {
         let instances = reader.connect_instance_set(&target.service);
         let mut targets = self.targets.lock();
         let followed = targets.entry((target.clone(), purpose));
-        followed.update(instances.rows, context, judge);
+        followed.update(instances.rows, context, evaluate);
         let endpoints = if followed.accepting_count == 0 {
             // Terminating gateways are only used for a service without sidecars. There are few of them, so they are not
             // cached.
             let rows = reader.connect_instances(&target.service).rows;
             rows.iter()
-                .filter_map(judge)
+                .filter_map(evaluate)
                 .map(|one| one.endpoint)
                 .collect()
         } else if followed.preferred.is_empty() {
@@ -164,18 +164,18 @@ impl TargetInstances {
     fn update(
         &mut self,
         instances: InstanceSet,
-        context: &JudgedWith<'_>,
-        judge: &dyn Fn(&InstanceHealth<'_>) -> Option<EndpointCandidate>,
+        context: &EvaluationContext<'_>,
+        evaluate: &dyn Fn(&InstanceHealth<'_>) -> Option<EndpointCandidate>,
     ) {
         let before = std::mem::take(&mut self.instances);
         for change in instances.changes_since(&before) {
             self.accepting_count += usize::from(is_in_mesh(change.after.as_slice()));
             self.accepting_count -= usize::from(is_in_mesh(change.before.as_slice()));
-            self.set(change.key, change.after.as_ref().and_then(judge));
+            self.set(change.key, change.after.as_ref().and_then(evaluate));
         }
         let nodes: BTreeSet<String> = match *context {
-            JudgedWith::OwnNode(node) => [node.to_owned()].into(),
-            JudgedWith::Applications(applications) => {
+            EvaluationContext::OwnNode(node) => [node.to_owned()].into(),
+            EvaluationContext::Applications(applications) => {
                 let before = std::mem::replace(&mut self.applications, applications.clone());
                 let registered = applications.changes_since(&before).filter(|change| {
                     change.before.as_ref().map(|one| one.service)
@@ -187,7 +187,7 @@ impl TargetInstances {
             }
         };
         for (id, row) in nodes.iter().flat_map(|node| instances.on_node(node)) {
-            self.set(id, judge(&row));
+            self.set(id, evaluate(&row));
         }
         self.instances = instances;
     }

@@ -19,7 +19,8 @@ use weft_proto::clock::{Clock, rfc3339};
 use weft_proto::ids::UnixMillis;
 
 /// Minimum and maximum interval between lookups of a name. Record TTLs are clamped to this range.
-const LIFETIME: (Duration, Duration) = (Duration::from_secs(5), Duration::from_secs(300));
+const REFRESH_INTERVAL_RANGE: (Duration, Duration) =
+    (Duration::from_secs(5), Duration::from_secs(300));
 /// Timeout for a single lookup.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of watched host names.
@@ -162,12 +163,12 @@ impl HostnameFollower {
     pub(crate) fn stop_unused(&self) {
         let used = std::mem::take(&mut *self.used.lock());
         self.tasks.lock().retain(|hostname, task| {
-            let stays = used.contains(hostname);
-            if !stays {
+            let is_used = used.contains(hostname);
+            if !is_used {
                 task.abort();
                 self.lookup.known.lock().remove(hostname);
             }
-            stays
+            is_used
         });
     }
 }
@@ -196,8 +197,10 @@ impl HostnameLookupTask {
             });
             self.metrics.count(found.is_ok());
             let rest = match &found {
-                Ok(found) => found.ttl.clamp(LIFETIME.0, LIFETIME.1),
-                Err(_) => LIFETIME.0,
+                Ok(found) => found
+                    .ttl
+                    .clamp(REFRESH_INTERVAL_RANGE.0, REFRESH_INTERVAL_RANGE.1),
+                Err(_) => REFRESH_INTERVAL_RANGE.0,
             };
             if found.is_ok() {
                 answered_at = Some(self.clock.wall());
@@ -302,7 +305,10 @@ mod tests {
         assert_eq!(find(), (first, None));
         changed.notified().await;
         assert_eq!(find(), ("192.0.2.3".to_owned(), None));
-        assert_eq!(began.elapsed(), LIFETIME.0 + LIFETIME.1);
+        assert_eq!(
+            began.elapsed(),
+            REFRESH_INTERVAL_RANGE.0 + REFRESH_INTERVAL_RANGE.1
+        );
         changed.notified().await;
         let (addresses, problem) = find();
         assert_eq!(addresses, "192.0.2.3");

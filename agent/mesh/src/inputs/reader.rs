@@ -33,7 +33,7 @@ use weft_proxy::plan::MeshTrust;
 
 use super::catalog_reader::CatalogReader;
 use super::container_upstreams;
-use super::followed_instances::{EndpointUse, FollowedInstances, JudgedWith, PortSource};
+use super::followed_instances::{EndpointUse, EvaluationContext, FollowedInstances, PortSource};
 use super::pod_addresses::{CallerPlace, PodRoutes};
 use super::port_names::PortNames;
 use super::virtual_upstreams::ADDRESSES_MAX;
@@ -252,12 +252,15 @@ impl CatalogInputReader {
     /// Returns the registration merged with config entries, with added upstreams for its authorization services.
     fn with_central(&self, service: &v1::Service) -> v1::Service {
         let name = weft_catalog::mesh::destination(service).unwrap_or_default();
-        let deciding =
+        let authorizer_services =
             authorizers::services(&self.authorizers(&name, &mut Vec::new()).unwrap_or_default());
-        if deciding.is_empty() {
+        if authorizer_services.is_empty() {
             self.merged(service)
         } else {
-            self.merged(&with_upstreams(service, own_upstreams(&deciding)))
+            self.merged(&with_upstreams(
+                service,
+                own_upstreams(&authorizer_services),
+            ))
         }
     }
 
@@ -353,7 +356,7 @@ impl CatalogInputReader {
             index = index.max(at);
             trust_bundle(&*row?)
         });
-        let doubts_trust = self.catalog.take_unconfirmed() || trust.is_none();
+        let trust_unconfirmed = self.catalog.take_unconfirmed() || trust.is_none();
         let (mesh, is_mesh_pending) = self
             .catalog
             .with_pending(|| self.entry(Kind::Mesh, MESH_ENTRY));
@@ -364,7 +367,7 @@ impl CatalogInputReader {
             .with_pending(|| self.entry(Kind::ProxyDefaults, PROXY_DEFAULTS_ENTRY));
         let all = all.and_then(|(_, entry)| entry);
         self.catalog.take_unconfirmed();
-        let mut doubtful = BTreeSet::new();
+        let mut unconfirmed = BTreeSet::new();
         let mut pending_upstreams = BTreeSet::new();
         let mut chains = DiscoveryChains::new();
         let upstreams = read
@@ -382,7 +385,7 @@ impl CatalogInputReader {
             });
             pending_upstreams.extend(is_pending.then(|| key.clone()));
             if self.catalog.take_unconfirmed() {
-                doubtful.insert(key.service.clone());
+                unconfirmed.insert(key.service.clone());
             }
             chains.insert(key, chain);
         }
@@ -398,7 +401,7 @@ impl CatalogInputReader {
             let mut read = |target: &DiscoveryTarget| {
                 let found = self.endpoints(target, proxies);
                 if self.catalog.take_unconfirmed() {
-                    doubtful.insert(key.service.clone());
+                    unconfirmed.insert(key.service.clone());
                 }
                 let (at, mut endpoints) = found?;
                 index = index.max(at);
@@ -443,10 +446,10 @@ impl CatalogInputReader {
                 .chain(&all)
                 .flat_map(|entry| settings::entry_problems(entry))
                 .collect(),
-            unconfirmed_upstreams: doubtful,
+            unconfirmed_upstreams: unconfirmed,
             pending_upstreams,
             are_settings_pending: is_mesh_pending || are_defaults_pending || is_egress_pending,
-            is_trust_unconfirmed: doubts_trust,
+            is_trust_unconfirmed: trust_unconfirmed,
             egress,
         }
     }
@@ -529,13 +532,13 @@ impl CatalogInputReader {
         let topic = ViewTopic::connect(&target.service.to_ascii_lowercase());
         self.catalog.read(&topic, |reader| {
             let node = self.config.node_name.as_str();
-            let judge = proxy::candidates(target, (node, &is_ours));
+            let evaluate = proxy::candidates(target, (node, &is_ours));
             let (index, endpoints) = self.instances.endpoints(
                 &reader,
                 target,
                 EndpointUse::Caller,
-                &JudgedWith::OwnNode(node),
-                &judge,
+                &EvaluationContext::OwnNode(node),
+                &evaluate,
             );
             let outside = reader.is_outside_mesh(&target.service);
             let found = KnownEndpoints {

@@ -47,12 +47,12 @@ struct RequestedName {
     /// Monotonic time of the last use.
     last_use: Duration,
     /// True if the name has no endpoints. `None` if it has not been looked up yet.
-    leads_nowhere: Option<bool>,
+    is_unroutable: Option<bool>,
 }
 
 impl RequestedName {
     fn is_confirmed(&self) -> bool {
-        self.leads_nowhere == Some(false)
+        self.is_unroutable == Some(false)
     }
 }
 
@@ -78,7 +78,7 @@ impl RequestedServerNames {
             known.is_reported = true;
             return false;
         }
-        if names.is_full() && !names.make_room(gateway) {
+        if names.is_full() && !names.evict_unroutable(gateway) {
             return false;
         }
         let requested = RequestedName {
@@ -101,7 +101,7 @@ impl RequestedServerNames {
             if std::mem::take(&mut name.is_reported) {
                 name.last_use = now;
             }
-            let time_limit = match name.leads_nowhere {
+            let time_limit = match name.is_unroutable {
                 Some(true) => UNKNOWN_IDLE_TIME,
                 _ => IDLE_TIME,
             };
@@ -113,13 +113,13 @@ impl RequestedServerNames {
     }
 
     /// Records whether a name resolved to any endpoints.
-    pub(crate) fn set_result(&self, gateway: &str, name: &str, leads_nowhere: bool) {
+    pub(crate) fn set_result(&self, gateway: &str, name: &str, is_unroutable: bool) {
         let mut all = self.0.lock();
         if let Some(names) = all.get_mut(gateway)
             && let Some(known) = names.known.get_mut(name)
         {
             names.confirmed -= usize::from(known.is_confirmed());
-            known.leads_nowhere = Some(leads_nowhere);
+            known.is_unroutable = Some(is_unroutable);
             names.confirmed += usize::from(known.is_confirmed());
         }
     }
@@ -146,8 +146,8 @@ impl RequestedServerNames {
     }
 
     /// Drops gateways that are no longer registered.
-    pub(crate) fn keep(&self, is_there: impl Fn(&str) -> bool) {
-        self.0.lock().retain(|gateway, _| is_there(gateway));
+    pub(crate) fn keep(&self, is_registered: impl Fn(&str) -> bool) {
+        self.0.lock().retain(|gateway, _| is_registered(gateway));
     }
 }
 
@@ -158,14 +158,14 @@ impl NamesOfGateway {
 
     /// Evicts one name that has no endpoints. Returns `false` if there is no such name or the eviction limit has been
     /// reached.
-    fn make_room(&mut self, gateway: &str) -> bool {
+    fn evict_unroutable(&mut self, gateway: &str) -> bool {
         if self.replaced >= REPLACED_MAX {
             return false;
         }
         let useless = self
             .known
             .iter()
-            .find(|(_, known)| known.leads_nowhere == Some(true));
+            .find(|(_, known)| known.is_unroutable == Some(true));
         let Some(useless) = useless.map(|(name, _)| name.clone()) else {
             if !std::mem::replace(&mut self.is_full_logged, true) {
                 tracing::warn!(

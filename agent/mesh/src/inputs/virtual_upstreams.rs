@@ -114,8 +114,8 @@ impl RequestedVirtualAddresses {
     }
 
     /// Drops proxies that are no longer registered.
-    pub(crate) fn keep(&self, is_there: impl Fn(&str) -> bool) {
-        self.0.lock().retain(|proxy, _| is_there(proxy));
+    pub(crate) fn keep(&self, is_registered: impl Fn(&str) -> bool) {
+        self.0.lock().retain(|proxy, _| is_registered(proxy));
     }
 }
 

@@ -68,7 +68,7 @@ const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 const IDLE_LIMIT: Duration = Duration::from_secs(3 * 24 * 3_600);
 /// A leaf certificate is considered in use if it was requested within this period. Proxies request their certificates
 /// every 10 minutes.
-const IN_USE: Duration = Duration::from_mins(15);
+const IN_USE_PERIOD: Duration = Duration::from_mins(15);
 /// Time per cluster node over which renewals are spread after a CA root change. By default the CA signs 50 certificates
 /// per second, and a node typically has a few services.
 const SPREAD_PER_NODE: Duration = Duration::from_millis(100);
@@ -480,7 +480,9 @@ impl LeafCertificates {
         let entry = entry.clone();
         tokio::spawn(async move {
             let made = inner.renew(&service, &entry).await;
-            if made.as_ref().is_err_and(LeafError::is_denied) && inner.is_gone(&service, &entry) {
+            if made.as_ref().is_err_and(LeafError::is_denied)
+                && inner.is_abandoned(&service, &entry)
+            {
                 tracing::info!(service.name = %service, "dropped the leaf certificate of a service that is gone");
                 return inner.forget(&service);
             }
@@ -548,7 +550,7 @@ impl LeafEntry {
     /// removed services.
     fn is_not_renewed(&self, now: Duration) -> bool {
         let plan = self.plan.lock();
-        plan.failures > 0 && now.saturating_sub(plan.last_requested) < IN_USE
+        plan.failures > 0 && now.saturating_sub(plan.last_requested) < IN_USE_PERIOD
     }
 }
 
@@ -560,7 +562,7 @@ impl LeafCertificatesInner {
         service: &str,
         entry: &LeafEntry,
     ) -> Result<Arc<LeafWithKey>, LeafError> {
-        let _making = entry.request_lock.lock().await;
+        let _request_guard = entry.request_lock.lock().await;
         let now = seconds_now(&*self.clock) as i64;
         if let Some(leaf) = entry
             .leaf
@@ -584,7 +586,7 @@ impl LeafCertificatesInner {
     }
 
     async fn renew(&self, service: &str, entry: &LeafEntry) -> Result<Arc<LeafWithKey>, LeafError> {
-        let _making = entry.request_lock.lock().await;
+        let _request_guard = entry.request_lock.lock().await;
         self.request_new(service, entry).await
     }
 
@@ -618,7 +620,7 @@ impl LeafCertificatesInner {
         self.check_clock(&signed)?;
         let before = entry.leaf.borrow().as_ref().map_or(0, |leaf| leaf.index);
         let leaf = Arc::new(LeafWithKey {
-            gateway_keys: opened_keys(&created, signed.gateway_keys),
+            gateway_keys: decrypt_gateway_keys(&created, signed.gateway_keys),
             key_sec1: created.key_sec1,
             chain: signed.chain,
             serial: signed.serial,
@@ -698,7 +700,7 @@ impl LeafCertificatesInner {
     }
 
     /// Returns `true` if the service is not registered locally and its certificate is not in use.
-    fn is_gone(&self, service: &str, entry: &LeafEntry) -> bool {
+    fn is_abandoned(&self, service: &str, entry: &LeafEntry) -> bool {
         let is_registered = self
             .local
             .services()
@@ -706,7 +708,7 @@ impl LeafCertificatesInner {
             .any(|local| local.service.name == service);
         let plan = entry.plan.lock();
         let is_in_use = plan.was_requested
-            && self.clock.monotonic().saturating_sub(plan.last_requested) < IN_USE;
+            && self.clock.monotonic().saturating_sub(plan.last_requested) < IN_USE_PERIOD;
         !is_registered && !is_in_use
     }
 
@@ -759,7 +761,7 @@ impl LeafCertificatesInner {
 }
 
 /// Decrypts the gateway keys that the CA has encrypted for `request`.
-fn opened_keys(request: &KeyAndRequest, keys: Vec<v1::CaGatewayKey>) -> GatewayKeys {
+fn decrypt_gateway_keys(request: &KeyAndRequest, keys: Vec<v1::CaGatewayKey>) -> GatewayKeys {
     let opened = keys.into_iter().map(|key| {
         let name = key.certificate.to_ascii_lowercase();
         if !key.problem.is_empty() {

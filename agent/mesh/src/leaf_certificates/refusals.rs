@@ -15,12 +15,12 @@ use super::leaf::{BACKOFF_MAX, LEAVES_MAX, LeafError};
 /// Reason ID for a rejection caused by a wrong local clock.
 pub(super) const CLOCK_REASON: &str = "ca.csr.clock";
 /// How long the first rejection is cached. The duration doubles with each further rejection.
-const FIRST: Duration = Duration::from_millis(500);
+const CACHE_TTL_INITIAL: Duration = Duration::from_millis(500);
 /// Maximum time that a rejection is cached. Clock errors may be cached longer, because adjusting the clock invalidates
 /// them.
-const LONGEST: Duration = Duration::from_secs(5);
+const CACHE_TTL_MAX: Duration = Duration::from_secs(5);
 /// Drift between the wall clock and the monotonic clock above which the wall clock is assumed to have been adjusted.
-const SET_MILLIS: u64 = 1_000;
+const CLOCK_JUMP_MILLIS: u64 = 1_000;
 
 #[derive(Default)]
 pub(super) struct LeafRefusals(Mutex<BTreeMap<String, LeafRefusal>>);
@@ -39,7 +39,7 @@ impl LeafRefusals {
     pub(super) fn recent(&self, service: &str, clock: &dyn Clock) -> Option<LeafError> {
         let refusals = self.0.lock();
         let refusal = refusals.get(service)?;
-        let was_set = offset_millis(clock).abs_diff(refusal.offset_millis) > SET_MILLIS;
+        let was_set = offset_millis(clock).abs_diff(refusal.offset_millis) > CLOCK_JUMP_MILLIS;
         (clock.monotonic() < refusal.until && !was_set).then(|| refusal.why.clone())
     }
 
@@ -47,7 +47,7 @@ impl LeafRefusals {
     pub(super) fn remember(&self, service: &str, why: &LeafError, clock: &dyn Clock) {
         let longest = match why {
             LeafError::Refused { reason, .. } if reason == CLOCK_REASON => BACKOFF_MAX,
-            LeafError::Refused { status, .. } if *status < 500 && !why.is_denied() => LONGEST,
+            LeafError::Refused { status, .. } if *status < 500 && !why.is_denied() => CACHE_TTL_MAX,
             _ => return self.forget(service),
         };
         let now = clock.monotonic();
@@ -56,11 +56,11 @@ impl LeafRefusals {
             refusals.retain(|_, refusal| now < refusal.until);
         }
         let times = refusals.get(service).map_or(0, |refusal| refusal.times);
-        let stands = (FIRST * 2_u32.saturating_pow(times.min(10))).min(longest);
+        let ttl = (CACHE_TTL_INITIAL * 2_u32.saturating_pow(times.min(10))).min(longest);
         if refusals.len() < LEAVES_MAX {
             let refusal = LeafRefusal {
                 times: times + 1,
-                until: now + stands,
+                until: now + ttl,
                 offset_millis: offset_millis(clock),
                 why: why.clone(),
             };

@@ -25,7 +25,7 @@ const TOKEN_HEADER: HeaderName = HeaderName::from_static("x-consul-token");
 
 /// Maximum response size. A response contains a short certificate chain and, for gateways, up to a thousand private
 /// keys.
-const ANSWER_BYTES_MAX: usize = 4 << 20;
+const RESPONSE_BYTES_MAX: usize = 4 << 20;
 
 /// The method used to reach the CA.
 pub(super) enum CaAccess {
@@ -210,7 +210,7 @@ fn unexpected_reply() -> LeafError {
 async fn read(answer: http::Response<RelayedBody>) -> Result<Bytes, LeafError> {
     let unreachable = |why: String| LeafError::Unreachable(why);
     let (head, body) = answer.into_parts();
-    let body = http_body_util::Limited::new(body, ANSWER_BYTES_MAX)
+    let body = http_body_util::Limited::new(body, RESPONSE_BYTES_MAX)
         .collect()
         .await;
     let body = body.map_err(|why| unreachable(why.to_string()))?.to_bytes();

@@ -142,7 +142,7 @@ pub(crate) struct ProxyRecordReceivers {
 /// requests, and requests for virtual addresses or keys are dispatched to their own receivers.
 pub(crate) async fn process_records(
     outbox: Arc<LineQueue>,
-    takers: ProxyRecordReceivers,
+    receivers: ProxyRecordReceivers,
     stop: CancellationToken,
 ) {
     let ProxyRecordReceivers {
@@ -154,7 +154,7 @@ pub(crate) async fn process_records(
         observed,
         token_keys,
         changed,
-    } = takers;
+    } = receivers;
     let mut files = AccessLogFiles::default();
     loop {
         let (mut batch, is_last) = tokio::select! {
@@ -163,7 +163,7 @@ pub(crate) async fn process_records(
             batch = outbox.next() => (batch, false),
         };
         written.lost.inc_by(batch.lost);
-        let is_for_others = |sink: &LineDestination| {
+        let has_own_receiver = |sink: &LineDestination| {
             matches!(
                 sink,
                 LineDestination::Traces { .. }
@@ -172,7 +172,10 @@ pub(crate) async fn process_records(
                     | LineDestination::TokenKeys
             )
         };
-        for (sink, lines) in batch.parts.extract_if(.., |(sink, _)| is_for_others(sink)) {
+        for (sink, lines) in batch
+            .parts
+            .extract_if(.., |(sink, _)| has_own_receiver(sink))
+        {
             batch.lines = batch.lines.saturating_sub(count(&lines));
             match sink {
                 LineDestination::Traces {
@@ -198,9 +201,9 @@ pub(crate) async fn process_records(
                 _ => {}
             }
         }
-        for (_, strange) in batch.parts.extract_if(.., |(sink, _)| !paths.allows(sink)) {
-            batch.lines = batch.lines.saturating_sub(count(&strange));
-            written.lost.inc_by(count(&strange));
+        for (_, disallowed) in batch.parts.extract_if(.., |(sink, _)| !paths.allows(sink)) {
+            batch.lines = batch.lines.saturating_sub(count(&disallowed));
+            written.lost.inc_by(count(&disallowed));
         }
         let lines = batch.lines;
         // Writing to a disk may block.

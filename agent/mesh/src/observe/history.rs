@@ -13,7 +13,7 @@ use weft_proxy::observe::telemetry::{PairMetrics, ProxyMetrics, ServicePair};
 /// Length of an interval.
 pub(crate) const INTERVAL_LENGTH: Duration = Duration::from_secs(5);
 /// Retention period. Older intervals are dropped.
-pub(crate) const KEPT: Duration = Duration::from_mins(15);
+pub(crate) const RETENTION: Duration = Duration::from_mins(15);
 /// Maximum total number of rows across all intervals. Above this limit, the oldest intervals are dropped early.
 const ROWS_MAX: usize = 10_000;
 
@@ -60,7 +60,7 @@ impl TrafficHistory {
             until: now,
             pairs,
         });
-        let horizon = now.saturating_sub(KEPT);
+        let horizon = now.saturating_sub(RETENTION);
         while let Some(oldest) = self.marks.front()
             && (oldest.until < horizon || self.rows > ROWS_MAX)
         {
@@ -215,7 +215,7 @@ mod tests {
         history.end_interval(Duration::from_secs(1), &telemetry);
         let mut telemetry = ProxyMetrics::default();
         telemetry.answered(&pair(), 200, None, Duration::ZERO, (0, 0));
-        let (_, sums) = history.traffic_within(KEPT, Duration::from_secs(2), &telemetry);
+        let (_, sums) = history.traffic_within(RETENTION, Duration::from_secs(2), &telemetry);
         assert_eq!(sums[&pair()].requests.classes[2], 1);
     }
 

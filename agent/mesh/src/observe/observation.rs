@@ -14,7 +14,7 @@ use weft_proxy::data_plane::probe::probe_upstream;
 use weft_proxy::egress::OutsideCalls;
 use weft_proxy::observe::telemetry::{PairMetrics, ServicePair, TrafficDirection};
 
-use super::history::KEPT;
+use super::history::RETENTION;
 use super::observed_requests::WallClockShift;
 use super::server_clock::ServerClock;
 use super::status::{ProxyStatus, UpstreamStatus};
@@ -137,7 +137,7 @@ impl NodeMesh {
             let history = observed.history.lock();
             // No proxy was running before the first interval.
             let begins_at = history.begins_at().or(mesh_started).unwrap_or(now);
-            let known_since = begins_at.max(now.saturating_sub(KEPT));
+            let known_since = begins_at.max(now.saturating_sub(RETENTION));
             let first = traffic_steps::step_number(server, known_since);
             let first = first.max(position.first_step);
             (

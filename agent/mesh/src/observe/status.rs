@@ -91,7 +91,7 @@ pub(crate) fn proxy_statuses(
         let listed = plan
             .upstreams
             .iter()
-            .filter(|upstream| !is_for_further_ports(upstream));
+            .filter(|upstream| !is_for_additional_ports(upstream));
         let upstreams = listed.map(|upstream| UpstreamStatus {
             name: upstream.name.to_string(),
             bind: upstream.bind.to_string(),
@@ -170,12 +170,12 @@ pub(crate) fn proxy_statuses(
     for row in rows.values_mut() {
         // A fault without a service ID applies to all proxies that this agent runs.
         let is_ours = row.run_by.is_empty();
-        let theirs: Vec<&SnapshotFault> = faults
+        let proxy_faults: Vec<&SnapshotFault> = faults
             .iter()
             .filter(|fault| (is_ours && fault.service.is_empty()) || fault.service == row.id)
             .collect();
         let is_rejected = row.problems.iter().any(|it| it.reason == ENVOY_REJECTED);
-        row.applied_index = if theirs.is_empty() && !is_rejected {
+        row.applied_index = if proxy_faults.is_empty() && !is_rejected {
             row.index
         } else {
             let was = before.iter().find(|was| was.id == row.id);
@@ -184,9 +184,9 @@ pub(crate) fn proxy_statuses(
         let mut all = std::mem::take(&mut row.problems);
         // Skip faults with a reason that the compiler has already reported, because the compiler's message is more
         // precise.
-        let theirs = theirs.into_iter();
+        let proxy_faults = proxy_faults.into_iter();
         let new_fault =
-            theirs.filter(|fault| !all.iter().any(|known| known.reason == fault.reason));
+            proxy_faults.filter(|fault| !all.iter().any(|known| known.reason == fault.reason));
         let new_fault: Vec<_> = new_fault
             .map(|fault| ProxyProblem {
                 reason: fault.reason,
@@ -254,7 +254,7 @@ fn terminating_gateway(
 
 /// Returns `true` if the upstream is a duplicate of a service's first upstream that covers the additional ports of its
 /// containers.
-fn is_for_further_ports(upstream: &weft_proxy::plan::UpstreamPlan) -> bool {
+fn is_for_additional_ports(upstream: &weft_proxy::plan::UpstreamPlan) -> bool {
     let mut targets = upstream.branches.iter().flat_map(|branch| &branch.targets);
     upstream.name != upstream.service()
         && targets

@@ -24,7 +24,7 @@ const INTENTION: &str = "intention.";
 /// Reason ID for traffic that an intention would deny, but that is only recorded in audit mode.
 const AUDITED: &str = "intention.audited";
 /// Reason IDs for connections that closed early through no fault of a proxy or service.
-const USUAL_ENDS: [&str; 3] = ["proxy.reset", "proxy.idle", "proxy.drained"];
+const NORMAL_CLOSE_REASONS: [&str; 3] = ["proxy.reset", "proxy.idle", "proxy.drained"];
 
 /// Returns the steps from number `first` up to the current step. Each step contains all of its traffic and replaces any
 /// previously reported version. `telemetry` holds the counters as of `now`.
@@ -143,8 +143,9 @@ impl CallTotals {
                 refusals,
             };
         }
-        let failures =
-            with(|reason| !reason.starts_with(INTENTION) && !USUAL_ENDS.contains(&reason));
+        let failures = with(|reason| {
+            !reason.starts_with(INTENTION) && !NORMAL_CLOSE_REASONS.contains(&reason)
+        });
         Self {
             // Failed connection attempts are not included in `opened`, but still count as requests.
             requests: counts.opened.max(failures + refusals),

@@ -38,7 +38,7 @@ impl MeshReconciler {
             let id = service.id.as_str();
             let registered = services.get(id);
             let registered = registered.map_or(&service, |local| &local.service);
-            let before = self.plan_in_force(id);
+            let before = self.active_plan(id);
             let now = self.clock.monotonic();
             self.inputs.catalog.take_unconfirmed();
             let names = requests.server_names.names(id, now);
@@ -53,9 +53,9 @@ impl MeshReconciler {
             self.add_routed_exports(&service, &mut compiled.plan, &mut compiled.problems);
             let listener = compiled.plan.passthrough.as_ref();
             for route in listener.into_iter().flat_map(|listener| &listener.routes) {
-                let leads_nowhere = route.endpoints.is_empty() && route.routed.is_none();
+                let is_unroutable = route.endpoints.is_empty() && route.routed.is_none();
                 let names = &requests.server_names;
-                names.set_result(id, &route.server_name, leads_nowhere);
+                names.set_result(id, &route.server_name, is_unroutable);
             }
             made.snapshot.index = made.snapshot.index.max(compiled.index);
             let plan = (compiled.plan, compiled.problems);
@@ -91,7 +91,7 @@ impl MeshReconciler {
         let (leaf, refusal) = self
             .leaf_follower
             .leaf_plan(ServiceName::parse(ROUTING_GATEWAY));
-        plan.leaf = leaf.or_else(|| self.plan_in_force(&gateway.id)?.leaf.clone());
+        plan.leaf = leaf.or_else(|| self.active_plan(&gateway.id)?.leaf.clone());
         problems.extend(refusal.clone().map(|problem| ProxyProblem {
             detail: format!(
                 "to route the requests of peers, the gateway's token needs service:write for \
@@ -155,7 +155,7 @@ impl MeshReconciler {
     }
 
     /// Returns the plan of the proxy `id` from the last applied snapshot.
-    pub(super) fn plan_in_force(&self, id: &str) -> Option<Arc<ServicePlan>> {
+    pub(super) fn active_plan(&self, id: &str) -> Option<Arc<ServicePlan>> {
         let (was, _) = self.applied.as_ref()?;
         was.plans().find(|plan| plan.id == id).cloned()
     }
@@ -170,14 +170,14 @@ impl MeshReconciler {
         made: &mut CompiledMesh,
     ) {
         let id = &registered.id;
-        let is_doubtful = self.inputs.catalog.take_unconfirmed() || seen.is_trust_unconfirmed;
+        let is_unconfirmed = self.inputs.catalog.take_unconfirmed() || seen.is_trust_unconfirmed;
         let datacenter = &self.inputs.config.datacenter;
         problems.extend(settings::registration_problems(registered, datacenter));
         let mut plan = match before.clone().filter(|before| **before == plan) {
             Some(same) => same,
             None => Arc::new(plan),
         };
-        if let Some(was) = before.filter(|_| self.keeps_inherited(registered, is_doubtful)) {
+        if let Some(was) = before.filter(|_| self.keeps_inherited(registered, is_unconfirmed)) {
             plan = inherited_plan(&was, &plan);
             problems.clear();
         }
@@ -187,6 +187,6 @@ impl MeshReconciler {
         if !made.external_proxies.contains_key(id) {
             made.gateway_ids.insert(id.clone());
         }
-        made.add_plans(id, vec![plan], !is_doubtful);
+        made.add_plans(id, vec![plan], !is_unconfirmed);
     }
 }

@@ -41,8 +41,8 @@ impl MeshReconciler {
         let upstreams = plan.upstreams.iter_mut();
         let branches = upstreams.flat_map(|upstream| &mut upstream.branches);
         for target in branches.flat_map(|branch| &mut branch.targets) {
-            let mut in_force = targets(before);
-            let was = in_force.find(|was| was.server_name == target.server_name);
+            let mut active = targets(before);
+            let was = active.find(|was| was.server_name == target.server_name);
             if let Some(was) = was.filter(|_| unknown.contains(&target.server_name)) {
                 target.endpoints.clone_from(&was.endpoints);
             }

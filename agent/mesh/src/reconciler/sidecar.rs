@@ -57,11 +57,11 @@ impl MeshReconciler {
                 .map(|upstream| upstream_label(upstream, datacenter))
                 .collect(),
         };
-        let before = self.plan_in_force(&plan.id);
+        let before = self.active_plan(&plan.id);
         if plan.container.is_some() {
-            let in_force = before.as_ref().map_or(&[][..], |before| &before.upstreams);
-            pod_calls::complete(&mut plan, in_force, &self.inputs.pods);
-            pod_calls::keep_names(&mut plan.upstreams, in_force);
+            let active = before.as_ref().map_or(&[][..], |before| &before.upstreams);
+            pod_calls::complete(&mut plan, active, &self.inputs.pods);
+            pod_calls::keep_names(&mut plan.upstreams, active);
         }
         let waits = (&mut self.warming, self.clock.monotonic());
         problems.extend(warming::hold_back(

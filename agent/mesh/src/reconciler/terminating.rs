@@ -93,8 +93,8 @@ impl MeshReconciler {
                 }
             }
         }
-        let is_doubtful = self.inputs.catalog.take_unconfirmed() || seen.is_trust_unconfirmed;
-        if !before.is_empty() && self.keeps_inherited(registered, is_doubtful) {
+        let is_unconfirmed = self.inputs.catalog.take_unconfirmed() || seen.is_trust_unconfirmed;
+        if !before.is_empty() && self.keeps_inherited(registered, is_unconfirmed) {
             let kept = before.iter().map(|was| {
                 let now = plans.iter().find(|now| now.id == was.id);
                 now.map_or_else(|| was.clone(), |now| inherited_plan(was, now))
@@ -122,14 +122,14 @@ impl MeshReconciler {
         if !made.external_proxies.contains_key(id) {
             made.terminating.insert(id.to_owned(), running);
         }
-        made.add_plans(id, plans, !is_doubtful);
+        made.add_plans(id, plans, !is_unconfirmed);
     }
 
     /// Returns the plans of a linked service: one plan for all instances, and one per subset. Returns no plans if the
-    /// gateway currently cannot serve the service. `in_force` contains the gateway's active plans.
+    /// gateway currently cannot serve the service. `active` contains the gateway's active plans.
     fn linked_plans(
         &self,
-        (registered, gateway, link, in_force): (
+        (registered, gateway, link, active): (
             &v1::Service,
             &TerminatingGateway,
             &LinkedService,
@@ -140,14 +140,14 @@ impl MeshReconciler {
         unknown: &mut BTreeSet<String>,
         problems: &mut Vec<ProxyProblem>,
     ) -> Vec<Arc<ServicePlan>> {
-        let in_force = in_force
+        let active = active
             .iter()
             .filter(|was| was.name.eq_ignore_ascii_case(&link.name));
-        let in_force: Vec<_> = in_force.cloned().collect();
-        let plan = self.sidecar_plan(registered, link, in_force.first(), seen, index, problems);
+        let active: Vec<_> = active.cloned().collect();
+        let plan = self.sidecar_plan(registered, link, active.first(), seen, index, problems);
         let Some((_, resolver)) = self.inputs.entry(Kind::ServiceResolver, &link.name) else {
             unknown.insert(format!("the service-resolver of {}", link.name));
-            return in_force;
+            return active;
         };
         let Some(plan) = plan else { return Vec::new() };
         let resolver = match resolver.as_deref().map(|entry| &entry.body) {
@@ -159,7 +159,7 @@ impl MeshReconciler {
         let subsets = subsets.map(|(name, subset)| Some((name.as_str(), subset)));
         let plans = [None].into_iter().chain(subsets).filter_map(|subset| {
             let name = subset.map_or("", |(name, _)| name);
-            let was = in_force
+            let was = active
                 .iter()
                 .find(|was| external(was).is_some_and(|was| was.subset == name));
             let mut plan = plan.clone();

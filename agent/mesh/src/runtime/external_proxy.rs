@@ -22,9 +22,9 @@ pub(crate) const BUILTIN_PROXY: &str = "builtin_proxy";
 pub(crate) const TTL: (Duration, Duration) = (Duration::from_secs(1), Duration::from_mins(10));
 /// Grace period for a disconnected Envoy to reconnect before this agent takes over its proxy. If Envoy is still running
 /// after that, it keeps the ports, and the agent hands the proxy back when Envoy reconnects.
-const ENVOY_ABSENCE_MAX: Duration = Duration::from_secs(3);
+const ENVOY_RECONNECT_GRACE: Duration = Duration::from_secs(3);
 /// Effectively infinite TTL for the claim of a connected Envoy. The claim ends when the connection closes.
-const WHILE_CONNECTED: Duration = Duration::from_secs(1 << 32);
+const CONNECTED_TTL: Duration = Duration::from_secs(1 << 32);
 /// Maximum length of a holder's name in characters. Longer names are truncated.
 const HOLDER_MAX: usize = 128;
 
@@ -101,21 +101,21 @@ impl ProxyClaims {
         renews: bool,
     ) -> Result<(), String> {
         let holder: String = holder.chars().take(HOLDER_MAX).collect();
-        let mut holds = self.0.lock();
-        let before = holds.get(id);
-        if let Some(other) = before.filter(|hold| renews && hold.holder != holder) {
+        let mut claims = self.0.lock();
+        let before = claims.get(id);
+        if let Some(other) = before.filter(|proxy_claim| renews && proxy_claim.holder != holder) {
             return Err(other.holder.clone());
         }
-        let hold = ProxyClaim {
+        let proxy_claim = ProxyClaim {
             holder,
             ttl,
             expires_at: None,
-            ports_released: before.is_some_and(|hold| hold.ports_released),
+            ports_released: before.is_some_and(|proxy_claim| proxy_claim.ports_released),
             envoys: None,
-            needs_plan: before.is_some_and(|hold| hold.needs_plan && renews),
+            needs_plan: before.is_some_and(|proxy_claim| proxy_claim.needs_plan && renews),
             is_sidecar_task: false,
         };
-        holds.insert(id.to_owned(), hold);
+        claims.insert(id.to_owned(), proxy_claim);
         Ok(())
     }
 
@@ -124,12 +124,15 @@ impl ProxyClaims {
         self.0
             .lock()
             .get_mut(id)
-            .is_some_and(|hold| !std::mem::replace(&mut hold.needs_plan, true))
+            .is_some_and(|proxy_claim| !std::mem::replace(&mut proxy_claim.needs_plan, true))
     }
 
     /// Returns `true` if an external program receives the proxy's plan from this agent.
     pub(crate) fn needs_plan(&self, id: &str) -> bool {
-        self.0.lock().get(id).is_some_and(|hold| hold.needs_plan)
+        self.0
+            .lock()
+            .get(id)
+            .is_some_and(|proxy_claim| proxy_claim.needs_plan)
     }
 
     /// Returns `true` if the program receives its plan from this agent but cannot request virtual addresses on demand.
@@ -137,7 +140,7 @@ impl ProxyClaims {
         self.0
             .lock()
             .get(id)
-            .is_some_and(|hold| hold.needs_plan && !hold.is_sidecar_task)
+            .is_some_and(|proxy_claim| proxy_claim.needs_plan && !proxy_claim.is_sidecar_task)
     }
 
     /// Lets an Envoy or sidecar task run the proxy `id` while it is connected. If another kind of program holds the
@@ -148,51 +151,52 @@ impl ProxyClaims {
         name: &str,
         is_sidecar_task: bool,
     ) -> Result<(), String> {
-        let mut holds = self.0.lock();
-        let before = holds.get(id);
-        let envoys = match before.map(|hold| hold.envoys.ok_or(&hold.holder)) {
+        let mut claims = self.0.lock();
+        let before = claims.get(id);
+        let envoys = match before.map(|proxy_claim| proxy_claim.envoys.ok_or(&proxy_claim.holder)) {
             None => 0,
             Some(Ok(envoys)) => envoys,
             Some(Err(other)) => return Err(other.clone()),
         };
-        let hold = ProxyClaim {
+        let proxy_claim = ProxyClaim {
             holder: name.chars().take(HOLDER_MAX).collect(),
-            ttl: WHILE_CONNECTED,
+            ttl: CONNECTED_TTL,
             expires_at: None,
-            ports_released: before.is_some_and(|hold| hold.ports_released),
+            ports_released: before.is_some_and(|proxy_claim| proxy_claim.ports_released),
             envoys: Some(envoys + 1),
             needs_plan: true,
             is_sidecar_task,
         };
-        holds.insert(id.to_owned(), hold);
+        claims.insert(id.to_owned(), proxy_claim);
         Ok(())
     }
 
     /// Records that an Envoy has disconnected. Returns `true` if no connections remain, in which case the claim expires
     /// after a grace period.
     pub(crate) fn end_envoy(&self, id: &str) -> bool {
-        let mut holds = self.0.lock();
-        let Some(hold) = holds.get_mut(id) else {
+        let mut claims = self.0.lock();
+        let Some(proxy_claim) = claims.get_mut(id) else {
             return true;
         };
-        let Some(envoys) = &mut hold.envoys else {
+        let Some(envoys) = &mut proxy_claim.envoys else {
             return true;
         };
         *envoys = envoys.saturating_sub(1);
         if *envoys > 0 {
             return false;
         }
-        hold.ttl = ENVOY_ABSENCE_MAX;
-        hold.expires_at = None;
+        proxy_claim.ttl = ENVOY_RECONNECT_GRACE;
+        proxy_claim.expires_at = None;
         true
     }
 
     /// Releases the claim on `id`. If `holder` is given, only that holder's claim is released. Returns `true` if a
     /// claim was released.
     pub(crate) fn release(&self, id: &str, holder: Option<&str>) -> bool {
-        let mut holds = self.0.lock();
-        let is_theirs = |hold: &ProxyClaim| holder.is_none_or(|holder| hold.holder == holder);
-        holds.get(id).is_some_and(is_theirs) && holds.remove(id).is_some()
+        let mut claims = self.0.lock();
+        let is_theirs =
+            |proxy_claim: &ProxyClaim| holder.is_none_or(|holder| proxy_claim.holder == holder);
+        claims.get(id).is_some_and(is_theirs) && claims.remove(id).is_some()
     }
 
     /// Drops expired claims and claims on deregistered proxies at the start of a reconciliation. Returns the time at
@@ -202,21 +206,24 @@ impl ProxyClaims {
         now: Duration,
         is_registered: impl Fn(&str) -> bool,
     ) -> Option<Duration> {
-        let mut holds = self.0.lock();
-        holds.retain(|id, hold| {
-            let until = *hold.expires_at.get_or_insert(now + hold.ttl);
+        let mut claims = self.0.lock();
+        claims.retain(|id, proxy_claim| {
+            let until = *proxy_claim.expires_at.get_or_insert(now + proxy_claim.ttl);
             if until <= now && !is_of_nomad(id) {
-                tracing::warn!(proxy.id = %id, proxy.holder = %hold.holder, "external proxy's claim expired; running the proxy in this agent");
+                tracing::warn!(proxy.id = %id, proxy.holder = %proxy_claim.holder, "external proxy's claim expired; running the proxy in this agent");
             }
             until > now && is_registered(id)
         });
-        holds.values().filter_map(|hold| hold.expires_at).min()
+        claims
+            .values()
+            .filter_map(|proxy_claim| proxy_claim.expires_at)
+            .min()
     }
 
     /// Marks the claims processed by the current reconciliation as effective. Called at the end of each reconciliation.
     pub(crate) fn end_round(&self) {
-        for hold in self.0.lock().values_mut() {
-            hold.ports_released |= hold.expires_at.is_some();
+        for proxy_claim in self.0.lock().values_mut() {
+            proxy_claim.ports_released |= proxy_claim.expires_at.is_some();
         }
     }
 
@@ -225,7 +232,7 @@ impl ProxyClaims {
         self.0
             .lock()
             .get(id)
-            .is_some_and(|hold| !hold.ports_released)
+            .is_some_and(|proxy_claim| !proxy_claim.ports_released)
     }
 
     /// Returns the external program that runs a proxy, or `None` if this agent runs it. `config` is the proxy's
@@ -234,14 +241,14 @@ impl ProxyClaims {
         &self,
         registered: &v1::Service,
         config: &Map<String, Value>,
-        is_ours_by_default: bool,
+        is_builtin_by_default: bool,
     ) -> Option<ExternalProxy> {
-        if let Some(hold) = self.0.lock().get(&registered.id) {
-            let name = hold.holder.clone();
-            return Some(match hold.envoys {
-                Some(_) if hold.is_sidecar_task => ExternalProxy::SidecarTask(name),
+        if let Some(proxy_claim) = self.0.lock().get(&registered.id) {
+            let name = proxy_claim.holder.clone();
+            return Some(match proxy_claim.envoys {
+                Some(_) if proxy_claim.is_sidecar_task => ExternalProxy::SidecarTask(name),
                 Some(_) => ExternalProxy::Envoy(name),
-                None if hold.needs_plan => ExternalProxy::Follower(name),
+                None if proxy_claim.needs_plan => ExternalProxy::Follower(name),
                 None => ExternalProxy::Holder(name),
             });
         }
@@ -250,7 +257,7 @@ impl ProxyClaims {
         }
         // Ignore a value that is not a boolean.
         let own = config.get(BUILTIN_PROXY).and_then(Value::as_bool);
-        (!own.unwrap_or(is_ours_by_default)).then_some(ExternalProxy::Settings)
+        (!own.unwrap_or(is_builtin_by_default)).then_some(ExternalProxy::Settings)
     }
 }
 
@@ -272,13 +279,13 @@ mod tests {
     }
 
     fn check(own: Value, default: bool, held_at: Option<Duration>) -> Option<ExternalProxy> {
-        let holds = ProxyClaims::default();
+        let claims = ProxyClaims::default();
         if let Some(at) = held_at {
-            holds.claim("web-proxy", "it", TTL, true).unwrap();
-            holds.begin_round(at, |_| true);
+            claims.claim("web-proxy", "it", TTL, true).unwrap();
+            claims.begin_round(at, |_| true);
         }
-        holds.begin_round(NOW, |_| true);
-        holds.external_proxy(
+        claims.begin_round(NOW, |_| true);
+        claims.external_proxy(
             &registered("web-proxy", &own),
             own.as_object().unwrap(),
             default,
@@ -306,62 +313,62 @@ mod tests {
 
     #[test]
     fn claim_is_pending_until_next_full_reconciliation_ends() {
-        let holds = ProxyClaims::default();
-        holds.begin_round(NOW, |_| true);
-        holds.claim("a", "it", TTL, false).unwrap();
+        let claims = ProxyClaims::default();
+        claims.begin_round(NOW, |_| true);
+        claims.claim("a", "it", TTL, false).unwrap();
         // The current reconciliation began before the claim was made.
-        holds.end_round();
-        assert!(holds.is_pending("a"));
-        holds.begin_round(NOW, |_| true);
-        assert!(holds.is_pending("a"));
-        holds.end_round();
-        assert!(!holds.is_pending("a"));
+        claims.end_round();
+        assert!(claims.is_pending("a"));
+        claims.begin_round(NOW, |_| true);
+        assert!(claims.is_pending("a"));
+        claims.end_round();
+        assert!(!claims.is_pending("a"));
         // Renewing a claim keeps it in effect.
-        holds.claim("a", "it", TTL, true).unwrap();
-        assert!(!holds.is_pending("a"));
+        claims.claim("a", "it", TTL, true).unwrap();
+        assert!(!claims.is_pending("a"));
     }
 
     #[test]
     fn claim_is_dropped_when_proxy_is_deregistered() {
-        let holds = ProxyClaims::default();
-        holds.claim("a", "it", TTL, false).unwrap();
-        holds.claim("b", "it", TTL * 2, false).unwrap();
-        assert_eq!(holds.begin_round(NOW, |id| id == "b"), Some(NOW + TTL * 2));
-        assert!(!holds.release("a", None));
-        assert!(holds.release("b", None));
+        let claims = ProxyClaims::default();
+        claims.claim("a", "it", TTL, false).unwrap();
+        claims.claim("b", "it", TTL * 2, false).unwrap();
+        assert_eq!(claims.begin_round(NOW, |id| id == "b"), Some(NOW + TTL * 2));
+        assert!(!claims.release("a", None));
+        assert!(claims.release("b", None));
     }
 
     #[test]
     fn envoy_claim_lasts_while_any_envoy_is_connected() {
-        let holds = ProxyClaims::default();
+        let claims = ProxyClaims::default();
         let round = |now| {
-            holds.begin_round(now, |_| true);
-            holds.external_proxy(&registered("a", &json!({})), &Map::new(), true)
+            claims.begin_round(now, |_| true);
+            claims.external_proxy(&registered("a", &json!({})), &Map::new(), true)
         };
         let envoy = |name: &str| Some(ExternalProxy::Envoy(name.to_owned()));
-        holds.begin_envoy("a", "old", false).unwrap();
+        claims.begin_envoy("a", "old", false).unwrap();
         assert_eq!(round(NOW), envoy("old"));
-        holds.begin_envoy("a", "new", false).unwrap();
-        assert!(!holds.end_envoy("a"));
+        claims.begin_envoy("a", "new", false).unwrap();
+        assert!(!claims.end_envoy("a"));
         assert_eq!(round(NOW + TTL * 1_000), envoy("new"));
-        assert!(holds.end_envoy("a"));
+        assert!(claims.end_envoy("a"));
         assert_eq!(round(NOW), envoy("new"));
-        assert_eq!(round(NOW + ENVOY_ABSENCE_MAX), None);
+        assert_eq!(round(NOW + ENVOY_RECONNECT_GRACE), None);
         // An Envoy can neither take over nor end another program's claim.
-        holds.claim("a", "it", TTL, false).unwrap();
-        assert_eq!(holds.begin_envoy("a", "new", false), Err("it".to_owned()));
-        assert!(holds.end_envoy("a"));
+        claims.claim("a", "it", TTL, false).unwrap();
+        assert_eq!(claims.begin_envoy("a", "new", false), Err("it".to_owned()));
+        assert!(claims.end_envoy("a"));
         assert_eq!(round(NOW), Some(ExternalProxy::Holder("it".to_owned())));
     }
 
     #[test]
     fn new_claim_replaces_previous_holder() {
-        let holds = ProxyClaims::default();
-        holds.claim("a", "old", TTL, false).unwrap();
-        holds.claim("a", "new", TTL, false).unwrap();
-        assert_eq!(holds.claim("a", "old", TTL, true), Err("new".to_owned()));
-        assert!(!holds.release("a", Some("old")));
-        assert!(holds.release("a", Some("new")));
+        let claims = ProxyClaims::default();
+        claims.claim("a", "old", TTL, false).unwrap();
+        claims.claim("a", "new", TTL, false).unwrap();
+        assert_eq!(claims.claim("a", "old", TTL, true), Err("new".to_owned()));
+        assert!(!claims.release("a", Some("old")));
+        assert!(claims.release("a", Some("new")));
     }
 
     #[test]

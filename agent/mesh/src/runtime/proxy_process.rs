@@ -33,7 +33,7 @@ const SOCKET: &str = "control.sock";
 /// even while no agent is running.
 const CRASH_LOG: &str = "last-words";
 /// Drain timeout for open connections after the last service has been removed.
-const DRAIN: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Backoff before restarting a failed process.
 const RESTART_BACKOFF: Backoff = Backoff::new(Duration::from_millis(100), Duration::from_secs(30));
 /// Uptime after which a process is considered healthy and the restart backoff is reset.
@@ -160,8 +160,8 @@ impl ProxyProcessManager {
     }
 
     pub(crate) fn is_lost(&self) -> bool {
-        let is_there = |link: &ProxyProcessConnection| !link.client.is_lost();
-        self.has_proxies && !self.link.as_ref().is_some_and(is_there)
+        let is_connected = |link: &ProxyProcessConnection| !link.client.is_lost();
+        self.has_proxies && !self.link.as_ref().is_some_and(is_connected)
     }
 
     /// Reaps child processes that have exited, to avoid zombies.
@@ -183,14 +183,14 @@ impl ProxyProcessManager {
     pub(crate) async fn apply(
         &mut self,
         snapshot: &ProxySnapshot,
-        beside: SnapshotMetadata,
+        metadata: SnapshotMetadata,
     ) -> Vec<SnapshotFault> {
         if snapshot.services.is_empty() {
             self.end().await;
             return Vec::new();
         }
         self.has_proxies = true;
-        match self.send_snapshot(snapshot, beside).await {
+        match self.send_snapshot(snapshot, metadata).await {
             Ok(faults) => faults,
             Err(error) => {
                 self.link = None;
@@ -236,7 +236,7 @@ impl ProxyProcessManager {
             self.link = Some(link);
         }
         if let Some(mut link) = self.link.take()
-            && let Err(error) = link.client.drain(DRAIN).await
+            && let Err(error) = link.client.drain(DRAIN_TIMEOUT).await
         {
             tracing::warn!(reason = "proxy.process", %error, "could not ask the proxy process to stop");
         }
@@ -250,18 +250,18 @@ impl ProxyProcessManager {
     async fn send_snapshot(
         &mut self,
         snapshot: &ProxySnapshot,
-        beside: SnapshotMetadata,
+        metadata: SnapshotMetadata,
     ) -> io::Result<Vec<SnapshotFault>> {
         if self.is_lost() {
             self.link = None;
             self.connect_or_start().await?;
         }
-        let gone = || io::Error::from(io::ErrorKind::NotConnected);
-        let link = self.link.as_mut().ok_or_else(gone)?;
+        let not_connected = || io::Error::from(io::ErrorKind::NotConnected);
+        let link = self.link.as_mut().ok_or_else(not_connected)?;
         let applying = link.client.apply(
             snapshot,
-            beside.registration_fingerprints,
-            beside.leaves_expire_at,
+            metadata.registration_fingerprints,
+            metadata.leaves_expire_at,
         );
         let (index, faults) = applying.await?;
         link.process.index = index;
@@ -282,12 +282,12 @@ impl ProxyProcessManager {
 
     /// Connects to the running process, or starts a new one.
     async fn connect_or_start(&mut self) -> io::Result<()> {
-        let mut greeted = self.connect_and_upgrade().await;
-        if self.config.manager_socket.is_some() && greeted.as_ref().is_err_and(is_not_listening) {
+        let mut connected = self.connect_and_upgrade().await;
+        if self.config.manager_socket.is_some() && connected.as_ref().is_err_and(is_not_listening) {
             // The old process was shutting down. Retry once, so that the service manager starts a new process.
-            greeted = self.connect_and_upgrade().await;
+            connected = self.connect_and_upgrade().await;
         }
-        match greeted {
+        match connected {
             Ok(_) => return Ok(()),
             Err(error) if self.config.is_external => {
                 self.wake_in(EXTERNAL_RETRY_INTERVAL);
@@ -322,11 +322,11 @@ impl ProxyProcessManager {
         self.started = Some(now);
         self.not_before = now + self.backoff.pause();
         self.start()?;
-        let greeted = self.connect_and_upgrade().await;
-        if greeted.is_err() {
+        let connected = self.connect_and_upgrade().await;
+        if connected.is_err() {
             self.wake_in(self.backoff.pause());
         }
-        greeted.map(|_| ())
+        connected.map(|_| ())
     }
 
     fn wake_in(&self, wait: Duration) {

@@ -17,7 +17,7 @@ use crate::observe::metrics::ProxyProcessMetrics;
 use crate::runtime::proxy_process::ProcessConfig;
 
 /// Drain timeout for open connections when in-process proxies stop.
-const DRAIN_HERE: Duration = Duration::from_secs(5);
+const IN_PROCESS_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The runtime of this node's proxies.
 pub(crate) enum ProxyRuntime {
@@ -30,7 +30,7 @@ impl ProxyRuntime {
     pub(crate) async fn reconnect(&mut self) -> Option<InheritedState> {
         match self {
             Self::InProcess(_) => None,
-            Self::SeparateProcess(apart) => apart.reconnect().await,
+            Self::SeparateProcess(separate) => separate.reconnect().await,
         }
     }
 
@@ -38,11 +38,11 @@ impl ProxyRuntime {
     pub(crate) async fn apply(
         &mut self,
         snapshot: &ProxySnapshot,
-        beside: SnapshotMetadata,
+        metadata: SnapshotMetadata,
     ) -> Vec<SnapshotFault> {
         match self {
             Self::InProcess(plane) => plane.apply(snapshot).await,
-            Self::SeparateProcess(apart) => apart.apply(snapshot, beside).await,
+            Self::SeparateProcess(separate) => separate.apply(snapshot, metadata).await,
         }
     }
 
@@ -50,9 +50,9 @@ impl ProxyRuntime {
     pub(crate) fn is_lost(&mut self) -> bool {
         match self {
             Self::InProcess(_) => false,
-            Self::SeparateProcess(apart) => {
-                apart.reap();
-                apart.is_lost()
+            Self::SeparateProcess(separate) => {
+                separate.reap();
+                separate.is_lost()
             }
         }
     }
@@ -61,22 +61,22 @@ impl ProxyRuntime {
     pub(crate) async fn telemetry(&mut self) -> Option<ProxyMetrics> {
         match self {
             Self::InProcess(plane) => Some(plane.counted().await),
-            Self::SeparateProcess(apart) => apart.telemetry().await,
+            Self::SeparateProcess(separate) => separate.telemetry().await,
         }
     }
 
     pub(crate) fn process(&self) -> Option<ProxyProcess> {
         match self {
             Self::InProcess(_) => None,
-            Self::SeparateProcess(apart) => apart.process(),
+            Self::SeparateProcess(separate) => separate.process(),
         }
     }
 
-    /// Stops in-process proxies. A separate process is only stopped if `for_good` is true.
-    pub(crate) async fn stop(self, for_good: bool) {
+    /// Stops in-process proxies. A separate process is only stopped if `is_permanent` is true.
+    pub(crate) async fn stop(self, is_permanent: bool) {
         match self {
-            Self::InProcess(plane) => plane.drain(DRAIN_HERE).await,
-            Self::SeparateProcess(mut apart) if for_good => apart.end().await,
+            Self::InProcess(plane) => plane.drain(IN_PROCESS_DRAIN_TIMEOUT).await,
+            Self::SeparateProcess(mut separate) if is_permanent => separate.end().await,
             Self::SeparateProcess(_) => {}
         }
     }

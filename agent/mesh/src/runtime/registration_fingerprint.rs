@@ -25,17 +25,18 @@ pub(crate) fn fingerprint(service: &v1::Service) -> u64 {
 }
 
 /// Encodes fingerprints as a JSON object that maps proxy IDs to hex strings.
-pub(crate) fn encode(marks: impl Iterator<Item = (String, u64)>) -> Bytes {
-    let marks: BTreeMap<String, String> =
-        marks.map(|(id, mark)| (id, format!("{mark:x}"))).collect();
-    serde_json::to_vec(&marks).unwrap_or_default().into()
+pub(crate) fn encode(fingerprints: impl Iterator<Item = (String, u64)>) -> Bytes {
+    let fingerprints: BTreeMap<String, String> = fingerprints
+        .map(|(id, mark)| (id, format!("{mark:x}")))
+        .collect();
+    serde_json::to_vec(&fingerprints).unwrap_or_default().into()
 }
 
 /// Decodes fingerprints, skipping invalid entries.
 pub(crate) fn decode(memo: &[u8]) -> BTreeMap<String, u64> {
-    let marks: BTreeMap<String, String> = serde_json::from_slice(memo).unwrap_or_default();
-    let marks = marks.into_iter();
-    marks
+    let fingerprints: BTreeMap<String, String> = serde_json::from_slice(memo).unwrap_or_default();
+    let fingerprints = fingerprints.into_iter();
+    fingerprints
         .filter_map(|(id, mark)| Some((id, u64::from_str_radix(&mark, 16).ok()?)))
         .collect()
 }

@@ -54,7 +54,7 @@ impl SidecarScope {
             && self.has_service(if is_outbound { source } else { destination })
     }
 
-    fn own_part(&self, mut metrics: ProxyMetrics) -> ProxyMetrics {
+    fn filter_metrics(&self, mut metrics: ProxyMetrics) -> ProxyMetrics {
         // Only `weft run` uses these counts, and its proxies never run as sidecar tasks.
         metrics.open_inbound.clear();
         metrics.retain_pairs(|pair| {
@@ -95,7 +95,7 @@ impl SidecarConnection {
             service,
         };
         let (sender, probes) = mpsc::channel(PROBES_WAITING_MAX);
-        let metrics = scope.own_part(first.metrics.take().unwrap_or_default());
+        let metrics = scope.filter_metrics(first.metrics.take().unwrap_or_default());
         state.sidecar_tasks.begin(&hello, metrics, sender);
         let claim = EnvoyConnection::new(state.clone(), hello.proxy_id.clone());
         let connection = Self {
@@ -117,7 +117,9 @@ impl SidecarConnection {
 
     /// Processes the metrics, records and requests in a report.
     pub fn receive(&self, report: SidecarReport) {
-        let metrics = report.metrics.map(|metrics| self.scope.own_part(metrics));
+        let metrics = report
+            .metrics
+            .map(|metrics| self.scope.filter_metrics(metrics));
         self.state.sidecar_tasks.update(&self.hello, |task| {
             task.uptime = report.uptime;
             if let Some(metrics) = metrics {
@@ -177,7 +179,7 @@ impl SidecarConnection {
         self.state
             .sidecar_tasks
             .update(&self.hello, |task| task.applied = applied);
-        let faults = gateway::name_listen_faults(faults, &plan.snapshot).into_iter();
+        let faults = gateway::attribute_gateway_faults(faults, &plan.snapshot).into_iter();
         let problems = faults.map(|fault| ProxyProblem::new(fault.reason, fault.detail));
         self.claim
             .report(problems.chain(hidden.iter().cloned()).collect());
@@ -213,7 +215,7 @@ mod tests {
             proxy_id: "web-proxy".to_owned(),
             service: Some("web".to_owned()),
         };
-        let own = scope.own_part(metrics);
+        let own = scope.filter_metrics(metrics);
         let calls: Vec<_> = own
             .pairs()
             .keys()

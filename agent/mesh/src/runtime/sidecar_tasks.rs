@@ -119,11 +119,11 @@ impl SidecarTasks {
     /// Removes the tasks of proxies that are no longer registered, retaining their counters.
     pub(crate) fn keep(&self, is_registered: impl Fn(&str) -> bool) {
         let mut known = self.0.lock();
-        let gone: Vec<_> = known
+        let removed: Vec<_> = known
             .by_proxy_id
             .extract_if(.., |id, _| !is_registered(id))
             .collect();
-        for (_, task) in gone {
+        for (_, task) in removed {
             known.end(task);
         }
     }
@@ -155,7 +155,7 @@ mod tests {
         let mut history = TrafficHistory::default();
         history.end_interval(Duration::ZERO, &ProxyMetrics::default());
         // Returns the total request count and the count recorded in the history.
-        let mut look = || {
+        let mut request_counts = || {
             let mut sum = ProxyMetrics::default();
             tasks.add_counts(&mut sum, &mut history);
             history.end_interval(Duration::ZERO, &sum);
@@ -175,14 +175,14 @@ mod tests {
         };
         let (probes, _receiver) = mpsc::channel(1);
         tasks.begin(&hello("old", true), counts(100), probes.clone());
-        assert_eq!(look(), [100, 0], "it ran before this agent");
+        assert_eq!(request_counts(), [100, 0], "it ran before this agent");
         tasks.begin(&hello("old", true), counts(103), probes.clone());
-        assert_eq!(look(), [103, 3], "it has connected again");
+        assert_eq!(request_counts(), [103, 3], "it has connected again");
         tasks.begin(&hello("new", false), counts(0), probes);
         tasks.update(&hello("old", true), |task| task.metrics = counts(500));
         tasks.update(&hello("new", false), |task| task.metrics = counts(2));
-        assert_eq!(look(), [105, 5], "it was restarted");
+        assert_eq!(request_counts(), [105, 5], "it was restarted");
         tasks.keep(|_| false);
-        assert_eq!(look(), [105, 5], "it was deregistered");
+        assert_eq!(request_counts(), [105, 5], "it was deregistered");
     }
 }

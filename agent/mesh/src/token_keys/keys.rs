@@ -147,7 +147,7 @@ impl ProviderKeys {
     ) -> FollowedKeys {
         let known = Arc::new(Mutex::new(known));
         let wanted = Arc::new(Notify::new());
-        let task = tokio::spawn(keep_current(
+        let task = tokio::spawn(refresh_loop(
             provider.to_owned(),
             source.clone(),
             known.clone(),
@@ -166,7 +166,7 @@ impl ProviderKeys {
 }
 
 /// Periodically refreshes the keys of a provider.
-async fn keep_current(
+async fn refresh_loop(
     provider: String,
     source: ProviderKeySource,
     known: Arc<Mutex<KnownKeys>>,

@@ -79,7 +79,7 @@ fn planned(fetch: &mut ChainEntryReader<'_>) -> Vec<Shares> {
 }
 
 /// Returns the routes described by the graph, in the same form as `planned`.
-fn drawn(graph: &ChainGraph) -> Vec<Shares> {
+fn graph_routes(graph: &ChainGraph) -> Vec<Shares> {
     let targets = |node: &str| {
         let ChainNode::Resolver(resolver) = &graph.nodes[node] else {
             panic!("{node} is no resolver");
@@ -125,6 +125,6 @@ proptest! {
         };
         let graph = compile_chain(&request, &mut fetch).unwrap();
         let planned = planned(&mut |kind, name| Some(fetch(kind, name)));
-        prop_assert_eq!(drawn(&graph), planned, "{}", json!(entries));
+        prop_assert_eq!(graph_routes(&graph), planned, "{}", json!(entries));
     }
 }

@@ -20,27 +20,27 @@ pub(crate) fn resolve_rules(
     datacenter: &str,
     fetch: &mut ChainEntryReader<'_>,
 ) -> DiscoveryChain {
-    let mut walk = ChainResolver::new(datacenter, fetch);
+    let mut chain_resolver = ChainResolver::new(datacenter, fetch);
     for rule in rules {
-        let branches = walk.chain.branches.len();
-        let problems = walk.chain.problems.len();
-        let mut route = walk.gateway_route(rule);
+        let branches = chain_resolver.chain.branches.len();
+        let problems = chain_resolver.chain.problems.len();
+        let mut route = chain_resolver.gateway_route(rule);
         // Each rule has its own size budget, so that one service's config entries cannot break the rules for other
         // services.
-        if std::mem::take(&mut walk.budget).is_exceeded() {
-            walk.known.clear();
-            walk.known_branches.clear();
-            walk.chain.branches.truncate(branches);
-            walk.chain.origins.retain(|at, _| *at < branches);
-            walk.chain.problems.truncate(problems);
-            walk.chain.problems.push(too_large(&rule.source));
-            route.splits = vec![walk.nowhere()];
+        if std::mem::take(&mut chain_resolver.budget).is_exceeded() {
+            chain_resolver.known.clear();
+            chain_resolver.known_branches.clear();
+            chain_resolver.chain.branches.truncate(branches);
+            chain_resolver.chain.origins.retain(|at, _| *at < branches);
+            chain_resolver.chain.problems.truncate(problems);
+            chain_resolver.chain.problems.push(too_large(&rule.source));
+            route.splits = vec![chain_resolver.unroutable_split()];
             route.split_hash = Vec::new();
             route.mirrors.clear();
         }
-        walk.chain.routes.push(route);
+        chain_resolver.chain.routes.push(route);
     }
-    walk.chain
+    chain_resolver.chain
 }
 
 /// Resolves the HTTP service for an ingress gateway host. The routes match a sidecar's routes, plus the gateway's
@@ -53,17 +53,17 @@ pub(crate) fn resolve_ingress(
     let Some(service) = rule.services.first() else {
         return DiscoveryChain::default();
     };
-    let mut walk = ChainResolver::new(datacenter, fetch);
-    let rest = walk.routes(&service.name);
-    let request = walk.all_changes(&rule.source, &service.request_headers);
-    let response = walk.all_changes(&rule.source, &service.response_headers);
-    let mut routes = std::mem::take(&mut walk.chain.routes);
+    let mut chain_resolver = ChainResolver::new(datacenter, fetch);
+    let rest = chain_resolver.routes(&service.name);
+    let request = chain_resolver.all_changes(&rule.source, &service.request_headers);
+    let response = chain_resolver.all_changes(&rule.source, &service.response_headers);
+    let mut routes = std::mem::take(&mut chain_resolver.chain.routes);
     routes.push(rest);
     for route in &mut routes {
-        walk.change_headers(&mut route.splits, &request, &response);
+        chain_resolver.change_headers(&mut route.splits, &request, &response);
     }
-    walk.chain.routes = routes;
-    walk.finish(&service.name)
+    chain_resolver.chain.routes = routes;
+    chain_resolver.finish(&service.name)
 }
 
 impl ChainResolver<'_, '_> {
@@ -91,7 +91,7 @@ impl ChainResolver<'_, '_> {
                 // Route nothing yet. If the missing entry is a splitter, all requests would be sent to just one of its
                 // services.
                 self.known.clear();
-                shares.splits = vec![self.nowhere()];
+                shares.splits = vec![self.unroutable_split()];
             }
             self.spend_on_changes(&mut shares.splits, &request, &response);
             if hash.is_empty() {
@@ -131,7 +131,7 @@ impl ChainResolver<'_, '_> {
         if splits.is_empty() {
             splits.push(SplitPlan {
                 response,
-                ..self.nowhere()
+                ..self.unroutable_split()
             });
         }
         let own = rule.services.first().map_or("", |service| &service.name);
@@ -171,7 +171,7 @@ impl ChainResolver<'_, '_> {
     }
 
     /// Returns a split that sends all requests to a branch without targets.
-    fn nowhere(&mut self) -> SplitPlan {
+    fn unroutable_split(&mut self) -> SplitPlan {
         SplitPlan {
             weight: ALL_REQUESTS,
             branch: self.add_branch(DiscoveryBranch::default()),

@@ -81,16 +81,16 @@ fn web() -> DiscoveryTarget {
 fn check_round(followed: &FollowedInstances, catalog: &Catalog, runs_here: bool) -> usize {
     let trace = ReadTrace::off();
     let target = web();
-    let judged = Cell::new(0);
+    let evaluated = Cell::new(0);
     let reader = catalog.state().read(&trace);
     let here = ("N0", &(|_: &str| runs_here) as &dyn Fn(&str) -> bool);
     let (_, found) = followed.endpoints(
         &reader,
         &target,
         EndpointUse::Caller,
-        &JudgedWith::OwnNode(here.0),
+        &EvaluationContext::OwnNode(here.0),
         &|row| {
-            judged.set(judged.get() + 1);
+            evaluated.set(evaluated.get() + 1);
             candidates(&target, here)(row)
         },
     );
@@ -106,7 +106,7 @@ fn check_round(followed: &FollowedInstances, catalog: &Catalog, runs_here: bool)
     let layouts: BTreeSet<_> = rows.iter().map(|row| PortLayout::of(row.service)).collect();
     assert!(distinct.iter().map(|one| PortLayout::of(one)).eq(layouts));
     followed.end_round();
-    judged.get()
+    evaluated.get()
 }
 
 #[test]

@@ -20,7 +20,7 @@ struct CallingPod {
     catalog: Catalog,
     routing: ClusterRouting,
     requested: RequestedVirtualAddresses,
-    in_force: Vec<UpstreamPlan>,
+    active_upstreams: Vec<UpstreamPlan>,
 }
 
 impl CallingPod {
@@ -96,11 +96,11 @@ impl CallingPod {
             pod: Some(pod),
             ..ContainerPlan::default()
         });
-        pod_calls::complete(&mut plan, &self.in_force, &inputs.pods);
-        pod_calls::keep_names(&mut plan.upstreams, &self.in_force);
-        self.in_force = plan.upstreams;
+        pod_calls::complete(&mut plan, &self.active_upstreams, &inputs.pods);
+        pod_calls::keep_names(&mut plan.upstreams, &self.active_upstreams);
+        self.active_upstreams = plan.upstreams;
         Some(
-            self.in_force
+            self.active_upstreams
                 .iter()
                 .find(|one| one.bind.to_string() == called)
                 .unwrap()

@@ -33,7 +33,7 @@ use crate::chain::resolver;
 use crate::chain::resolver::{DiscoveryChain, DiscoveryTarget};
 use crate::compile::proxy;
 use crate::compile::proxy::ChainKey;
-use crate::inputs::followed_instances::{EndpointUse, JudgedWith, application_id};
+use crate::inputs::followed_instances::{EndpointUse, EvaluationContext, application_id};
 use crate::problem::ProxyProblem;
 
 /// Service kind of mesh gateways.
@@ -127,13 +127,15 @@ impl CatalogInputReader {
         if peerings.is_empty() || service.eq_ignore_ascii_case(SERVERS) {
             return Some(Vec::new());
         }
-        let leading = self.services_leading_to(service);
+        let leading = self.services_routing_to(service);
         let topic = ViewTopic::config_kind(Kind::ExportedServices);
-        let is_meant = |name: &str| {
+        let matches_service = |name: &str| {
             stands_for(name, service) || leading.iter().any(|other| stands_for(name, other))
         };
         let read = |reader: StateReader<'_>| {
-            let services = reader.exported_services().filter(|one| is_meant(&one.name));
+            let services = reader
+                .exported_services()
+                .filter(|one| matches_service(&one.name));
             let consumers = services.flat_map(|one| &one.consumers);
             let names = consumers.map(|consumer| consumer.peer.to_ascii_lowercase());
             names.collect::<BTreeSet<_>>()
@@ -148,7 +150,7 @@ impl CatalogInputReader {
 
     /// Returns the lowercase names of the TCP services that redirect or fail over to `service`. Peers follow these
     /// redirects and failovers themselves.
-    fn services_leading_to(&self, service: &str) -> BTreeSet<String> {
+    fn services_routing_to(&self, service: &str) -> BTreeSet<String> {
         let read = |reader: StateReader<'_>| {
             let entry = &mut |kind, name: &str| reader.config_entry(kind, name).rows.cloned();
             let names = reader
@@ -348,7 +350,7 @@ impl CatalogInputReader {
         let topic = ViewTopic::connect(service);
         let (index, endpoints) = self.catalog.read_in(&target.place, topic, |reader| {
             let applications = reader.service_instance_set(service).rows;
-            let context = JudgedWith::Applications(&applications);
+            let context = EvaluationContext::Applications(&applications);
             self.instances
                 .endpoints(&reader, target, EndpointUse::Caller, &context, &|row| {
                     let endpoint = remote_instance(target, row, &applications)?;

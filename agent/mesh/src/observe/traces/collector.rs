@@ -23,7 +23,7 @@ use super::otlp::{QueuedSpans, RejectedSpans};
 use super::protocol::{CollectorTarget, ExportError};
 
 /// Maximum number of in-flight requests per collector.
-const SENDING_MAX: usize = 4;
+const IN_FLIGHT_MAX: usize = 4;
 /// Maximum size of the queued spans per collector. `ALL_BYTES_MAX` is the limit across all collectors.
 const QUEUE_BYTES_MAX: usize = 8 << 20;
 const ALL_BYTES_MAX: usize = 4 * QUEUE_BYTES_MAX;
@@ -118,12 +118,12 @@ impl TraceCollector {
                 .get(&target)
                 .is_some_and(|queue| queue.bytes >= QUEUE_BYTES_MAX)
         {
-            return self.lose(&target, spans.count(), "too many spans are waiting for it");
+            return self.record_loss(&target, spans.count(), "too many spans are waiting for it");
         }
         let queue = queues.entry(target.clone()).or_default();
         queue.bytes += spans.lines.len();
         queue.waiting.push_back(spans);
-        if queue.senders == 0 || queue.senders < SENDING_MAX && queue.bytes >= BATCH_BYTES {
+        if queue.senders == 0 || queue.senders < IN_FLIGHT_MAX && queue.bytes >= BATCH_BYTES {
             queue.senders += 1;
             tokio::spawn(self.clone().send_batches(target));
         }
@@ -148,7 +148,7 @@ impl TraceCollector {
             };
             self.spans.inc_by(count - lost);
             if lost > 0 {
-                self.lose(&target, lost, &why);
+                self.record_loss(&target, lost, &why);
             } else if !why.is_empty() && self.should_log("warning") {
                 tracing::warn!(
                     reason = "proxy.tracing",
@@ -246,7 +246,7 @@ impl TraceCollector {
         }
     }
 
-    fn lose(&self, target: &CollectorTarget, spans: u64, error: &str) {
+    fn record_loss(&self, target: &CollectorTarget, spans: u64, error: &str) {
         self.lost.inc_by(spans);
         if self.should_log("loss") {
             tracing::warn!(

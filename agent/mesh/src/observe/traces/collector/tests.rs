@@ -9,12 +9,12 @@ const ENDPOINT: &str = "http://collector";
 
 /// A response status and body. Status 0 simulates a connection error. For status 429, the body is also used as
 /// `Retry-After`.
-type ScriptedAnswer = (u16, &'static str);
+type ScriptedExportResponse = (u16, &'static str);
 
 /// A mock collector that returns scripted responses in order and then accepts all requests. Also acts as the clock,
 /// using tokio's virtual time starting at the Unix epoch.
 struct ScriptedCollector {
-    answers: Mutex<VecDeque<ScriptedAnswer>>,
+    answers: Mutex<VecDeque<ScriptedExportResponse>>,
     started_at: Instant,
     /// Arrival time in seconds and span count of each request.
     requests: Mutex<Vec<(u64, usize)>>,
@@ -61,7 +61,7 @@ struct ExportFixture {
 }
 
 impl ExportFixture {
-    fn new(answers: &[ScriptedAnswer]) -> Self {
+    fn new(answers: &[ScriptedExportResponse]) -> Self {
         let server = Arc::new(ScriptedCollector {
             answers: Mutex::new(answers.iter().copied().collect()),
             started_at: Instant::now(),
@@ -98,7 +98,7 @@ impl ExportFixture {
 }
 
 /// Exports spans, and returns the span count of each request and the number of lost spans.
-async fn export(services: u64, each: u64, answers: &[ScriptedAnswer]) -> (Vec<usize>, u64) {
+async fn export(services: u64, each: u64, answers: &[ScriptedExportResponse]) -> (Vec<usize>, u64) {
     let mut fixture = ExportFixture::new(answers);
     for _ in 0..services {
         fixture.queue(ENDPOINT, each);
