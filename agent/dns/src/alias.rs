@@ -1,8 +1,9 @@
-//! Follows aliases: a response with a CNAME or a host name also contains the addresses of its target.
+//! Follows aliases, so that a response with a CNAME or a host name also contains the addresses of the target.
 //!
-//! Owns: how far aliases are followed, in the catalog and at recursors, and in which section the addresses go.
-//! Never: creates an alias, or truncates a response.
-//! Source: RFC 1034 §3.6.2; RFC 2782 for the additional section.
+//! Targets are resolved in the catalog and through recursors, up to a fixed depth. This module also selects the
+//! response section for the addresses. It does not create aliases or truncate responses.
+//!
+//! See RFC 1034 §3.6.2, and RFC 2782 for the additional section.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -16,11 +17,11 @@ use super::recurse::{RecursorClient, RecursorOptions};
 
 /// Maximum length of a chain of aliases. Longer chains are mistakes or loops.
 const DEPTH_MAX: usize = 3;
-/// Maximum number of names followed for one response, so that one query cannot cause hundreds.
+/// Maximum number of aliases followed for one response, so that a single query cannot trigger hundreds of lookups.
 const NAMES_MAX: usize = 8;
 
-/// The record type to look up for an alias's target in the catalog: addresses of both IP versions, unless the query is
-/// for one.
+/// Returns the record type to look up in the catalog for an alias target: A or AAAA if the query has that type, and ANY
+/// for all other queries.
 pub(crate) fn target_type(qtype: RecordType) -> RecordType {
     match qtype {
         RecordType::A | RecordType::AAAA => qtype,
@@ -28,8 +29,10 @@ pub(crate) fn target_type(qtype: RecordType) -> RecordType {
     }
 }
 
-/// Follows aliases whose targets are in weft's domains. `lookup` returns the records of such a name, and `None` for a
-/// name in another domain; those stay in `sections.aliases`.
+/// Follows aliases that point into weft's domains.
+///
+/// `lookup` returns the records of a name, or `None` if the name is outside these domains. Such external names remain
+/// in `sections.aliases`.
 pub(crate) fn follow_in_catalog(
     sections: &mut ResponseSections,
     owner: &Name,
@@ -62,7 +65,8 @@ pub(crate) fn follow_in_catalog(
     sections.aliases = foreign;
 }
 
-/// Queries recursors for the remaining aliases. If they have no addresses, the response contains the alias only.
+/// Resolves the remaining aliases through the recursors. If the recursors return no addresses, the response contains
+/// only the alias.
 pub(crate) async fn follow_at_recursors(
     sections: &mut ResponseSections,
     qtype: RecordType,
@@ -95,7 +99,8 @@ fn limit_ttl(records: &mut [Record], most: Duration) {
     }
 }
 
-/// Maximum size of a section to which targets of aliases are added. Each new record is compared with all others.
+/// Maximum number of records in a section that alias targets are added to. Limits the cost of the duplicate check,
+/// which compares each new record with every existing record.
 const RECORDS_MAX: usize = 256;
 
 fn add(sections: &mut ResponseSections, qtype: RecordType, records: Vec<Record>) {
@@ -145,7 +150,8 @@ mod tests {
         }
     }
 
-    /// Follows an alias from `a.consul.`; `foreign`: the names that are left for recursors.
+    /// Follows the alias chain that starts at `a.consul.` and checks the result. `foreign` lists the names that are
+    /// expected to remain for the recursors.
     fn check(lookup: impl Fn(&str) -> Option<ResponseSections>, answers: usize, foreign: &[&str]) {
         let mut sections = alias("a.consul.", "b.consul.");
         follow_in_catalog(&mut sections, &name("a.consul."), RecordType::A, |next| {
@@ -157,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_ends_at_an_address_or_at_a_foreign_name() {
+    fn alias_chain_ends_at_address_or_external_name() {
         check(|next| Some(host(next)), 2, &[]);
         check(
             |next| match next {
@@ -171,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_for_one_client_stays_one_behind_an_alias() {
+    fn client_specific_flag_is_propagated_through_alias() {
         let mut sections = alias("a.consul.", "b.consul.");
         follow_in_catalog(&mut sections, &name("a.consul."), RecordType::A, |next| {
             Some(ResponseSections {
@@ -183,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_that_goes_round_or_on_and_on_ends() {
+    fn cyclic_and_endless_alias_chains_terminate() {
         check(|_| Some(alias("b.consul.", "a.consul.")), 2, &[]);
         check(|_| Some(alias("b.consul.", "b.consul.")), 2, &[]);
         let longer = |next: &str| Some(alias(next, &format!("x{next}")));
@@ -191,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn one_answer_follows_a_bounded_number_of_names() {
+    fn number_of_aliases_followed_per_response_is_limited() {
         let mut sections = ResponseSections {
             aliases: (0..100).map(|n| name(&format!("h{n}.example."))).collect(),
             ..ResponseSections::default()

@@ -1,7 +1,7 @@
-//! Builds the DNS records for the catalog entries that were found.
+//! Builds DNS records from the result of a catalog lookup.
 //!
-//! Owns: the records of each query type, TTLs, order, additional records, SOA and NS.
-//! Never: knows sockets or size limits; `message` truncates.
+//! Covers the records of each query type (including SOA and NS), TTLs, record order and additional records. Truncation
+//! to the size limit of the transport is done by the `message` module.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,7 +16,8 @@ use super::metrics::EmptyResponseCause;
 use super::options::DnsOptions;
 use super::shuffle::{InstanceOrder, RegisteredAddress, SeenValues, arrange};
 
-/// Maximum number of records to create. A message of 65,535 bytes has no room for more: an address record takes 16.
+/// Maximum number of records to create. An address record takes 16 bytes, so no more than this fit into a message of
+/// 65,535 bytes.
 pub(crate) const ANSWERS_MAX: usize = 4_096;
 
 /// The sections of a response, before truncation.
@@ -30,30 +31,30 @@ pub(crate) struct ResponseSections {
     pub(crate) depends_on_client: bool,
     /// Whether more records exist than were created.
     pub(crate) has_more: bool,
-    /// Targets of aliases in the response whose addresses have to be added; each is listed once.
+    /// Deduplicated alias targets for which addresses must still be added to the response.
     pub(crate) aliases: Vec<Name>,
     /// Upper limit for the TTL of records that recursors return for aliases.
     pub(crate) alias_ttl: Option<Duration>,
-    /// Why the response has no records of the requested type; `None` if it has some.
+    /// Reason why the response has no records of the requested type. `None` if it has such records.
     pub(crate) empty_cause: Option<EmptyResponseCause>,
-    /// Number of the different responses that [`ResponseBuilder::order`] selects from; `None`: it is not known.
+    /// Number of distinct record orderings that [`ResponseBuilder::order`] selects from, or `None` if unknown.
     pub(crate) orders: Option<usize>,
 }
 
-/// The query to build a response for.
+/// Builds the response sections for a single query.
 pub(crate) struct ResponseBuilder<'a> {
     pub(crate) options: &'a DnsOptions,
-    /// Name in the query, in lower case; the owner of the records.
+    /// The queried name in lower case. Used as the owner name of the records.
     pub(crate) owner: &'a Name,
     pub(crate) qtype: RecordType,
-    /// The domain that the name is in: `domain` or `alt_domain`.
+    /// The domain that contains the queried name, either `domain` or `alt_domain`.
     pub(crate) domain: &'a str,
-    /// The peered cluster whose nodes the response names; `None`: this cluster.
+    /// The peer cluster that the nodes in the response belong to, or `None` for the local cluster.
     pub(crate) peer: Option<&'a str>,
-    /// Number of service records to create: one more than can be sent, to detect truncation.
+    /// Number of service records to create. This is one more than can be sent, so that truncation can be detected.
     pub(crate) max_records: usize,
     pub(crate) wall: UnixMillis,
-    /// A random number for [`arrange`].
+    /// Random number that [`arrange`] uses to select the order of the instances.
     pub(crate) order: usize,
 }
 
@@ -186,7 +187,7 @@ impl ResponseBuilder<'_> {
         out.alias_ttl = Some(ttl);
     }
 
-    /// Adds SRV records, and the additional records of each target once.
+    /// Adds SRV records. Additional records are added only once per target.
     fn add_srv_records<'s>(
         &self,
         order: impl Iterator<Item = WeightedInstance<'s>>,
@@ -207,7 +208,7 @@ impl ResponseBuilder<'_> {
         }
     }
 
-    /// Adds the records of every type but SRV.
+    /// Adds the service records for all query types except SRV.
     fn add_address_records<'s>(
         &self,
         order: impl Iterator<Item = WeightedInstance<'s>>,
@@ -228,8 +229,8 @@ impl ResponseBuilder<'_> {
             // Instances with the same address produce a single record.
             let registered = self.registered_address(&one);
             if seen.insert(registered.text) {
-                // A name has either one alias or other records (RFC 1034 §3.6.2), so an alias is used only if no
-                // instance has an IP address.
+                // A CNAME cannot coexist with other records for the same name (RFC 1034 §3.6.2), so an alias is used
+                // only if no instance has an IP address.
                 match self.address_record(registered, ttl) {
                     Some(record) if registered.ip.is_some() => out.answers.push(record),
                     record => alias = alias.or(record),
@@ -246,7 +247,7 @@ impl ResponseBuilder<'_> {
         out.answers.truncate(limit);
     }
 
-    /// Notes the targets of aliases in the answer section, if the query asks for addresses.
+    /// Copies the CNAME targets of the answer section to `out.aliases`, if the query is for addresses.
     fn note_aliases(&self, out: &mut ResponseSections) {
         if !self.wants_addresses() {
             return;
@@ -285,8 +286,8 @@ impl ResponseBuilder<'_> {
             .flatten()
     }
 
-    /// The registered address of an instance. If it belongs to the other IP version than the query, the tagged address
-    /// of the right one is used, if any.
+    /// Returns the registered address of an instance. If its IP version does not match the query type, returns the
+    /// tagged address of the matching version instead, if there is one.
     fn registered_address<'s>(&self, one: &WeightedInstance<'s>) -> RegisteredAddress<'s> {
         let node = one.node;
         let service = one.service;
@@ -319,7 +320,8 @@ impl ResponseBuilder<'_> {
         tagged.map_or(own, |text| RegisteredAddress::of(text))
     }
 
-    /// `extras`: whether to add the target's address and metadata to the additional section.
+    /// Adds the SRV record of an instance. If `extras` is true, also adds the target's address and metadata to the
+    /// additional section.
     fn srv(
         &self,
         one: &WeightedInstance<'_>,
@@ -359,7 +361,7 @@ impl ResponseBuilder<'_> {
             }
             None => {
                 out.aliases.push(target);
-                // The node's metadata belongs to the node's name, not to a name in another domain.
+                // Attach the node metadata to the node's name, because the target is a name in an external domain.
                 self.node_name(&one.node.name)
             }
         };
@@ -381,7 +383,8 @@ impl ResponseBuilder<'_> {
         }
     }
 
-    /// An A, AAAA or CNAME record for a registered address; `None` if the query is for another type.
+    /// Builds an A, AAAA or CNAME record for a registered address. Returns `None` if the address does not match the
+    /// query type.
     fn address_record(&self, registered: RegisteredAddress<'_>, ttl: Duration) -> Option<Record> {
         let data = match registered.ip {
             Some(ip) => self.matches_query_type(ip).then(|| address(ip)),
@@ -475,8 +478,10 @@ impl ResponseBuilder<'_> {
     }
 }
 
-/// Splits a text into character-strings of at most 255 bytes each (RFC 1035 §3.3); an empty text is one empty string.
-/// The strings are bytes, so a multi-byte character may be split; concatenating them restores the text.
+/// Splits `text` into character-strings of at most 255 bytes each (RFC 1035 §3.3). Empty input yields one empty string.
+///
+/// The split is done on bytes, so a multi-byte character may span two strings. Concatenating the strings restores the
+/// input.
 fn character_strings(text: &str) -> TXT {
     let mut pieces: Vec<&[u8]> = text.as_bytes().chunks(255).collect();
     if pieces.is_empty() {
@@ -485,7 +490,7 @@ fn character_strings(text: &str) -> TXT {
     TXT::from_bytes(pieces)
 }
 
-/// The text that determines an SRV target: the instance's own address, or else the name of its node.
+/// Returns the string that the SRV target is derived from: the service address if set, and the node name otherwise.
 fn srv_target_text<'s>(one: &WeightedInstance<'s>) -> &'s str {
     if one.service.address.is_empty() {
         &one.node.name
@@ -494,9 +499,9 @@ fn srv_target_text<'s>(one: &WeightedInstance<'s>) -> &'s str {
     }
 }
 
-/// Converts a text to a domain name; `None` if it is not valid. ASCII texts skip the slower IDNA conversion.
+/// Parses a domain name, returning `None` if it is invalid. ASCII input skips the slower IDNA conversion.
 fn wire_name(text: &str) -> Option<Name> {
-    // A node may have no address yet. The empty text would be the root.
+    // A node may have no address yet. Reject the empty string, which would be parsed as the root name.
     if text.is_empty() {
         None
     } else if text.is_ascii() {
@@ -523,7 +528,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_more_answers_are_made_than_a_message_holds() {
+    fn number_of_created_answers_is_limited_to_message_capacity() {
         let options = DnsOptions::for_tests();
         let owner = Name::from_ascii("web.service.consul.").unwrap();
         let query = |qtype, most| ResponseBuilder {
@@ -571,7 +576,8 @@ mod tests {
                 ),
                 (LookupResult::Names(names), RecordType::PTR),
             ] {
-                // Reverse lookups have few names, so only the size of a message limits them.
+                // `max_records` does not apply to reverse lookups, which have few names and are limited only by the
+                // message size.
                 let most = if qtype == RecordType::PTR {
                     count.min(ANSWERS_MAX)
                 } else {
@@ -586,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn any_text_becomes_character_strings_that_hold_it() {
+    fn txt_value_is_split_into_character_strings_without_loss() {
         for text in ["", "a", &"ä".repeat(300), &format!("k={}", "ö".repeat(255))] {
             let txt = character_strings(text);
             let pieces = &txt.txt_data;

@@ -9,11 +9,11 @@ use replay::replay;
 use crate::fuzz_checks;
 
 #[test]
-fn names() {
+fn replay_name_fuzz_corpus() {
     replay("dns_name", fuzz_checks::name);
 }
 
 #[test]
-fn messages() {
+fn replay_message_fuzz_corpus() {
     replay("dns_message", fuzz_checks::message);
 }

@@ -1,8 +1,7 @@
-//! The UDP socket of the DNS port.
+//! The UDP socket of the DNS server.
 //!
-//! Owns: receiving queries and sending responses with few system calls. A response is sent from the address to which
-//! the query was sent.
-//! Never: parses a query.
+//! Receives queries and sends responses with as few system calls as possible, without parsing them. The source address
+//! of a response is the destination address of its query.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,22 +13,23 @@ use weft_base::platform::{self, PacketDestination};
 
 pub(super) struct DnsUdpSocket {
     socket: UdpSocket,
-    /// Whether the socket is bound to all addresses. Then the kernel has to report the destination of each query.
+    /// Whether the socket is bound to a wildcard address. If so, the kernel must report the destination address of each
+    /// query.
     on_all_addresses: bool,
 }
 
-/// Where a query came from, and the address it was sent to.
+/// Source and destination address of a query.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct QueryOrigin {
     pub(super) address: SocketAddr,
-    /// Local address to which the query was sent; `None` if the socket is bound to that address.
+    /// Destination address of the query. `None` if the socket is bound to a specific address.
     local_address: Option<PacketDestination>,
 }
 
 impl DnsUdpSocket {
     pub(super) fn bind(address: SocketAddr) -> io::Result<Self> {
         let socket = bind_socket(address, Type::DGRAM)?;
-        // Queries of a burst must wait in the kernel instead of being dropped.
+        // Enlarge the receive buffer, so that the kernel queues a burst of queries instead of dropping it.
         socket.set_recv_buffer_size(1 << 20)?;
         Self::from_bound(socket.into())
     }
@@ -111,8 +111,10 @@ impl DnsUdpSocket {
     }
 }
 
-/// Binds a socket to `address`. `::` includes all IPv4 addresses, unless `0.0.0.0` is in use: a configuration may list
-/// both.
+/// Binds a socket to `address`.
+///
+/// Binding to `::` creates a dual-stack socket. Falls back to IPv6 only if the address is in use, because the
+/// configuration may list both `::` and `0.0.0.0`.
 pub(super) fn bind_socket(address: SocketAddr, kind: Type) -> io::Result<Socket> {
     let open = |only_v6: bool| -> io::Result<Socket> {
         let socket = Socket::new(Domain::for_address(address), kind, None)?;

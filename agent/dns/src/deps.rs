@@ -11,11 +11,11 @@ use super::metrics::DnsMetrics;
 /// Dependencies of [`DnsServer`](super::DnsServer).
 #[derive(Clone)]
 pub struct DnsDeps {
-    /// Answers what is in the catalog.
+    /// Read access to the local catalog.
     pub view: Arc<dyn CatalogView>,
-    /// Answers what is in the catalogs of other datacenters; `None`: there is only this one.
+    /// Read access to the catalogs of remote datacenters. `None` if there is only the local datacenter.
     pub datacenters: Option<Arc<dyn DatacenterDirectory>>,
-    /// Has the agent's `dns` token, which decides what responses may show.
+    /// Provides the agent's `dns` token, which determines the catalog entries that responses may contain.
     pub access: AccessControl,
     pub metrics: DnsMetrics,
     pub clock: Arc<dyn Clock>,

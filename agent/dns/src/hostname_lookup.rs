@@ -1,6 +1,6 @@
-//! Looks up names outside the cluster for other parts of the agent.
+//! Resolves external host names for other parts of the agent.
 //!
-//! Owns: the choice between the recursors and the resolver of the system. Never: caches a response.
+//! Uses the configured recursors, or the system resolver if no recursors are configured. Results are not cached.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,21 +14,21 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use super::metrics::DnsMetrics;
 use super::recurse::{RecursorClient, RecursorOptions};
 
-/// Lifetime of an answer of the system's resolver, which returns none.
+/// TTL assumed for results of the system resolver, which does not report a TTL.
 const SYSTEM_TTL: Duration = Duration::from_secs(30);
-/// The client in the limits of the recursors.
+/// Client address that the agent's own lookups are attributed to in the per-client recursion limit.
 const OWN_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
 /// The addresses of a host name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct HostnameAnswer {
-    /// IPv4 and IPv6, in ascending order. Never empty.
+    /// IPv4 and IPv6 addresses in ascending order. Never empty.
     pub addresses: Vec<IpAddr>,
-    /// Lifetime of the answer.
+    /// How long the addresses may be cached.
     pub ttl: Duration,
 }
 
-/// Why a host name has no addresses.
+/// Error returned when a host name cannot be resolved.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HostnameLookupError {
     #[error("{0:?} is not a host name")]
@@ -41,7 +41,8 @@ pub enum HostnameLookupError {
     System(String),
 }
 
-/// Looks up host names: at the agent's recursors or, without any, with the resolver of the system. Cheap to clone.
+/// Resolves host names through the agent's recursors, or through the system resolver if no recursors are configured.
+/// Cheap to clone.
 #[derive(Clone)]
 pub struct HostnameLookup {
     client: Arc<RecursorClient>,
@@ -50,7 +51,8 @@ pub struct HostnameLookup {
 
 impl HostnameLookup {
     /// # Errors
-    /// The operating system cannot provide random numbers.
+    ///
+    /// Returns an error if the operating system cannot provide random numbers.
     pub fn new(options: RecursorOptions, metrics: DnsMetrics) -> io::Result<Self> {
         Ok(Self {
             client: Arc::new(RecursorClient::with_entropy(metrics)?),
@@ -63,10 +65,11 @@ impl HostnameLookup {
         self.options.store(Arc::new(options));
     }
 
-    /// All addresses of a host name.
+    /// Resolves a host name to all of its addresses.
     ///
     /// # Errors
-    /// [`HostnameLookupError`]
+    ///
+    /// Returns a [`HostnameLookupError`] if the name is invalid, the lookup fails, or the name has no addresses.
     pub async fn addresses(&self, hostname: &str) -> Result<HostnameAnswer, HostnameLookupError> {
         let options = self.options.load_full();
         if options.addresses.is_empty() {
@@ -85,7 +88,8 @@ impl HostnameLookup {
     }
 }
 
-/// `None`: there is no address. An alias limits the lifetime, too.
+/// Collects the addresses in `records`, or returns `None` if there is no address. The TTL is the minimum of all
+/// records, including CNAMEs.
 fn answer_of(records: &[Record]) -> Option<HostnameAnswer> {
     let addresses = records.iter().filter_map(|record| match &record.data {
         RData::A(address) => Some(IpAddr::V4(address.0)),
@@ -121,7 +125,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_has_all_addresses_and_the_shortest_lifetime() {
+    fn answer_contains_all_addresses_and_minimum_ttl() {
         let name = |text: &str| Name::from_ascii(text).unwrap();
         let record = |ttl, data| Record::from_rdata(name("a.example."), ttl, data);
         let alias = record(20, RData::CNAME(CNAME(name("b.example."))));

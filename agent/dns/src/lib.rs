@@ -1,9 +1,10 @@
-//! DNS server for the names of nodes and services, answered from a local copy of the catalog.
+//! DNS server that resolves node and service names from a local copy of the catalog.
 //!
-//! Owns: the sockets of the DNS port, the grammar of names, responses, truncation, and metrics by cause.
-//! Never: queries a weft server over the network, except for the permissions of a token that is not cached. While these
-//! or the catalog are unknown, the response is SERVFAIL, never NXDOMAIN.
-//! Source: Consul docs, "DNS interface"; RFC 1035, 2782, 6891.
+//! This crate implements the DNS sockets, name parsing, response building, truncation and metrics. It contacts a weft
+//! server only to resolve the permissions of a token that is not cached. While the permissions or the catalog are
+//! unavailable, the response is SERVFAIL, never NXDOMAIN.
+//!
+//! See "DNS interface" in the Consul docs, and RFC 1035, 2782 and 6891.
 
 mod alias;
 mod answer;

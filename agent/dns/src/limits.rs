@@ -1,7 +1,4 @@
-//! A semaphore that also limits how many permits each client address may hold.
-//!
-//! Owns: the number of permits in use, in total and per address.
-//! Never: knows what a permit is for.
+//! A semaphore that limits the number of permits both in total and per client address.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -9,7 +6,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// The semaphore.
+/// Semaphore with a total limit and a limit per client address.
 pub(crate) struct ClientSemaphore {
     all: usize,
     per_client: usize,
@@ -28,12 +25,12 @@ pub(crate) struct ClientPermit {
     client: IpAddr,
 }
 
-/// Why no permit is available.
+/// Reason why a permit could not be acquired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PermitRefusal {
     /// The total limit is reached.
     Total,
-    /// The limit of the client's address is reached.
+    /// The limit per client address is reached.
     PerClient,
 }
 
@@ -87,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_client_cannot_take_all_places() {
+    fn single_client_cannot_acquire_all_permits() {
         let permits = ClientSemaphore::new(3, 2);
         let ip = |last| IpAddr::from([10, 0, 0, last]);
         let mut held = vec![

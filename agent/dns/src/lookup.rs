@@ -1,7 +1,7 @@
 //! Finds the catalog entries for a parsed name.
 //!
-//! Owns: which instances are healthy enough and may be shown, and the reason for an empty response.
-//! Never: creates DNS records.
+//! Filters instances by health and ACL permissions, and determines the cause of an empty response. The DNS records are
+//! built by the `answer` module.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -22,12 +22,12 @@ use super::permissions::DnsPermissions;
 
 /// Result of a lookup.
 pub(crate) enum LookupResult<'a> {
-    /// The domain itself: SOA and NS.
+    /// The zone apex, which has SOA and NS records.
     Apex(Vec<&'a Arc<Node>>),
     Node(&'a Arc<Node>),
-    /// Instances of a service that are healthy enough.
+    /// Service instances that pass the health filter.
     Instances(Vec<WeightedInstance<'a>>),
-    /// Instances through which the mesh reaches a service, and the name of the service, which determines the TTL.
+    /// Instances that accept mesh traffic for a service, and the service name, which determines the TTL.
     Mesh(Vec<WeightedInstance<'a>>, String),
     /// Instances selected by a prepared query.
     Query(SelectedInstances<'a>),
@@ -35,11 +35,11 @@ pub(crate) enum LookupResult<'a> {
     Address(IpAddr),
     /// Virtual address of a service, and the name of the service, which determines the TTL.
     Virtual(IpAddr, String),
-    /// The projects of a service's instances; `-` stands for the instances without one.
+    /// The projects of a service's instances. `-` represents instances without a project.
     Projects(BTreeSet<&'a str>),
     /// Names for a reverse lookup.
     Names(Vec<String>),
-    /// The name has no records, but longer names that end in it do ("empty non-terminal", RFC 8020).
+    /// The name has no records, but it has subdomains with records ("empty non-terminal", RFC 8020).
     EmptyNonTerminal,
     /// The name does not exist.
     NoName(EmptyResponseCause),
@@ -50,15 +50,15 @@ pub(crate) enum LookupResult<'a> {
 /// Result of a prepared query.
 pub(crate) struct SelectedInstances<'a> {
     pub(crate) serving: Vec<WeightedInstance<'a>>,
-    /// TTL configured in the query; `None`: that of the service.
+    /// TTL configured in the prepared query. If `None`, the TTL of the service is used.
     pub(crate) ttl: Option<Duration>,
-    /// Whether the order matters, because the nearest instances come first.
+    /// Whether the instances are sorted by distance and must not be shuffled.
     pub(crate) ordered: bool,
     /// Whether the result depends on the client's address.
     pub(crate) for_client: bool,
 }
 
-/// A service instance, with the weight that its health gives it.
+/// A service instance and its weight, which depends on its health status.
 #[derive(Clone, Copy)]
 pub(crate) struct WeightedInstance<'a> {
     pub(crate) node: &'a Arc<Node>,
@@ -67,21 +67,21 @@ pub(crate) struct WeightedInstance<'a> {
     pub(crate) port: u16,
 }
 
-/// Parameters of a lookup besides the catalog.
+/// Settings and per-query parameters of a catalog lookup.
 pub(crate) struct LookupRules<'a> {
     pub(crate) datacenter: &'a str,
     pub(crate) domain: &'a str,
     pub(crate) only_passing: bool,
     /// Name of this agent's node.
     pub(crate) node: &'a str,
-    /// The client's address: from the query's client subnet option, or else the source address.
+    /// Client address from the query's EDNS client subnet option, falling back to the source address.
     pub(crate) client: IpAddr,
     /// Cache of compiled regular expressions in templates of prepared queries.
     pub(crate) expressions: &'a TemplateRegexCache,
     pub(crate) reader: &'a DnsPermissions<'a>,
-    /// Applies to the instances that a prepared query selects.
+    /// Permissions used to filter the instances that a prepared query selects.
     pub(crate) query_reader: &'a DnsPermissions<'a>,
-    /// A rendered query of another datacenter, which is executed in place of the stored one.
+    /// Rendered prepared query from a remote datacenter. If set, it is executed instead of the locally stored query.
     pub(crate) remote_query: Option<&'a PreparedQuery>,
 }
 
@@ -154,7 +154,7 @@ pub(crate) fn find<'a>(
             }
             None => LookupResult::NoName(EmptyResponseCause::UnknownService),
         },
-        // The state is what is imported from the peer.
+        // For these names, `state` contains the data imported from the peer.
         QueriedName::Imported { peer, target } => match &**target {
             QueriedName::Virtual { name, .. } if read.connect_instances(name).rows.is_empty() => {
                 LookupResult::NoName(EmptyResponseCause::UnknownService)
@@ -174,7 +174,8 @@ pub(crate) fn find<'a>(
     }
 }
 
-/// The proxy of a container or pod queries this before it lets a name lead to `default`. Unhealthy instances count too.
+/// Returns the projects of all instances of a service, including unhealthy instances. The proxy of a container or pod
+/// queries them before it routes a name to `default`.
 fn projects<'a>(read: &StateReader<'a>, name: &str, rules: &LookupRules<'_>) -> LookupResult<'a> {
     let services = read.health_rows(name).map(|row| row.service);
     let projects: BTreeSet<_> = services
@@ -189,7 +190,8 @@ fn projects<'a>(read: &StateReader<'a>, name: &str, rules: &LookupRules<'_>) -> 
 }
 
 impl LookupResult<'_> {
-    /// Names such as `_tcp` are not services or queries themselves, but names like `_web._tcp` end in them (RFC 2782).
+    /// Converts "not found" and "denied" results to an empty non-terminal for labels such as `_tcp`. Such a label is
+    /// not a service or query, but is the parent of names like `_web._tcp` (RFC 2782).
     fn or_empty_non_terminal(self, name: &str) -> Self {
         match self {
             Self::NoName(
@@ -201,7 +203,7 @@ impl LookupResult<'_> {
         }
     }
 
-    /// The result if instances were left out because they may not be shown.
+    /// Changes the cause from "unknown service" to "denied". Used when instances were filtered out by ACLs.
     fn or_denied(self) -> Self {
         match self {
             Self::NoName(EmptyResponseCause::UnknownService) => {
@@ -266,7 +268,8 @@ fn instances<'a>(
     }
 }
 
-/// Whether names with ports or with dots in tags end in `<label>.<service>`, although that name itself has no records.
+/// Returns `true` if `<label>.<service>` has subdomains, because the service has named ports or a tag that ends in
+/// `.<label>`.
 fn is_empty_non_terminal(label: &str, service: &Service) -> bool {
     let ends = |tag: &String| {
         let before = tag.len().checked_sub(label.len() + 1);
@@ -288,7 +291,7 @@ fn mesh_instances<'a>(
     let mut rows = match way {
         MeshLookup::Connect => {
             let mut rows = read.connect_instances(name).rows;
-            // The proxy of a worker has no listener.
+            // Skip proxies without a listener, such as the proxy of a background worker.
             rows.retain(|row| {
                 row.service.kind != weft_catalog::mesh::CONNECT_PROXY
                     || row.service.port != 0
@@ -301,7 +304,8 @@ fn mesh_instances<'a>(
     };
     let count = rows.len();
     let is_shown = rules.reader.shows_service(name);
-    // The proxies are services themselves, with names of their own.
+    // Proxies are registered as separate services, so the token must be allowed to read both the target service and the
+    // proxy.
     rows.retain(|row| is_shown && rules.reader.shows_instance(row.node, row.service));
     if rows.is_empty() && count > 0 {
         return LookupResult::NoName(EmptyResponseCause::Denied);
@@ -361,7 +365,7 @@ fn execute_prepared_query<'a>(
     })
 }
 
-/// Converts an instance that was selected elsewhere by its health. Its checks still determine the weight.
+/// Converts an instance that has already passed the health filter. The weight is derived from its checks.
 fn selected<'a>(row: &InstanceHealth<'a>) -> Option<WeightedInstance<'a>> {
     let health = CheckSummary::of(row.checks.iter().copied());
     let port = instance_port(row.service, None)?;
@@ -388,7 +392,8 @@ impl CheckSummary {
     }
 }
 
-/// The port to return: the default one, or the one named in the query; `None` if there is no such port.
+/// Returns the port with the given name, or the default port if `port` is `None`. Returns `None` if the named port does
+/// not exist.
 fn instance_port(service: &Service, port: Option<&str>) -> Option<u16> {
     let mut ports = service.ports.iter();
     let number = match port {

@@ -1,18 +1,16 @@
-//! Decodes queries and encodes responses: flags, EDNS, and truncation.
+//! Decodes queries and encodes responses, including flags, EDNS and truncation.
 //!
-//! [`encode`] truncates a response that exceeds the limit of its transport:
+//! [`encode`] drops records from a response that exceeds the limit of its transport:
 //!
 //! * TCP: 65,535 bytes.
 //! * UDP: 512 bytes and `udp_answer_limit` answers.
-//! * UDP, if the query has EDNS: the payload size that the client offers, at most 4,096 bytes for public addresses and
-//!   65,507 for all others.
+//! * UDP with EDNS: the payload size advertised by the client, capped at 4,096 bytes for public client addresses and at
+//!   65,507 bytes for other addresses.
 //!
-//! A recursor's response that is too large for UDP is replaced by an empty one with the TC flag
-//! ([`response_for_client`]).
+//! A recursor's response that is too large for UDP is replaced by an empty response with the TC flag set (see
+//! [`response_for_client`]).
 //!
-//! Owns: the size limits of each transport, and which records are left out.
-//! Never: reads the catalog.
-//! Source: RFC 1035 §4, RFC 6891.
+//! See RFC 1035 §4 and RFC 6891.
 
 mod writer;
 
@@ -29,13 +27,14 @@ use super::answer::{ANSWERS_MAX, ResponseSections};
 /// Largest UDP response without EDNS (RFC 1035 §2.3.4).
 const UDP_WITHOUT_EDNS_MAX_BYTES: usize = 512;
 const MESSAGE_MAX_BYTES: usize = 65_535;
-/// Largest UDP payload over IPv4: 65,535 bytes less 20 of IP header and 8 of UDP header. Larger responses cannot be
-/// sent, even if a client requests them.
+/// Largest UDP payload over IPv4: 65,535 bytes minus the IP header (20 bytes) and the UDP header (8 bytes). Larger
+/// responses cannot be sent, even if the client advertises a larger size.
 const UDP_PRIVATE_MAX_BYTES: usize = 65_507;
-/// Largest UDP response to a public address. Otherwise an attacker could send 60-byte queries with a forged source
-/// address and direct 64 KiB responses at a victim. Resolvers request at most 4,096 bytes by default (RFC 6891 §6.2.5)
-/// and use TCP for the rest. Private addresses are not limited, since load balancers there request all instances at
-/// once.
+/// Largest UDP response sent to a public address.
+///
+/// Limits amplification attacks, in which a 60-byte query with a forged source address directs a 64 KiB response at a
+/// victim. Resolvers request at most 4,096 bytes by default (RFC 6891 §6.2.5) and use TCP for larger responses. The
+/// limit does not apply to private addresses, because internal load balancers request all instances at once.
 const UDP_PUBLIC_MAX_BYTES: usize = 4_096;
 
 /// The TC flag in the third byte of a message (RFC 1035 §4.1.1).
@@ -44,7 +43,7 @@ const TC_BIT: u8 = 0x02;
 /// Transport of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DnsTransport {
-    /// `near`: the client's address is not public.
+    /// `near` is true if the client's address is not public.
     Udp {
         near: bool,
     },
@@ -56,7 +55,7 @@ impl DnsTransport {
         self != Self::Tcp
     }
 
-    /// Size limit of the response, given the payload size that the query's EDNS offers.
+    /// Returns the maximum response size, given the EDNS payload size advertised in the query.
     fn max_bytes(self, edns: Option<u16>) -> usize {
         match (self, edns) {
             (Self::Tcp, _) => MESSAGE_MAX_BYTES,
@@ -77,13 +76,14 @@ impl DnsTransport {
 pub(crate) enum DecodedPacket {
     /// A query to answer.
     Question(Box<Message>),
-    /// A query that is refused; `bytes` is the response.
+    /// A rejected query. `bytes` is the encoded error response.
     Refused {
         bytes: Vec<u8>,
         rcode: &'static str,
         reason: &'static str,
     },
-    /// Not a query, with the reason. It gets no response, since two servers could otherwise keep answering each other.
+    /// A packet that is not a query, with a reason ID. No response is sent, because two servers could otherwise respond
+    /// to each other forever.
     Ignored(&'static str),
 }
 
@@ -110,7 +110,8 @@ pub(crate) fn receive(packet: &[u8]) -> DecodedPacket {
     refused(&reply, rcode, reason)
 }
 
-/// Why a valid query is refused: response code, its label in metrics, and reason id.
+/// Checks whether a well-formed query must be rejected. If so, returns the response code, its metrics label and the
+/// reason ID.
 fn refusal(message: &Message) -> Option<(ResponseCode, &'static str, &'static str)> {
     if message.metadata.op_code != OpCode::Query {
         return Some((ResponseCode::NotImp, "notimp", "dns.opcode"));
@@ -142,7 +143,7 @@ fn refused(reply: &Message, rcode: &'static str, reason: &'static str) -> Decode
     }
 }
 
-/// Encodes a response without records, such as SERVFAIL. Keeps the query's EDNS.
+/// Encodes a response without records, such as SERVFAIL. The response uses EDNS if the query does.
 pub(crate) fn without_records(
     question: &Message,
     code: ResponseCode,
@@ -152,8 +153,10 @@ pub(crate) fn without_records(
     writer::write(&reply, style.compress, MESSAGE_MAX_BYTES)
 }
 
-/// Encodes the query to forward to a recursor. It keeps the name's letter case, the flags and, of EDNS, the payload
-/// size and the client subnet. Other options, such as cookies, apply only between the client and this server.
+/// Encodes the query to forward to a recursor.
+///
+/// Preserves the letter case of the name, the flags, the EDNS payload size and the EDNS client subnet. Other EDNS
+/// options, such as cookies, are dropped because they apply only between the client and this server.
 pub(crate) fn query_for_recursor(question: &Message) -> Option<Vec<u8>> {
     let mut out = Message::new(0, MessageType::Query, OpCode::Query);
     out.metadata.recursion_desired = question.metadata.recursion_desired;
@@ -174,8 +177,10 @@ pub(crate) fn query_for_recursor(question: &Message) -> Option<Vec<u8>> {
     out.to_vec().ok()
 }
 
-/// Converts a recursor's response for the client by replacing its id. If it is too large for UDP, the result has the TC
-/// flag instead of records. Also returns whether that was necessary.
+/// Prepares a recursor's response for the client by replacing the message ID.
+///
+/// A response that is too large for UDP is replaced by an empty response with the TC flag set. The returned `bool` is
+/// true in that case.
 pub(crate) fn response_for_client(
     question: &Message,
     mut answer: Vec<u8>,
@@ -204,20 +209,21 @@ fn reply_to(
     reply.metadata.recursion_available = recursion;
     reply.metadata.authoritative = authoritative;
     reply.metadata.response_code = code;
-    // Only the first question is answered. It is returned unchanged, including its letter case.
+    // Only the first question is answered. Echo it unchanged, including its letter case.
     reply.queries = question.queries.iter().take(1).map(echo).collect();
     reply.edns = question.edns.as_ref().map(|query_edns| {
         let mut edns = Edns::new();
         edns.set_max_payload(query_edns.max_payload().max(512));
         edns.set_version(0);
-        // Most responses do not depend on the client's address: scope 0 (RFC 7871 §7.2.1).
+        // Default to scope 0, because most responses do not depend on the client's address (RFC 7871 §7.2.1).
         set_scope(&mut edns, query_edns, false);
         edns
     });
     reply
 }
 
-/// Returns the client subnet option. Its scope is the subnet if the response is valid only there, and 0 otherwise.
+/// Echoes the query's client subnet option in `edns`. The scope is the source prefix length if the response is
+/// client-specific (`for_client`), and 0 otherwise.
 fn set_scope(edns: &mut Edns, query_edns: &Edns, for_client: bool) {
     if let Some(EdnsOption::Subnet(subnet)) = query_edns.option(EdnsCode::Subnet) {
         let prefix = subnet.source_prefix();
@@ -228,7 +234,8 @@ fn set_scope(edns: &mut Edns, query_edns: &Edns, for_client: bool) {
     }
 }
 
-/// The client's address: the subnet in the query, which resolvers send for their clients, or else the source address.
+/// Returns the address in the query's EDNS client subnet option, which resolvers send on behalf of their clients. Falls
+/// back to the source address.
 pub(crate) fn client_address(question: &Message, from: IpAddr) -> IpAddr {
     let edns = question.edns.as_ref();
     match edns.and_then(|edns| edns.option(EdnsCode::Subnet)) {
@@ -241,7 +248,7 @@ fn echo(query: &Query) -> Query {
     query.clone()
 }
 
-/// Settings of how responses are encoded.
+/// Options for encoding responses.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ResponseStyle {
     /// Maximum number of records in a UDP response of 512 bytes.
@@ -255,13 +262,14 @@ pub(crate) struct ResponseStyle {
 }
 
 impl ResponseStyle {
-    /// Maximum number of records regardless of their size; `None`: only the size counts.
+    /// Returns the maximum number of answers in a response, or `None` if only the size in bytes is limited.
     fn limit(self, via: DnsTransport, max_bytes: usize) -> Option<usize> {
         (via.is_udp() && max_bytes == UDP_WITHOUT_EDNS_MAX_BYTES).then(|| self.answer_limit.max(1))
     }
 }
 
-/// Number of records to create for a query: one more than can be sent, to detect truncation.
+/// Returns the number of records to create for a query. This is one more than can be sent, so that truncation can be
+/// detected.
 pub(crate) fn most_answers(question: &Message, via: DnsTransport, style: ResponseStyle) -> usize {
     let max_bytes = via.max_bytes(question.edns.as_ref().map(Edns::max_payload));
     let most = match style.limit(via, max_bytes) {
@@ -274,11 +282,14 @@ pub(crate) fn most_answers(question: &Message, via: DnsTransport, style: Respons
 /// Size of a record with one byte of data and a compressed name (RFC 1035 §4.1.3, §4.1.4).
 const RECORD_MIN_BYTES: usize = 13;
 
-/// Encodes a response and truncates it to the size limit. Returns whether records of the answer section were left out.
+/// Encodes a response, truncating it to the size limit. The returned `bool` is true if answers were dropped.
 ///
-/// Additional TXT records are left out first, because clients can query them separately; then answers from the end,
-/// each with its addresses. The first answer stays without its addresses if it does not fit otherwise. Over UDP the TC
-/// flag is set if answers are missing and `enable_truncate` is on, or if none is left.
+/// Additional TXT records are dropped first, because clients can query them separately. Next, answers are dropped from
+/// the end, together with their address records. If even the first answer does not fit with its address records, all
+/// additional records are dropped.
+///
+/// Over UDP, the TC flag is set if answers were dropped and `enable_truncate` is enabled, or if all answers were
+/// dropped.
 pub(crate) fn encode(
     question: &Message,
     sections: ResponseSections,
@@ -305,7 +316,7 @@ pub(crate) fn encode(
     reply.authorities = sections.authorities;
     reply.answers = sections.answers;
     reply.additionals = sections.additionals;
-    // Most responses fit, so additional records need not be matched to their answers.
+    // Fast path: most responses fit, which avoids matching additional records to their answers.
     let all = (limit == whole).then(|| writer::write(&reply, style.compress, max_bytes));
     let (bytes, kept) = match all.flatten() {
         Some(bytes) => (bytes, whole),
@@ -319,8 +330,8 @@ pub(crate) fn encode(
     if kept == whole && !more {
         return Some((bytes, false));
     }
-    // Without the TC flag, an empty response would deny that the records exist. Then it is set regardless of the
-    // configuration.
+    // If all answers were dropped, set the TC flag regardless of the configuration. Otherwise the client would conclude
+    // that no records exist.
     if via.is_udp() && (style.set_tc || kept == 0) {
         return Some((with_tc(bytes), true));
     }
@@ -337,14 +348,14 @@ fn with_tc(mut bytes: Vec<u8>) -> Vec<u8> {
 
 struct ResponseTruncator {
     answers: Vec<Record>,
-    /// Additional records, each with the index of the first answer that it belongs to; it is dropped together with that
-    /// answer. Records without one belong to the last answer.
+    /// Additional records, each paired with the index of the first answer that refers to it. A record is dropped
+    /// together with that answer. Records that no answer refers to are paired with the last answer.
     additionals: Vec<(usize, Record)>,
     compress: bool,
 }
 
 impl ResponseTruncator {
-    /// At most `limit` answers are kept, regardless of their size.
+    /// Creates a truncator that keeps at most `limit` answers, regardless of their size.
     fn new(
         mut answers: Vec<Record>,
         additionals: Vec<Record>,
@@ -396,7 +407,7 @@ impl ResponseTruncator {
         self.largest(reply, max_bytes)
     }
 
-    /// Encodes everything if it fits, without copies.
+    /// Encodes all records without cloning them. Returns `None` if they do not fit.
     fn encode_all(&mut self, reply: &mut Message, max_bytes: usize) -> Option<Vec<u8>> {
         reply.answers = take(&mut self.answers);
         let (places, extras): (Vec<usize>, Vec<Record>) = self.additionals.drain(..).unzip();
@@ -443,7 +454,7 @@ impl ResponseTruncator {
     }
 }
 
-/// The name whose additional records belong to an answer.
+/// Returns the owner name of the additional records that belong to `answer`.
 fn additionals_owner(answer: &Record) -> Name {
     match &answer.data {
         RData::SRV(srv) => srv.target.clone(),

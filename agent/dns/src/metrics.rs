@@ -1,4 +1,4 @@
-//! Metrics of the DNS port: responses by response code, and empty responses by cause.
+//! DNS server metrics, such as responses by response code and empty responses by cause.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use prometheus_client::registry::Registry;
 
-/// Why a response has no records. Each cause has a stable reason id.
+/// Reason why a response has no records. Each variant has a stable reason ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum EmptyResponseCause {
     UnknownNode,
@@ -17,7 +17,7 @@ pub(crate) enum EmptyResponseCause {
     UnknownQuery,
     UnknownAddress,
     UnknownDatacenter,
-    /// The `dns` token may not read what has this name.
+    /// The `dns` token is not allowed to read the queried node or service.
     Denied,
     NoSuchTag,
     NoSuchPort,
@@ -27,7 +27,7 @@ pub(crate) enum EmptyResponseCause {
     NoSuchType,
     Foreign,
     NoView,
-    /// The permissions of a token are not known.
+    /// The token's permissions could not be resolved.
     NoPermissions,
     NotSendable,
     RecursorsFailed,
@@ -135,7 +135,8 @@ impl Default for DnsMetrics {
     }
 }
 
-/// Buckets from 20 µs, for responses from memory, to 5 s, for recursors that query other servers.
+/// Creates the query duration histogram. Buckets range from 20 µs (responses from memory) to 5 s (recursors that query
+/// other servers).
 fn durations() -> Histogram {
     Histogram::new(exponential_buckets(0.00002, 4.0, 10))
 }
@@ -216,7 +217,7 @@ impl DnsMetrics {
     }
 }
 
-/// The label of a record type. There are few of them, so that unusual queries cannot create new time series.
+/// Returns the metrics label for a record type. Uncommon types share one label, which bounds the number of time series.
 fn type_label(kind: RecordType) -> &'static str {
     match kind {
         RecordType::A => "a",

@@ -1,25 +1,24 @@
-//! Parses the names in weft's domains (`consul.` and the alternative domain).
+//! Parses names in weft's domains (`consul.` and the alternative domain), without accessing the catalog.
 //!
-//! Owns: the grammar of these names.
-//! Never: reads the catalog.
-//! Source: Consul docs, "DNS interface"; RFC 2782 for `_service._proto`.
+//! See "DNS interface" in the Consul docs, and RFC 2782 for the `_service._proto` form.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use hickory_proto::rr::Name;
 use weft_proto::service_name::{ServiceName, parse_namespace};
 
-/// The labels that follow the name of a service, node, address or query.
+/// Labels that identify the lookup kind, such as `service` in `web.service.consul`.
 const KINDS: [&str; 7] = [
     "service", "node", "addr", "query", "connect", "ingress", "virtual",
 ];
 
-/// The kinds of names that are about a service, and so can have a namespace.
+/// Lookup kinds that refer to a service and can therefore include a namespace.
 const SERVICE_KINDS: [&str; 4] = ["service", "connect", "ingress", "virtual"];
-/// The labels that say what the label before them names.
+/// Labels that mark the preceding label as a namespace, admin partition, datacenter or peer.
 const SCOPES: [&str; 4] = ["ns", "ap", "dc", "peer"];
 
-/// What a queried name refers to. All text is in lower case. With a namespace, the name of a service is its key.
+/// A parsed query name. All strings are in lower case. If the name includes a namespace, the service name is the key
+/// `<namespace>/<service>`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum QueriedName {
     /// The domain itself.
@@ -29,7 +28,7 @@ pub enum QueriedName {
         name: String,
         datacenter: Option<String>,
     },
-    /// `[<tag>.]<service>.service[.<dc>]` and the form of RFC 2782.
+    /// `[<tag>.]<service>.service[.<dc>]`, or the RFC 2782 form `_<service>._<proto>`.
     Service {
         name: String,
         tag: Option<String>,
@@ -52,8 +51,8 @@ pub enum QueriedName {
         name: String,
         datacenter: Option<String>,
     },
-    /// `<service>.service.<peer>.peer` and `<node>.node.<peer>.peer`: the name before the peer's, in the catalog that is
-    /// imported from there.
+    /// `<service>.service.<peer>.peer` or `<node>.node.<peer>.peer`. `target` is looked up in the catalog imported from
+    /// the peer.
     Imported {
         peer: String,
         target: Box<QueriedName>,
@@ -62,16 +61,17 @@ pub enum QueriedName {
     Address(IpAddr),
     /// A reverse lookup in `in-addr.arpa` or `ip6.arpa`.
     Reverse(IpAddr),
-    /// A name without records in which other names end, such as `service` or `<dc>` ("empty non-terminal", RFC 8020).
+    /// A name that has subdomains but no records, such as `service` or `<dc>` ("empty non-terminal", RFC 8020).
     EmptyNonTerminal { datacenter: Option<String> },
-    /// In one of weft's domains, but not a valid name there.
+    /// A malformed name inside one of weft's domains.
     Invalid,
-    /// Not in any of weft's domains.
+    /// A name outside weft's domains.
     Foreign,
 }
 
 impl QueriedName {
-    /// Reads a name as the server does. `domains`: as they are configured.
+    /// Parses a name in the same way as the DNS server. `domains` are the configured domains and do not need to be
+    /// normalized.
     #[must_use]
     pub fn parse(name: &str, domains: &[String]) -> Self {
         parse(
@@ -84,7 +84,8 @@ impl QueriedName {
         )
     }
 
-    /// Nodes and prepared queries exist only in `default`.
+    /// Qualifies the name with `namespace`. Returns `Invalid` for nodes and prepared queries, which exist only in the
+    /// `default` namespace.
     fn in_namespace(mut self, namespace: &str) -> Self {
         match &mut self {
             Self::Service { name, .. } | Self::Mesh { name, .. } | Self::Virtual { name, .. } => {
@@ -111,7 +112,7 @@ impl QueriedName {
         }
     }
 
-    /// The datacenter in the name, if it has one.
+    /// Returns the datacenter specified in the name, if any.
     #[must_use]
     pub fn datacenter(&self) -> Option<&str> {
         match self {
@@ -131,16 +132,16 @@ impl QueriedName {
     }
 }
 
-/// How the mesh reaches a service.
+/// The kind of mesh endpoint to look up for a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MeshLookup {
-    /// From inside the mesh: through its proxies, and instances with native mesh support.
+    /// Endpoints for clients inside the mesh: the service's proxies and its instances with native mesh support.
     Connect,
-    /// From outside the mesh: through ingress gateways.
+    /// Endpoints for clients outside the mesh: the ingress gateways.
     Ingress,
 }
 
-/// Converts a name to text, with internationalized labels decoded. Most names take the fast path, which only joins the
+/// Converts a name to a string, decoding internationalized labels. Most names take the fast path, which only joins the
 /// labels.
 pub(crate) fn text(name: &Name) -> String {
     let mut text = String::with_capacity(name.len() + 1);
@@ -156,13 +157,13 @@ pub(crate) fn text(name: &Name) -> String {
     text
 }
 
-/// Whether a label needs neither escaping nor IDNA decoding (RFC 5890 §2.3.2.1).
+/// Returns `true` if a label needs neither escaping nor IDNA decoding (RFC 5890 §2.3.2.1).
 fn is_plain_label(label: &str) -> bool {
     let harmless = |b: u8| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_');
     label.bytes().all(harmless) && !label.starts_with("xn--")
 }
 
-/// Parses `name`, with or without the final dot. `domains`: normalized, the longest first.
+/// Parses `name`, with or without the trailing dot. `domains` must be normalized and sorted longest first.
 pub(crate) fn parse(name: &str, domains: &[String]) -> QueriedName {
     let name = name.trim_end_matches('.').to_ascii_lowercase();
     if let Some(ip) = reverse(&name) {
@@ -178,8 +179,8 @@ pub(crate) fn parse(name: &str, domains: &[String]) -> QueriedName {
     }
 }
 
-/// The part of `name` before `domain`; empty for the domain itself, `None` for a name outside it. `name` is in lower
-/// case without the final dot.
+/// Strips the `domain` suffix from `name`, which must be in lower case without a trailing dot. Returns an empty string
+/// for the domain itself, and `None` for a name outside the domain.
 pub(crate) fn strip_domain<'n>(name: &'n str, domain: &str) -> Option<&'n str> {
     let rest = name.strip_suffix(domain)?;
     if rest.is_empty() {
@@ -189,8 +190,8 @@ pub(crate) fn strip_domain<'n>(name: &'n str, domain: &str) -> Option<&'n str> {
     }
 }
 
-/// Normalizes `domain` and `alt_domain` for [`parse`]: lower case, without outer dots. Longer domains come first, so
-/// that a name in `eu.consul` is not taken for one in `consul`.
+/// Normalizes `domain` and `alt_domain` for [`parse`] by lowercasing them and trimming leading and trailing dots. Sorts
+/// longer domains first, so that a name in `eu.consul` does not match `consul`.
 pub(crate) fn normalize_domains<'d>(domains: impl Iterator<Item = &'d String>) -> Vec<String> {
     let mut domains: Vec<String> = domains
         .map(|domain| domain.trim_matches('.').to_ascii_lowercase())
@@ -210,8 +211,10 @@ fn parse_labels(rest: &str) -> QueriedName {
     parse_in_default(&without).in_namespace(labels[at])
 }
 
-/// Where a name has the namespace of Consul's short form, `<kind>.<namespace>.<dc>`. A single label after the kind is always
-/// a datacenter, and the last kind in a name counts, so the form changes the meaning of no other name.
+/// Returns the index of the namespace label in Consul's short form, `<kind>.<namespace>.<dc>`.
+///
+/// This form is unambiguous, because a single label after the kind is always a datacenter, and only the last kind label
+/// in a name is treated as the kind.
 fn short_namespace_position(labels: &[&str]) -> Option<usize> {
     let [before @ .., namespace, datacenter] = labels else {
         return None;
@@ -229,7 +232,8 @@ fn short_namespace_position(labels: &[&str]) -> Option<usize> {
     is_short_form.then_some(before.len())
 }
 
-/// Where a name has `<namespace>.ns`, other than `default.ns`. It follows the kind, before or after the datacenter.
+/// Returns the index of the namespace label in `<namespace>.ns`, ignoring `default.ns`. The pair must follow the kind
+/// label, either before or after the datacenter.
 fn namespace_position(labels: &[&str]) -> Option<usize> {
     let at = labels
         .iter()
@@ -289,7 +293,8 @@ fn parse_in_default(labels: &[&str]) -> QueriedName {
     }
 }
 
-/// Parses a name in the catalog of a peer. `kind`: the label between it and `before`.
+/// Parses a name that refers to a peer's catalog. `kind` is the kind label, and `before` contains the labels that
+/// precede it.
 fn imported(kind: &str, before: &[&str], peer: &str) -> QueriedName {
     let target = match kind {
         "service" | "node" if before.is_empty() => {
@@ -312,8 +317,7 @@ fn imported(kind: &str, before: &[&str], peer: &str) -> QueriedName {
     }
 }
 
-/// Parses a name without records in which others end: `[_<proto>.]<dc>`, or a part of the forms that [`datacenter`]
-/// accepts.
+/// Parses an empty non-terminal: `[_<proto>.]<dc>`, or a suffix of a form that [`datacenter`] accepts.
 #[expect(
     clippy::option_option,
     reason = "outer: is it well formed; inner: was one given"
@@ -327,8 +331,8 @@ fn parse_non_terminal(labels: &[&str]) -> Option<Option<String>> {
     }
 }
 
-/// Parses the end of a name: empty, `<dc>` or `<dc>.dc`; `None` for anything else. `default.ns` and `default.ap` before
-/// it are ignored.
+/// Parses the datacenter suffix of a name, which may be empty, `<dc>` or `<dc>.dc`. Returns `None` for any other
+/// suffix. Leading `default.ns` and `default.ap` labels are ignored.
 #[expect(
     clippy::option_option,
     reason = "outer: is it well formed; inner: was one given"
@@ -352,7 +356,7 @@ fn is_rfc2782(name: &str, proto: &str) -> bool {
     is_underscored(name) && is_underscored(proto)
 }
 
-/// Whether a label has the form of services and protocols in RFC 2782.
+/// Returns `true` if a label starts with an underscore, like the service and protocol labels of RFC 2782.
 pub(crate) fn is_underscored(label: &str) -> bool {
     label.len() > 1 && label.starts_with('_')
 }
@@ -377,7 +381,8 @@ fn service(labels: &[&str], datacenter: Option<String>) -> QueriedName {
     }
 }
 
-/// Accepts a single label, the service. Tags are not supported, because proxies have tags of their own.
+/// Parses a mesh lookup, which consists of just the service name. Tag filters are not supported, because a proxy does
+/// not share the tags of its service.
 fn mesh(labels: &[&str], way: MeshLookup, datacenter: Option<String>) -> QueriedName {
     match labels {
         [name] => QueriedName::Mesh {
@@ -402,7 +407,7 @@ fn address(labels: &[&str]) -> QueriedName {
     let [hex] = labels else {
         return QueriedName::Invalid;
     };
-    // `from_str_radix` also accepts a sign.
+    // Check the digits separately, because `from_str_radix` also accepts a sign.
     let digits = hex.bytes().all(|b| b.is_ascii_hexdigit());
     match (hex.len(), u128::from_str_radix(hex, 16)) {
         _ if !digits => QueriedName::Invalid,
@@ -434,7 +439,7 @@ fn reverse(name: &str) -> Option<IpAddr> {
         .map(|bits| Ipv6Addr::from(bits).into())
 }
 
-/// Parses an octet in decimal digits; refuses signs and leading zeros, as in `+1` and `01`.
+/// Parses a decimal octet. Rejects signs and leading zeros, as in `+1` and `01`.
 fn octet(text: &str) -> Option<u8> {
     let plain = text.bytes().all(|b| b.is_ascii_digit()) && (text == "0" || !text.starts_with('0'));
     plain.then(|| text.parse().ok()).flatten()
@@ -453,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_follows_the_kind() {
+    fn parses_namespace_after_kind_label() {
         let imported = QueriedName::Imported {
             peer: "east".to_owned(),
             target: Box::new(svc("shop/db", None, None)),
@@ -475,7 +480,7 @@ mod tests {
             ("db.service.node.ns.consul", svc("node/db", None, None)),
             ("db.service.ns.ns.consul", svc("ns/db", None, None)),
             ("db.service.shop.ns.east.peer.consul", imported),
-            // As before there were namespaces.
+            // In these names, `ns` is a service or datacenter, as it was before namespaces were introduced.
             ("shop.ns.service.consul", svc("ns", Some("shop"), None)),
             ("db.service.ns.consul", svc("db", None, Some("ns"))),
             ("n1.node.shop.ns.consul", QueriedName::Invalid),
@@ -494,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn a_namespace_before_a_datacenter_needs_no_label() {
+    fn parses_short_form_with_namespace_and_datacenter() {
         let parse = |name: &str| parse(&format!("{name}.consul"), &["consul".to_owned()]);
         for front in [
             "db.service",
@@ -548,7 +553,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes() {
+    fn parses_node_names() {
         check("n1.node.consul.", &node("n1", None));
         check("N1.Node.CONSUL", &node("n1", None));
         check("n1.node.dc1.consul.", &node("n1", Some("dc1")));
@@ -565,7 +570,7 @@ mod tests {
     }
 
     #[test]
-    fn services() {
+    fn parses_service_names() {
         check("web.service.consul.", &svc("web", None, None));
         check("v2.web.service.consul.", &svc("web", Some("v2"), None));
         check("v2.1.web.service.consul.", &svc("web", Some("v2.1"), None));
@@ -585,7 +590,7 @@ mod tests {
     }
 
     #[test]
-    fn names_of_a_peer() {
+    fn parses_names_imported_from_peer() {
         let imported = |target: QueriedName| QueriedName::Imported {
             peer: "east".into(),
             target: Box::new(target),
@@ -611,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn prepared_queries() {
+    fn parses_prepared_query_names() {
         let query = |name: &str, dc: Option<&str>| QueriedName::Query {
             name: name.into(),
             datacenter: dc.map(Into::into),
@@ -623,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn the_mesh() {
+    fn parses_connect_and_ingress_names() {
         let mesh = |way, dc: Option<&str>| QueriedName::Mesh {
             name: "web".into(),
             way,
@@ -644,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn virtual_addresses() {
+    fn parses_virtual_address_names() {
         let of = |dc: Option<&str>| QueriedName::Virtual {
             name: "web".into(),
             datacenter: dc.map(Into::into),
@@ -655,7 +660,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_non_terminals_exist() {
+    fn parses_empty_non_terminals() {
         let parent = |dc: Option<&str>| QueriedName::EmptyNonTerminal {
             datacenter: dc.map(Into::into),
         };
@@ -683,7 +688,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_both_ways() {
+    fn parses_hex_addresses_and_reverse_names() {
         check(
             "7f000001.addr.consul.",
             &QueriedName::Address([127, 0, 0, 1].into()),
@@ -717,7 +722,7 @@ mod tests {
     }
 
     #[test]
-    fn names_as_text_match_the_codec() {
+    fn name_to_string_conversion_matches_hickory() {
         for labels in [
             [&b"web"[..], b"service"],
             [b"_web", b"_tcp"],
@@ -734,7 +739,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_domain_is_the_one_a_name_is_in() {
+    fn longest_matching_domain_takes_precedence() {
         for domains in [["consul", "eu.Consul."], ["eu.consul", "consul"]] {
             let domains = normalize_domains(domains.map(str::to_owned).iter());
             let parse = |name| parse(name, &domains);
@@ -750,7 +755,7 @@ mod tests {
     }
 
     #[test]
-    fn the_rest() {
+    fn parses_apex_invalid_and_external_names() {
         check("consul.", &QueriedName::Apex);
         check("two.labels.consul.", &QueriedName::Invalid);
         check("example.com.", &QueriedName::Foreign);

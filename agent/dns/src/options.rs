@@ -1,30 +1,29 @@
-//! Settings of the DNS port.
+//! Settings of the DNS server, including per-service TTL rules.
 //!
-//! Owns: the settings, and the TTL of each service.
-//! Never: reads a file; `weft_agent` converts the agent's configuration to these settings.
+//! `weft_agent` builds these settings from the agent's configuration.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::recurse::RecursorOptions;
 
-/// Settings of the DNS port (`dns_config`, `domain`, `alt_domain`).
+/// Settings of the DNS server (`dns_config`, `domain`, `alt_domain`).
 #[derive(Clone, Debug)]
 pub struct DnsOptions {
-    /// In lower case, without outer dots, such as `consul`.
+    /// Primary domain, such as `consul`. In lower case, without leading or trailing dots.
     pub domain: String,
-    /// Second domain. Default: `weft`.
+    /// Alternative domain. Default: `weft`.
     pub alt_domain: Option<String>,
     pub datacenter: String,
-    /// Name of this agent's node: `_agent` in prepared queries.
+    /// Name of the local node, which `_agent` refers to in prepared queries.
     pub node: String,
     pub node_ttl: Duration,
     pub service_ttl: TtlRules,
-    /// Whether instances with a warning are left out.
+    /// Whether to omit instances with warning status.
     pub only_passing: bool,
     /// Maximum number of records in a UDP response without EDNS.
     pub udp_answer_limit: usize,
-    /// Maximum number of records in responses to A, AAAA and ANY queries; 0: unlimited.
+    /// Maximum number of records in responses to A, AAAA and ANY queries. 0 means unlimited.
     pub a_record_limit: usize,
     /// Whether truncated UDP responses have the TC flag.
     pub enable_truncate: bool,
@@ -36,15 +35,16 @@ pub struct DnsOptions {
     pub soa: SoaTimers,
     /// Maximum age of the catalog state used for responses; older state results in SERVFAIL.
     pub max_stale: Duration,
-    /// Whether names of other datacenters get WAN addresses (`translate_wan_addrs`).
+    /// Whether lookups in remote datacenters return WAN addresses (`translate_wan_addrs`).
     pub translate_wan_addrs: bool,
-    /// Set for the names of another datacenter if `translate_wan_addrs` is.
+    /// Whether responses use WAN addresses. True for lookups in a remote datacenter when `translate_wan_addrs` is
+    /// enabled.
     pub uses_wan_addresses: bool,
 }
 
 #[cfg(test)]
 impl DnsOptions {
-    /// The defaults of a configuration, except for TTLs, which differ so that tests can distinguish them.
+    /// Returns the default configuration, but with distinct node and service TTLs so that tests can distinguish them.
     pub(crate) fn for_tests() -> Self {
         Self {
             domain: "consul".to_owned(),
@@ -89,12 +89,15 @@ impl Default for SoaTimers {
     }
 }
 
-/// TTL by service name (`dns_config.service_ttl`): the exact name, or else the longest matching `prefix*`, `*`, or 0.
+/// TTL rules by service name (`dns_config.service_ttl`).
+///
+/// An exact name takes precedence, followed by the longest matching `prefix*` and then `*`. The TTL is 0 if no rule
+/// matches.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TtlRules(BTreeMap<String, Duration>);
 
 impl TtlRules {
-    /// Rules from the configuration's map.
+    /// Creates the rules from the `service_ttl` map in the configuration.
     #[must_use]
     pub fn new(rules: BTreeMap<String, Duration>) -> Self {
         Self(
@@ -126,7 +129,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_most_specific_ttl_rule_wins() {
+    fn most_specific_ttl_rule_takes_precedence() {
         let s = Duration::from_secs;
         let rules = TtlRules::new(
             [("*", 1), ("db-*", 10), ("db-main-*", 20), ("Web", 5)]

@@ -1,9 +1,9 @@
-//! What DNS clients may see: the permissions of a token, usually the agent's `dns` token.
+//! Filters DNS results by the permissions of an ACL token, usually the agent's `dns` token.
 //!
-//! Owns: which permissions a row of the catalog requires. A hidden name gets the same response as one that does not
-//! exist.
-//! Never: resolves a token, or decides what it allows.
-//! Source: Consul docs, "Agent configuration reference", `acl.tokens.dns`.
+//! This module defines the permissions that each kind of catalog entry requires. The caller resolves the token. A name
+//! that the token may not read produces the same response as a nonexistent name.
+//!
+//! See `acl.tokens.dns` in Consul's "Agent configuration reference".
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ struct ResolvedDnsToken<'a> {
     access: &'a AccessControl,
     authorizer: Arc<dyn Authorizer>,
     client: IpAddr,
-    /// The rows are imported from a peer.
+    /// Whether the queried catalog entries are imported from a peer.
     is_imported: bool,
 }
 
 impl<'a> DnsPermissions<'a> {
-    /// Everything is allowed, because ACLs are disabled or the catalog is not needed.
+    /// Returns permissions that allow everything. Used when ACLs are disabled or the query does not need the catalog.
     pub(crate) const fn everything() -> Self {
         Self(None)
     }
@@ -46,7 +46,7 @@ impl<'a> DnsPermissions<'a> {
         }))
     }
 
-    /// These permissions for what is imported from `peer`; empty: for this cluster.
+    /// Adapts the permissions to entries imported from `peer`. An empty `peer` selects the local cluster.
     pub(crate) fn for_peer(self, peer: &str) -> Self {
         Self(self.0.map(|token| ResolvedDnsToken {
             is_imported: !peer.is_empty(),
@@ -54,7 +54,7 @@ impl<'a> DnsPermissions<'a> {
         }))
     }
 
-    /// `None`: everything is allowed.
+    /// Returns the token's authorizer, or `None` if access is unrestricted.
     pub(crate) fn authorizer(&self) -> Option<&Arc<dyn Authorizer>> {
         self.0.as_ref().map(|token| &token.authorizer)
     }
@@ -67,13 +67,16 @@ impl<'a> DnsPermissions<'a> {
         self.may_read(AclResource::Service, name)
     }
 
-    /// Whether a response may contain an instance, which has the addresses of its node and its service.
+    /// Returns `true` if a response may contain the instance. Requires read access to both the service and the node,
+    /// because the instance exposes the addresses of both.
     pub(crate) fn shows_instance(&self, node: &Node, service: &Service) -> bool {
         self.shows_service(&service.qualified_name()) && self.shows_node(&node.name)
     }
 
-    /// Whether a response may contain an instance that a rendered query selects. A terminating gateway in `default` can lead to
-    /// a service in a namespace, which has to be readable too.
+    /// Returns `true` if a response may contain an instance selected by a prepared query.
+    ///
+    /// A terminating gateway in the `default` namespace can route to a service in another namespace. In that case, the
+    /// token must also be allowed to read that service.
     pub(crate) fn shows_selected(&self, query: &PreparedQuery, row: &InstanceHealth<'_>) -> bool {
         let is_indirect = query.connect && query.service.contains('/');
         self.shows_instance(row.node, row.service)

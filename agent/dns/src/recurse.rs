@@ -1,10 +1,10 @@
-//! Forwards queries for names in other domains to recursors.
+//! Forwards queries for external names to recursors.
 //!
-//! Owns: order, timeouts, ids and ports of queries to recursors, TCP after a truncated response, the limit on
-//! concurrent queries, and loop detection.
-//! Never: reads the catalog, or uses a recursor's response for names in weft's domains.
-//! Source: Consul docs, "Agent configuration reference", `recursors`; RFC 1035 §4.2; RFC 5452 §9 (ids, ports, and
-//! matching responses to queries).
+//! Handles recursor order, timeouts, random IDs and source ports, TCP fallback after a truncated response, the
+//! concurrency limit and loop detection. Recursor responses are never used for names in weft's domains.
+//!
+//! See `recursors` in Consul's "Agent configuration reference", RFC 1035 §4.2, and RFC 5452 §9 (IDs, ports and matching
+//! responses to queries).
 
 use std::collections::HashMap;
 use std::io;
@@ -24,17 +24,18 @@ use tokio::net::{TcpStream, UdpSocket};
 use super::limits::{ClientPermit, ClientSemaphore, PermitRefusal};
 use super::metrics::{DnsMetrics, EmptyResponseCause, RecursorOutcome};
 
-/// Maximum number of concurrent queries to recursors; further ones result in SERVFAIL. Each uses a socket and up to 4
-/// KiB of memory, for at most `dns_config.recursor_timeout` per recursor.
+/// Maximum number of concurrent queries to recursors. Excess queries receive SERVFAIL. Each query uses a socket and up
+/// to 4 KiB of memory, for at most `dns_config.recursor_timeout` per recursor.
 const CONCURRENT_QUERIES_MAX: usize = 1_024;
-/// Part of that limit which a single client address may use.
+/// Maximum number of concurrent queries to recursors per client address.
 const CONCURRENT_QUERIES_PER_CLIENT_MAX: usize = 256;
-/// Maximum number of concurrent queries for the same name and type from a recursor's address. More of them mean that
-/// the recursor forwards our queries back to us.
+/// Maximum number of concurrent queries with the same name and type from a recursor's address. Exceeding this limit
+/// indicates that the recursor forwards our queries back to us.
 const LOOPING_QUERIES_MAX: usize = 32;
 /// Maximum length of a chain of aliases in a recursor's response. Longer chains are mistakes or loops.
 const ALIASES_MAX: usize = 16;
-/// UDP payload size that our own queries offer; packets of this size are not fragmented on any common network.
+/// EDNS payload size advertised in queries that this server originates. Packets of this size are not fragmented on any
+/// common network.
 const OWN_PAYLOAD_BYTES: u16 = 1_232;
 const DATAGRAM_MAX_BYTES: usize = 4_096;
 
@@ -43,7 +44,7 @@ const DATAGRAM_MAX_BYTES: usize = 4_096;
 pub enum RecursorOrder {
     #[default]
     Sequential,
-    /// In a new random order for each query.
+    /// Recursors are shuffled for each query.
     Random,
 }
 
@@ -57,7 +58,7 @@ pub struct RecursorOptions {
     pub timeout: Duration,
 }
 
-/// Client for queries to recursors.
+/// Client that sends queries to recursors.
 pub(crate) struct RecursorClient {
     permits: Arc<ClientSemaphore>,
     metrics: DnsMetrics,
@@ -108,13 +109,15 @@ impl RecursorClient {
     /// Creates a client with a random number generator seeded by the operating system.
     ///
     /// # Errors
-    /// The operating system cannot provide random numbers.
+    ///
+    /// Returns an error if the operating system cannot provide random numbers.
     pub(crate) fn with_entropy(metrics: DnsMetrics) -> io::Result<Self> {
         let rng = StdRng::try_from_rng(&mut rand::rngs::SysRng).map_err(io::Error::other)?;
         Ok(Self::new(metrics, rng))
     }
 
-    /// Acquires a permit to forward a query from `client`, or returns the reason for a refusal.
+    /// Acquires a permit to forward a query from `client`. Fails if a concurrency limit is reached or a forwarding loop
+    /// is detected.
     pub(crate) fn admit(
         &self,
         options: &RecursorOptions,
@@ -162,8 +165,10 @@ impl RecursorClient {
         })
     }
 
-    /// Sends a query to the recursors, one after the other, and returns the first response with NOERROR or NXDOMAIN.
-    /// Replaces the id of `packet` by a random one. `tcp`: use TCP from the start, as the client did.
+    /// Tries each recursor in turn and returns the first NOERROR or NXDOMAIN response.
+    ///
+    /// Each attempt uses a random message ID. If `tcp` is true because the client used TCP, the query is sent over TCP
+    /// without trying UDP first.
     pub(crate) async fn query_recursors(
         &self,
         options: &RecursorOptions,
@@ -236,8 +241,8 @@ impl RecursorClient {
         }
     }
 
-    /// Looks up the addresses of an alias's target in a response to `client`. Returns them with any further aliases;
-    /// empty if no recursor knows the name or no permit is available.
+    /// Resolves an alias target on behalf of `client`. Returns the address records and any intermediate CNAME records.
+    /// The result is empty if no recursor can resolve the name or no permit is available.
     pub(crate) async fn addresses(
         &self,
         options: &RecursorOptions,
@@ -252,7 +257,7 @@ impl RecursorClient {
         })
     }
 
-    /// Like [`RecursorClient::addresses`], with the reason for a failure.
+    /// Like [`RecursorClient::addresses`], but returns the cause of a failure as an error.
     pub(crate) async fn find(
         &self,
         options: &RecursorOptions,
@@ -272,7 +277,7 @@ impl RecursorClient {
     }
 }
 
-/// A query created by this server, not forwarded from a client.
+/// Builds a recursive query that originates from this server rather than from a client.
 fn new_query(name: &Name, kind: RecordType) -> Message {
     let mut question = Message::new(0, MessageType::Query, OpCode::Query);
     question.metadata.recursion_desired = true;
@@ -283,7 +288,7 @@ fn new_query(name: &Name, kind: RecordType) -> Message {
     question
 }
 
-/// Keeps only records of `name` and of the names to which its aliases lead (RFC 1034 §3.6.2). Other records in a
+/// Filters `records` down to the records of `name` and its CNAME chain (RFC 1034 §3.6.2). Unrelated records in a
 /// recursor's response must not reach the client.
 fn records_for_name(mut records: Vec<Record>, name: &Name, kind: RecordType) -> Vec<Record> {
     let mut owners = vec![name.clone()];
@@ -339,7 +344,7 @@ fn useful(answer: &Message) -> bool {
     )
 }
 
-/// Name in lower case, type and class of a message's first question.
+/// Returns a comparison key made of the lower-case name, type and class of the first question.
 fn fingerprint(message: &Message) -> Vec<u8> {
     message.queries.first().map_or_else(Vec::new, |query| {
         let name = query.name().to_lowercase().to_ascii();
@@ -360,7 +365,7 @@ mod tests {
     const CLIENT: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
 
     #[test]
-    fn records_of_other_names_are_dropped() {
+    fn records_for_unrelated_names_are_dropped() {
         let name = |text: &str| Name::from_ascii(text).unwrap();
         let record = |line: &str| {
             let (owner, data) = line.split_once(' ').unwrap();
@@ -413,7 +418,7 @@ mod tests {
         RecursorClient::new(DnsMetrics::default(), StdRng::seed_from_u64(1))
     }
 
-    /// A recursor on loopback that sends all messages that `reply` returns for a query.
+    /// Starts a mock recursor on loopback. It responds to each query with the messages returned by `reply`.
     async fn recursor(
         reply: impl Fn(&Message, SocketAddr) -> Vec<Message> + Send + 'static,
     ) -> (SocketAddr, tokio::task::JoinHandle<()>) {
@@ -441,7 +446,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_an_answer_to_our_own_question_counts() {
+    async fn responses_that_do_not_match_query_are_ignored() {
         let (address, _task) = recursor(|query, _| {
             let mut other_id = answer(query, ResponseCode::NoError, [6, 6, 6, 6]);
             other_id.metadata.id = query.metadata.id.wrapping_add(1);
@@ -463,7 +468,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_failed_recursor_is_followed_by_the_next_and_then_servfail() {
+    async fn recursors_are_tried_in_order_until_success_or_exhaustion() {
         let (failing, _a) =
             recursor(|query, _| vec![answer(query, ResponseCode::ServFail, [6, 6, 6, 6])]).await;
         let (silent, _b) = recursor(|_, _| Vec::new()).await;
@@ -487,7 +492,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn ids_and_ports_differ_from_question_to_question() {
+    async fn query_ids_and_source_ports_are_randomized() {
         let seen = Arc::new(Mutex::new((HashSet::new(), HashSet::new())));
         let noted = seen.clone();
         let (address, _task) = recursor(move |query, from| {

@@ -1,7 +1,5 @@
-//! Answers DNS queries from the catalog or by recursors, or refuses them.
-//!
-//! Owns: which of these applies to a query, and the metrics.
-//! Never: opens a listening socket.
+//! Dispatches DNS queries. Each query is answered from the catalog, forwarded to the recursors or refused, and the
+//! outcome is recorded in the metrics.
 
 mod cache;
 mod datacenters;
@@ -46,19 +44,19 @@ use cache::{ResponseCache, ResponseInputs};
 use datacenters::RemoteView;
 use zone::ZoneSnapshot;
 
-/// Timeout for the addresses of all aliases in a response, regardless of the timeouts of single recursors.
+/// Overall timeout for resolving all aliases in a response, independent of the per-recursor timeout.
 const ALIASES_WAIT: Duration = Duration::from_secs(10);
 
-/// Maximum number of queries waiting for catalog views or permissions; further ones result in SERVFAIL.
+/// Maximum number of queries waiting for catalog views or permissions. Excess queries receive SERVFAIL.
 const WAITING_MAX: usize = 1_024;
-/// Maximum number of views that one query waits for, one after the other: its own and those of aliases.
+/// Maximum number of catalog views that a query waits for in sequence, including the views for alias targets.
 const WAITS_MAX: u8 = 4;
-/// Timeout for the permissions of a token that are not cached.
+/// Timeout for resolving an ACL token that is not cached.
 const TOKEN_WAIT: Duration = Duration::from_secs(2);
-/// Maximum number of tokens that one query waits for: the agent's, and that of a prepared query.
+/// Maximum number of tokens resolved for one query: the agent's token and the prepared query's token.
 const TOKENS_MAX: usize = 2;
 
-/// Answers the queries of the DNS port.
+/// Resolver shared by the UDP and TCP listeners.
 pub(crate) struct DnsResolver {
     view: Arc<dyn CatalogView>,
     datacenters: Option<Arc<dyn DatacenterDirectory>>,
@@ -69,14 +67,15 @@ pub(crate) struct DnsResolver {
     expressions: TemplateRegexCache,
     clock: Arc<dyn Clock>,
     waiting: Arc<Semaphore>,
-    /// Whether this agent has waited in vain for the hosts outside the mesh that services stand for.
+    /// True if the view of external destinations was still unavailable after a query waited for it. Later queries then
+    /// skip the wait.
     lacks_destinations: AtomicBool,
     /// Empty state, for names that do not need the catalog.
     empty_state: Arc<CatalogState>,
     cache: Mutex<ResponseCache>,
 }
 
-/// A response from the catalog, with what the metrics say about it.
+/// An encoded response from the catalog, with the details needed to update the metrics.
 #[derive(Clone)]
 struct EncodedResponse {
     bytes: Vec<u8>,
@@ -108,7 +107,7 @@ impl EncodedResponse {
 pub(crate) enum QueryOutcome {
     Reply(Vec<u8>),
     NoReply,
-    /// The response needs recursors, a catalog view or the permissions of a token first.
+    /// The query must first wait for recursors, a catalog view or the permissions of a token.
     Pending(Box<PendingQuery>),
 }
 
@@ -128,13 +127,13 @@ enum WaitingFor {
         progress: QueryProgress,
         _permit: OwnedSemaphorePermit,
     },
-    /// The whole response, from recursors.
+    /// Waiting for a recursor to provide the entire response.
     Answer(RecursionPermit),
-    /// Addresses for the aliases in an otherwise complete response, from recursors.
+    /// Waiting for recursors to resolve the alias targets in an otherwise complete response.
     Aliases(ResponseSections),
 }
 
-/// What this agent must receive from a server before it can answer a query.
+/// Data that the agent must fetch from a server before it can answer a query.
 enum MissingData {
     View(ViewTopic),
     RemoteView(RemoteView),
@@ -142,17 +141,17 @@ enum MissingData {
     Token(QueriedToken),
 }
 
-/// A token on which a response depends.
+/// An ACL token that is needed to answer a query.
 #[derive(Clone, PartialEq, Eq)]
 enum QueriedToken {
-    /// The agent's `dns` token: its secret.
+    /// The secret of the agent's `dns` token.
     Agent(Arc<str>),
-    /// The token of a prepared query: the SHA-256 hash of its secret.
+    /// The SHA-256 hash of the secret of a prepared query's token.
     PreparedQuery([u8; 32]),
 }
 
 impl QueriedToken {
-    /// The permissions of the token if they are cached.
+    /// Returns the token's authorizer if it is cached.
     fn known_authorizer(&self, access: &AccessControl) -> Option<Arc<dyn Authorizer>> {
         match self {
             Self::Agent(secret) => access.known_authorizer(secret),
@@ -168,14 +167,14 @@ impl QueriedToken {
     }
 }
 
-/// What a query has waited for so far.
+/// State that a pending query carries across waits.
 #[derive(Default)]
 struct QueryProgress {
-    /// Number of catalog views.
+    /// Number of catalog views that the query has waited for.
     views: u8,
-    /// Permissions of tokens that were not cached.
+    /// Tokens that were resolved for this query after a cache miss.
     tokens: Vec<(QueriedToken, Arc<dyn Authorizer>)>,
-    /// Datacenters that did not answer in time, although a prepared query could fail over to them.
+    /// Remote datacenters that did not respond in time. Prepared query failover does not wait for them again.
     away: Vec<String>,
 }
 
@@ -185,7 +184,7 @@ struct QuerySource {
     via: DnsTransport,
     client: IpAddr,
     begun: Duration,
-    /// A random number for the order of the instances.
+    /// Random number that selects the order of the instances.
     order: usize,
 }
 
@@ -200,13 +199,13 @@ impl QuerySource {
     }
 }
 
-/// The settings, with values derived from them.
+/// DNS settings together with precomputed values derived from the settings.
 struct CompiledOptions {
     options: DnsOptions,
     domains: Vec<String>,
     /// The normalized `domain`. Responses to reverse lookups use it, because such names are in neither domain.
     primary_domain: String,
-    /// The catalog of the datacenter in `options`, if it is another one than this agent's.
+    /// Catalog of the datacenter in `options`. `None` for the local datacenter.
     remote: Option<Arc<dyn CatalogView>>,
 }
 
@@ -235,7 +234,7 @@ impl CompiledOptions {
         }
     }
 
-    /// The domain that the name `text` is in; `domain` if it is in none.
+    /// Returns the configured domain that contains the name `text`, falling back to the primary domain.
     fn domain_of(&self, text: &str) -> &str {
         let text = text.trim_end_matches('.');
         self.domains
@@ -263,7 +262,7 @@ impl DnsResolver {
         }
     }
 
-    /// Uses new settings for all later queries.
+    /// Applies new settings to all subsequent queries.
     pub(crate) fn reload(&self, options: DnsOptions) {
         self.options.store(Arc::new(CompiledOptions::new(options)));
     }
@@ -322,8 +321,10 @@ impl DnsResolver {
             .observe_duration(kind, self.clock.monotonic().saturating_sub(begun));
     }
 
-    /// Containers look a name up in their project's namespace first. If the token may not read it, the servers would
-    /// refuse its view.
+    /// Returns `true` if `target` is a service outside the `default` namespace that the `dns` token may not read.
+    ///
+    /// Such queries are common, because containers try their project's namespace first. The servers would deny a
+    /// request for the catalog view.
     fn is_in_hidden_namespace(&self, target: &QueriedName) -> bool {
         let (QueriedName::Service { name, .. }
         | QueriedName::Mesh { name, .. }
@@ -341,7 +342,7 @@ impl DnsResolver {
         known.is_some_and(|token| !token.allows(service, name.as_bytes(), read).allowed)
     }
 
-    /// With the `packet` of the question, the response may be kept.
+    /// Answers a decoded query. The response may be cached only if the raw `packet` is provided.
     fn reply(
         &self,
         question: Box<Message>,
@@ -417,7 +418,8 @@ impl DnsResolver {
         let builder = zone.response_builder(&owner, qtype, &text, most);
         let mut sections = match zone.sections(&target, &builder, rng) {
             Ok(sections) => sections,
-            // The reverse name of an address that is not in the catalog: recursors may know it.
+            // Forward reverse lookups for addresses that are not in the catalog, because a recursor may be able to
+            // resolve them.
             Err(_) if compiled.recursive() => {
                 return self.forward_or_refuse(question, compiled, via, client, begun);
             }
@@ -462,7 +464,8 @@ impl DnsResolver {
         self.respond(&question, &compiled, sections, via)
     }
 
-    /// Adds the addresses of aliases that are in the catalog. Returns a view that is missing for that.
+    /// Adds the addresses of alias targets that are in the catalog. Returns the first catalog view that is needed but
+    /// not yet available, if any.
     fn follow_aliases(
         &self,
         sections: &mut ResponseSections,
@@ -498,8 +501,8 @@ impl DnsResolver {
         unknown
     }
 
-    /// The catalog state that can answer for `target`. The error is the view to wait for, or `None` if the state is too
-    /// old.
+    /// Returns the catalog state needed to resolve `target`. On failure, the error contains the view to wait for, or
+    /// `None` if the state is too stale.
     fn read_view(
         &self,
         target: &QueriedName,
@@ -518,8 +521,8 @@ impl DnsResolver {
         }
     }
 
-    /// What a response may show, and what the instances that a prepared query selects may show. The error is a token
-    /// whose permissions are not cached.
+    /// Returns the permissions for the response and the permissions for the instances selected by a prepared query. If
+    /// a token is not cached, returns that token as the error.
     fn permissions(
         &self,
         target: &QueriedName,
@@ -551,7 +554,8 @@ impl DnsResolver {
         Ok((reader, query_reader))
     }
 
-    /// Makes a query wait for data of a server, unless it has waited long enough or too many are waiting.
+    /// Defers a query until the missing data arrives from a server. Responds with SERVFAIL if the query has already
+    /// waited too many times or too many queries are pending.
     fn wait_for_data(
         &self,
         question: Box<Message>,
@@ -587,7 +591,7 @@ impl DnsResolver {
         }))
     }
 
-    /// Forwards a query for a name in another domain to recursors, or refuses it if there are none.
+    /// Forwards a query for an external name to the recursors. Responds with REFUSED if no recursors are configured.
     fn forward_or_refuse(
         &self,
         question: Box<Message>,
@@ -617,7 +621,7 @@ impl DnsResolver {
         }
     }
 
-    /// Completes a query that had to wait; `None` if there is no response.
+    /// Completes a pending query. Returns `None` if no response should be sent.
     pub(crate) async fn finish(&self, later: PendingQuery) -> Option<Vec<u8>> {
         let PendingQuery {
             question,
@@ -677,7 +681,7 @@ impl DnsResolver {
         }
     }
 
-    /// Waits for what a query needs. The error says why it cannot be answered.
+    /// Waits for the missing view or token and returns the updated progress. Fails if the token cannot be resolved.
     async fn receive_data(
         &self,
         missing: MissingData,
@@ -774,13 +778,13 @@ impl DnsResolver {
     }
 }
 
-/// Waits for a view. Returns whether it is known then.
+/// Waits for a catalog view. Returns `true` if the view is available afterwards.
 async fn receive_view(catalog: &dyn CatalogView, topic: &ViewTopic) -> bool {
     catalog.wait(topic).await;
     matches!(catalog.read_topic(topic), CatalogViewState::Ready { .. })
 }
 
-/// The token of a prepared query, if it has one. The query selects what that token may read.
+/// Returns the token stored with a prepared query, if any. The query selects only instances that this token may read.
 fn query_token(target: &QueriedName, state: &CatalogState) -> Option<QueriedToken> {
     let QueriedName::Query { name, .. } = target else {
         return None;

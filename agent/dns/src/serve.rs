@@ -1,7 +1,7 @@
-//! The DNS port: UDP and TCP listeners.
+//! UDP and TCP listeners of the DNS server.
 //!
-//! Owns: the sockets, the limits on TCP connections, and the loops that receive packets.
-//! Never: waits for anything but its own sockets; slow queries run in separate tasks.
+//! Contains the receive loops and the limits on TCP connections. The listeners wait only on their sockets, and slow
+//! queries run in separate tasks.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -23,15 +23,15 @@ use super::options::DnsOptions;
 use super::recurse::RecursorClient;
 use super::resolve::{DnsResolver, QueryOutcome};
 
-/// Maximum number of open TCP connections; further ones are closed.
+/// Maximum number of open TCP connections. Excess connections are closed immediately.
 const TCP_CONNECTIONS_MAX: usize = 256;
-/// Part of that limit which a single client address may use.
+/// Maximum number of open TCP connections per client address.
 const TCP_CONNECTIONS_PER_CLIENT_MAX: usize = 64;
-/// Length of the queue of connections to be accepted.
+/// Size of the TCP listen backlog.
 const TCP_BACKLOG: i32 = 1024;
 /// Time after which an idle TCP connection is closed.
 const TCP_IDLE: Duration = Duration::from_secs(10);
-/// Datagrams handled before the task yields to others.
+/// Maximum number of datagrams handled before the task yields to the runtime.
 const DATAGRAMS_PER_TURN_MAX: usize = 64;
 /// Maximum number of responses sent with one system call. Fewer are sent if no more queries are waiting.
 const REPLIES_PER_SEND_MAX: usize = 16;
@@ -76,7 +76,7 @@ pub struct DnsServer {
 impl DnsServer {
     /// Opens the UDP and TCP sockets and answers queries until `stop` is cancelled.
     ///
-    /// `seed`: seed of the random number generator that shuffles responses.
+    /// `seed` initializes the random number generator that shuffles the records in responses.
     pub async fn start(
         at: impl Into<DnsListen>,
         options: DnsOptions,
@@ -103,19 +103,20 @@ impl DnsServer {
         Ok(Self { local, resolver })
     }
 
-    /// The bound address; it has the actual port if the configured one is 0.
+    /// Returns the bound address, including the actual port if port 0 was configured.
     #[must_use]
     pub fn local_addr(&self) -> SocketAddr {
         self.local
     }
 
-    /// Uses new settings for all later queries.
+    /// Applies new settings to all subsequent queries.
     pub fn reload(&self, options: DnsOptions) {
         self.resolver.reload(options);
     }
 }
 
-/// Not async, so that the loops are compiled with this crate's optimization and not the caller's.
+/// Spawns the UDP and TCP receive loops. This function is not async, so that the loops are compiled with this crate's
+/// optimization level rather than the caller's.
 fn spawn_listeners(
     udp: DnsUdpSocket,
     tcp: TcpListener,
@@ -188,7 +189,7 @@ fn via_udp(from: SocketAddr) -> DnsTransport {
     }
 }
 
-/// Whether an address is private or local. Routers on the internet do not forward packets from such addresses.
+/// Returns `true` if an address is private or local. Internet routers do not forward packets from such addresses.
 fn is_private(ip: IpAddr) -> bool {
     match ip.to_canonical() {
         IpAddr::V4(ip) => {
@@ -241,7 +242,7 @@ async fn serve_tcp(
         let rng = SmallRng::seed_from_u64(seed.wrapping_add(number));
         tokio::spawn(async move {
             let _permit = permit;
-            // An error ends only this client's connection.
+            // Ignore errors, which only affect this client's connection.
             let _ = serve_connection(stream, peer.ip().to_canonical(), &resolver, rng).await;
         });
     }

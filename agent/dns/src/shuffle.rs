@@ -1,7 +1,6 @@
-//! Order and deduplication of the instances in a response.
+//! Shuffles and deduplicates the instances in a response, and parses their addresses.
 //!
-//! Owns: shuffling, removing duplicates, and parsing addresses. Does no more work than the response needs.
-//! Never: creates DNS records.
+//! The work is done lazily, only for the instances that the response includes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -10,7 +9,7 @@ use rand::RngExt as _;
 
 use super::lookup::WeightedInstance;
 
-/// A registered address: its text, and the IP address unless it is a host name.
+/// A registered address as a string, along with the parsed IP address unless it is a host name.
 #[derive(Clone, Copy)]
 pub(crate) struct RegisteredAddress<'s> {
     pub(crate) text: &'s str,
@@ -48,11 +47,11 @@ impl<'a, 'd, R: rand::Rng> InstanceOrder<'a, 'd, R> {
     }
 }
 
-/// Number of the orders of five instances. Those of fewer instances divide it.
+/// Number of permutations of five instances (5!). It is a multiple of the number of permutations of any smaller set.
 pub(crate) const ORDERS: usize = 120;
 
-/// Puts up to five instances into the order with this number, which is below [`ORDERS`]. Returns how many orders there
-/// are; `None` for more instances, which stay as they are.
+/// Applies the permutation with index `order`, which must be less than [`ORDERS`], and returns the number of possible
+/// permutations. Returns `None` without reordering if there are more than five instances.
 pub(crate) fn arrange<T>(all: &mut [T], mut order: usize) -> Option<usize> {
     if all.len() > 5 {
         return None;
@@ -82,8 +81,8 @@ impl<'a, R: rand::Rng> Iterator for InstanceOrder<'a, '_, R> {
     }
 }
 
-/// A set of values already used in a response. It holds the original texts, since comparing DNS names label by label is
-/// slow.
+/// Set of values that a response already contains. Stores the original strings, because comparing DNS names label by
+/// label is slow.
 pub(crate) struct SeenValues<T> {
     few: Vec<T>,
     many: BTreeSet<T>,
@@ -126,7 +125,7 @@ mod tests {
 
     use super::*;
 
-    /// The ports of `count` instances, shuffled with `seed`.
+    /// Returns the ports of `count` instances, shuffled if `seed` is set.
     fn ports(count: u16, seed: Option<u64>) -> Vec<u16> {
         let node = Arc::new(Node::default());
         let service = Arc::new(Service::default());
@@ -142,13 +141,13 @@ mod tests {
     }
 
     #[test]
-    fn without_rng_the_order_is_kept() {
+    fn order_is_preserved_without_rng() {
         assert_eq!(ports(5, None), [0, 1, 2, 3, 4]);
         assert_eq!(ports(0, Some(1)), [0_u16; 0]);
     }
 
     #[test]
-    fn every_instance_comes_once_and_first_as_often_as_any_other() {
+    fn shuffle_yields_each_instance_once_with_uniform_first_pick() {
         let mut first = BTreeMap::new();
         for seed in 0..4_000 {
             let mut order = ports(4, Some(seed));

@@ -1,4 +1,5 @@
-//! Complete packets against a catalog: the responses that a client receives, for any catalog and any query.
+//! Tests that send complete query packets to a resolver and check the responses, including property tests over
+//! arbitrary catalogs and queries.
 
 mod datacenters;
 mod destinations;
@@ -43,7 +44,7 @@ impl CatalogView for Fixed {
     async fn wait(&self, _topic: &weft_catalog::view::ViewTopic) {}
 }
 
-/// An instance: its node's address, its own address, one metadata value.
+/// A test instance with a node address, a service address and one node metadata value.
 #[derive(Clone, Debug)]
 struct One {
     node_address: String,
@@ -84,7 +85,7 @@ fn state(instances: &[One]) -> Arc<CatalogState> {
     after(registrations)
 }
 
-/// The state after some commands.
+/// Applies `commands` to an empty catalog and returns the resulting state.
 fn after(commands: impl IntoIterator<Item = Command>) -> Arc<CatalogState> {
     let mut catalog = Catalog::default();
     for (n, command) in commands.into_iter().enumerate() {
@@ -176,7 +177,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(300))]
 
     #[test]
-    fn every_response_fits_parses_and_flags_truncation(
+    fn responses_parse_fit_size_limit_and_flag_truncation(
         instances in any_instances(),
         kind in prop_oneof![
             Just(RecordType::A), Just(RecordType::AAAA), Just(RecordType::SRV), Just(RecordType::ANY),
@@ -220,7 +221,7 @@ proptest! {
     }
 
     #[test]
-    fn a_damaged_question_is_answered_or_not_but_always_counted_by_its_cause(
+    fn unanswered_corrupted_query_is_counted_by_cause(
         name in prop_oneof![Just("web.service.consul."), Just("x.query.consul."), Just("example.org.")],
         edns in proptest::option::of(0u16..5_000),
         damage in proptest::collection::vec((0usize..60, any::<u8>()), 0..4),
@@ -252,7 +253,7 @@ proptest! {
     }
 
     #[test]
-    fn no_packet_goes_without_a_defined_end(packet in proptest::collection::vec(any::<u8>(), 0..300)) {
+    fn arbitrary_packet_is_ignored_or_receives_valid_response(packet in proptest::collection::vec(any::<u8>(), 0..300)) {
         let resolver = resolver(DnsOptions::for_tests(), &[]);
         if let Some(reply) = bytes(&resolver, &packet, NEAR) {
             prop_assert!(Message::from_vec(&reply).is_ok());
@@ -261,7 +262,7 @@ proptest! {
     }
 }
 
-/// Whether aliases of one of the targets lead to `name`.
+/// Returns `true` if a CNAME chain in the additional section connects one of the `targets` to `name`.
 fn leads(reply: &Message, targets: &[&Name], name: &Name) -> bool {
     reply.additionals.iter().any(|extra| match &extra.data {
         RData::CNAME(alias) => {
@@ -273,7 +274,7 @@ fn leads(reply: &Message, targets: &[&Name], name: &Name) -> bool {
 }
 
 #[test]
-fn host_names_are_srv_targets_and_addresses_win_over_aliases() {
+fn host_names_are_srv_targets_and_ips_are_preferred_to_cnames() {
     let resolver = resolver(
         DnsOptions::for_tests(),
         &[
@@ -327,8 +328,8 @@ fn host_names_are_srv_targets_and_addresses_win_over_aliases() {
 }
 
 #[test]
-fn targets_of_a_peers_services_are_in_its_domain() {
-    // The state stands for what is imported from the peer.
+fn srv_targets_of_imported_service_use_peer_domain() {
+    // The catalog state also serves as the data imported from the peer.
     let resolver = resolver(DnsOptions::for_tests(), &[one("10.0.0.1", "")]);
     let get = |name: &str, kind| ask(&resolver, &question(name, kind, Some(4_096)));
     let srv = get("web.service.east.peer.consul.", RecordType::SRV);
@@ -346,7 +347,7 @@ fn targets_of_a_peers_services_are_in_its_domain() {
 }
 
 #[test]
-fn a_service_behind_a_name_of_ours_comes_with_its_addresses() {
+fn cname_to_catalog_name_includes_target_addresses() {
     let resolver = resolver(
         DnsOptions::for_tests(),
         &[one("10.0.0.1", "node-0.node.consul")],
@@ -366,7 +367,7 @@ fn a_service_behind_a_name_of_ours_comes_with_its_addresses() {
 }
 
 #[test]
-fn names_that_others_end_in_exist_without_records() {
+fn empty_non_terminals_return_noerror_without_records() {
     let service = v1::Service {
         id: "web".to_owned(),
         name: "web".to_owned(),
@@ -426,7 +427,7 @@ fn names_that_others_end_in_exist_without_records() {
 }
 
 #[test]
-fn the_clients_subnet_is_echoed_for_everywhere() {
+fn client_subnet_is_echoed_with_scope_zero() {
     let resolver = resolver(DnsOptions::for_tests(), &[]);
     let mut request = question("web.service.consul.", RecordType::A, Some(1_232));
     let subnet = ClientSubnet::new([192, 0, 2, 0].into(), 24, 9);
@@ -448,7 +449,7 @@ fn the_clients_subnet_is_echoed_for_everywhere() {
 }
 
 #[test]
-fn an_unsupported_message_gets_the_code_of_its_kind() {
+fn unsupported_messages_receive_matching_error_code() {
     let resolver = resolver(DnsOptions::for_tests(), &[]);
     let good = || question("web.service.consul.", RecordType::A, Some(1_232));
     let check = |change: &dyn Fn(&mut Message), code: ResponseCode| {
@@ -505,7 +506,7 @@ fn an_unsupported_message_gets_the_code_of_its_kind() {
     }
 }
 
-/// The sum of a metric over its labels.
+/// Returns the sum of a metric across all label values.
 fn counted(resolver: &DnsResolver, metric: &str) -> u64 {
     let text = text(resolver);
     let lines = text.lines().filter(|line| line.starts_with(metric));
@@ -523,7 +524,7 @@ fn text(resolver: &DnsResolver) -> String {
 }
 
 #[test]
-fn other_names_wait_for_recursors_where_there_are_any() {
+fn only_external_names_are_forwarded_to_recursors() {
     let options = DnsOptions {
         recursors: RecursorOptions {
             addresses: vec!["192.0.2.1:53".parse().unwrap()],
@@ -558,7 +559,7 @@ fn other_names_wait_for_recursors_where_there_are_any() {
 }
 
 #[test]
-fn names_are_written_in_full_without_compression() {
+fn disabling_compression_produces_larger_responses() {
     let instances: Vec<One> = (1..5u8).map(|n| one(&format!("10.0.0.{n}"), "")).collect();
     let size = |flat| {
         let options = DnsOptions {

@@ -1,4 +1,4 @@
-//! Answers that fit, and packets that are no question.
+//! Tests for response truncation and for the handling of malformed packets.
 
 use hickory_proto::rr::rdata::{A, SRV, TXT};
 use hickory_proto::serialize::binary::BinEncodable as _;
@@ -59,7 +59,7 @@ fn sections(kind: u8, count: usize) -> ResponseSections {
 
 proptest! {
     #[test]
-    fn a_truncated_response_keeps_one_record_and_sets_tc(kind in 0u8..3, count in 1usize..600, edns in proptest::option::of(512u16..4096), tcp: bool, tc: bool) {
+    fn truncated_response_keeps_an_answer_and_sets_tc_if_enabled(kind in 0u8..3, count in 1usize..600, edns in proptest::option::of(512u16..4096), tcp: bool, tc: bool) {
         let via = if tcp { DnsTransport::Tcp } else { UDP };
         let (bytes, trimmed) = encode(&question(edns), sections(kind, count), via, ResponseStyle { set_tc: tc, ..PLAIN }).unwrap();
         let max = if tcp { MESSAGE_MAX_BYTES } else { usize::from(edns.unwrap_or(512)).max(512) };
@@ -77,12 +77,12 @@ proptest! {
     }
 
     #[test]
-    fn no_packet_makes_us_panic(packet in proptest::collection::vec(any::<u8>(), 0..600)) {
+    fn decoder_does_not_panic_on_arbitrary_packets(packet in proptest::collection::vec(any::<u8>(), 0..600)) {
         let _ = receive(&packet);
     }
 
     #[test]
-    fn a_cut_question_is_refused_not_dropped_silently(cut in 12usize..30) {
+    fn truncated_query_receives_error_response(cut in 12usize..30) {
         let whole = question(Some(1232)).to_vec().unwrap();
         if cut < whole.len() {
             let refused = matches!(receive(&whole[..cut]), DecodedPacket::Refused { reason: "dns.unreadable", .. });
@@ -103,7 +103,7 @@ fn ask(sections: ResponseSections, edns: Option<u16>) -> (Message, bool) {
 }
 
 #[test]
-fn extras_never_crowd_out_an_answer() {
+fn additional_records_are_dropped_before_answers() {
     let mut node = sections(0, 1);
     node.additionals.push(text(&node.answers[0].name, 600));
     let (reply, cut) = ask(node, None);
@@ -118,7 +118,7 @@ fn extras_never_crowd_out_an_answer() {
     let (reply, _) = ask(empty, None);
     assert_eq!(reply.metadata.response_code, ResponseCode::NoError);
 
-    // The metadata goes before the addresses of the targets.
+    // Metadata records are dropped before the address records of the SRV targets.
     let mut srv = sections(1, 3);
     srv.additionals.extend((0..3).map(|n| text(&name(n), 150)));
     let (reply, cut) = ask(srv, None);
@@ -128,7 +128,7 @@ fn extras_never_crowd_out_an_answer() {
 }
 
 #[test]
-fn answers_that_were_never_made_are_missing_too() {
+fn response_counts_as_truncated_when_has_more_is_set() {
     let mut some = sections(0, 2);
     some.has_more = true;
     let (reply, cut) = ask(some, Some(4_096));
@@ -136,13 +136,13 @@ fn answers_that_were_never_made_are_missing_too() {
 }
 
 #[test]
-fn one_answer_more_is_made_than_is_sent() {
+fn answer_creation_limit_exceeds_number_that_can_be_sent() {
     let most = |edns, via| most_answers(&question(edns), via, PLAIN);
     assert_eq!(most(None, UDP), 4);
     assert_eq!(most(Some(300), UDP), 4);
     assert_eq!(most(None, DnsTransport::Tcp), ANSWERS_MAX);
     for size in [600, 1_232, 4_096] {
-        // The smallest records there are: of an address, below a name that is a pointer.
+        // Use the smallest possible records: A records with a compressed owner name.
         let made = most(Some(size), UDP);
         let (reply, cut) = ask(sections(0, made), Some(size));
         assert!(cut && reply.answers.len() < made, "{size}: {made}");
@@ -152,7 +152,7 @@ fn one_answer_more_is_made_than_is_sent() {
 }
 
 #[test]
-fn a_single_oversized_record_needs_tcp() {
+fn single_oversized_record_yields_empty_response_with_tc() {
     let mut big = sections(2, 0);
     big.answers.push(text(&name(1), 600));
     let (reply, cut) = ask(big, None);
@@ -160,7 +160,7 @@ fn a_single_oversized_record_needs_tcp() {
 }
 
 #[test]
-fn no_client_makes_us_send_what_cannot_be_sent() {
+fn udp_response_size_is_capped_despite_larger_edns_size() {
     for (via, most) in [
         (UDP, UDP_PRIVATE_MAX_BYTES),
         (DnsTransport::Udp { near: false }, UDP_PUBLIC_MAX_BYTES),
@@ -172,13 +172,15 @@ fn no_client_makes_us_send_what_cannot_be_sent() {
 }
 
 #[test]
-fn a_name_that_occurs_again_is_a_pointer_however_many_there_are() {
-    // Header, question, EDNS, and the first owner, whose letter case is not the question's.
+fn repeated_names_are_compressed_in_responses_of_any_size() {
+    // Size of the header, the question, the EDNS record and the first owner name, which differs in letter case from the
+    // question.
     const FIXED: usize = 12 + 24 + 11 + 4;
     for (kind, count) in [(0, 1), (0, 3_000), (1, 1), (1, 200)] {
         let one = |n| match kind {
             0 => 16,
-            // A target is written in full (RFC 2782), and the owner of its address points there.
+            // An SRV target is written uncompressed (RFC 2782). The owner name of its address record is a pointer to
+            // the target.
             _ => 18 + name(n).to_bytes().unwrap().len() + 16,
         };
         let size = FIXED + (0..count).map(one).sum::<usize>();
@@ -194,7 +196,7 @@ fn a_name_that_occurs_again_is_a_pointer_however_many_there_are() {
 }
 
 #[test]
-fn the_question_is_echoed_unchanged() {
+fn response_preserves_letter_case_of_question() {
     let (bytes, _) = encode(&question(None), sections(0, 1), UDP, PLAIN).unwrap();
     let text = String::from_utf8_lossy(&bytes).into_owned();
     assert!(text.contains("wEb"), "letter case of the question is kept");

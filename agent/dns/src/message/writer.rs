@@ -1,10 +1,7 @@
-//! Encodes DNS messages with full name compression.
+//! Encodes DNS messages in wire format with full name compression (RFC 1035 §4.1.4).
 //!
-//! The encoder of `hickory_proto` stops compressing after 120 names and remembers only 64 positions. Responses with
-//! hundreds of instances would be a quarter larger, and fewer instances would fit.
-//!
-//! Owns: the binary format of a message, and name compression (RFC 1035 §4.1.4).
-//! Never: decides what a message contains, or how large it may be.
+//! The `hickory_proto` encoder stops compressing after 120 names and remembers only 64 positions. With that encoder,
+//! responses with hundreds of instances would be about 25% larger, and fewer instances would fit.
 
 use std::collections::HashMap;
 
@@ -13,14 +10,14 @@ use hickory_proto::op::{Header, HeaderCounts, Message};
 use hickory_proto::rr::{Name, RData, Record};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder, NameEncoding};
 
-/// Offsets that a compression pointer can hold: 14 bits.
+/// Exclusive upper bound for the 14-bit offset in a compression pointer.
 const POINTER_OFFSETS: usize = 0x4000;
 const POINTER: u16 = 0xc000;
-/// Names and suffixes in a small response. A growing table would hash them again.
+/// Initial capacity of the name table. Holds the names and suffixes of a small response without rehashing.
 const NAMES_EXPECTED: usize = 14;
 
-/// Encodes a message; `None` if it is longer than `max_bytes` or cannot be encoded. `compress`: whether to compress
-/// names.
+/// Encodes a message, compressing names if `compress` is true. Returns `None` if the message is longer than `max_bytes`
+/// or cannot be encoded.
 pub(super) fn write(message: &Message, compress: bool, max_bytes: usize) -> Option<Vec<u8>> {
     let mut writer = MessageWriter {
         bytes: Vec::with_capacity(512),
@@ -44,7 +41,7 @@ pub(super) fn write(message: &Message, compress: bool, max_bytes: usize) -> Opti
 
 struct MessageWriter {
     bytes: Vec<u8>,
-    /// Offset of every name written so far, and of its suffixes, by uncompressed name.
+    /// Offsets of all names and name suffixes already written, keyed by their uncompressed wire form.
     names: HashMap<Vec<u8>, u16, RandomState>,
     compress: bool,
 }
@@ -81,7 +78,8 @@ impl MessageWriter {
         Some(())
     }
 
-    /// Only the record types of RFC 1035 may have compressed names in their data (RFC 3597 §4).
+    /// Writes the data of a record. Names are compressed only for the record types of RFC 1035, as RFC 3597 §4
+    /// requires.
     fn data(&mut self, data: &RData) -> Option<()> {
         match data {
             RData::A(ip) => self.bytes.extend(ip.0.octets()),
@@ -113,7 +111,7 @@ impl MessageWriter {
         self.bytes.extend(number.to_be_bytes());
     }
 
-    /// Appends what `hickory_proto` encodes, with uncompressed names.
+    /// Appends `part` using the `hickory_proto` encoder, without name compression.
     fn encoded(&mut self, part: &impl BinEncodable) -> Option<()> {
         let mut bytes = Vec::new();
         let mut encoder = BinEncoder::new(&mut bytes);
@@ -123,11 +121,11 @@ impl MessageWriter {
         Some(())
     }
 
-    /// Writes a name and remembers the offsets of its suffixes. `may_point`: whether it may be compressed.
+    /// Writes a name and records the offsets of its suffixes. The name is compressed only if `may_point` is true.
     fn name(&mut self, name: &Name, may_point: bool) {
         let mut at = self.bytes.len();
         for label in name.iter() {
-            // Labels of `hickory_proto` have at most 63 bytes.
+            // The cast cannot truncate, because `hickory_proto` limits labels to 63 bytes.
             self.bytes.push(label.len() as u8);
             self.bytes.extend(label);
         }

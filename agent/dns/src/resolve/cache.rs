@@ -1,9 +1,8 @@
-//! Encoded responses about services with few instances, for queries that are repeated within a second.
+//! Caches encoded responses for services with few instances, to speed up queries that repeat within the same second.
 //!
-//! Each order of the instances has its own response, and the order is drawn for each query as if there were no cache.
-//!
-//! Owns: which responses are kept, and the check that they are still right.
-//! Never: returns a response after the catalog, the settings or the permissions have changed.
+//! Each permutation of the instances is cached separately, and every query picks a random permutation just as it would
+//! without the cache. A cached response is never returned after the catalog, the settings or the permissions have
+//! changed.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Weak};
@@ -19,25 +18,26 @@ use crate::name::QueriedName;
 
 const QUERIES_MAX: usize = 512;
 const TOTAL_BYTES_MAX: usize = 1 << 20;
-/// A message begins with its id.
+/// Length of the ID at the start of a DNS message.
 const ID_BYTES: usize = 2;
 
-/// The responses of one second. Those without records contain the time, as the serial number of their SOA record.
+/// Responses cached during the current second. The cache is cleared every second, because empty responses use the
+/// current time as their SOA serial number.
 #[derive(Default)]
 pub(super) struct ResponseCache {
     second: u64,
     bytes: usize,
-    /// By the query's packet without its id.
+    /// Cache entries, keyed by the query packet without its ID.
     queries: HashMap<Vec<u8>, CachedQuery, RandomState>,
 }
 
 struct CachedQuery {
     inputs: ResponseInputs,
-    /// By the order of the instances.
+    /// Responses indexed by the permutation of the instances.
     responses: Vec<Option<EncodedResponse>>,
 }
 
-/// Everything that a response depends on, besides the packet, the time and the order.
+/// Inputs that determine a response, apart from the query packet, the time and the instance order.
 pub(super) struct ResponseInputs {
     pub(super) target: QueriedName,
     pub(super) kind: RecordType,
@@ -67,7 +67,7 @@ impl ResponseInputs {
 }
 
 impl DnsResolver {
-    /// The kept response to a packet, and the type that it asks for.
+    /// Returns the cached response for a packet and the queried record type, or `None` if there is no valid entry.
     pub(super) fn cached_response(
         &self,
         packet: &[u8],
@@ -100,14 +100,16 @@ impl DnsResolver {
         Some((response, inputs.kind))
     }
 
-    /// Whether a response about `target` depends only on [`ResponseInputs`], and making it has no other effect.
+    /// Returns `true` if the response for `target` depends only on [`ResponseInputs`] and building it has no side
+    /// effects.
     pub(super) fn may_cache(&self, target: &QueriedName, compiled: &CompiledOptions) -> bool {
-        // Each read that only the default policy allows is reported.
+        // Reads that are allowed only by the default ACL policy must be reported, which a cache hit would skip.
         let is_reported = self.access.is_enabled() && self.access.defaults().allow;
         matches!(target, QueriedName::Service { .. }) && compiled.remote.is_none() && !is_reported
     }
 
-    /// Keeps a response. `order`: the query's number for the order of the instances, and how many orders there are.
+    /// Stores a response in the cache. `order` selects the permutation of the instances, and `orders` is the number of
+    /// permutations.
     pub(super) fn cache_response(
         &self,
         packet: &[u8],

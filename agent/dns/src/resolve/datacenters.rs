@@ -1,7 +1,8 @@
-//! Names of other datacenters, and prepared queries that fail over to them.
+//! Selects the catalog for names in remote datacenters and for prepared queries that fail over.
 //!
-//! Owns: which catalog answers a query. Never: reads it; the resolver does, as that of this datacenter.
-//! Source: Consul docs, "DNS interface"; Consul HTTP API, "Prepared queries".
+//! The resolver then reads the selected catalog in the same way as the local catalog.
+//!
+//! See "DNS interface" in the Consul docs and "Prepared queries" in the Consul HTTP API docs.
 
 use std::sync::Arc;
 
@@ -25,20 +26,20 @@ pub(super) struct RemoteView {
     pub(super) datacenter: String,
     pub(super) catalog: Arc<dyn CatalogView>,
     pub(super) topic: ViewTopic,
-    /// Without it, another datacenter can answer the query.
+    /// Whether the query can fail over to another datacenter if this view is unavailable.
     pub(super) is_optional: bool,
 }
 
-/// A prepared query that another datacenter answers, or the peer that it names.
+/// A prepared query that is executed against the catalog of a remote datacenter or a peer.
 pub(super) struct RemoteExecution {
     pub(super) query: PreparedQuery,
     pub(super) state: Arc<CatalogState>,
-    /// The settings for names of that datacenter.
+    /// Settings for resolving names in the target datacenter.
     pub(super) compiled: Arc<CompiledOptions>,
 }
 
 impl RemoteExecution {
-    /// The queried name as one of the catalog that answers.
+    /// Rewrites the queried name so that it refers to the catalog of the target datacenter or peer.
     pub(super) fn name_there(&self, name: QueriedName) -> QueriedName {
         let name = name.without_datacenter();
         match self.query.peer.as_str() {
@@ -65,7 +66,7 @@ impl CompiledOptions {
         })
     }
 
-    /// The view that a query has to wait for.
+    /// Returns the local or remote view of `topic` that a query must wait for.
     pub(super) fn missing_view(&self, topic: ViewTopic) -> MissingData {
         match &self.remote {
             None => MissingData::View(topic),
@@ -80,10 +81,10 @@ impl CompiledOptions {
 }
 
 impl DnsResolver {
-    /// In `<service>.virtual.<label>`, a label that is no datacenter names a peer.
+    /// Treats the label in `<service>.virtual.<label>` as a peer name if it is not a known datacenter.
     pub(super) fn with_peer(&self, target: QueriedName, here: &str) -> QueriedName {
         let is_datacenter = |label: &str| {
-            // While the datacenters are not known, the label may be one.
+            // Assume that the label is a datacenter while the list of datacenters is unavailable.
             let names = self
                 .datacenters
                 .as_ref()
@@ -107,15 +108,18 @@ impl DnsResolver {
         }
     }
 
-    /// The settings for a name: with the catalog of another datacenter, if it is one of its names. An unknown one has no
-    /// names. `None`: the datacenters are not known yet.
+    /// Returns the settings for resolving `target`, which include the remote catalog if `target` is in another
+    /// datacenter.
+    ///
+    /// An unknown datacenter uses the local settings, under which the name does not exist. Returns `None` if the list
+    /// of datacenters is not available yet.
     pub(super) fn options_for(
         &self,
         target: &QueriedName,
         qtype: RecordType,
         own: &Arc<CompiledOptions>,
     ) -> Option<Arc<CompiledOptions>> {
-        // These records are those of the domain itself, whatever the name.
+        // SOA and NS queries always return the records of the zone apex, regardless of the name.
         let is_apex = matches!(qtype, RecordType::SOA | RecordType::NS);
         let here = &own.options.datacenter;
         let other = target
@@ -127,7 +131,8 @@ impl DnsResolver {
         let names = directory.names()?;
         let is_listed = names.iter().any(|one| one.eq_ignore_ascii_case(name));
         if matches!(target, QueriedName::EmptyNonTerminal { .. }) && !is_listed {
-            // Any word can stand there, and no catalog is read for these names.
+            // The label may be an arbitrary word rather than a datacenter, and empty non-terminals do not need a
+            // catalog.
             return Some(own.clone());
         }
         Some(match directory.catalog(name) {
@@ -136,8 +141,10 @@ impl DnsResolver {
         })
     }
 
-    /// Finds the datacenter or peer that answers a prepared query without instances here. `Ok(None)`: the query has instances,
-    /// or no other datacenter has. The error is a view to wait for.
+    /// Selects the datacenter or peer to fail over to when a prepared query has no local instances.
+    ///
+    /// Returns `Ok(None)` if the query has local instances or no failover target has instances. The error contains a
+    /// view that the caller must wait for.
     pub(super) fn fail_over(
         &self,
         target: &QueriedName,
@@ -229,7 +236,8 @@ impl DnsResolver {
                 _ => {}
             }
         }
-        // A service of the same name in this cluster is another one.
+        // A query that names a peer must not fall back to the local catalog, where a service with the same name is
+        // unrelated.
         own_peer.map(at_peer).transpose()
     }
 }

@@ -1,9 +1,10 @@
-//! Names in other domains. Some belong to a service that stands for hosts outside the mesh (`Destination` in its
-//! `service-defaults`): clients get the service's virtual address, so that their calls go through the mesh.
+//! Resolves names outside weft's domains.
 //!
-//! Owns: which queries are answered that way. All others are forwarded to recursors, as are these while this agent does
-//! not know the services.
-//! Never: delays queries again and again while no server can be reached.
+//! If a name is listed as the `Destination` in a service's `service-defaults`, the response contains the service's
+//! virtual address, so that the client connects through the mesh. All other queries are forwarded to the recursors.
+//!
+//! While the destinations are unavailable, all queries are forwarded. Queries stop waiting for the destinations after
+//! the first unsuccessful wait.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use crate::answer::{ANSWERS_MAX, ResponseBuilder};
 use crate::lookup::LookupResult;
 use crate::name::{self, QueriedName};
 
-/// Record types from which clients learn an address. `HTTPS` and `SVCB` records can contain one, too.
+/// Record types that can contain an address. This includes `HTTPS` and `SVCB`.
 const ADDRESS_TYPES: [RecordType; 5] = [
     RecordType::A,
     RecordType::AAAA,
@@ -30,7 +31,7 @@ const ADDRESS_TYPES: [RecordType; 5] = [
     RecordType::SVCB,
 ];
 
-/// A service that stands for the host in question.
+/// A service that represents the queried external host.
 struct FoundDestination {
     service: String,
     address: Ipv4Addr,
@@ -75,13 +76,13 @@ impl DnsResolver {
         };
         let address = LookupResult::Virtual(found.address.into(), found.service);
         let mut sections = builder.sections(address, rng);
-        // The SOA record of weft's domain says nothing about a name in another one.
+        // Remove the SOA record of weft's domain, which does not apply to an external name.
         sections.authorities.clear();
         self.respond(&question, &compiled, sections, via)
     }
 
-    /// The service that stands for the host in the question; `None`: recursors answer. The error is what this agent must
-    /// receive first.
+    /// Finds the service that represents the queried host. Returns `Ok(None)` if the query should be forwarded to the
+    /// recursors. The error contains the data that must be fetched first.
     fn find_destination(
         &self,
         question: &Message,

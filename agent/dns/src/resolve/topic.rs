@@ -1,11 +1,11 @@
-//! Which view of the catalog a name needs.
+//! Maps a queried name to the catalog view needed to resolve it.
 
 use hickory_proto::rr::RecordType;
 use weft_catalog::view::ViewTopic;
 
 use crate::name::{MeshLookup, QueriedName};
 
-/// The catalog view that can answer for a target; `None` if the catalog is not needed.
+/// Returns the topic of the catalog view needed to resolve `target`, or `None` if the catalog is not needed.
 pub(super) fn topic_of(
     target: &QueriedName,
     qtype: RecordType,

@@ -1,4 +1,4 @@
-//! Leads from a name to its records, in one state of the catalog.
+//! Resolves a DNS name to its records, using a single snapshot of the catalog.
 
 use std::net::IpAddr;
 
@@ -16,7 +16,7 @@ use crate::metrics::EmptyResponseCause;
 use crate::name::QueriedName;
 use crate::permissions::DnsPermissions;
 
-/// The catalog and the settings, as they are while one query is answered.
+/// Snapshot of the catalog and the settings that is used to answer one query.
 #[derive(Clone, Copy)]
 pub(super) struct ZoneSnapshot<'z> {
     pub(super) compiled: &'z CompiledOptions,
@@ -32,7 +32,8 @@ pub(super) struct ZoneSnapshot<'z> {
 }
 
 impl ZoneSnapshot<'_> {
-    /// The response for a name. The error says why only recursors can answer.
+    /// Builds the response sections for a name. Returns an error with the cause if only a recursor can resolve the
+    /// name.
     pub(super) fn sections(
         &self,
         target: &QueriedName,
@@ -71,7 +72,7 @@ impl ZoneSnapshot<'_> {
         }
     }
 
-    /// `text`: `owner` as text, in lower case.
+    /// Creates a response builder for a query. `text` must be `owner` as a lower-case string.
     pub(super) fn response_builder<'q>(
         &'q self,
         owner: &'q Name,

@@ -1,4 +1,4 @@
-//! Names of other datacenters, and prepared queries that fail over to them.
+//! Tests for names in remote datacenters and for prepared query failover.
 
 use weft_cluster::DatacenterDirectory;
 
@@ -19,7 +19,7 @@ impl DatacenterDirectory for Others {
 }
 
 #[test]
-fn names_are_answered_by_their_datacenter_and_queries_fail_over() {
+fn remote_datacenter_answers_its_names_and_failover_queries() {
     let query = Command::PreparedQuery(v1::PreparedQueryCommand {
         verb: v1::PreparedQueryVerb::Create.into(),
         query: Some(v1::PreparedQuery {

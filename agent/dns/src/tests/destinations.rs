@@ -1,4 +1,4 @@
-//! Names in other domains that a service of the mesh stands for.
+//! Tests for external host names that are the destination of a mesh service.
 
 use weft_catalog::CLUSTER_VERSION_MAX;
 
@@ -17,7 +17,7 @@ fn entry(kind: &str, name: &str, json: &str) -> Command {
 }
 
 #[test]
-fn a_destinations_host_has_the_virtual_address_of_its_service() {
+fn destination_host_resolves_to_virtual_address_of_service() {
     let destination = |name: &str, host: &str| {
         let json = format!(
             r#"{{"Kind":"service-defaults","Name":"{name}","Destination":{{"Addresses":["{host}"],"Port":443}}}}"#
@@ -44,12 +44,12 @@ fn a_destinations_host_has_the_virtual_address_of_its_service() {
     assert_eq!(code, ResponseCode::NoError);
     assert_eq!(answers.len(), 1);
     assert!(answers[0].ends_with(" A 240.0.0.1"), "{answers:?}");
-    // Clients must not learn another address from these.
+    // These record types must return no records, so that clients cannot discover the host's real address.
     for kind in [RecordType::AAAA, RecordType::HTTPS] {
         let empty = (ResponseCode::NoError, [Vec::new(), Vec::new()]);
         assert_eq!(get("api.bank.example.", kind), empty, "{kind}");
     }
-    // Everything else is up to recursors, and there are none.
+    // All other queries would be forwarded, so they are refused because no recursors are configured.
     for (name, kind) in [
         ("api.bank.example.", RecordType::TXT),
         ("bank.example.", RecordType::A),

@@ -1,5 +1,5 @@
-//! Responses with ACLs: only what the agent's `dns` token may read, and never a difference between a hidden name and
-//! one that does not exist.
+//! Tests for ACL filtering. Responses contain only entries that the agent's `dns` token may read, and denied names are
+//! indistinguishable from nonexistent names.
 
 use weft_acl::{AccessSettings, TokenSlot};
 use weft_catalog::acl::{AclDefaults, secret_hash};
@@ -10,7 +10,7 @@ use weft_proto::v1::{AclRuleAccess, AclRuleResource};
 
 use super::*;
 
-/// Tokens by secret; `None`: no server can be reached.
+/// Mock token directory, keyed by secret. `None` simulates unreachable servers.
 struct Tokens(Option<Vec<(&'static str, v1::AclResolvedToken)>>);
 
 #[async_trait::async_trait]
@@ -29,7 +29,7 @@ impl TokenDirectory for Tokens {
     }
 }
 
-/// A token that may read the resources with these names or prefixes.
+/// Builds a token with read access to the given resource names or prefixes.
 fn token(rules: &[(AclRuleResource, &str, bool)]) -> v1::AclResolvedToken {
     let rule = |(resource, label, prefix): &(AclRuleResource, &str, bool)| v1::AclRule {
         resource: (*resource).into(),
@@ -48,7 +48,7 @@ fn token(rules: &[(AclRuleResource, &str, bool)]) -> v1::AclResolvedToken {
     }
 }
 
-/// Access control with the `dns` token `dns`; permissions of `tokens` are cached.
+/// Creates an `AccessControl` that uses the secret `dns` as the `dns` token, with all `tokens` already cached.
 async fn access(tokens: Tokens) -> AccessControl {
     let secrets: Vec<_> = tokens
         .0
@@ -79,7 +79,7 @@ async fn access(tokens: Tokens) -> AccessControl {
     access
 }
 
-/// `web` on node-a and node-b, `db` on node-b, and two prepared queries for `db`.
+/// Builds a catalog with `web` on node-a and node-b, `db` on node-b, and two prepared queries for `db`.
 fn catalog() -> Arc<CatalogState> {
     let instance = |node: &str, address: &str, name: &str| {
         Command::Register(v1::Register {
@@ -121,7 +121,7 @@ fn catalog() -> Arc<CatalogState> {
     ])
 }
 
-/// Addresses or names in the answer section.
+/// Sends a query and returns the response code and the record data of the answer section.
 fn answers(resolver: &DnsResolver, name: &str, kind: RecordType) -> (ResponseCode, Vec<String>) {
     let reply = ask(resolver, &question(name, kind, None));
     let answers = reply.answers.iter().map(|answer| answer.data.to_string());
@@ -129,9 +129,9 @@ fn answers(resolver: &DnsResolver, name: &str, kind: RecordType) -> (ResponseCod
 }
 
 #[tokio::test]
-async fn only_what_the_token_may_read_is_shown() {
+async fn responses_contain_only_entries_readable_by_token() {
     use AclRuleResource::{Node, Service};
-    // Letter case does not matter.
+    // The rule for `Web` also covers `web`, because names are case-insensitive.
     let dns = token(&[(Service, "Web", false), (Node, "node-a", false)]);
     let of_query = token(&[(Service, "", true), (Node, "", true)]);
     let tokens = Tokens(Some(vec![("dns", dns), ("of-query", of_query)]));
@@ -154,7 +154,7 @@ async fn only_what_the_token_may_read_is_shown() {
         RecordType::PTR,
         &["node-a.node.dc1.consul.", "web.service.dc1.consul."],
     );
-    // With the permissions of its own token. No right on the query itself is needed.
+    // The prepared query runs with its stored token. No permission on the query itself is required.
     check("trusted.query.consul.", RecordType::A, &["10.0.0.2"]);
     check("0a000002.addr.consul.", RecordType::A, &["10.0.0.2"]);
     let denied = "weft_dns_empty_answers_total{reason=\"dns.denied\"}";
@@ -171,7 +171,7 @@ async fn only_what_the_token_may_read_is_shown() {
 }
 
 #[tokio::test]
-async fn a_repeated_query_follows_a_change_of_the_token() {
+async fn cached_response_is_not_reused_after_token_change() {
     use AclRuleResource::{Node, Service};
     let wide = token(&[(Service, "", true), (Node, "", true)]);
     let access = access(Tokens(Some(vec![("dns", wide), ("narrow", token(&[]))]))).await;
@@ -187,7 +187,7 @@ async fn a_repeated_query_follows_a_change_of_the_token() {
 }
 
 #[tokio::test]
-async fn a_hidden_name_has_the_response_of_one_that_does_not_exist() {
+async fn denied_name_is_indistinguishable_from_nonexistent_name() {
     let tokens = Tokens(Some(vec![("dns", token(&[]))]));
     let resolver = resolver_with(DnsOptions::for_tests(), catalog(), access(tokens).await);
     for (hidden, unknown, kind) in [
@@ -229,7 +229,7 @@ async fn a_hidden_name_has_the_response_of_one_that_does_not_exist() {
 }
 
 #[tokio::test]
-async fn names_are_not_denied_while_the_permissions_are_unknown() {
+async fn query_returns_servfail_when_token_cannot_be_resolved() {
     let resolver = resolver_with(
         DnsOptions::for_tests(),
         catalog(),

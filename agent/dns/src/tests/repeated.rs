@@ -1,4 +1,4 @@
-//! Repeated queries, whose responses may come from the cache.
+//! Tests for repeated queries, which may be served from the response cache.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ fn instances(count: u8) -> Vec<One> {
     (1..=count).map(instance).collect()
 }
 
-/// The answers to 600 equal queries with different ids, and how often each came.
+/// Sends the same query 600 times with different IDs and counts how often each answer section is returned.
 fn answers(resolver: &DnsResolver) -> BTreeMap<Vec<String>, usize> {
     let mut query = question("web.service.consul.", RecordType::A, Some(1_232));
     let mut rng = SmallRng::seed_from_u64(7);
@@ -44,7 +44,7 @@ fn answers(resolver: &DnsResolver) -> BTreeMap<Vec<String>, usize> {
 }
 
 #[test]
-fn all_orders_are_equally_frequent_and_each_response_is_counted() {
+fn repeated_queries_are_shuffled_uniformly_and_counted() {
     let resolver = resolver(DnsOptions::for_tests(), &instances(3));
     let counts: Vec<usize> = answers(&resolver).into_values().collect();
     assert_eq!(counts.len(), 6);
@@ -53,7 +53,7 @@ fn all_orders_are_equally_frequent_and_each_response_is_counted() {
 }
 
 #[test]
-fn the_next_query_sees_a_change_of_the_catalog_or_the_settings() {
+fn cache_is_invalidated_when_catalog_or_settings_change() {
     let view = Arc::new(Changing(ArcSwap::new(state(&[]))));
     let deps = DnsDeps {
         view: view.clone(),

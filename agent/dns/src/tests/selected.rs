@@ -1,9 +1,9 @@
-//! The mesh and prepared queries: which instances, and in which order.
+//! Tests for the selection and order of instances in mesh lookups and prepared queries.
 
 use super::*;
 
 #[test]
-fn the_mesh_is_reached_by_proxies_and_native_instances_with_the_services_ttl() {
+fn connect_lookup_returns_proxies_and_native_instances() {
     let service = |id: &str, change: &dyn Fn(&mut v1::Service)| {
         let mut service = v1::Service {
             id: id.to_owned(),
@@ -86,7 +86,7 @@ fn the_mesh_is_reached_by_proxies_and_native_instances_with_the_services_ttl() {
 }
 
 #[test]
-fn the_nearest_of_a_prepared_query_come_first_over_dns_too() {
+fn prepared_query_returns_nearest_instance_first() {
     let node = |n: u8| {
         Command::Register(v1::Register {
             node: Some(v1::Node {
@@ -135,7 +135,7 @@ fn the_nearest_of_a_prepared_query_come_first_over_dns_too() {
             _ => panic!("an answer at once"),
         }
     };
-    // `first`: the instance that must always come first. Instances at the same distance are shuffled.
+    // `first` is the instance that must always be returned first. Instances at the same distance are shuffled.
     let check = |message: &Message, client, first: Option<&str>| {
         let orders: Vec<Vec<String>> = (0..20)
             .map(|seed| from(message, client, seed).answers)
